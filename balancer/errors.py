@@ -442,7 +442,7 @@ DEADLINE_EXCEEDED = _row(
 )
 DRAINED = _row(
     "drained", _I, Phase.RESPONSE_BODY, 503,
-    cause="the backend is drained with `--end-tunnels`, which also ends its streams of gRPC",
+    cause="the backend is drained with `--end-tunnels` or by a deployment, which also ends streams of events and gRPC",
     remedy="The client can open its stream again, and gets another backend.",
 )
 AUTH_UNAVAILABLE = _row(

@@ -10,7 +10,9 @@ from balancer.admin.status import BackendStatus
 
 PATH = "/api/v1/pools/{pool}/deployment"
 
-Action = Literal["plan", "begin", "adopt", "look", "check", "shift", "end_tunnels", "finish", "undo"]
+Action = Literal[
+    "plan", "begin", "adopt", "look", "check", "shift", "commit", "stop_lending", "end_tunnels", "finish", "undo"
+]
 
 
 class Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -20,7 +22,19 @@ class Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     owner: Annotated[str, msgspec.Meta(min_length=1, max_length=100)]
     addresses: tuple[str, ...] = ()  # for plan and begin
     percent: Annotated[int, msgspec.Meta(ge=0, le=100)] = 0  # for shift
-    move_sessions: bool = False  # for shift
+    move_sessions: bool = False  # for shift and commit
+    back: bool = False  # in place of `addresses`
+    checks: Annotated[tuple[str, ...], msgspec.Meta(max_length=100)] = ()  # URLs, for check
+    balancer: str = ""  # another one of the cluster, to which the daemon passes the order
+
+
+class Relayed(msgspec.Struct, frozen=True):
+    """The answer of another balancer. `body` is a Progress, or the message of the error `code`."""
+
+    status: int
+    body: str
+    code: str = ""
+    version: int = 1
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,14 +44,18 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     new: list[str]
     kept: list[str]
     percent: int
+    is_final: bool
+    lends: bool
     is_http: bool
+    session_wait: float  # `sticky.ends_after` while sessions stay at the old backends, and otherwise 0
+    results: list[tuple[str, str, str, int]]  # route, version, result and count, as in DEPLOYMENT_REQUESTS
     backends: dict[str, BackendStatus]
     first_attempts: dict[str, tuple[int, int]]  # since the start: all, and the failed ones
     in_flight: int  # at the old backends, including former addresses of their host names
     failed: dict[str, str]  # the new backends that are ejected or unhealthy, with the evidence
     unready: dict[str, str]  # after `check`: the new and kept backends that cannot serve, with the evidence
-    other_pools: list[str]  # after `plan` and `check`: those that still use an old server
-    differs: list[str]  # how the pool differs from the file
+    other_pools: list[str]  # after `plan`, `check` and `finish`: those that still use an old server
+    differs: list[str]  # how the pool differs from the file on disk, after `finish`
     notes: list[str]
 
 

@@ -515,6 +515,12 @@ DEPLOYMENT_ABANDONED = _kind(
     "A deployment is under way, but no `balancer deploy` has driven it for 15 s. The traffic stays at its last step.",
     "Run `balancer deploy POOL --finish` or `balancer deploy POOL --undo`.",
 )
+DEPLOYMENT_KEPT = _kind(
+    "deployment_kept",
+    "configuration",
+    "The file names other servers for a deployed pool. They did not answer, so the deployed ones still serve.",
+    "Start these servers, or write the deployed addresses into the file. Then run `balancer reload`.",
+)
 UPGRADE_FAILED = _kind(
     "upgrade_failed",
     "daemon",

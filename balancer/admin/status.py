@@ -137,6 +137,7 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     since: str | None = None
     evidence: str = ""
     source: str = "file"  # the origin of the backend: file, api, cluster, container, kubernetes or REMOVED
+    deployed: bool = False  # it serves because of a deployment, and not because of the file
     weight: int = 1
     weight_by: str | None = None  # where the live weight was set: "balancer" or "cluster"
     file_weight: int | None = 1
@@ -234,6 +235,9 @@ class OperatorValues(Protocol):
 
     def source(self, pool: str, name: str) -> Literal["file", "api", "cluster", "container"]:
         """Return where the backend comes from. "cluster" stands for each source in `backends_from`."""
+
+    def is_deployed(self, pool: str, name: str) -> bool:
+        """Whether the backend serves because of a deployment."""
 
     def deployment(self, pool: str) -> str:
         """Describe the deployment that is under way, or return ""."""
@@ -377,6 +381,7 @@ def _backend_status(
         since=None if together.since is None else time_text(together.since),
         evidence=evidence or together.evidence,
         source="kubernetes" if is_pod else source,
+        deployed=operator.is_deployed(*labels),
         weight=backend.weight if live is None else live,
         weight_by=operator.weight_by(*labels),
         file_weight=backend.weight if source == "file" else None,

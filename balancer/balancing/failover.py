@@ -146,9 +146,21 @@ class Request:
     - `homes`: the backends that its session cookies name.
     - `client`: returns the client's address, which selects the substitute for a failing home.
     - `login`: the backend at which its connection is logged in, if that backend may get the request.
+    - `avoid`: backends that get it only if no other can, because they run another version than its client has.
     """
 
-    __slots__ = ("client", "homes", "key", "login", "may_overlap", "method", "repeatable", "target", "uploading")
+    __slots__ = (
+        "avoid",
+        "client",
+        "homes",
+        "key",
+        "login",
+        "may_overlap",
+        "method",
+        "repeatable",
+        "target",
+        "uploading",
+    )
 
     def __init__(
         self,
@@ -162,6 +174,7 @@ class Request:
         homes: Sequence[BackendState] = (),
         client: Callable[[], bytes] | None = None,
         login: BackendState | None = None,
+        avoid: frozenset[BackendState] = NONE,
     ) -> None:
         self.method = method
         self.target = target
@@ -172,6 +185,7 @@ class Request:
         self.homes = homes
         self.client = client
         self.login = login
+        self.avoid = avoid
 
 
 def takes_any_backend(state: PoolState) -> bool:
@@ -339,7 +353,7 @@ class Failover:
         if request.key is None or not isinstance(strategy, ConsistentHash) or not strategy.pins(request.key):
             return None
         backend = self._for_trial(now, request.key)
-        return backend or state.strategy.pick(now=now, key=request.key, exclude=NONE, rng=self._rng)
+        return backend or state.strategy.pick(now=now, key=request.key, exclude=request.avoid, rng=self._rng)
 
     def _for_trial(self, now: float, client: bytes | None = None) -> BackendState | None:
         """Return a backend that needs a trial, if this request is suitable.
@@ -632,6 +646,9 @@ class Failover:
     # Backends outside `left_out`. Backups count only if no other backend is left.
 
     def _pick(self, left_out: Collection[BackendState], now: float) -> BackendState | None:
+        avoid = self._request.avoid
+        if avoid and self._state.has_free(exclude=avoid.union(left_out)):
+            left_out = avoid.union(left_out)
         client = self._displaced_client()
         if client is None:
             backend = self._state.pick(now=now, key=self._request.key, exclude=left_out, rng=self._rng)

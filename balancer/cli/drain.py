@@ -70,7 +70,7 @@ class _Pools(msgspec.Struct):
 @click.option(
     "--end-tunnels",
     is_flag=True,
-    help="Close this balancer's tunnels (WebSockets) and streams of gRPC to the backend now.",
+    help="Close this balancer's tunnels (WebSockets) and streams (events, gRPC) to the backend now.",
 )
 @click.option("--wait", is_flag=True, help="Wait until no requests and no tunnels are in flight at the backend.")
 @click.option(

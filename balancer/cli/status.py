@@ -278,7 +278,8 @@ def _state(backend: BackendStatus, role: str | None) -> str:
     style = _STATE_STYLES.get(backend.word, "yellow")
     if role and backend.state == "unhealthy":
         style = "dim"  # a backend with another role is not a problem, so do not show it in red
-    marks = [word for word, holds in (("backup", backend.backup), (backend.source, backend.source != "file")) if holds]
+    source = "deployed" if backend.deployed else backend.source
+    marks = [word for word, holds in (("backup", backend.backup), (source, source != "file")) if holds]
     marks += ["terminating"] if backend.terminating else []
     marks += [] if backend.drained else [f"{address} drained" for address in backend.drained_addresses]
     state = f"[{style}]{escape(backend.word)}[/]"

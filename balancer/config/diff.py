@@ -328,7 +328,10 @@ def _pool(renames: Renames, old: model.Pool, new: model.Pool) -> Iterator[str]:
     yield from changed[:NAMES_MAX]
     if len(changed) > NAMES_MAX:
         yield f"and {len(changed) - NAMES_MAX:,} more changes of backends"
-    yield from _settings(old, new, ("name", "backends", "adaptive_concurrency", "panic_threshold", "panic_is_auto"))
+    described = ("name", "backends", "adaptive_concurrency", "panic_threshold", "panic_is_auto", "version", "rollout")
+    yield from _settings(old, new, described)
+    if (old.version, old.rollout) != (new.version, new.rollout):
+        yield "its deployment ends" if new.rollout is None else f"its deployment is at {new.rollout.percent} %"
     yield from _adaptive_concurrency(old, new)
     yield from _panic_threshold(old, new)
 

@@ -13,7 +13,6 @@ from random import Random
 from msgspec.structs import replace
 
 from balancer.admin.api import AdminApi, json_response, reading
-from balancer.admin.tokens import Tokens
 from balancer.clock import monotonic, wall
 from balancer.config.model import Config
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
@@ -88,7 +87,6 @@ class Components:
         upgrade: Callable[[], Awaitable[str]],
     ) -> None:
         self.config = config
-        self.state = opened.state
         folder, rng, counted = opened.runtime.path, Random(), Aggregate()
         self._counted, self.metrics = counted, MetricsRelay(counted)
         self._make_workers(opened, config_path, rng, accept=not has_predecessor)
@@ -105,12 +103,12 @@ class Components:
             self.standings,
             registered=self._found,
             everywhere=None if coordination is None else coordination.changes,
-            on_saved=self.state.sync,
+            on_saved=opened.state.sync,
         )
         self._make_sources(folder, rng)
         loader = Loader(config_path)
         self._automatic = AutomaticCertificates(self.workers, counted, rng, coordination)
-        session_secret = SessionSecret(opened.runtime, self.state.sync)
+        session_secret = SessionSecret(opened.runtime, opened.state.sync)
         self.reloader = Reloader(
             loader=loader,
             workers=self.workers,
@@ -144,11 +142,10 @@ class Components:
         self._replaced_files = ReplacedFiles(self.reloader, loader.read_replaced)
         self._certificates = CertificatesInUse(counted)
         self.traces = TraceExport(rng)
-        self.former_defaults = FormerDefaults(opened.missing_lines)
         self._has_predecessor_loads = False
         self._in_charge: asyncio.Task[None] | None = None
         self._retired = asyncio.Event()
-        self._make_admin(opened.tokens)
+        self._make_admin(opened)
 
     def _make_sources(self, folder: Path, rng: Random) -> None:
         self._names = BackendNames(saved=SavedNames(folder / runtime_dir.KNOWN_NAMES))
@@ -208,8 +205,9 @@ class Components:
     def _serving(self) -> list[int]:
         return [child.slot for child in self.workers.ready()]
 
-    def _make_admin(self, tokens: Tokens) -> None:
-        self.tokens = TokenFiles(self.config.admin, tokens)
+    def _make_admin(self, opened: Opened) -> None:
+        self.former_defaults = FormerDefaults(opened.missing_lines)
+        self.tokens = TokenFiles(self.config.admin, opened.tokens)
         self.view: AdminView = AdminView(
             self.config,
             self._counted,
@@ -233,9 +231,19 @@ class Components:
         self._requests = RequestView(self.workers.pull_counters, self.view.kept)
         explanations = Explanations(self._generation, self.view.pools, self.standings.standing)
         further = self._traffic.paths | self._requests.paths | explanations.paths | self.view.cache.paths
+        relay = None if self.coordination is None else self.coordination.orders
         self._deployments: Deployments = Deployments(
-            self._live, self.operator, self.view, standings=self.standings, health=self.health, reloader=self.reloader
+            self._live,
+            self.operator,
+            self.view,
+            standings=self.standings,
+            health=self.health,
+            reloader=self.reloader,
+            state=opened.state,
+            relay=relay,
         )
+        if relay is not None:
+            relay.connect(self._deployments.obey, self.tokens.current)
         further |= self.former_defaults.paths | self._deployments.paths
         further[successor_member.PATH] = reading(self._member_state)
         self.admin_api = AdminApi(self.view, self.tokens, frozenset(self.config.admin.hosts), self.operator, further)

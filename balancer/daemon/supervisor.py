@@ -63,6 +63,7 @@ class Supervisor:
         self._bindings = opened.bindings
         self._admin_bindings = opened.admin
         self._runtime = opened.runtime
+        self._state_folder = opened.state
         self._files = dict(opened.files)
         self._keeper = keeper
         self._predecessor = predecessor
@@ -124,7 +125,7 @@ class Supervisor:
         await self._workers.lending.http3.update()
         self._admin_bindings.own()
         self._runtime.own()
-        self._components.state.own()
+        self._state_folder.own()
         self._keeper.own_sockets()
         for listening in self._admin_bindings.of_slot(0):
             await self._admin.start(listening.sock)

@@ -2,9 +2,11 @@
 
 A step compares the attempts of the same period, so a trouble that hits both versions blames neither. A step without a
 verdict passes its attempts on to the next. At 100 %, the old version has no traffic, and all its earlier attempts stand
-in for it.
+in for it. `Routes` finds what these totals hide.
 """
 
+from collections import Counter, defaultdict
+from collections.abc import Iterator
 from enum import StrEnum
 
 from balancer.health.comparison import Results, chance_of
@@ -16,6 +18,11 @@ _MIN_GAP = 0.01
 _MIN_ODDS_RATIO = 2.0
 _PROOF = 0.0001  # the chance of a false alarm at one look; a deployment has hundreds of looks
 _SUSPICION = 0.05
+_AT_TIMEOUT = 0.002  # there is only one such look in a step
+# As in the problems `error_responses` and `backend_rejects`.
+_FAILS_SHARE = 0.5
+_REJECTS_SHARE = 0.9
+_REJECTS_REQUESTS = 20
 
 
 class Verdict(StrEnum):
@@ -24,24 +31,65 @@ class Verdict(StrEnum):
     UNDECIDED = "undecided"
 
 
+class Routes:
+    """The results of both versions by route, during the whole deployment. `earlier` has the old version's 4xx."""
+
+    def __init__(self, earlier: Results) -> None:
+        self._earlier = earlier
+        self._new: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        self._old: defaultdict[str, Counter[str]] = defaultdict(Counter)
+
+    def add(self, route: str, version: str, result: str, count: int) -> None:
+        (self._new if version == "new" else self._old)[route][result] += count
+
+    def finding(self, chance: float, pending: int = 0) -> str:
+        """Describe what is broken only in the new version, or return "". `pending` requests count as served."""
+        for text, new, old, share in self._comparisons():
+            if _is_broken(Results(new.requests + pending, new.failures), old, share, chance):
+                return f"{text}: new {new.failures:,} of {new.requests:,}, old {old.failures:,} of {old.requests:,}"
+        return ""
+
+    def _comparisons(self) -> Iterator[tuple[str, Results, Results, float]]:
+        for route, new in self._new.items():
+            old = self._old[route]
+            yield f"route {route} fails", _share(new, "failed"), _share(old, "failed"), _FAILS_SHARE
+            yield f"route {route} lacks pages (404)", _share(new, "missing_page"), _share(old), _FAILS_SHARE
+        new = sum(self._new.values(), Counter())
+        old = sum(self._old.values(), Counter())
+        # A good version also lacks the files of earlier pages, so a few of them say nothing.
+        kinds = ("rejected", "missing_file") if new.total() >= _REJECTS_REQUESTS else ("rejected",)
+        usual = _share(old, "rejected") if old else self._earlier
+        yield "requests are rejected with 4xx", _share(new, *kinds), usual, _REJECTS_SHARE
+
+
 class Canary:
     """The evidence of one deployment. Before its start, the old version had the attempts `earlier`, and `in_flight`
-    requests at once.
+    requests at once. It had `rejected` some with 4xx. `finding` explains a verdict that the totals do not show.
     """
 
     def __init__(
-        self, earlier: Results, in_flight: int = 0, step_time: float = STEP_TIME, step_timeout: float = STEP_TIMEOUT
+        self,
+        earlier: Results,
+        in_flight: int = 0,
+        step_time: float = STEP_TIME,
+        step_timeout: float = STEP_TIMEOUT,
+        *,
+        rejected: int = 0,
     ) -> None:
         self.new, self.old = Results(), Results()
+        self.routes = Routes(Results(earlier.requests, rejected))
+        self.finding = ""
+        self._is_last = False
         self._usual_in_flight = in_flight
-        self._all_old = earlier
+        self._all_old = Results(earlier.requests - rejected, earlier.failures)
         self._step_time = step_time
         self._step_timeout = max(step_time, step_timeout)
 
     def begin_step(self, percent: int) -> None:
         if self._passes():
             self.new, self.old = Results(), Results()
-        if percent == 100:
+        self._is_last = percent == 100
+        if self._is_last:
             self.old = Results(self._all_old.requests, self._all_old.failures)
 
     def add(self, new: Results, old: Results) -> None:
@@ -56,19 +104,37 @@ class Canary:
         """
         # Long polls fail early and succeed late. So until the timeout, those that still wait count as successes.
         pending = waiting if elapsed < self._step_timeout else 0
-        if is_out or _is_worse(Results(self.new.requests + pending, self.new.failures), self.old, _PROOF):
+        self.finding = self.routes.finding(_PROOF if elapsed < self._step_timeout else _SUSPICION, pending)
+        if (
+            is_out
+            or self.finding
+            or _is_worse(Results(self.new.requests + pending, self.new.failures), self.old, _PROOF)
+        ):
             return Verdict.WORSE
-        if elapsed >= self._step_time and self._passes():
+        if elapsed >= self._step_time and self._passes() and not self.routes.finding(_SUSPICION):
             return Verdict.PASSED
         if elapsed < self._step_timeout:
             return None
         never_answered = self.new.requests == self.new.failures
         lost = self.new.failures + max(waiting - self._usual_in_flight, 0)
         hangs = never_answered and _is_worse(Results(lost, lost), self.old, _PROOF)
-        return Verdict.WORSE if hangs else Verdict.UNDECIDED
+        return Verdict.WORSE if hangs or self._is_suspicious() else Verdict.UNDECIDED
+
+    def _is_suspicious(self) -> bool:
+        if self._is_last and 0 < self.new.requests <= self.new.failures and not self.old.failures:
+            return True  # the new version has never worked, and no later step can show more
+        return _is_worse(self.new, self.old, _AT_TIMEOUT) or _is_broken(self.new, self.old, _FAILS_SHARE, _SUSPICION)
 
     def _passes(self) -> bool:
         return min(self.new.requests, self.old.requests) >= ENOUGH and not _is_worse(self.new, self.old, _SUSPICION)
+
+
+def _share(counts: Counter[str], *results: str) -> Results:
+    return Results(counts.total(), sum(counts[result] for result in results))
+
+
+def _is_broken(new: Results, old: Results, share: float, chance: float) -> bool:
+    return new.failures >= max(2, share * new.requests) and _is_worse(new, old, chance)
 
 
 def _is_worse(new: Results, old: Results, chance: float) -> bool:
@@ -78,4 +144,5 @@ def _is_worse(new: Results, old: Results, chance: float) -> bool:
     new, old = (Results(max(each.requests, each.failures), each.failures) for each in (new, old))
     if new.rate < old.rate + _MIN_GAP or new.rate * (1 - old.rate) < _MIN_ODDS_RATIO * old.rate * (1 - new.rate):
         return False
-    return chance_of(new.failures, new.requests, old.failures, old.requests) <= chance
+    # Rounded, because 3 of 3 against 0 of 3 has exactly the chance of a suspicion.
+    return round(chance_of(new.failures, new.requests, old.failures, old.requests), 9) <= chance

@@ -360,14 +360,14 @@ class ProxyServer(ConnectionServer):
         return sum(self.loads.own[slot] for slot in {backend.slot for backend in backends})
 
     def end_tunnels(self, slots: Collection[int]) -> None:
-        """End all tunnels, UDP sessions and streams of gRPC to these backends, because an operator wants no more
+        """End all tunnels, UDP sessions and streams to these backends, because an operator wants no more
         traffic there. Data that has arrived is still sent. O(clients).
         """
         self.udp.leave(dict.fromkeys(slots, TUNNEL_CLOSED))
         for exchange in _under_way(list(self.downstreams), slots):
             if exchange.tunnel is not None:
                 exchange.tunnel.end(TUNNEL_CLOSED)
-            elif exchange.is_stream():
+            elif exchange.is_stream() or exchange.attempt.account.is_endless:
                 exchange.limit_time(CALL_SECONDS if exchange.head_s < 0.0 else 0.0, DRAINED)
 
     def apply_standings(self, changes: Sequence[Standing], down: Sequence[str]) -> None:

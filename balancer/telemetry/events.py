@@ -204,7 +204,7 @@ PLACEHOLDER_USED = _event(
 
 DEPLOYMENT = _event(
     "live.deployment",
-    "`balancer deploy` has changed a pool. `action` is begin, adopt, shift, finish or undo.",
+    "`balancer deploy` has changed a pool. `action` is begin, adopt, shift, commit, stop_lending, finish or undo.",
     "pool",
     "action",
     "percent",
@@ -214,6 +214,11 @@ LIVE_CHANGE_ENDED = _event(
     "live.change_ended",
     "A changed entry in the configuration file replaced a weight or drain that an operator had set.",
     "change",
+)
+FILE_SERVERS_SILENT = _event(
+    "live.file_servers_silent",
+    "The file names other servers for a deployed pool, and they did not answer.",
+    "problem",
 )
 STATE_NOT_SAVED = _event(
     "state.not_saved",

@@ -245,6 +245,16 @@ LIMITED_SECONDS = _family(
     "Time in which `adaptive_concurrency` has limited a pool.",
     "pool",
 )
+DEPLOYMENT_REQUESTS = _family(
+    "balancer_deployment_requests_total",
+    Kind.COUNTER,
+    "Requests during deployments, at the old or new version: served, failed, rejected (4xx but 404 and 429), and "
+    "missing_page or missing_file (404 for what the other version serves).",
+    "pool",
+    "route",
+    "version",
+    "result",
+)
 SESSION_REQUESTS = _family(
     "balancer_session_requests_total",
     Kind.COUNTER,

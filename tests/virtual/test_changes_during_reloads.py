@@ -121,7 +121,7 @@ def test_a_name_that_does_not_exist_does_not_empty_a_pool(site: VirtualDaemon, p
 def test_a_renamed_route_does_not_get_an_empty_pool(virtual: VirtualDaemon) -> None:
     file = "routes: [{name: %s, pool: %s}]\npools: {%s: {backends: ['%s:80']}}\n"
     virtual.start(file % ("old", "old", "old", "10.0.0.1"))
-    virtual._write(file % ("new", "new", "new", "typo.test"))
+    virtual.write(file % ("new", "new", "new", "typo.test"))
     result = virtual.run(virtual.components.reloader.reload())
     assert result.problems[0].startswith("pool new would lose its backends")
 

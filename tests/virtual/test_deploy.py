@@ -7,81 +7,22 @@ from collections.abc import Callable, Iterator
 from itertools import count, cycle
 from pathlib import Path
 from random import Random
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
-from balancer.cli import deploy, deploy_run, running_daemon
 from balancer.config.model import STRATEGY_NAMES
-from balancer.transport.api.http_message import Request
 from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD, SILENT, Reply
-from tests.support.virtual.daemon import Call, VirtualDaemon, virtual_daemon
+from tests.support.virtual.daemon import VirtualDaemon, virtual_daemon
+from tests.support.virtual.deploying import BLUE, GREEN, RED, SPARE, Terminal, file
 
-BLUE, GREEN, RED, SPARE = (f"10.0.0.{number}:80" for number in range(1, 5))
 PATH = "/api/v1/pools/app/deployment"
 SHORT_STEPS = ("--steps", "5,25", "--step-time", "1", "--step-timeout", "1")
 
 
 class KilledError(Exception):
     pass
-
-
-def file(backends: str = BLUE, keys: str = "") -> str:
-    return f"log: {{access: off}}\npools: {{app: {{backends: [{backends}], {keys}}}}}"
-
-
-class Terminal:
-    """Runs the command. Meanwhile clients send `rate` requests per second, and `meanwhile` runs at each pause."""
-
-    def __init__(self, virtual: VirtualDaemon, patch: pytest.MonkeyPatch) -> None:
-        self.virtual = virtual
-        self.rate = 4
-        self.calls: list[Call] = []
-        self.events: list[dict[str, Any]] = []
-        self.meanwhile: Callable[[], object] = bool
-        patch.setattr(deploy_run, "sleep", self._sleep)
-        patch.setattr(running_daemon, "asyncio", SimpleNamespace(run=virtual.run))
-        patch.setattr(running_daemon.RunningDaemon, "_exchange", self.exchange)
-
-    async def exchange(self, method: str, path: str, body: bytes, timeout: float = 0) -> Any:
-        headers = {"host": "localhost", "content-type": "application/json"}
-        return await self.virtual.components.admin_api(Request(method, path, "1.1", headers, body))
-
-    def _sleep(self, seconds: float) -> None:
-        self.calls += self.virtual.traffic(self.rate, seconds, "/client")
-        self.meanwhile()
-
-    def deploy(self, *words: str) -> int:
-        arguments = ["app", *words, "--json", "--admin", "unix:/virtual"]
-        result = CliRunner().invoke(deploy.command, arguments, catch_exceptions=False)
-        self.events = [json.loads(line) for line in result.stdout.splitlines()]
-        return result.exit_code
-
-    def at(self, percent: int, action: Callable[[], object]) -> None:
-        def once() -> None:
-            if f" {percent} %" in self.pool()["deployment"]:
-                self.meanwhile = bool
-                action()
-
-        self.meanwhile = once
-
-    def said(self, text: str) -> bool:
-        return any(text in event["text"] for event in self.events)
-
-    def verdicts(self) -> list[str]:
-        return [event["verdict"] for event in self.events if "verdict" in event]
-
-    def pool(self) -> Any:
-        return self.virtual.admin("/api/v1/pools")["pools"][0]
-
-    def addresses(self) -> list[str]:
-        return [each["address"] for each in self.pool()["backends"]]
-
-    def differs(self) -> Any:
-        return self.virtual.admin("/api/v1/config")["differs"]
 
 
 @pytest.fixture
@@ -150,7 +91,7 @@ def test_a_worse_version_is_rolled_back(virtual: VirtualDaemon, terminal: Termin
     if fault == "dies":
         terminal.at(25, green.crash)
     assert terminal.deploy(GREEN, "--steps", "25") == 1
-    assert terminal.verdicts() in (["worse"], ["undecided", "worse"])
+    assert terminal.verdicts() in (["worse"], ["undecided", "worse"]), terminal.events
     assert (terminal.addresses(), terminal.differs()) == ([BLUE], [])
     if fault == "hidden errors":
         assert {call.status for call in terminal.calls} == {200}
@@ -181,7 +122,7 @@ def test_errors_of_the_old_version_excuse_no_hidden_failure(virtual: VirtualDaem
     terminal.meanwhile = lambda: virtual.begin(f"/{len(terminal.calls)}", method="POST")
     terminal.deploy(GREEN, RED, SPARE, "--steps", "25", "--step-time", "9", "--step-timeout", "9", "--require-verdict")
     [counts] = [event["new"] for event in terminal.events if "verdict" in event]
-    assert counts == pytest.approx({"attempts": 45, "failed": 4}, rel=0.25)
+    assert (counts["attempts"], counts["failed"]) == pytest.approx((45, 4), rel=0.25)
 
 
 def test_long_polls_do_not_count_as_hanging(virtual: VirtualDaemon, terminal: Terminal) -> None:
@@ -199,7 +140,7 @@ def test_it_does_not_go_back_to_stopped_servers(virtual: VirtualDaemon, terminal
 
     virtual.start(file(keys=f"sticky: cookie, {keys}"))
     terminal.at(100, stop_and_interrupt)
-    assert terminal.deploy(GREEN) == terminal.deploy("--undo") == 4
+    assert terminal.deploy(GREEN, *SHORT_STEPS) == terminal.deploy("--undo") == 4
     assert terminal.said("no old server")
     assert virtual.ask().status == 200
     virtual.backend(GREEN).crash()
@@ -318,7 +259,7 @@ def test_changes_from_outside(
         (GREEN, [GREEN]),
         (f"{{name: green, address: {GREEN}}}", [GREEN]),
         (f"{{name: blue, address: {BLUE}, max_connections: 3}}", [GREEN]),
-        (f"{BLUE}, {RED}", [RED, GREEN]),
+        (f"{BLUE}, {RED}", [GREEN]),
         (RED, [RED]),
     ],
 )
@@ -327,18 +268,21 @@ def test_later_edits_of_the_file(
 ) -> None:
     virtual.start(file())
     assert terminal.deploy(GREEN) == 0
+    virtual.backend(BLUE).crash()
     virtual.reload(file(backends))
     assert terminal.addresses() == addresses
     assert bool(terminal.differs()) == (BLUE in backends)
     assert virtual.ask().status == 200
 
 
-def test_a_file_with_only_replaced_backends_left_applies(virtual: VirtualDaemon, terminal: Terminal) -> None:
+def test_swapped_weights_in_the_file_go_forth_and_back(virtual: VirtualDaemon, terminal: Terminal) -> None:
     virtual.start(file(f"{BLUE}, {{address: {GREEN}, weight: 0}}"))
     assert terminal.deploy(GREEN) == 0
     assert (terminal.addresses(), virtual.ask().status) == ([GREEN], 200)
-    virtual.reload(file(BLUE))
-    assert (terminal.addresses(), virtual.ask().status) == ([BLUE], 200)
+    for serving, idle in ((GREEN, BLUE), (BLUE, GREEN)):
+        virtual.reload(file(f"{serving}, {{address: {idle}, weight: 0}}"))
+        assert [each["address"] for each in terminal.pool()["backends"] if each["weight"]] == [serving]
+        assert virtual.ask().status == 200
 
 
 def test_it_waits_for_sessions_and_requests(virtual: VirtualDaemon, terminal: Terminal) -> None:
@@ -365,18 +309,19 @@ def test_it_waits_for_tunnels_or_ends_them(virtual: VirtualDaemon, terminal: Ter
 
 
 @pytest.mark.parametrize("keys", ["", "health_check: /up"])
-def test_a_version_that_dies_during_the_drain_is_rolled_back(
+def test_a_version_that_dies_during_the_drain_is_no_success(
     virtual: VirtualDaemon, terminal: Terminal, keys: str
 ) -> None:
     virtual.start(file(keys=f"sticky: cookie, {keys}"))
     terminal.at(100, virtual.backend(GREEN).crash)
-    assert terminal.deploy(GREEN, "--drain-timeout", "20") == 1
+    assert terminal.deploy(GREEN, "--drain-timeout", "20s") == 4
+    assert terminal.deploy("--undo") == 0
     assert virtual.ask().status == 200
 
 
 def test_a_server_of_another_pool_cannot_be_stopped(virtual: VirtualDaemon, terminal: Terminal) -> None:
     virtual.start(f"pools: {{app: {{backends: [{BLUE}]}}, api: {{backends: [{BLUE}]}}}}")
-    assert terminal.deploy(GREEN) == 3
+    assert terminal.deploy(GREEN) == terminal.deploy(GREEN) == 3
     assert terminal.said("still use the old servers: api")
     assert terminal.addresses() == [GREEN]
 
@@ -402,3 +347,87 @@ def test_refusals_and_dry_runs_change_nothing(virtual: VirtualDaemon, terminal: 
     for steps in ("", "0", "25,5", "101", "x"):
         assert terminal.deploy(GREEN, "--steps", steps) == 2
     assert virtual.events("live.deployment") == []
+
+
+def test_an_event_stream_gets_30_seconds_and_a_signal_undoes_nothing(
+    virtual: VirtualDaemon, terminal: Terminal
+) -> None:
+    virtual.start(file())
+    terminal.rate = 0
+    virtual.backend(BLUE).reply = HOLD
+    tab = virtual.begin("/events")
+    virtual.backend(BLUE).take().send(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\ndata: 1\n\n")
+    terminal.at(100, lambda: signal.raise_signal(signal.SIGTERM))
+    assert terminal.deploy(GREEN) == 3
+    assert terminal.deploy(GREEN) == 0
+    assert tab.seconds == pytest.approx(31, abs=1.5)
+    assert [event["event"] for event in terminal.events].count("progress") == 1
+
+
+def test_sessions_are_awaited_only_if_there_are_any_and_not_for_ever(
+    virtual: VirtualDaemon, terminal: Terminal
+) -> None:
+    virtual.start(file(keys="sticky: {ends_after: 35s}"))
+    terminal.rate = 0
+    assert terminal.deploy(GREEN) == 0
+    assert not terminal.said("sessions")
+    cookie = virtual.ask().field("set-cookie").partition(";")[0]
+    terminal.meanwhile = lambda: virtual.ask("/poll", f"Cookie: {cookie}")
+    began = virtual.now
+    assert terminal.deploy("--back") == 0
+    assert virtual.now - began == pytest.approx(36, abs=2)
+    assert terminal.addresses() == [BLUE]
+
+
+def test_a_page_is_checked_before_any_visitor_comes(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(file())
+    virtual.backend(GREEN).check_reply = Reply(400)
+    assert terminal.deploy(GREEN, "--check", "https://shop.test/cart?a=1", "--start-timeout", "1s") == 1
+    assert terminal.said("for https://shop.test/cart?a=1")
+    assert not virtual.backend(GREEN).requests
+    assert terminal.deploy(RED, "--check", "no url") == 1
+    assert terminal.deploy(RED, "--check", "/cart") == 0
+
+
+def test_several_pools_move_and_go_back_together(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(f"pools: {{app: {{backends: [{BLUE}]}}, api: {{backends: [{BLUE}]}}}}")
+    virtual.backend(RED).crash()
+    assert terminal.deploy(f"app={GREEN}", f"api={RED}", "--start-timeout", "0", pools="app,api") == 1
+    assert terminal.differs() == []
+    assert terminal.deploy(GREEN, *SHORT_STEPS, pools="app,api") == 0
+    assert terminal.said(f"you can stop {BLUE}")
+    assert virtual.backends() == [virtual.backend(GREEN)] * 2
+    virtual.backend(GREEN).crash()
+    assert terminal.deploy(GREEN, "--start-timeout", "0", pools="app,api") == 1
+
+
+@pytest.mark.parametrize(("status", "path"), [(404, "/"), (400, "/"), (500, "/pay"), (404, "/pay")])
+def test_broken_pages_are_rolled_back(virtual: VirtualDaemon, terminal: Terminal, status: int, path: str) -> None:
+    virtual.start(file() + "\nroutes: [{name: pay, match: {path_prefix: /pay}, pool: app}, {name: all, pool: app}]")
+    virtual.backend(GREEN).reply = lambda asked: Reply(status if asked.target.startswith(path) else 200)
+    terminal.meanwhile = lambda: virtual.ask("/pay")
+    assert terminal.deploy(GREEN, "--steps", "50") == 1
+    assert terminal.verdicts() == ["worse"]
+    assert terminal.said("median time")
+
+
+def test_a_scanner_that_comes_in_the_last_step_blames_nobody(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(file())
+    for address in (BLUE, GREEN):
+        virtual.backend(address).reply = lambda asked: Reply(200 if asked.target == "/client" else 404)
+    terminal.at(100, lambda: virtual.traffic(100, 1, "/wp-admin"))
+    assert terminal.deploy(GREEN, *SHORT_STEPS) == 0
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize(("rate", "status"), [(0.02, 0), (0.1, 1)])
+def test_a_scanner_changes_no_verdict(
+    virtual: VirtualDaemon, terminal: Terminal, seed: int, rate: float, status: int
+) -> None:
+    old, new = failing(0.02, 500, seed), failing(rate, 500, 100 + seed)
+    virtual.start(file())
+    virtual.backend(BLUE).reply = lambda asked: old(asked) if asked.target == "/client" else Reply(404)
+    virtual.backend(GREEN).reply = lambda asked: new(asked) if asked.target == "/client" else Reply(404)
+    terminal.meanwhile = lambda: [virtual.begin(path) for path in ("/.env", "/wp-admin")]
+    assert terminal.deploy(GREEN, "--steps", "5,25,100") == status

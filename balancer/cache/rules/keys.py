@@ -30,6 +30,7 @@ from balancer.cache.rules.fingerprint import fingerprint
 from balancer.cache.rules.logins import is_login
 from balancer.cache.rules.urls import ANY_QUERY, normal_escapes, origin, url_of
 from balancer.config import model
+from balancer.config.model.pools import VERSION_COOKIE
 from balancer.config.model.tokens import token_logins
 from balancer.config.model.value_names import named
 from balancer.protocols.http1.client_view import ClientView
@@ -58,6 +59,7 @@ _NOTED: Final = re.compile(
     rb"|accept(?=: text/event-stream)|(?!%b)([^:\r]++)):([^\r]*)" % (_FOR_BACKENDS, _USUAL)
 )
 _COOKIE_LINE: Final = re.compile(rb"\ncookie:([^\r]*)", re.IGNORECASE)
+_VERSION_COOKIE: Final = VERSION_COOKIE.encode()  # it says nothing about the user, and keys have the version
 _COOKIE_VALUE: Final = re.compile(rb"=[^;]*")
 _OF_URL: Final = frozenset(("scheme", "host", "port", "method", "path", "query", "raw_query", "target"))
 _OF_ONE_CLIENT: Final = frozenset(("client", "request_id"))
@@ -100,7 +102,9 @@ class Keys:
         harmless += ["*"] if b"cookie" in self.replaced else []
         self._ignored_cookie = _cookie_names([*cache.ignore_cookies, *harmless])
         # With `*`, only `Vary: Cookie` keeps the sessions apart that `bypass_cookies` does not list.
-        self._unvaried_cookie = _cookie_names([name for name in cache.ignore_cookies if name.strip("*")])
+        self._unvaried_cookie = _cookie_names(
+            [name for name in (*cache.ignore_cookies, VERSION_COOKIE) if name.strip("*")]
+        )
         self._harmless_fields = self.replaced | _members("header", chosen)
         self._parameters = _members("query", names) | _members("raw_query", names)
         cors = listener.cors if route.cors is None else route.cors
@@ -189,9 +193,12 @@ class Keys:
     def _audience_by_cookies(self, head: RequestHead, cookies: bytes, audience: bytes) -> bytes:
         """`cookies` has the values of all Cookie fields in lower case, each followed by a semicolon."""
         bypass, ignored = self._bypass_cookie, self._ignored_cookie
-        if bypass is None and ignored is None:  # one search in all names is faster than the loop
+        # One search in all names is faster than the loop.
+        if bypass is None and ignored is None and _VERSION_COOKIE not in cookies:
             return LOGGED_IN if audience == LOGGED_IN or is_login(_COOKIE_VALUE.sub(b"", cookies)) else WITH_COOKIES
         for name, _ in _cookies(head):
+            if name == _VERSION_COOKIE:
+                continue
             text = name.decode("latin-1")
             if bypass is not None and bypass.match(text):
                 return _BYPASS

@@ -111,6 +111,18 @@ class BackendsFrom(Struct, frozen=True, kw_only=True):
     secret_files: tuple[str, ...] = ()  # tokens and keys for the API server; no setting, `read_config` finds them
 
 
+VERSION_COOKIE = "balancer-version"
+
+
+class Rollout(Struct, frozen=True, kw_only=True):
+    """What workers know of a deployment under way. Backends appear by name."""
+
+    version: str
+    new: tuple[str, ...]
+    percent: int
+    lenders: tuple[str, ...]  # they may answer a request for which the other version has only 404
+
+
 class Pool(Struct, frozen=True, kw_only=True):
     name: str
     strategy: StrategyName = "round_robin"
@@ -147,6 +159,9 @@ class Pool(Struct, frozen=True, kw_only=True):
     fastcgi: FastCgi | None = None  # None means HTTP
     # A request body of at most this size is collected before a backend gets it; None means that no body is collected.
     buffer_requests: int | None = None
+    # Only deployments set these two. `version` identifies the last one in the keys of the cache.
+    version: str = ""
+    rollout: Rollout | None = None
 
     @property
     def check_tls(self) -> PoolTls | None:

@@ -5,32 +5,40 @@ Invariant: an order makes at most one edit of the live changes, which checks the
 
 import asyncio
 from functools import partial
+from typing import TYPE_CHECKING
 
+import msgspec
 from msgspec.structs import replace
 
 from balancer.admin.api import Paths, json_response
 from balancer.admin.change_requests import BadRequestError, decoded_body
-from balancer.admin.changes import NewBackend, RefusedChangeError
-from balancer.admin.deployments import PATH, Order, Progress, ways_to_end
-from balancer.admin.problem_kinds import DEPLOYMENT_ABANDONED, Problem
+from balancer.admin.changes import NewBackend, RefusedChangeError, UnknownBackendError
+from balancer.admin.deployments import PATH, Order, Progress, Relayed, ways_to_end
+from balancer.admin.problem_kinds import DEPLOYMENT_ABANDONED, DEPLOYMENT_KEPT, Problem
 from balancer.admin.status import BackendStatus
 from balancer.clock import monotonic
 from balancer.config.checks.role_advice import pools_of_tcp
 from balancer.config.model import Config, HealthCheck, Pool, ResolvedBackend
 from balancer.daemon.admin.admin_view import AdminView
-from balancer.daemon.admin.operator import Operator
+from balancer.daemon.admin.operator import ON_ITS_OWN, Operator
+from balancer.daemon.admin.page_checks import page_check
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
+from balancer.daemon.saved_state.deployed import addresses_of
 from balancer.daemon.saved_state.deployment import Deployment, names_of
-from balancer.daemon.saved_state.deployment_plan import planned
+from balancer.daemon.saved_state.deployment_plan import former_backends, planned
 from balancer.daemon.saved_state.live_changes import LiveChanges
+from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.health.checks import Health
 from balancer.health.known_backend import State
 from balancer.telemetry import events, metrics
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import Request, Response
+
+if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
+    from balancer.daemon.cluster.order_relay import OrderRelay
 
 log = get_logger()
 
@@ -51,6 +59,8 @@ class Deployments:
         standings: Standings,
         health: HealthChecks,
         reloader: Reloader,
+        state: StateFolder,
+        relay: "OrderRelay | None",
     ) -> None:
         self._live = live
         self._operator = operator
@@ -58,40 +68,84 @@ class Deployments:
         self._standings = standings
         self._health = health
         self._reloader = reloader
+        self._state = state
+        self._relay = relay
         self._ordered_at = dict.fromkeys(live.changes.deployments, monotonic())  # by pool
-        self.paths: Paths = {PATH: {"POST": self._answer}}
+        self._finished: dict[str, tuple[Order, Progress]] = {}  # the last one, whose answer may have come too late
+        self.paths: Paths = {PATH: {"GET": self._other_balancers, "POST": self._answer}}
 
     def problems(self) -> list[Problem]:
         now = monotonic()
         deployments = self._live.changes.deployments
         self._ordered_at = {pool: self._ordered_at.get(pool, now) for pool in deployments}
-        return [
+        records = (each for each in self._live.changes.deployed.values() if self._reloader.pool(each.pool))
+        kept = [
+            DEPLOYMENT_KEPT.problem(each.warning(), pool=each.pool) for each in records if each.in_use and each.silent
+        ]
+        return kept + [
             DEPLOYMENT_ABANDONED.problem(f"{each}, and no command drives it", pool=pool, remedy=ways_to_end(pool))
             for pool, each in deployments.items()
             if now > self._ordered_at[pool] + ABANDONED_AFTER
         ]
 
+    async def _other_balancers(self, _request: Request, pool: str) -> Response:
+        """A member that is down counts too, because it will come back with its old backends."""
+        self._live.written(pool)
+        status = await self._view.coordination()
+        if status is None:
+            return json_response([])
+        members = [member.name for member in status.members if status.embedded]
+        others = sorted({*status.balancers, *members} - {status.name})
+        return json_response(others if others or status.reached else ["(unknown: the cluster does not answer)"])
+
     async def _answer(self, request: Request, pool: str) -> Response:
         order = decoded_body(request, Order, _ORDER_LIKE)
+        if not order.balancer:
+            return json_response(await self._carry_out(order, pool))
+        if self._relay is None:
+            raise RefusedChangeError(ON_ITS_OWN)
+        answer = await self._relay.send(order.balancer, pool, msgspec.json.encode(order).decode())
+        if answer.code:
+            raise BadRequestError(answer.status, answer.code, f"balancer {order.balancer}: {answer.body}")
+        return json_response(msgspec.Raw(answer.body))
+
+    async def obey(self, pool: str, order: str) -> Relayed:
+        """Carry out an order that another balancer has passed on."""
+        try:
+            progress = await self._carry_out(msgspec.json.decode(order, type=Order), pool)
+        except (BadRequestError, UnknownBackendError) as error:
+            return Relayed(409, str(error), error.code)
+        except (RefusedChangeError, msgspec.DecodeError) as error:
+            return Relayed(409, str(error), "refused")
+        return Relayed(200, msgspec.json.encode(progress).decode())
+
+    async def _carry_out(self, order: Order, pool: str) -> Progress:
+        finished = self._finished.get(pool)
+        if finished is not None and finished[0] == order and pool not in self._live.changes.deployments:
+            return finished[1]
+        on_disk = await self._reloader.file_on_disk() if order.action == "finish" else None
         deployment = self._after(order, self._live.changes, self._live.written(pool))
         if order.action != "plan":
             self._ordered_at[pool] = monotonic()
         if order.action == "shift" and not order.percent and self._live.changes.deployments[pool].percent:
             await self._refuse_outage(deployment)
+        other_pools = self._other_pools(deployment) if order.action in ("plan", "check", "finish") else []
         if order.action == "end_tunnels":
             for entry in deployment.old:
                 await self._operator.end_tunnels(pool, entry.name)
         elif order.action not in ("plan", "look", "check"):
-            keeps_strategy = order.action in ("adopt", "shift")
-            await self._operator.edit(pool, partial(self._edited, order, pool), only_backends=keeps_strategy)
+            await self._operator.edit(pool, partial(self._edited, order, pool, on_disk))
             backends = names_of(deployment.new + deployment.kept)
             log.info(events.DEPLOYMENT, pool=pool, action=order.action, percent=deployment.percent, backends=backends)
-        return json_response(await self._progress(order, deployment))
-
-    def _edited(self, order: Order, pool: str, live: LiveChanges, _file: Config) -> LiveChanges:
-        deployment = self._after(order, live, self._live.written(pool))  # again, because the edit has waited for a lock
+        progress = await self._progress(order, deployment, other_pools, on_disk)
         if order.action == "finish":
-            return live.with_result_of(deployment)
+            self._finished = {pool: (order, progress)}
+        return progress
+
+    def _edited(self, order: Order, pool: str, on_disk: Config | None, live: LiveChanges, _file: Config) -> LiveChanges:
+        deployment = self._after(order, live, self._live.written(pool))  # again, because the edit has waited for a lock
+        if on_disk is not None:
+            return live.with_result_of(deployment, on_disk.pools)
         return live.with_deployment(pool, None if order.action == "undo" else deployment)
 
     def _after(self, order: Order, live: LiveChanges, pool: Pool) -> Deployment:
@@ -107,18 +161,36 @@ class Deployments:
             raise BadRequestError(409, "not_owner", f"another command drives the deployment of pool {pool.name}")
         if order.action == "finish" and deployment.percent < 100:
             raise RefusedChangeError(f"{deployment}; shift it to 100 % first")
-        if order.action != "shift":
+        if order.action == "stop_lending":
+            return replace(deployment, lends=False)
+        if order.action not in ("shift", "commit"):
             return deployment
-        if order.percent:
+        is_final = order.action == "commit"
+        percent = 100 if is_final else order.percent
+        if percent:
             self._refuse_overruled(deployment)
-        has_codes = pool.sticky is not None and pool.sticky.has_codes
-        return replace(deployment, percent=order.percent, move_sessions=order.move_sessions or not has_codes)
+        moves = order.move_sessions or (deployment.is_final and deployment.move_sessions)
+        moves = moves or not self._has_sessions(pool, deployment)
+        return replace(deployment, percent=percent, is_final=is_final, move_sessions=moves)
+
+    def _has_sessions(self, pool: Pool, deployment: Deployment) -> bool:
+        """Whether a client has come back to an old backend with its code, or may just have got one."""
+        if pool.sticky is None or not pool.sticky.has_codes:
+            return False
+        old = names_of(deployment.old)
+        if any(self._view.counted.values(metrics.SESSION_REQUESTS, (pool.name, name, "kept"))[0] for name in old):
+            return True
+        slots = [one.slot for one in self._reloader.in_use.part([pool.name]).backends if one.name in old]
+        was_used = any(self._view.traffic.attempts.of(pool.name, name) for name in old)
+        return was_used or any(map(self._standings.has_work, slots))
 
     def _planned(self, order: Order, live: LiveChanges, pool: Pool) -> Deployment:
         try:
             wanted = [NewBackend(address=address).entry() for address in order.addresses]
         except ValueError as error:
             raise BadRequestError(400, "bad_body", str(error)) from None
+        if order.back:
+            wanted = list(former_backends(live, pool))
         if not wanted:
             raise BadRequestError(400, "bad_body", f"addresses are missing; a body looks like {_ORDER_LIKE}")
         if pool.health_check is None and self._is_udp(pool):
@@ -150,10 +222,13 @@ class Deployments:
 
     # ---- what the command sees
 
-    async def _progress(self, order: Order, deployment: Deployment) -> Progress:
+    async def _progress(
+        self, order: Order, deployment: Deployment, other_pools: list[str], on_disk: Config | None
+    ) -> Progress:
         pool = self._live.written(deployment.pool)
         old, new = names_of(deployment.old), names_of(deployment.new)
-        unready = await self._unready(pool, deployment) if order.action == "check" else {}
+        pages = {url: page_check(url, pool, is_http=self._is_http(pool)) for url in order.checks}
+        unready = await self._unready(pool, deployment, pages) if order.action == "check" else {}
         backends = {each.name: each for each in await self._view.backends_of(pool.name)}
         at_former_addresses = self._operator.removed.work()
         in_flight = sum(
@@ -171,16 +246,27 @@ class Deployments:
             new=new,
             kept=names_of(deployment.kept),
             percent=deployment.percent,
+            is_final=deployment.is_final,
+            lends=deployment.lends,
             is_http=self._is_http(pool),
+            session_wait=0.0 if pool.sticky is None or deployment.move_sessions else pool.sticky.ends_after,
+            results=self._results(pool),
             backends=backends,
             first_attempts={name: self._first_attempts(pool, each) for name, each in backends.items()},
             in_flight=in_flight,
             failed=failed,
             unready=unready,
-            other_pools=self._other_pools(pool.name, old) if order.action in ("plan", "check") else [],
-            differs=list(self._live.changes.of_pools({pool.name}).words()),
+            other_pools=other_pools,
+            differs=[] if on_disk is None else self._differences(pool, on_disk),
             notes=self._notes(pool, is_finished=order.action == "finish"),
         )
+
+    def _differences(self, pool: Pool, on_disk: Config) -> list[str]:
+        return list(self._live.changes.of_pools({pool.name}).carried_to(on_disk)[0].words())
+
+    def _results(self, pool: Pool) -> list[tuple[str, str, str, int]]:
+        every = [one for part in self._view.counted.series(metrics.DEPLOYMENT_REQUESTS, pool.name) for one in part]
+        return [(one.labels[1], one.labels[2], one.labels[3], round(one.current()[0])) for one in every]
 
     def _first_attempts(self, pool: Pool, backend: BackendStatus) -> tuple[int, int]:
         """Retries and hedges ignore the shares: they would heap a page that fails everywhere on the smaller side."""
@@ -189,40 +275,53 @@ class Deployments:
         # An attempt whose client gave up counts too. Otherwise a version that hangs would never fail.
         unanswered = backend.requests["none"] if self._is_http(pool) else 0
         failed = max(backend.failed_attempts or 0, backend.requests["5xx"] + unanswered)
-        return sum(backend.requests.values()) - sum(retries.values()), failed - retries["5xx"] - retries["none"]
+        rejected = backend.requests["4xx"] - retries["4xx"]  # those of a scanner would dilute the failures
+        return sum(backend.requests.values()) - sum(retries.values()) - rejected, failed - retries["5xx"] - retries[
+            "none"
+        ]
 
     def _notes(self, pool: Pool, *, is_finished: bool) -> list[str]:
         notes = []
-        if self._live.everywhere is not None:
-            notes.append("this applies to this balancer only; deploy at each of the cluster before you stop a server")
-        runtime_dir = self._view.config.runtime_dir
-        is_volatile = runtime_dir is None or runtime_dir.startswith(("/run/", "/var/run/"))
-        equals_file = is_finished and not any(self._live.changes.of_pools({pool.name}).words())
-        if is_volatile and not equals_file:
-            notes.append(
-                "after a reboot or in a new container, the file's backends apply again, even if they are stopped; "
-                "update the file, or put `runtime_dir` on a disk"
-            )
+        problem = self._live.problem or self._state.problem
+        if (self._view.config.runtime_dir or "").startswith(("/run/", "/var/run/", "/dev/shm/")):
+            problem = "`runtime_dir` is in memory; remove this key or name a disk, and run `balancer upgrade`"
+        if problem:
+            notes.append(f"after a reboot, the file's backends apply again, even if they are stopped: {problem}")
         if pool.health_check is None and not is_finished:
             notes.append("the pool has no `health_check`, so a backend counts as ready as soon as it answers")
         return notes
 
-    def _other_pools(self, pool: str, old: list[str]) -> list[str]:
+    def _other_pools(self, deployment: Deployment) -> list[str]:
+        """For a second run, the old servers are those that the first run has replaced."""
+        pool = deployment.pool
+        former = deployment.result(self._live.changes.deployed.get(pool)).former
+        addresses = set(addresses_of(deployment.old + former)) - set(addresses_of(deployment.new + deployment.kept))
         every = self._view.backends()
-        addresses = {one.address for one in every if one.pool == pool and one.name in old}
-        shared = (one for one in every if one.pool != pool and one.address in addresses)
+        old = names_of(deployment.old)
+        addresses |= {one.address for one in every if one.pool == pool and one.name in old}
+        shared = (one for one in every if one.pool != pool and {one.address, (one.host, *one.address[1:])} & addresses)
         standings = self._standings
         return sorted({one.pool for one in shared if standings.serves(one.slot) or standings.has_work(one.slot)})
 
-    async def _unready(self, pool: Pool, deployment: Deployment) -> dict[str, str]:
+    async def _unready(self, pool: Pool, deployment: Deployment, pages: dict[str, HealthCheck]) -> dict[str, str]:
         resolved = self._reloader.in_use.part([pool.name]).backends
         old_names, names = names_of(deployment.old), names_of(deployment.new + deployment.kept)
         old = {one.address: one.name for one in resolved if one.name in old_names}
         targets = [one for one in resolved if one.name in names]
-        reasons = await asyncio.gather(*(self._why_unready(pool, one) for one in targets))
+        reasons = await asyncio.gather(*(self._why_unfit(pool, one, pages) for one in targets))
         unready = dict.fromkeys(set(names) - {one.name for one in targets}, "its host name has no address")
         unready |= {one.name: reason for one, reason in zip(targets, reasons, strict=True) if reason}
         return unready | {one.name: f"it is the old server {old[one.address]}" for one in targets if one.address in old}
+
+    async def _why_unfit(self, pool: Pool, backend: ResolvedBackend, pages: dict[str, HealthCheck]) -> str:
+        if reason := await self._why_unready(pool, backend):
+            return reason
+        files = self._reloader.generation.files
+        for url, check in pages.items():
+            result = await self._health.probe_once(replace(pool, health_check=check), backend, files)
+            if not result.passed:
+                return f"{result.evidence} for {url}"
+        return ""
 
     async def _why_unready(self, pool: Pool, backend: ResolvedBackend) -> str:
         tracker = self._standings.checks().get(backend.slot)
@@ -238,12 +337,14 @@ class Deployments:
         return "" if result.passed else result.evidence + remedy
 
     def _start_check(self, pool: Pool) -> HealthCheck | None:
-        """Return a probe, unless the pool's own checks show that the application has loaded. A connection does not:
+        """Ask for a page, unless the pool's own checks show that the application has loaded. A connection does not:
         gunicorn and Docker accept it earlier. And a check at a fixed port may reach the old version.
         """
         own = pool.health_check
-        if self._is_udp(pool) or (own is not None and own.type != "tcp" and own.port is None):
+        if self._is_udp(pool):
             return None
+        if own is not None and own.type != "tcp" and own.port is None:
+            return _CONNECTS  # the server may have stopped since its last check
         if not self._is_http(pool) or pool.fastcgi is not None or pool.protocol == "http2":
             return _CONNECTS
         return HealthCheck(expect_status=((200, 499 if own is None else 599),), timeout=_PROBE_TIMEOUT)

@@ -177,10 +177,10 @@ class Operator:
             self._refuse_registered(pool, name)
             await self._edit(pool, lambda live, file: live.without_backend(file, pool, name))
 
-    async def edit(self, pool: str, edit: Edit, *, only_backends: bool) -> None:
+    async def edit(self, pool: str, edit: Edit) -> None:
         async with self._one_at_a_time:
             self._refuse_during_upgrade()
-            await self._edit(pool, edit, only_backends=only_backends)
+            await self._edit(pool, edit, only_backends=False)
 
     async def _edit(self, pool: str, edit: Edit, *, only_backends: bool = True) -> None:
         if only_backends:

@@ -14,6 +14,7 @@ from balancer.daemon.cluster.duties import Duties
 from balancer.daemon.cluster.link import ClusterLink, warn_of_faults
 from balancer.daemon.cluster.membership import Membership
 from balancer.daemon.cluster.nodes import Nodes
+from balancer.daemon.cluster.order_relay import OrderRelay
 from balancer.daemon.cluster.shared_limits import SharedLimits
 from balancer.daemon.cluster.shared_session_secret import SharedSessionSecret
 from balancer.daemon.cluster.survey import Survey
@@ -45,6 +46,7 @@ class ClusterParts:
         self.drained_work = DrainedWork(link, self.nodes, self.changes)
         self.limits = SharedLimits(link, self.nodes)
         self.purges = ClusterPurges(link, self.nodes)
+        self.orders = OrderRelay(link, self.nodes)
         self.session_secret = SharedSessionSecret(link)
         if link.compacts:
             compaction = Compaction(link.client)
@@ -74,6 +76,7 @@ class ClusterParts:
                 tasks.create_task(self.drained_work.run())
                 tasks.create_task(self.limits.run())
                 tasks.create_task(self.purges.run())
+                tasks.create_task(self.orders.run())
                 tasks.create_task(self.session_secret.run())
                 if not self.link.embedded:
                     tasks.create_task(warn_of_faults(self.link))

@@ -29,7 +29,7 @@ from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Included
 from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.processes.process_setup import Settling
-from balancer.daemon.reloading import emptied_pools
+from balancer.daemon.reloading import deployed_pools, emptied_pools
 from balancer.daemon.reloading.generation import Generation
 from balancer.daemon.reloading.plan import (
     NotUsableError,
@@ -213,6 +213,11 @@ class Reloader:
             task.add_done_callback(self._tasks.discard)
         return await asyncio.shield(task)
 
+    async def file_on_disk(self) -> Config:
+        """Return what a restart would read. If that cannot be used, return the file as it was last loaded."""
+        answer = await self._loader.load()
+        return self._as_read if isinstance(answer, BadConfig) else answer.config
+
     async def reload_persistently(self) -> ReloadResult:
         """Reload the file. If the reload fails only because of a worker, try again, up to TRIES times in total."""
         for _ in range(TRIES - 1):
@@ -352,6 +357,9 @@ class Reloader:
         timeout = TIMEOUT if again else NEW_NAME_TIMEOUT
         expanded = await self._names.expand(extended, again=again, keep=keep, timeout=timeout, fetched=fetched)
         live = self._live.plan(expanded, discard=discard, finds_renames=look_up.finds_renames, edit=edit)
+        if look_up is LookUp.ALL and live.kept.deployed:
+            review = await deployed_pools.review_of(live.kept, live.file, self._names, self._health)
+            live = self._live.plan(expanded, review=review)
         resolution = await self._names.resolve(live.config, again=again, keep=keep, timeout=timeout, fetched=fetched)
         # Let other tasks run here. With a large configuration, each of these steps takes tens of milliseconds.
         await asyncio.sleep(0)
@@ -396,7 +404,7 @@ class Reloader:
         causes = emptied_pools.failed_sources(target, fetched.listings, self.generation.config)
         if problems := emptied_pools.refusals(causes, emptied_pools.working_pools(self.generation, target.config)):
             raise NotUsableError(*problems)
-        return emptied_pools.warnings(fetched.listings)
+        return emptied_pools.warnings(fetched.listings) + target.live.kept.warnings()
 
     # ---- applying the plan
 

@@ -38,6 +38,8 @@ Edit = Callable[[LiveChanges, Config], LiveChanges]
 """An operator's edit. It receives the present live changes and the configuration of the file, and returns the new live
 changes. Raises RefusedChangeError.
 """
+Review = Edit
+"""Decides between deployments and a file that was just read."""
 
 
 class ChangesEverywhere(Everywhere, Protocol):
@@ -84,6 +86,7 @@ class LivePlan(msgspec.Struct, frozen=True):
     """Whether the operator wants to end all live changes."""
     renames: Renames
     """The renames that the live changes follow."""
+    review: Review | None = None
 
 
 class AppliedLiveChanges:
@@ -106,6 +109,7 @@ class AppliedLiveChanges:
         self._on_saved = on_saved
         self._path = folder / LIVE_CHANGES
         self.owns_file = True
+        self.problem = ""  # why the last change is not saved
         self._standings = standings
         self._registrations = registered
         self.everywhere = everywhere
@@ -123,7 +127,13 @@ class AppliedLiveChanges:
     # ---- a change of the configuration
 
     def plan(
-        self, file: Config, *, discard: bool = False, finds_renames: bool = True, edit: Edit | None = None
+        self,
+        file: Config,
+        *,
+        discard: bool = False,
+        finds_renames: bool = True,
+        edit: Edit | None = None,
+        review: Review | None = None,
     ) -> LivePlan:
         """Decide which live changes stay in effect when `file` is used. This method changes nothing. O(backends).
 
@@ -135,19 +145,22 @@ class AppliedLiveChanges:
         else:
             renames = renames_in_file(self._file.config, extended) if finds_renames else NO_RENAMES
         edited = self.changes if edit is None else edit(self.changes, extended)
-        kept, ended = self._carried(edited, extended, renames, discard=discard)
+        kept, ended = self._carried(edited, extended, renames, review, discard=discard)
         registered = _further(file, extended)
-        return LivePlan(extended, kept.apply(extended), self.changes, kept, ended, registered, discard, renames)
+        return LivePlan(extended, kept.apply(extended), self.changes, kept, ended, registered, discard, renames, review)
 
     def use(self, plan: LivePlan) -> None:
         """Apply and save the live changes of `plan`. Call this when the standings have its configuration."""
         kept, ended = plan.kept, plan.ended
         # An operator has changed a weight or a drain while the workers prepared the configuration.
         if self.changes is not plan.before:
-            kept, ended = self._carried(self.changes, plan.file, plan.renames, discard=plan.discard)
+            kept, ended = self._carried(self.changes, plan.file, plan.renames, plan.review, discard=plan.discard)
         self._first = plan if self._file is None else None
         self._file, self.registered = PoolTable(plan.file), set(plan.registered)
         self._switch_to(kept, ended)
+        if plan.review is not None:
+            for warning in kept.warnings():
+                log.warning(events.FILE_SERVERS_SILENT, problem=warning)
 
     def plan_pools(self, part: Config, edit: Edit | None) -> LivePlan:
         """Like `plan`, but the other pools stay as they are. Call `update_pools` in place of `use`."""
@@ -185,17 +198,20 @@ class AppliedLiveChanges:
         if first is not None:
             # The configuration is complete, so it is too late for added backends to follow their pools.
             known = msgspec.structs.replace(renames, pools={})
-            kept, ended = self._carried(first.before, first.file, known, discard=False)
+            kept, ended = self._carried(first.before, first.file, known, first.review, discard=False)
             self._switch_to(kept, [words for words in ended if words not in first.ended])
 
     def _carried(
-        self, changes: LiveChanges, file: Config, renames: Renames, *, discard: bool
+        self, changes: LiveChanges, file: Config, renames: Renames, review: Review | None, *, discard: bool
     ) -> tuple[LiveChanges, tuple[str, ...]]:
         """Return the live changes that stay in effect with `file`, and a description of each change that ends."""
         if discard:
             kept, ended = LiveChanges(), [f"{words}: discarded" for words in changes.words()]
         else:
             kept, ended = changes.carried_to(file, renames, wall())
+        if review is not None:
+            kept, taken_over = review(kept, file).carried_to(file, now=wall())
+            ended += taken_over
         if self.everywhere is not None and renames.backends:
             kept, copied = kept.with_copies(self.everywhere, file, renames)
             ended += copied
@@ -310,12 +326,15 @@ class AppliedLiveChanges:
     # ---- the file
 
     def _keep(self, changes: LiveChanges) -> None:
+        durable = (changes.deployed, changes.deployments) != (self.changes.deployed, self.changes.deployments)
         self.changes = changes
         if not self.owns_file:
             return
         try:
-            replace_file(self._path, changes.to_bytes() if len(changes) else None)
+            replace_file(self._path, changes.to_bytes() if len(changes) else None, durable=durable)
+            self.problem = ""
         except OSError as error:  # if this fails, the changes still stay in effect until the daemon ends
+            self.problem = f"{self._path}: {error.strerror}"
             log.warning(events.LIVE_CHANGES_NOT_SAVED, path=str(self._path), error=error.strerror or str(error))
         self._on_saved()
 

@@ -11,6 +11,8 @@ import msgspec
 
 from balancer.admin.changes import WEIGHT_MAX
 from balancer.config.model import Backend, Pool, StrategyName
+from balancer.config.model.pools import Rollout
+from balancer.daemon.saved_state.deployed import Deployed, named_by
 
 # Shares are weights, so a strategy that ignores weights gives way to its weighted form. The `share` of a standing would
 # not do: workers lift it in an overload, and it is too coarse for 1 %.
@@ -20,13 +22,16 @@ _WEIGHTED: dict[StrategyName, StrategyName] = {"round_robin": "weighted", "rando
 class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     pool: str
     owner: str
-    written: tuple[Backend, ...]  # the pool's backends in the file; the deployment ends if they change
+    written: tuple[Backend, ...]  # the pool's backends in the file; the deployment ends if the regular ones change
     old: tuple[Backend, ...]
     new: tuple[Backend, ...]
     kept: tuple[Backend, ...]  # they served before, and belong to the deployed addresses too
     weights: dict[str, int]  # by name, before shares apply; 0 for an old backend that was out of use
     percent: int = 0  # the share of the new backends
     move_sessions: bool = False
+    version: str = ""
+    is_final: bool = False  # the last verdict has passed
+    lends: bool = True
 
     def __post_init__(self) -> None:
         if self.weights.keys() != set(names_of(self.old + self.new + self.kept)):  # a damaged file
@@ -39,7 +44,31 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
         present = set(names_of(pool.backends))
         further = tuple(entry for entry in self.new if entry.name not in present)
         strategy = _WEIGHTED.get(pool.strategy, pool.strategy)
-        return msgspec.structs.replace(pool, strategy=strategy, backends=pool.backends + further)
+        return msgspec.structs.replace(
+            pool, strategy=strategy, backends=pool.backends + further, rollout=self._rollout()
+        )
+
+    def _rollout(self) -> Rollout | None:
+        if not self.new:
+            return None
+        serving = tuple(name for name, weight in self.weights.items() if weight)
+        # In the end, the kept backends share the traffic with the new ones.
+        new = names_of(self.new + self.kept if self.percent == 100 else self.new)
+        lenders = serving if self.lends and self.percent else ()
+        return Rollout(version=self.version, new=tuple(new), percent=self.percent, lenders=lenders)
+
+    def result(self, earlier: Deployed | None, file: Sequence[Pool] = ()) -> Deployed:
+        """`file` has the pools that are on disk now."""
+        loaded = Pool(name=self.pool, backends=self.written)
+        named = named_by(next((pool for pool in file if pool.name == self.pool), loaded))
+        twins = tuple(pool.name for pool in file if pool.name != self.pool and named_by(pool) == named)
+        result = Deployed(pool=self.pool, backends=self.kept + self.new, file=named, twins=twins)
+        replaced = tuple(entry for entry in self.old if self.weights[entry.name])
+        if replaced or self.new:
+            return msgspec.structs.replace(result, former=replaced + self.kept, version=self.version)
+        if earlier is None:
+            return result
+        return msgspec.structs.replace(result, former=earlier.former, version=earlier.version)
 
     def settings(self) -> Iterator[tuple[Backend, int, bool]]:
         """Yield each backend that the deployment controls, its weight, and whether it is drained."""

@@ -1,6 +1,7 @@
 """Decides which backends a deployment adds, replaces and keeps, or why a pool cannot have one."""
 
 from collections.abc import Sequence
+from hashlib import sha256
 
 from msgspec.structs import replace
 
@@ -8,6 +9,7 @@ from balancer.admin.changes import RefusedChangeError
 from balancer.config.model import IGNORE_WEIGHTS, Backend, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import address_of
+from balancer.daemon.saved_state.deployed import addresses_of
 from balancer.daemon.saved_state.deployment import Deployment, names_of
 from balancer.daemon.saved_state.live_changes import Layers, LiveChanges, why_unfit
 
@@ -16,6 +18,9 @@ def planned(live: LiveChanges, pool: Pool, wanted: Sequence[Backend], owner: str
     """`pool` is as in the file. Raises RefusedChangeError."""
     if reason := _why_not(pool):
         raise RefusedChangeError(f"pool {pool.name} cannot be deployed: {reason}")
+    waiting = live.deployments.get(pool.name)
+    if waiting is not None and waiting.is_final and addresses_of(waiting.new + waiting.kept) == addresses_of(wanted):
+        return replace(waiting, owner=owner)  # a second run of the job goes on with the last wait
     live.refuse_during_deployment(pool.name)
     present = live.backends_of(pool)
     serving = {}
@@ -45,7 +50,26 @@ def planned(live: LiveChanges, pool: Pool, wanted: Sequence[Backend], owner: str
     by_address = pool.sticky is not None and pool.sticky.by == "address"
     if pool.strategy in IGNORE_WEIGHTS and not by_address:
         weights = {name: min(weight, 1) for name, weight in weights.items()}
-    return Deployment(pool=pool.name, owner=owner, written=pool.backends, old=old, new=new, kept=kept, weights=weights)
+    version = sha256(owner.encode()).hexdigest()[:16]
+    return Deployment(
+        pool=pool.name,
+        owner=owner,
+        written=pool.backends,
+        old=old,
+        new=new,
+        kept=kept,
+        weights=weights,
+        version=version,
+    )
+
+
+def former_backends(live: LiveChanges, pool: Pool) -> tuple[Backend, ...]:
+    """Return the backends for `--back`. Raises RefusedChangeError."""
+    record = live.deployed.get(pool.name)
+    if record is None or not record.former:
+        live.refuse_during_deployment(pool.name)
+        raise RefusedChangeError(f"pool {pool.name} has had no deployment to go back from; name the addresses")
+    return record.former
 
 
 def _why_not(pool: Pool) -> str:

@@ -8,14 +8,13 @@ until one of these events:
 - The file gets a backend with the same name.
 - Its pool is removed, or gets settings that do not allow this backend.
 
-A finished deployment leaves added backends, and hides the file's backends that it has replaced. Both go by address, so
-that no other edit of the file brings back a stopped server. The file applies again when it lists other regular backends
-and none of the replaced ones.
+A finished deployment leaves a record (`deployed`). `carried_to` derives added and replaced backends from it. They are
+saved too, because older releases know only them.
 
 This module only decides: `applied_live_changes` applies the changes and saves them.
 """
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Annotated, Literal, Protocol
 
 import msgspec
@@ -27,6 +26,7 @@ from balancer.config import model
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import NO_RENAMES, Address, Renames, address_of, servers_of
 from balancer.config.schema.scalars import shown
+from balancer.daemon.saved_state.deployed import Deployed, addresses_of, follow_pools, named_by, regular
 from balancer.daemon.saved_state.deployment import Deployment, names_of
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
@@ -50,6 +50,7 @@ class LiveChange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     written: bool = False  # the backend does not come from the `backends_from` that its pool has
     expires: float | None = None  # a Unix time, while the backend is absent
     replaced: bool = False  # by a deployment; it is also `drained`, which older releases understand
+    deployed: bool = False  # it has a weight only because it was deployed
 
     def has_expired(self, now: float) -> bool:
         return self.expires is not None and now >= self.expires
@@ -66,6 +67,7 @@ class _Saved(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     changes: tuple[LiveChange, ...]
     added: tuple[AddedBackend, ...]
     deployments: tuple[Deployment, ...] = ()
+    deployed: tuple[Deployed, ...] = ()
 
 
 class LiveChanges:
@@ -81,10 +83,12 @@ class LiveChanges:
         changes: Iterable[LiveChange] = (),
         added: Iterable[AddedBackend] = (),
         deployments: Iterable[Deployment] = (),
+        deployed: Iterable[Deployed] = (),
     ) -> None:
         self._changes: dict[_Key, LiveChange] = {(change.pool, change.entry.name): change for change in changes}
         self._added: dict[_Key, AddedBackend] = {(one.pool, one.entry.name): one for one in added}
         self.deployments = {each.pool: each for each in deployments}
+        self.deployed = {each.pool: each for each in deployed}
         self._in_effect = self._changes | dict(self._overlay())
 
     def _overlay(self) -> Iterator[tuple[_Key, LiveChange]]:
@@ -99,7 +103,7 @@ class LiveChanges:
                 )
 
     def __len__(self) -> int:
-        return len(self._changes) + len(self._added) + len(self.deployments)
+        return len(self._changes) + len(self._added) + len(self.deployments) + len(self.deployed)
 
     # ---- the settings of one backend
 
@@ -134,6 +138,13 @@ class LiveChanges:
         deployment = self.deployments.get(pool)
         is_unwritten = deployment is not None and name not in names_of(deployment.written)
         return "api" if is_unwritten or (pool, name) in self._added else "file"
+
+    def is_deployed(self, pool: str, name: str) -> bool:
+        deployment = self.deployments.get(pool)
+        if deployment is not None and name in names_of(deployment.new):
+            return True
+        origin = self._added.get((pool, name)) or self._changes.get((pool, name))
+        return origin is not None and origin.deployed
 
     def deployment(self, pool: str) -> str:
         return str(self.deployments.get(pool, ""))
@@ -188,7 +199,7 @@ class LiveChanges:
         )
         others = [other for key, other in self._changes.items() if key != (pool, name)]
         kept = [change] if change.drained or addresses or change.weight is not None else []
-        return LiveChanges([*others, *kept], self._added.values(), self.deployments.values())
+        return LiveChanges([*others, *kept], self._added.values(), self.deployments.values(), self.deployed.values())
 
     def with_backend(self, file: model.Config, pool: str, entry: model.Backend) -> "LiveChanges":
         """Add a backend. O(backends). Raises UnknownBackendError and RefusedChangeError."""
@@ -200,7 +211,7 @@ class LiveChanges:
         if unfit:
             raise RefusedChangeError(unfit)
         added = [*self._added.values(), AddedBackend(pool=pool, entry=entry)]
-        return LiveChanges(self._changes.values(), added, self.deployments.values())
+        return LiveChanges(self._changes.values(), added, self.deployments.values(), self.deployed.values())
 
     def without_backend(self, file: model.Config, pool: str, name: str) -> "LiveChanges":
         """Remove an added backend. O(backends). Raises UnknownBackendError and RefusedChangeError."""
@@ -210,7 +221,14 @@ class LiveChanges:
             raise RefusedChangeError(f"{shown(name)} is a backend of the file; drain it, or remove it there and reload")
         changes = [change for key, change in self._changes.items() if key != (pool, name)]
         added = [one for key, one in self._added.items() if key != (pool, name)]
-        return LiveChanges(changes, added, self.deployments.values())
+        records = dict(self.deployed)
+        if self._added[pool, name].deployed:
+            address = address_of(self._added[pool, name].entry)
+            left = tuple(entry for entry in records[pool].backends if address_of(entry) != address)
+            if not left:
+                raise RefusedChangeError(f"{shown(name)} is the last deployed backend; deploy others in its place")
+            records[pool] = msgspec.structs.replace(records[pool], backends=left)
+        return LiveChanges(changes, added, self.deployments.values(), records.values())
 
     # ---- deployments
 
@@ -220,36 +238,40 @@ class LiveChanges:
 
     def with_deployment(self, pool: str, deployment: Deployment | None) -> "LiveChanges":
         deployments = {**self.deployments, pool: deployment}
-        return LiveChanges(self._changes.values(), self._added.values(), filter(None, deployments.values()))
+        return LiveChanges(
+            self._changes.values(), self._added.values(), filter(None, deployments.values()), self.deployed.values()
+        )
 
-    def with_result_of(self, deployment: Deployment) -> "LiveChanges":
-        """Finish a deployment. The result depends only on the file and the new backends, so nothing piles up."""
+    def with_result_of(self, deployment: Deployment, file: Sequence[model.Pool] = ()) -> "LiveChanges":
+        """Finish a deployment. `file` has the pools that are on disk. Call `carried_to` next."""
         pool = deployment.pool
         moved = {(pool, name) for name in names_of(deployment.old + deployment.new)}
         changes = [change for key, change in self._changes.items() if key not in moved]
-        changes += [_replaced(pool, entry) for entry in deployment.old if entry in deployment.written]
-        changes += [LiveChange(pool=pool, entry=entry, weight=1) for entry in deployment.new if not entry.weight]
-        unwritten = [entry for entry in deployment.new if entry not in deployment.written]
-        added = [one for key, one in self._added.items() if key not in moved]
-        added += [AddedBackend(pool=pool, entry=entry, deployed=True) for entry in unwritten]
-        return LiveChanges(changes, added, self.deployments.values()).with_deployment(pool, None)
+        added = [one for one in self._added.values() if one.pool != pool or one.entry.backup]
+        records = [*self.deployed.values(), deployment.result(self.deployed.get(pool), file)]
+        return LiveChanges(changes, added, self.deployments.values(), records).with_deployment(pool, None)
 
-    def _replaced_in(self, pools: dict[str, model.Pool], renames: Renames) -> tuple[list[LiveChange], set[str]]:
-        """Return the backends that stay replaced, and the pools in which the file overrules a finished deployment."""
-        addresses: dict[str, set[Address]] = {}
-        for change in self._changes.values():
-            if change.replaced:
-                addresses.setdefault(renames.pools.get(change.pool, change.pool), set()).add(address_of(change.entry))
-        with_added = {renames.pools.get(one.pool, one.pool) for one in self._added.values() if not one.entry.backup}
-        replaced, rewritten = [], set()
-        for pool in sorted(addresses.keys() & pools.keys()):
-            regular = [entry for entry in pools[pool].backends if not entry.backup]
-            stopped = [_replaced(pool, entry) for entry in regular if address_of(entry) in addresses[pool]]
-            if pool in with_added or len(stopped) < len(regular):  # otherwise the pool would be empty
-                replaced += stopped
-            if regular and not stopped:
-                rewritten.add(pool)
-        return replaced, rewritten
+    def reviewed(self, file: model.Config, answering: Mapping[str, Collection[Address]]) -> "LiveChanges":
+        """Let a file that was just read take over from deployments. Call `carried_to` before and afterwards."""
+        records = dict(self.deployed)
+        for pool in file.pools:
+            if pool.name in records and pool.name not in self.deployments:
+                records[pool.name] = records[pool.name].reviewed(pool, answering.get(pool.name, ()))
+        return LiveChanges(self._changes.values(), self._added.values(), self.deployments.values(), records.values())
+
+    def _records_of_older_releases(self, pools: Mapping[str, model.Pool]) -> Iterator[Deployed]:
+        """These have saved only the added and the replaced backends."""
+        added = [one for one in self._added.values() if one.deployed]
+        replaced = [one for one in self._changes.values() if one.replaced]
+        for name in sorted(({one.pool for one in added} | {one.pool for one in replaced}) - self.deployed.keys()):
+            former = tuple(one.entry for one in replaced if one.pool == name)
+            written = regular(pools[name].backends) if name in pools else former
+            kept = tuple(entry for entry in written if address_of(entry) not in addresses_of(former))
+            if former and kept == written:  # the file was rewritten since
+                written, kept = former, ()
+            if backends := kept + tuple(one.entry for one in added if one.pool == name):
+                named = named_by(model.Pool(name=name, backends=written))
+                yield Deployed(pool=name, backends=backends, file=named, former=former)
 
     # ---- reloads
 
@@ -260,38 +282,57 @@ class LiveChanges:
 
         `now` is the Unix time.
         """
-        entries = {(pool.name, backend.name): backend for pool in file.pools for backend in pool.backends}
         pools = {pool.name: pool for pool in file.pools}
-        ended: list[str] = []
-        replaced, rewritten = self._replaced_in(pools, renames)
-        added = {}
+        records = [*self.deployed.values(), *self._records_of_older_releases(pools)]
+        live = LiveChanges(self._changes.values(), self._added.values(), self.deployments.values(), records)
+        ended = []
+        for name, deployment in self.deployments.items():
+            if name not in pools or not _may_continue(deployment, pools[name]):
+                ended.append(f"pool {name}: the file has changed the pool, so its unfinished deployment ends")
+                # At 100 %, the old servers may be stopped already.
+                live = (
+                    live.with_result_of(deployment) if deployment.percent == 100 else live.with_deployment(name, None)
+                )
+        kept, others_ended = live._carried(pools, renames, now)
+        return kept, ended + others_ended
+
+    def _carried(self, pools: dict[str, model.Pool], renames: Renames, now: float) -> "tuple[LiveChanges, list[str]]":
+        entries = {(pool.name, backend.name): backend for pool in pools.values() for backend in pool.backends}
+        records = follow_pools(self.deployed, pools, renames.pools)
+        in_use = [(each, pools[each.pool]) for each in records if _applies(each, pools.get(each.pool))]
+        added = {
+            (pool.name, entry.name): AddedBackend(pool=pool.name, entry=entry, deployed=True)
+            for record, pool in in_use
+            for entry in record.missing_in(pool)
+        }
+        deployed = {address_of(one.entry) for one in added.values()}
+        ended = []
         for key, one in self._added.items():
-            pool = renames.pools.get(one.pool, one.pool)
-            if (pool, one.entry.name) in entries:
+            name = renames.pools.get(one.pool, one.pool)
+            if one.deployed:
+                if name in pools and address_of(one.entry) not in deployed:
+                    ended.append(f"{_named(key)}: the backends of the file take the place of this deployed one")
+            elif (name, one.entry.name) in entries:
                 ended.append(f"{_named(key)}: the file now has this backend, so the added one ends")
-            elif pool not in pools:
+            elif name not in pools:
                 ended.append(f"{_named(key)}: this added backend ends with its pool")
-            elif one.deployed and (pool in rewritten or address_of(one.entry) in map(address_of, pools[pool].backends)):
-                ended.append(f"{_named(key)}: the backends of the file take the place of this deployed one")
-            elif unfit := why_unfit(one.entry, pools[pool]):
+            elif unfit := why_unfit(one.entry, pools[name]):
                 ended.append(f"{_named(key)}: this added backend ends: {unfit}")
             else:
-                added[pool, one.entry.name] = msgspec.structs.replace(one, pool=pool)
-                entries[pool, one.entry.name] = one.entry
+                added[name, one.entry.name] = msgspec.structs.replace(one, pool=name)
+        entries |= {key: one.entry for key, one in added.items()}
         changes, changes_ended = self._changes_for(pools, entries, renames, now)
-        deployments = []
-        for pool, deployment in self.deployments.items():
-            if pool in pools and _may_continue(deployment, pools[pool]):
-                deployments.append(deployment)
-            else:
-                ended.append(f"pool {pool}: the file has changed the pool, so its unfinished deployment ends")
-        return LiveChanges(changes + replaced, added.values(), deployments), ended + changes_ended
+        derived = [change for record, pool in in_use for change in _overruled(record, pool)]
+        # Later changes win: an operator can drain a deployed backend, but a replaced one stays out.
+        changes = [*derived, *changes, *(change for change in derived if change.replaced)]
+        return LiveChanges(changes, added.values(), self.deployments.values(), records), ended + changes_ended
 
     def of_pools(self, pools: Collection[str]) -> "LiveChanges":
         return LiveChanges(
             (one for one in self._changes.values() if one.pool in pools),
             (one for one in self._added.values() if one.pool in pools),
             (one for one in self.deployments.values() if one.pool in pools),
+            (one for one in self.deployed.values() if one.pool in pools),
         )
 
     def carried_to_pools(self, part: model.Config, now: float) -> "tuple[LiveChanges, list[str]]":
@@ -306,6 +347,7 @@ class LiveChanges:
             [*(one for one in changes if one.pool not in pools), *kept._changes.values()],
             [*(one for one in added if one.pool not in pools), *kept._added.values()],
             [*(one for one in self.deployments.values() if one.pool not in pools), *kept.deployments.values()],
+            (self.deployed | kept.deployed).values(),
         ), ended
 
     def _changes_for(
@@ -317,7 +359,7 @@ class LiveChanges:
         added: dict[Address, list[_Key]] = {}
         for key in sorted(renames.added & entries.keys()):
             added.setdefault(address_of(entries[key]), []).append(key)
-        changes = {key: change for key, change in self._changes.items() if not change.replaced}
+        changes = {key: change for key, change in self._changes.items() if not (change.replaced or change.deployed)}
         present = {key: change for key, change in changes.items() if change.expires is None}
         kept = {key: change for key, change in present.items() if entries.get(key) == change.entry}
         lost = [(key, change) for key, change in changes.items() if key not in kept]
@@ -386,15 +428,16 @@ class LiveChanges:
                     f"{_named(now)}: the cluster knows only its old name, so this is now a setting of this balancer: "
                     f"{_described(changes[now])}"
                 )
-        return LiveChanges(changes.values(), self._added.values(), self.deployments.values()), texts
+        return LiveChanges(
+            changes.values(), self._added.values(), self.deployments.values(), self.deployed.values()
+        ), texts
 
     def apply(self, file: model.Config) -> model.Config:
         """Return `file` with the added backends and the deployments, and without the replaced backends.
 
         Skip an added backend if the file already has its name. O(backends).
         """
-        by_pool: dict[str, list[model.Backend]] = {pool: [] for pool in self.deployments}
-        by_pool |= {change.pool: [] for change in self._changes.values() if change.replaced}
+        by_pool: dict[str, list[model.Backend]] = {pool: [] for pool in (*self.deployments, *self.deployed)}
         for one in self._added.values():
             by_pool.setdefault(one.pool, []).append(one.entry)
         if not by_pool:
@@ -409,8 +452,12 @@ class LiveChanges:
     def _in_use(self, pool: model.Pool, added: list[model.Backend]) -> model.Pool:
         changes = ((entry, self._changes.get((pool.name, entry.name))) for entry in _extended(pool, added).backends)
         backends = tuple(entry for entry, change in changes if change is None or not change.replaced)
-        pool = msgspec.structs.replace(pool, backends=backends)
+        version = self.deployed[pool.name].version if pool.name in self.deployed else ""
+        pool = msgspec.structs.replace(pool, backends=backends, version=version)
         return self.deployments[pool.name].applied_to(pool) if pool.name in self.deployments else pool
+
+    def warnings(self) -> list[str]:
+        return [f"pool {record.pool}: {record.warning()}" for record in self.deployed.values() if record.silent]
 
     def words(self, now: float = 0.0) -> Iterator[str]:
         """Yield one line of text for each live change. The line describes the difference from the file."""
@@ -433,6 +480,7 @@ class LiveChanges:
             changes=tuple(self._changes.values()),
             added=tuple(self._added.values()),
             deployments=tuple(self.deployments.values()),
+            deployed=tuple(self.deployed.values()),
         )
         return msgspec.json.encode(saved) + b"\n"
 
@@ -445,7 +493,7 @@ class LiveChanges:
         entries = [*(change.entry for change in saved.changes), *(one.entry for one in saved.added)]
         if not all(0 <= entry.weight <= WEIGHT_MAX for entry in entries):
             raise UnreadableJsonError(f"a weight is not within 0 to {WEIGHT_MAX}")
-        return cls(saved.changes, saved.added, saved.deployments)
+        return cls(saved.changes, saved.added, saved.deployments, saved.deployed)
 
     def _entry(self, file: model.Config, pool: str, name: str) -> model.Backend:
         """Return the entry of a backend in the file, or else the entry of the added backend with this name."""
@@ -507,6 +555,9 @@ class Layers:
         source = self._here.source(pool, name)
         return "container" if source == "file" and pool.endswith(SUFFIX) else source
 
+    def is_deployed(self, pool: str, name: str) -> bool:
+        return self._here.is_deployed(pool, name)
+
     def deployment(self, pool: str) -> str:
         return self._here.deployment(pool)
 
@@ -536,13 +587,24 @@ def _pool_of(file: model.Config, name: str) -> model.Pool:
     raise UnknownBackendError(name, None, [pool.name for pool in file.pools])
 
 
-def _replaced(pool: str, entry: model.Backend) -> LiveChange:
-    return LiveChange(pool=pool, entry=entry, drained=True, replaced=True)
+def _applies(record: Deployed, pool: model.Pool | None) -> bool:
+    if pool is None or pool.backends_from is not None:
+        return False
+    return record.in_use and not any(why_unfit(entry, pool) for entry in record.backends)
+
+
+def _overruled(record: Deployed, pool: model.Pool) -> Iterator[LiveChange]:
+    deployed = addresses_of(record.backends)
+    for entry in regular(pool.backends):
+        if address_of(entry) not in deployed:
+            yield LiveChange(pool=pool.name, entry=entry, drained=True, replaced=True)
+        elif not entry.weight:
+            yield LiveChange(pool=pool.name, entry=entry, weight=1, deployed=True)
 
 
 def _may_continue(deployment: Deployment, pool: model.Pool) -> bool:
     is_unfit = any(why_unfit(entry, pool) for entry in deployment.new + deployment.old + deployment.kept)
-    return pool.backends == deployment.written and pool.backends_from is None and not is_unfit
+    return regular(pool.backends) == regular(deployment.written) and pool.backends_from is None and not is_unfit
 
 
 def _may_return(change: LiveChange, pool: model.Pool | None) -> bool:

@@ -36,11 +36,11 @@ def decode(data: bytes, kind: type[T], version: int) -> T:
         raise UnreadableJsonError(str(error)) from None
 
 
-def replace_file(path: Path, data: bytes | None, mode: int = 0o666) -> None:
+def replace_file(path: Path, data: bytes | None, mode: int = 0o666, *, durable: bool = False) -> None:
     """Replace the content of the file at `path` with `data`. If `data` is None, delete the file. Raises OSError."""
     if data is None:
         path.unlink(missing_ok=True)
         return
-    # A wait for the disk would delay changes of backends. The daemon can start without these files.
-    with replacing(path, durable=False, mode=mode, temporary=path.with_suffix(".new")) as file:
+    # A wait for the disk would delay changes of backends. The daemon can start without most of these files.
+    with replacing(path, durable=durable, mode=mode, temporary=path.with_suffix(".new")) as file:
         file.write(data)

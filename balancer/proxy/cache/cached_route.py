@@ -48,7 +48,9 @@ class CachedRoute:
 
     def serve(self, exchange: "Exchange", destination: "Destination") -> None:
         """Like `begin`, for a request to `destination`."""
-        key = self._key(exchange)
+        if destination.pool.versions is not None:
+            destination = exchange.with_version(destination)
+        key = self._key(exchange, destination)
         head, logins = exchange.head, exchange.downstream.logins
         # After a login with NTLM, the requests of a connection have no Authorization.
         if not key or head.rare.login or (logins is not None and logins.backend(destination.pool.name) is not None):
@@ -69,9 +71,12 @@ class CachedRoute:
         else:
             Lookup(exchange, self, destination, key).begin(entry)
 
-    def _key(self, exchange: "Exchange") -> bytes:
+    def _key(self, exchange: "Exchange", destination: "Destination") -> bytes:
         head, keys = exchange.head, self.rules.keys
         key = keys.key(head, exchange.downstream.view(head), exchange.values() if keys.needs_values else None)
+        version = destination.pool.cache_key if destination.side is None else destination.side.cache_key
+        if version and key:
+            key += version
         return key + exchange.decided.digest() if exchange.decided is not None and key else key
 
     def send_hit(self, exchange: "Exchange", entry: Entry, result: Result, now: float) -> None:
@@ -98,7 +103,7 @@ class CachedRoute:
         if exchange.cached is self.results.passed:
             reason = cache_status.MISS
             if request.method == b"GET" and destination is not None and not destination.is_fallback:
-                self._learn(exchange, head)
+                self._learn(exchange, destination, head)
         elif request.method == b"GET" or request.method == b"HEAD":
             reason = cache_status.BYPASS
         else:
@@ -108,11 +113,11 @@ class CachedRoute:
         head.hide_lines(ONLY_FOR_CACHE)
         head.add_lines(cache_status.forwarded(reason))
 
-    def _learn(self, exchange: "Exchange", head: ResponseHead) -> None:
+    def _learn(self, exchange: "Exchange", destination: "Destination", head: ResponseHead) -> None:
         """Use this response to decide whether the next request for the same key also goes directly to the pool."""
         if head.status in (304, 416) or passing.is_passing_error(head.status):
             return
-        server, key, now, whole = exchange.server, self._key(exchange), monotonic(), head
+        server, key, now, whole = exchange.server, self._key(exchange, destination), monotonic(), head
         if head.status == 206:
             whole = ResponseHead(head.raw, 200, head.line_end, STATUS_LINE[200][:-2])
             whole.cuts, whole.names_file = head.cuts, head.names_file
@@ -121,8 +126,8 @@ class CachedRoute:
             passing.begin(server.cache, key, head.status)
             return
         passing.end(server.cache, key)
-        if exchange.head.field(b"range") and exchange.destination is not None:
-            refresh(exchange, self, exchange.destination, key, None)
+        if exchange.head.field(b"range"):
+            refresh(exchange, self, destination, key, None)
 
 
 def _with_urls(exchange: "Exchange", head: ResponseHead) -> bytes:

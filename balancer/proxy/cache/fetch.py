@@ -178,6 +178,8 @@ class Fetch(Requester):
     def _decide(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
         status, now = head.status, monotonic()
         at_home, stale = self.destination is self._home, self._stale  # a fallback pool serves different content
+        if self._home.side is not None and not self._home.side.has(self.attempt.backend):
+            at_home = False  # so does the other version of a deployment
         if (status in ERRORS or not at_home) and self._cache.covers_error(stale, now):
             self.dispatch.drop_response(status, now)
             self.status = status

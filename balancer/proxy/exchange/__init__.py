@@ -8,6 +8,7 @@ the backend.
   TCP.
 - `local_replies` are responses of the balancer itself. `refusals` logs why requests were refused.
 - Filters of responses: `late_fields`, `session_fields`, and for compression `encoded_response` and `encoded_body`.
+- `visitor_version` keeps a visitor with one version during a deployment.
 - `named_files` and `redirect_loops` examine special responses of backends.
 - `report` counts and logs exchanges that have ended. `recorder` makes their records for `balancer why` and traces, and
   `tracer` chooses the traced ones.

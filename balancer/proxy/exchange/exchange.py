@@ -47,6 +47,7 @@ from balancer.proxy.exchange.report import report
 from balancer.proxy.exchange.route_plan import SAFE, Passage
 from balancer.proxy.exchange.session_fields import add_session_code
 from balancer.proxy.exchange.tunnel import Tunnel
+from balancer.proxy.exchange.visitor_version import choose_version
 from balancer.proxy.upstream.buffered_upload import EXPECT
 from balancer.proxy.upstream.connections.login_connections import asks_for_login
 from balancer.proxy.upstream.mirror import MirrorCopy, MirrorPlan, can_be_copied
@@ -301,6 +302,8 @@ class Exchange(BaseExchange):
         assert route is not None
         if route.carries_calls and self.call is None and grpc.is_connect_stream(head):
             destination = destination.with_call_timeouts()
+        if destination.pool.versions is not None:
+            destination = self.with_version(destination)
         self.destination = destination
         if head.rare is not PLAIN and self._answers_itself(route):
             return
@@ -323,6 +326,18 @@ class Exchange(BaseExchange):
             else:
                 request.replace_lines(EXPECT)  # `hold_body` has met it
         self.dispatch.start(destination, request, now)
+
+    def with_version(self, destination: "Destination") -> "Destination":
+        """During a deployment, narrow `destination` to the version of this visitor."""
+        pool = destination.pool
+        if pool.versions is None or destination.side is not None:
+            return destination
+        secure = self.downstream.view(self.head).scheme == b"https"
+        side, change = choose_version(self, pool.versions, pool.affinity, secure=secure)
+        if change is not None:
+            self.change_fields(change)  # for edits that only the response selects
+            self.edits = change(self.edits)
+        return destination.at(side)
 
     def _answers_itself(self, route: "RoutePlan") -> bool:
         """Answer a request that no backend may get because of a rare header field. Return whether it was answered."""

@@ -31,6 +31,8 @@ def add_session_code(exchange: "Exchange", status: int) -> None:
     affinity = None if destination is None else destination.pool.affinity
     if affinity is None or backend is None:
         return
+    if destination is not None and destination.side is not None and destination.side.is_lender:
+        return  # a lent file begins no session at the other version
     codes = affinity.codes
     request = exchange.head
     edits = exchange.edits

@@ -10,6 +10,7 @@ settings. `picker` finds the backends for a dispatch, and `replay` keeps its req
 - Other requesters: `hedge` sends a copy of a late request, and `own_request` asks a login service.
 - Before the pick: `buffered_upload` collects a body in a `body_buffer`. `affinity` finds the backend of a client,
   also by its `session_codes`, which travel in `session_cookies` or in a `session_header`.
+  `versions` has the two sides of a pool during a deployment.
   `wait_queue` has the requests that wait for a free backend, ordered by their `queue_keys`.
 - `accounting` tells the pool about each attempt. `judging` decides what it shows about its backend, and
   `outcome_reports` informs the supervisor. `stopwatch` informs the strategy, `backend_counters` and `long_responses`

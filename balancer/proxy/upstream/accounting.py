@@ -36,6 +36,7 @@ class Account(Waiter):
     - `trial`: its result decides whether the backend is used again.
     - `excused`: its result says nothing about the backend.
     - `is_retry`: its request has had an earlier attempt.
+    - `is_endless`: its response is a stream of messages, which a client opens again when it ends.
     - `keeps_place`: it has left, but keeps its place under `max_connections` for a resend to the same backend.
     """
 
@@ -49,6 +50,7 @@ class Account(Waiter):
         "_stopwatch",
         "_streams",
         "excused",
+        "is_endless",
         "is_retry",
         "keeps_place",
         "running",
@@ -62,6 +64,7 @@ class Account(Waiter):
         super().__init__()
         self._reports = reports
         self.running = self.trial = self.excused = self.is_retry = self.keeps_place = False
+        self.is_endless = False
         self._answering = False  # `backend.answering` counts this attempt
         self._answered_at = 0.0
         self._is_counted = False  # the response is a long one, which is already in the metrics
@@ -92,7 +95,7 @@ class Account(Waiter):
         state, backend = self._state, self._backend
         self.running = False
         if self._answering:
-            self._answering = False
+            self._answering = self.is_endless = False
             backend.answering -= 1
             if self._streams is not None:
                 self._streams.own[backend.slot] -= 1
@@ -189,6 +192,7 @@ class Account(Waiter):
 
     def note_stream(self, now: float) -> None:
         """The response is a stream, so later requests for its page are neither limited nor a sign of silence."""
+        self.is_endless = self._answering
         self._state.limiter.streams(self.method, self.target, now)
 
     def count_long(self, status: int, seconds: float, answered_at: float) -> None:

@@ -37,6 +37,7 @@ from balancer.errors import (
     UPSTREAM_TRUNCATED,
     Outcome,
     Retryable,
+    Source,
 )
 from balancer.health.retry import IDEMPOTENT
 from balancer.protocols import grpc
@@ -624,6 +625,8 @@ class Attempt(ResponseReceiver):
                 account.excuse()
         elif not status and outcome in WASTED and (self.requester.call is None or self._is_unary()):
             self._note_waste(now)
+        if self._pool.versions is not None:
+            self._count_for_verdict(outcome, status)
         self.latency = latency = now - self.started
         account.settle(outcome, status, latency, self.first_byte_s, now)
         account.leave(outcome, latency, self.first_byte_s, now)
@@ -633,6 +636,14 @@ class Attempt(ResponseReceiver):
                 self._to_wake = queue
             else:
                 queue.wake(now)
+
+    def _count_for_verdict(self, outcome: Outcome, status: int) -> None:
+        destination = self.requester.destination
+        side = None if destination is None else destination.side
+        if destination is None or side is None or not side.has(self.backend) or self.account.keeps_place:
+            return
+        if (status or outcome.source is Source.UPSTREAM) and (side.is_lender or not self.account.is_retry):
+            side.count(self._context.registry, destination.route, self.requester.head, status)
 
     def _note_waste(self, now: float) -> None:
         pool = self._pool

@@ -543,6 +543,8 @@ class Dispatch:
             return False
         if hedge is not None and hedge.is_passing:
             return False
+        if status == 404 and destination.side is not None and self._borrows(destination, now):
+            return True
         in_backoff = self.back_off(head, now)
         if hedge is not None and hedge.takes_error(head, content, last, trailers):
             return True
@@ -572,6 +574,22 @@ class Dispatch:
                 requester.on_error(POOL_DOWN, "", 0)
         elif action.backend is not None:
             self._retry(action, now)
+        attempt.wake_queue(now)
+        return True
+
+    def _borrows(self, destination: Destination, now: float) -> bool:
+        """During a deployment, drop a 404, and ask the other version. Return False if that is not possible."""
+        side = destination.side
+        attempt = self.attempt
+        if side is None or not side.has(attempt.backend) or self.replay.request is None or self.hedge is not None:
+            return False
+        lender = side.claim_lender(self.requester.head, self._context.rng) if attempt.running else None
+        if lender is None:
+            return False
+        self.state = IDLE
+        attempt.drop(404, now)
+        self.requester.redirect(destination.at(side.lender()))
+        self._retry(Retry(lender, "status_404", "the other version of the deployment may have it"), now)
         attempt.wake_queue(now)
         return True
 

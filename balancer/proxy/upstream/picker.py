@@ -64,7 +64,8 @@ class Picker:
         if state.is_limited and self.is_under_limit(now):
             state.limiter.arrived()
         queue = pool.queue
-        is_usual = not again and pool.affinity is None and self._attempt.requester.logins() is None
+        is_usual = not again and pool.affinity is None and pool.versions is None
+        is_usual = is_usual and self._attempt.requester.logins() is None
         if is_usual and takes_any_backend(state) and (queue is None or not queue.is_busy(now)):
             key = None if pool.times is None else self.stream_key(pool, now)
             backend = state.pick(now, key, NONE, self._context.rng)
@@ -151,6 +152,7 @@ class Picker:
             homes=homes,
             client=partial(client_key, requester.values) if homes else None,
             login=self._login_backend(pool),
+            avoid=NONE if destination is None or destination.side is None else destination.side.others(),
         )
 
     def stream_key(self, pool: PoolPlan, now: float) -> bytes | None:

@@ -21,6 +21,7 @@ from balancer.protocols.http1.message import CHUNKED
 from balancer.proxy.upstream.affinity import Affinity
 from balancer.proxy.upstream.queue_keys import key_text
 from balancer.proxy.upstream.request import BackendRequest
+from balancer.proxy.upstream.versions import Side, Versions
 from balancer.telemetry.cells import Cells
 
 if TYPE_CHECKING:
@@ -69,6 +70,7 @@ class PoolPlan:
     - `stores_bodies` means that bodies are collected because of `buffer_max` or `is_fastcgi`.
     - `reports_clients` means that connections to the backends begin with the address of the client (PROXY protocol).
     - `affinity` is None if any backend may serve any request.
+    - `versions` is None unless a deployment is under way. `cache_key` identifies the last finished one.
     - `times` is None unless the strategy learns from response times. `hedge` is the pool's `hedge` setting.
     - `watches_times` means that the pool has `times` or `hedge`.
     - `fair_by` is None if requests wait in the order of their arrival.
@@ -82,6 +84,7 @@ class PoolPlan:
         "backoff_max",
         "backoffs",
         "buffer_max",
+        "cache_key",
         "checks_grpc",
         "fair_by",
         "hedge",
@@ -99,6 +102,7 @@ class PoolPlan:
         "timeouts",
         "times",
         "tunnel_idle",
+        "versions",
         "watches_times",
     )
 
@@ -109,6 +113,8 @@ class PoolPlan:
         self.name = pool.name
         self.affinity = affinity
         self.state = state
+        self.cache_key = pool.version.encode()
+        self.versions = None if pool.rollout is None else Versions(pool.rollout, self.cache_key, state)
         self.policy = PoolPolicy(pool, state)
         self.queue: WaitQueue | None = None  # set by `attach`
         self.backoffs: Backoffs | None = None
@@ -145,6 +151,7 @@ class Destination:
     - `repeatable` means that requests with any method may be repeated.
     - `call_timeouts` replace `timeouts` for calls of gRPC.
     - `priority` is None if all requests have the priority 0.
+    - `side` is the version for one request during a deployment.
     """
 
     __slots__ = (
@@ -158,6 +165,7 @@ class Destination:
         "repeatable",
         "requests",
         "route",
+        "side",
         "timeouts",
     )
 
@@ -175,6 +183,7 @@ class Destination:
         is_fallback: bool = False,
         repeatable: bool = False,
         priority: "Text | None" = None,
+        side: Side | None = None,
     ) -> None:
         self.pool: Final = pool
         self.timeouts: Final = timeouts
@@ -187,6 +196,23 @@ class Destination:
         self.is_fallback: Final = is_fallback
         self.repeatable: Final = repeatable
         self.priority: Final = priority
+        self.side: Final = side
+
+    def at(self, side: Side) -> "Destination":
+        """Return this destination for one version. It has no hedges, because the other version could win them."""
+        return Destination(
+            self.pool,
+            self.timeouts,
+            self.requests,
+            self.log_head,
+            route=self.route,
+            call_timeouts=self.call_timeouts,
+            fallback=self.fallback,
+            is_fallback=self.is_fallback,
+            repeatable=self.repeatable,
+            priority=self.priority,
+            side=side,
+        )
 
     def with_call_timeouts(self) -> "Destination":
         """Return this destination for a stream that is no call of gRPC, but may be as quiet."""
@@ -201,6 +227,7 @@ class Destination:
             is_fallback=self.is_fallback,
             repeatable=self.repeatable,
             priority=self.priority,
+            side=self.side,
         )
 
 

@@ -49,7 +49,7 @@ class SessionCookies(SessionCodes):
             self._application = _ApplicationCookie(settings.application_cookie.encode("ascii"))
 
     def _codes_in(self, head: RequestHead) -> list[bytes]:
-        return _values(head, self._name)
+        return cookie_values(head, self._name)
 
     def needs_change(self, sent: bytes, backend: BackendState) -> bool:
         """Whether the response of `backend` may have to set a cookie. `sent` is the client's valid code, or b""."""
@@ -101,7 +101,7 @@ class SessionCookies(SessionCodes):
         # A 304 sets no cookie, because a cache adds the fields of a 304 to the response that it has stored (RFC
         # 9111 section 4.3.4). An error sets no cookie, because another backend may give this client a good
         # response.
-        unfit = status == 304 or status >= 500 or (_PUBLIC.search(lines) and not is_private(lines))
+        unfit = status == 304 or status >= 500 or is_for_shared_caches(lines)
         if unfit and not _SETS_COOKIE.search(lines):
             return lines
         return as_private(lines) + b"\r\nSet-Cookie: " + self._name + code + attributes
@@ -131,13 +131,17 @@ class _ApplicationCookie:
     def is_replaced(self, head: RequestHead, lines: bytes) -> bool:
         """Whether a response gives the cookie a value that the request did not have."""
         found = self._set.findall(lines)
-        return bool(found) and found[-1][0].strip() not in _values(head, self._name)
+        return bool(found) and found[-1][0].strip() not in cookie_values(head, self._name)
 
     def is_in(self, head: RequestHead) -> bool:
-        return bool(_values(head, self._name))
+        return bool(cookie_values(head, self._name))
 
 
-def _values(head: RequestHead, name: bytes) -> list[bytes]:
+def is_for_shared_caches(lines: bytes) -> bool:
+    return _PUBLIC.search(lines) is not None and not is_private(lines)
+
+
+def cookie_values(head: RequestHead, name: bytes) -> list[bytes]:
     """Return the values of a cookie. `name` is its name with the `=`."""
     values = []
     for field in head.field(b"cookie"):

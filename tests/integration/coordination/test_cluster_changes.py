@@ -157,12 +157,15 @@ def follows_an_operator(three: Three, origins: Origins) -> None:
         assert served(daemon, 40) == {"a": 30, "b": 10}
 
 
-def test_a_deployment_changes_one_balancer_and_says_so(three: Three, origins: Origins) -> None:
+def test_a_deployment_changes_one_balancer_or_all(three: Three, origins: Origins) -> None:
     first, second, _ = three.daemons.values()
-    a, b = (f"127.0.0.1:{one.port}" for one in origins.origins.values())
-    assert "this balancer only" in done(first, "deploy", "web", b).partition("the traffic has moved")[2]
+    _, b = (f"127.0.0.1:{one.port}" for one in origins.origins.values())
+    assert "also deploy at n2, n3" in done(first, "deploy", "web", b).splitlines()[-1]
     assert (set(served(first)), set(served(second))) == ({"b"}, {"a", "b"})
-    done(first, "deploy", "web", a, b)
+    assert "you can stop a" in done(first, "deploy", "web", b, "--cluster", "--drain-timeout", "0")
+    assert [set(served(each)) for each in three.daemons.values()] == [{"b"}] * 3
+    done(first, "deploy", "web", "--back", "--cluster")
+    assert set(served(second)) == {"a", "b"}
     change(second, "a", weight=3, cluster=True)
     assert everywhere(three, weight=3), three.said()
     assert "in the whole cluster; end that first" in command(first, "deploy", "web", b).stdout

@@ -139,6 +139,7 @@ class BlueGreen:
 
     def deploy_until(self, stage: str) -> "subprocess.Popen[bytes]":
         """Start a command that stays at `stage`: for a server that is down, for a verdict, or for sessions."""
+        self.versions()  # these clients get sessions
         words = [f"127.0.0.1:{free_ports(1)[0]}" if stage == "start" else self.idle]
         words += ["--steps", stage] if stage.isdigit() else []
         command = [sys.executable, "-m", "balancer", "deploy", "app", *words, "--admin", self.daemon.admin]
@@ -154,8 +155,8 @@ class BlueGreen:
     def versions(self) -> set[str]:
         versions = set()
         with closing(http.client.HTTPConnection(*self.daemon.address("web"), timeout=60)) as client:
-            for _ in range(20):
-                client.request("POST", "/", b"")
+            for ticket in range(0, 100, 5):
+                client.request("POST", "/", b"", {"Cookie": f"balancer-version={ticket}"})
                 versions.add(client.getresponse().read().decode().strip())
         return versions
 

@@ -111,7 +111,7 @@ class VirtualDaemon:
         With `has_predecessor`, the workers wait for `let_accept`, and the daemon never becomes the only one. `inherits`
         is the runtime folder from which an upgrade takes the saved state.
         """
-        self._write(text)
+        self.write(text)
         loaded = loader_main.read(str(self._path))
         assert isinstance(loaded, GoodConfig), loaded
         config = loaded.config
@@ -152,11 +152,11 @@ class VirtualDaemon:
         parts.view.ready = True
 
     def reload(self, text: str) -> None:
-        self._write(text)
+        self.write(text)
         result = self.run(self.components.reloader.reload())
         assert result.ok, result
 
-    def _write(self, text: str) -> None:
+    def write(self, text: str) -> None:
         text = dedent(text)
         missing = [f"{key}: {value}" for key, value in _DEFAULTS.items() if not re.search(rf"(?m)^{key}:", text)]
         self._path.write_text("\n".join([text, *missing, ""]))

@@ -1,0 +1,134 @@
+"""Passes the orders of `balancer deploy --cluster` to other balancers, whose admin addresses are usually private.
+
+    /balancer/deploy/orders/NAME/ID  {"version": 1, "pool": "web", "order": "...", "sent": 1.7e9, "signature": "..."}
+    /balancer/deploy/answers/ID      {"version": 1, "status": 200, "body": "..."}
+
+The sender deletes both keys, and its lease does so if it dies.
+
+Invariant: a balancer with an admin token obeys only fresh orders that are signed with this token. So the right to write
+keys does not become the right to choose its backends.
+"""
+
+import asyncio
+import hmac
+import secrets
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from balancer.admin.changes import OutOfReachError
+from balancer.admin.deployments import Relayed
+from balancer.admin.tokens import Tokens
+from balancer.client.kv import modified_at, put
+from balancer.clock import wall
+from balancer.cluster.store.errors import CoordinationError
+from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse
+from balancer.daemon.cluster.link import ClusterLink, Reached
+from balancer.daemon.cluster.nodes import Nodes
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
+
+ORDERS: Final = "/balancer/deploy/orders/"
+ANSWERS: Final = "/balancer/deploy/answers/"
+VERSION: Final = 1
+ANSWER_WITHIN: Final = 25.0  # seconds; an order may probe servers and read the file
+FRESH: Final = 120.0  # seconds; clocks may differ by almost this much
+_LOOK_EVERY: Final = 0.05
+_CLEAN_UP_WITHIN: Final = 2.0
+
+
+class _Envelope(msgspec.Struct, frozen=True):
+    pool: str
+    order: str
+    sent: float
+    signature: str = ""
+    version: int = VERSION
+
+    def signed(self, key: bytes, token: str | None) -> "_Envelope":
+        content = msgspec.json.encode((key, self.pool, self.order, self.sent))
+        signature = hmac.digest(token.encode(), content, "sha256").hex() if token else ""
+        return msgspec.structs.replace(self, signature=signature)
+
+
+class OrderRelay:
+    """Call `connect` first."""
+
+    def __init__(self, link: ClusterLink, nodes: Nodes) -> None:
+        self._link = link
+        self._nodes = nodes
+        self._prefix = f"{ORDERS}{link.name}/"
+        self._arrived = asyncio.Event()
+
+    def connect(self, obey: Callable[[str, str], Awaitable[Relayed]], tokens: Callable[[], Awaitable[Tokens]]) -> None:
+        self._obey = obey
+        self._tokens = tokens
+
+    async def send(self, balancer: str, pool: str, order: str) -> Relayed:
+        """Raises OutOfReachError."""
+        lease = self._nodes.lease
+        if lease is None or balancer not in self._nodes.live:
+            raise OutOfReachError(f"balancer {balancer} is not reached through the cluster")
+        client = self._link.client
+        name = secrets.token_hex(8)
+        key = f"{ORDERS}{balancer}/{name}".encode()
+        envelope = _Envelope(pool, order, wall()).signed(key, (await self._tokens()).full)
+        try:
+            async with asyncio.timeout(ANSWER_WITHIN):
+                await client.put(key, msgspec.json.encode(envelope), lease=lease)
+                while (answer := await client.get(ANSWERS + name, serializable=True)) is None:
+                    await asyncio.sleep(_LOOK_EVERY)
+            return decode(answer.value, Relayed, VERSION)
+        except (TimeoutError, CoordinationError, UnreadableJsonError) as error:
+            reason = str(error) or "it may need `balancer upgrade`"
+            raise OutOfReachError(f"balancer {balancer} does not answer: {reason}") from None
+        finally:
+            with suppress(TimeoutError, CoordinationError):  # without a cluster, the lease ends and takes the keys
+                async with asyncio.timeout(_CLEAN_UP_WITHIN):
+                    await client.delete(key)
+                    await client.delete(ANSWERS + name)
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(
+                self._link.keep_following("deployments", self._prefix, read=self._read, apply=self._apply)
+            )
+            await self._arrived.wait()  # most clusters never have an order
+            tasks.create_task(self._link.keep("orders of deployments", self._answer_orders))
+
+    def _read(self, answer: RangeResponse) -> None:
+        if answer.kvs:
+            self._arrived.set()
+
+    def _apply(self, event: Event) -> None:
+        if event.type is not EventType.DELETE and event.kv.value:
+            self._arrived.set()
+
+    async def _answer_orders(self, reached: Reached) -> None:
+        """Orders are read again, because a watch may deliver one that its sender has given up long ago."""
+        client = self._link.client
+        while True:
+            self._arrived.clear()
+            orders = (await client.get_prefix(self._prefix)).kvs
+            reached()
+            for order in [each for each in orders if each.value]:
+                answer = msgspec.json.encode(await self._answer(order))
+                key = ANSWERS.encode() + order.key.rpartition(b"/")[2]
+                done = [put(key, answer, lease=order.lease), put(order.key, b"", lease=order.lease)]
+                await client.txn([modified_at(order.key, order.mod_revision)], then=done)
+            await self._arrived.wait()
+
+    async def _answer(self, order: KeyValue) -> Relayed:
+        try:
+            envelope = decode(order.value, _Envelope, VERSION)
+        except UnreadableJsonError as error:
+            return Relayed(400, str(error), "bad_body")
+        if token := (await self._tokens()).full:
+            is_signed = hmac.compare_digest(
+                envelope.signature.encode(), envelope.signed(order.key, token).signature.encode()
+            )
+            if not is_signed or abs(wall() - envelope.sent) > FRESH:
+                return Relayed(
+                    409, "--cluster needs the same admin token and the same time at all balancers", "refused"
+                )
+        return await self._obey(envelope.pool, envelope.order)

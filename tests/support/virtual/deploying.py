@@ -1,0 +1,70 @@
+"""Runs `balancer deploy` against a virtual daemon. Time passes while the command sleeps."""
+
+import json
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from balancer.cli import deploy, deploy_run, running_daemon
+from balancer.transport.api.http_message import Request
+from tests.support.virtual.daemon import Call, VirtualDaemon
+
+BLUE, GREEN, RED, SPARE = (f"10.0.0.{number}:80" for number in range(1, 5))
+
+
+def file(backends: str = BLUE, keys: str = "") -> str:
+    return f"log: {{access: off}}\npools: {{app: {{backends: [{backends}], {keys}}}}}"
+
+
+class Terminal:
+    """Runs the command. Meanwhile clients send `rate` requests per second, and `meanwhile` runs at each pause."""
+
+    def __init__(self, virtual: VirtualDaemon, patch: pytest.MonkeyPatch) -> None:
+        self.virtual = virtual
+        self.rate = 4
+        self.calls: list[Call] = []
+        self.events: list[dict[str, Any]] = []
+        self.meanwhile: Callable[[], object] = bool
+        patch.setattr(deploy_run, "sleep", self._sleep)
+        patch.setattr(running_daemon, "asyncio", SimpleNamespace(run=virtual.run))
+        patch.setattr(running_daemon.RunningDaemon, "_exchange", self.exchange)
+
+    async def exchange(self, method: str, path: str, body: bytes, timeout: float = 0) -> Any:
+        headers = {"host": "localhost", "content-type": "application/json"}
+        return await self.virtual.components.admin_api(Request(method, path, "1.1", headers, body))
+
+    def _sleep(self, seconds: float) -> None:
+        self.calls += self.virtual.traffic(self.rate, seconds, "/client")
+        self.meanwhile()
+
+    def deploy(self, *words: str, pools: str = "app") -> int:
+        arguments = [pools, *words, "--json", "--admin", "unix:/virtual"]
+        result = CliRunner().invoke(deploy.command, arguments, catch_exceptions=False)
+        self.events = [json.loads(line) for line in result.stdout.splitlines()]
+        return result.exit_code
+
+    def at(self, percent: int, action: Callable[[], object]) -> None:
+        def once() -> None:
+            if f" {percent} %" in self.pool()["deployment"]:
+                self.meanwhile = bool
+                action()
+
+        self.meanwhile = once
+
+    def said(self, text: str) -> bool:
+        return any(text in event["text"] for event in self.events)
+
+    def verdicts(self) -> list[str]:
+        return [event["verdict"] for event in self.events if "verdict" in event]
+
+    def pool(self) -> Any:
+        return self.virtual.admin("/api/v1/pools")["pools"][0]
+
+    def addresses(self) -> list[str]:
+        return [each["address"] for each in self.pool()["backends"]]
+
+    def differs(self) -> Any:
+        return self.virtual.admin("/api/v1/config")["differs"]

@@ -1,0 +1,74 @@
+"""What visitors get during the steps of a deployment."""
+
+from typing import Any
+
+import pytest
+
+from tests.support.virtual.backends import Reply
+from tests.support.virtual.daemon import VirtualDaemon
+from tests.support.virtual.deploying import BLUE, GREEN, file
+
+CACHED = "\nroutes: [{name: all, pool: app, cache: 1h}]"
+
+
+def order(virtual: VirtualDaemon, action: str, **details: Any) -> None:
+    virtual.admin("/api/v1/pools/app/deployment", "POST", {"action": action, "owner": "job", **details})
+
+
+def begin(virtual: VirtualDaemon, text: str) -> None:
+    """Each version answers with its name, and lacks the files of the other."""
+    virtual.backend(BLUE).reply = lambda asked: Reply(404 if "new" in asked.target else 200, body=b"old")
+    virtual.backend(GREEN).reply = lambda asked: Reply(404 if "old" in asked.target else 200, body=b"new")
+    virtual.start(text + "\nworkers: 2")
+    order(virtual, "begin", addresses=[GREEN])
+
+
+def visit(virtual: VirtualDaemon, jar: dict[str, str]) -> bytes:
+    response = virtual.ask("/", "Accept: text/html", *(f"Cookie: {each}" for each in jar.values()))
+    for name, value in response.fields:
+        if name.lower() == "set-cookie":
+            jar[value.partition("=")[0]] = value.partition(";")[0]
+    return response.body
+
+
+@pytest.mark.parametrize(
+    "text", [file(), file() + CACHED, file(keys="sticky: cookie")], ids=["plain", "cache", "sticky"]
+)
+def test_visitors_behind_one_address_move_only_forward_or_by_a_rollback(virtual: VirtualDaemon, text: str) -> None:
+    begin(virtual, text)
+    jars: list[dict[str, str]] = [{} for _ in range(16)]
+    before = [b"old"] * len(jars)
+    for percent in (30, 60):
+        order(virtual, "shift", percent=percent)
+        seen = [visit(virtual, jar) for jar in jars]
+        assert seen == [visit(virtual, jar) for jar in jars]
+        assert set(seen) == {b"old", b"new"}
+        assert (b"new", b"old") not in zip(before, seen, strict=True)
+        before = seen
+    order(virtual, "undo")
+    assert {visit(virtual, jar) for jar in jars} == {b"old"}
+    if CACHED in text:
+        assert len(virtual.backend(BLUE).requests) == len(virtual.backend(GREEN).requests) == 1
+
+
+@pytest.mark.parametrize("routes", ["", CACHED], ids=["plain", "cache"])
+def test_an_earlier_page_gets_its_files(virtual: VirtualDaemon, routes: str) -> None:
+    begin(virtual, file() + routes)
+    order(virtual, "shift", percent=50)
+    paths = ("/new.js", "/new", "/old-new.js", "/")
+    assert [virtual.ask(path, "Cookie: balancer-version=99").status for path in paths] == [200, 404, 404, 200]
+    order(virtual, "commit")
+    assert (virtual.ask("/old.js").status, virtual.ask("/old.js", method="POST").status) == (200, 404)
+    order(virtual, "finish")
+    order(virtual, "finish")  # a command repeats an order whose answer is late
+    assert (virtual.ask("/old.js").status, virtual.ask().body) == (404, b"new")
+
+
+def test_the_cache_keeps_no_retry_at_the_other_version(virtual: VirtualDaemon) -> None:
+    begin(virtual, file() + CACHED)
+    order(virtual, "shift", percent=50)
+    virtual.backend(BLUE).reply = Reply(503)
+    assert virtual.ask("/", "Cookie: balancer-version=99").body == b"new"
+    virtual.backend(BLUE).reply = Reply(body=b"old")
+    order(virtual, "undo")
+    assert virtual.ask().body == b"old"
