@@ -1,13 +1,19 @@
 """`balancer run`: run the daemon in the foreground."""
 
+import io
 import os
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, redirect_stderr
+from typing import TYPE_CHECKING
 
 import click
 
 from balancer import python_process
+
+if TYPE_CHECKING:
+    from balancer.daemon.cluster.early_member import EarlyMember
 
 
 @click.command(short_help="Run the daemon in the foreground.")
@@ -24,9 +30,9 @@ def command(config: str) -> None:
     # end the process. So block them.
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2})
     python_process.collect_rarely()
+    _open_closed_streams()
     from balancer.daemon.handover import keeper
     from balancer.daemon.handover.service_manager import ServiceManager
-    from balancer.telemetry import standard_streams
 
     predecessor = keeper.from_environ(os.environ, keeper.PREDECESSOR_FD)
     channel = keeper.from_environ(os.environ, keeper.KEEPER_FD)
@@ -41,35 +47,57 @@ def command(config: str) -> None:
     # keeper. Ignore SIGTTOU, because the supervisor writes to the terminal although only the keeper is in the
     # foreground.
     signal.signal(signal.SIGTTOU, signal.SIG_IGN)
-    standard_streams.install(uses_stdout=True)
-    sys.stderr.write(warning)
-    member = None
-    if predecessor is None:
-        usual = os.getpriority(os.PRIO_PROCESS, 0)
-        python_process.run_urgently()
-        from balancer.daemon.cluster import early_member
-
-        member = early_member.start(config)
-        os.setpriority(os.PRIO_PROCESS, 0, usual)
     try:
-        with python_process.permanent_imports():
-            from balancer.daemon.handover.keeper_link import KeeperLink
-            from balancer.daemon.handover.takeover import Predecessor, inherited_sockets
-            from balancer.daemon.starting.startup import supervise
+        with _streams_installed_afterwards(warning) as warnings:
+            with redirect_stderr(warnings), python_process.permanent_imports():
+                member = _start_member_early(config) if predecessor is None else None
+                from balancer.daemon.handover.keeper_link import KeeperLink
+                from balancer.daemon.handover.takeover import Predecessor, inherited_sockets
+                from balancer.daemon.preload import MAINS
+                from balancer.daemon.processes import fork_server
+                from balancer.daemon.processes.process_setup import set_title
+                from balancer.daemon.starting.startup import supervise
+            fork_server.start(MAINS)
     # This happens, for example, if a dependency of the new version is missing. The keeper shows the error to the
     # operator.
     except Exception as error:
         keeper.send(channel, keeper.FAILED, why=repr(error))
         raise
-    sys.exit(
-        supervise(
-            config,
-            KeeperLink(channel),
-            None if predecessor is None else Predecessor(predecessor),
-            inherited_sockets(sockets),
-            member,
-        )
-    )
+    set_title("supervisor")
+    before = None if predecessor is None else Predecessor(predecessor)
+    code = supervise(config, KeeperLink(channel), before, inherited_sockets(sockets), member)
+    fork_server.stop()
+    sys.exit(code)
+
+
+def _open_closed_streams() -> None:
+    """Otherwise a socket would get the number of a standard stream, and all forks would keep it open."""
+    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
+        os.set_inheritable(descriptor, True)
+    os.close(descriptor)
+
+
+@contextmanager
+def _streams_installed_afterwards(warning: str) -> Iterator[io.StringIO]:
+    """Yield a buffer for standard error. The streams that never block have threads, so they must follow the fork."""
+    from balancer.telemetry import standard_streams
+
+    warnings = io.StringIO()
+    try:
+        yield warnings
+    finally:
+        standard_streams.install(uses_stdout=True)
+        sys.stderr.write(warning + warnings.getvalue())
+
+
+def _start_member_early(config: str) -> "EarlyMember | None":
+    usual = os.getpriority(os.PRIO_PROCESS, 0)
+    python_process.run_urgently()
+    from balancer.daemon.cluster import early_member
+
+    member = early_member.start(config)
+    os.setpriority(os.PRIO_PROCESS, 0, usual)
+    return member
 
 
 def _inherited() -> tuple[list[tuple[str, int]], str]:

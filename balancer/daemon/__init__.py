@@ -3,7 +3,9 @@
 Start with `starting` and `supervisor`, which has the life of a daemon. `components` creates and connects the rest. Each
 other task has a folder, whose `__init__.py` describes it. `pyproject.toml` has their layers.
 
-`worker`, `member`, `load_config` and `order_certificates` are entry points. They must keep their names, because a
-running daemon starts them by name after the package was replaced. For the same reason, `names/` and `containers/`
-forward the late imports of earlier releases to `sources`.
+`preload` imports all code at the start, so modules may move between versions. Only entry points must keep their names,
+because a running daemon starts them by name after the package was replaced: `worker`, `member`, `load_config`,
+`order_certificates`, `functions/runner.py` and `balancer.protocols.logins.check_keys`.
+
+Supervisors up to 0.5.0 import late. For them, `names/` and `containers/` forward to `sources`.
 """

@@ -128,6 +128,12 @@ DEFAULTS_CHANGED = _event(
     "lines",
 )
 KEEPER_FAILED = _event("keeper.failed", "The keeper process has ended or does not respond.", "error")
+FORK_SERVER_LOST = _event(
+    "daemon.fork_server_lost",
+    "The fork server has ended or does not respond. New workers start from the installed files, which takes longer.",
+    "error",
+    "remedy",
+)
 RUNS_AS_ROOT = _event(
     "daemon.runs_as_root", "The daemon was started as root without `user`, so all its processes run as root.", "remedy"
 )

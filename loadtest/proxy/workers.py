@@ -8,6 +8,7 @@ core. If a request costs at most 1.05 times as much, two workers serve at least 
 
 import math
 import os
+import re
 import sys
 from array import array
 from contextlib import ExitStack
@@ -49,7 +50,7 @@ class Pair:
             pid: seconds
             for daemon in self.daemons
             for pid, seconds in cpu_seconds_by_process(daemon.pid).items()
-            if b"balancer.daemon.worker" in Path(f"/proc/{pid}/cmdline").read_bytes()
+            if re.search(rb"balancer(: |\.daemon\.)worker", Path(f"/proc/{pid}/cmdline").read_bytes())
         }
 
 

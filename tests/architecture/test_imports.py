@@ -1,5 +1,6 @@
 """Checks the contracts in pyproject.toml: imports go only downward, and modules that make decisions do no I/O."""
 
+import ast
 import shutil
 import subprocess
 import sys
@@ -52,6 +53,8 @@ FOR_SOME_USERS = (
     "boto3",
     "brotli",
     "crossplane",
+    "cryptography",
+    "dns",
     "google.protobuf",
     "isal",
     "josepy",
@@ -69,12 +72,13 @@ FOR_SOME_USERS = (
     [
         ("balancer.daemon.workers.worker_main", (*CHECKING, *UNUSED_AT_FIRST, "email", "balancer.daemon.supervisor")),
         ("balancer.daemon.loading.loader_main", (*SUPERVISING, *UNUSED_AT_FIRST)),
-        ("balancer.daemon.starting.startup", (*UNUSED_AT_FIRST, "balancer.proxy.exchange")),
+        ("balancer.daemon.starting.startup", UNUSED_AT_FIRST),
+        ("balancer.daemon.preload", ("click", "prometheus_client", "balancer.cluster.member")),
         ("balancer.daemon.handover.keeper", (*CHECKING, *SUPERVISING, *UNUSED_AT_FIRST, "msgspec")),
         ("balancer.cli.status", (*CHECKING, "uvloop", "structlog", "prometheus_client", *SERVING)),
         ("balancer.daemon.cluster.member_main", CHECKING),
     ],
-    ids=["worker", "loader", "supervisor", "keeper", "status", "member"],
+    ids=["worker", "loader", "supervisor", "fork server", "keeper", "status", "member"],
 )
 def test_a_process_loads_no_module_that_it_does_not_need(module: str, unwanted: tuple[str, ...]) -> None:
     """A process needs nearly all of its start for imports."""
@@ -97,3 +101,36 @@ def test_the_garbage_collector_runs_but_ignores_the_imported_modules(module: str
     )
     result = subprocess.run([sys.executable, "-c", code, argument], input=b"", capture_output=True, timeout=60)
     assert b"<True True>" in result.stdout + result.stderr
+
+
+AT_THE_START = ("balancer.daemon.cluster.", "balancer.daemon.acme.shared_orders")
+"""A supervisor with `coordination` imports these before it serves, and others never do."""
+
+
+def late_imports(path: Path) -> set[str]:
+    """The dotted names that functions in this file import. Some are modules, and some their attributes."""
+    names: set[str] = set()
+    text = path.read_text(encoding="utf-8")
+    if "    from balancer" not in text and "    import balancer" not in text:
+        return names
+    for function in ast.walk(ast.parse(text)):
+        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
+            for node in ast.walk(function):
+                if isinstance(node, ast.Import):
+                    names |= {alias.name for alias in node.names}
+                elif isinstance(node, ast.ImportFrom):
+                    names |= {str(node.module), *(f"{node.module}.{alias.name}" for alias in node.names)}
+    return names
+
+
+@pytest.mark.ci
+def test_a_daemon_that_serves_imports_none_of_our_modules(project: Path) -> None:
+    """pip may have replaced them. Import such a module at the top of the file, or in balancer/daemon/preload.py."""
+    code = "import sys, balancer.daemon.preload, balancer.daemon.starting.startup; print(*sys.modules)"
+    loaded = set(subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60).split())
+    files = {
+        ".".join(path.relative_to(project).with_suffix("").parts): path for path in project.glob("balancer/**/*.py")
+    }
+    late = {name for module in loaded & files.keys() for name in late_imports(files[module])} & files.keys()
+    assert "balancer.transport.tls.member_tls" in late
+    assert [name for name in late - loaded if not name.startswith(AT_THE_START)] == []

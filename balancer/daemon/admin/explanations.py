@@ -1,8 +1,7 @@
 """Explains, for the admin API, how a given request would be routed.
 
-An explanation tests every route, and the first explanation also imports the modules of the data path. Both take too
-long for the event loop, so a thread does this work. There is only one such thread, so simultaneous questions need no
-extra memory.
+An explanation tests every route. That takes too long for the event loop, so a thread does this work. There is only one
+such thread, so simultaneous questions need no extra memory.
 
 Invariant: the thread gets only objects that never change.
 """
@@ -16,10 +15,11 @@ from balancer.admin.api import Paths, json_response
 from balancer.admin.change_requests import BadRequestError, decoded_body
 from balancer.admin.status import PoolStatus
 from balancer.config.model import ResolvedBackend
-from balancer.daemon.workers.installed_package import advice
 from balancer.daemon.workers.messages import Prepare
+from balancer.diagnosis.explaining.backends import Running
 from balancer.diagnosis.explaining.explanation import Explanation
 from balancer.diagnosis.explaining.question import Asked, Question, QuestionError, checked
+from balancer.diagnosis.explaining.way import explain
 from balancer.health.standing import Standing
 from balancer.transport.api.http_server import Request, Response
 
@@ -44,7 +44,6 @@ class Explanations:
         self._standing = standing
         self._turn = asyncio.Lock()
         self._thread = ThreadPoolExecutor(1, "explain")  # the thread starts with the first question
-        self._has_code = False  # whether the modules for explanations are already imported
         self.paths: Paths = {"/api/v1/explain": {"POST": self._answer}}
 
     async def _answer(self, request: Request) -> Response:
@@ -56,10 +55,6 @@ class Explanations:
             raise BadRequestError(400, "bad_question", str(error)) from None
 
     async def _explanation(self, asked: Asked) -> Explanation:
-        # If a new version was installed meanwhile, the import would mix the modules of two versions in this process.
-        if not self._has_code and (replaced := advice()):
-            raise BadRequestError(409, "refused", f"this daemon cannot explain requests{replaced}")
-        self._has_code = True
         pools = await self._pools()
         generation = self._generation()
         standings = []
@@ -74,9 +69,6 @@ class Explanations:
 
 def _explain(asked: Asked, generation: Prepare, standings: Sequence[Standing], pools: list[PoolStatus]) -> Explanation:
     """Explain a request. `standings` has one entry for each backend of the generation."""
-    from balancer.diagnosis.explaining.backends import Running
-    from balancer.diagnosis.explaining.way import explain
-
     backends: dict[str, list[tuple[ResolvedBackend, Standing]]] = {pool.name: [] for pool in generation.config.pools}
     for backend, standing in zip(generation.backends, standings, strict=True):
         backends[backend.pool].append((backend, standing))

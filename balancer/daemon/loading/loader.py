@@ -1,8 +1,8 @@
 """Loader: reads and checks the configuration in another process, so that the supervisor can do other work meanwhile.
 
-The process (`daemon.load_config`) starts when it is needed. It then stays alive for a while, because starting it costs
-more than reading a file. If the process fails, the loader raises no exception, but returns the reason as a problem of
-the configuration.
+The process comes from the fork server when it is needed. It then stays alive for a while, because questions often come
+in a row. If the process fails, the loader raises no exception, but returns the reason as a problem of the
+configuration.
 
 If root started the daemon, the process runs as root, even if the supervisor has changed its user. The reason is that
 the configuration file and the TLS keys may be readable only by root.
@@ -10,21 +10,20 @@ the configuration file and the TLS keys may be readable only by root.
 
 import asyncio
 import os
-import subprocess
 from collections.abc import Sequence
 from typing import cast
 
 import msgspec
 
-from balancer import python_process
 from balancer.daemon.loading.file_contents import FileContents
 from balancer.daemon.loading.loader_messages import LENGTH, RUNS_FUNCTIONS, Answer, BadConfig, GoodConfig
 from balancer.daemon.loading.tls_files import TlsFiles
-from balancer.daemon.privileges.privileges import as_starter
-from balancer.daemon.processes import answering_process
+from balancer.daemon.processes import answering_process, fork_server
 from balancer.daemon.processes.answering_process import AnsweringProcess
+from balancer.daemon.processes.fork_server import Child, Program
 from balancer.daemon.workers.worker_process import wait_while_working
 
+ENTRY = "balancer.daemon.load_config"
 # While the process reads one configuration, it may use this many seconds of CPU time. It may also be idle for this
 # long. The largest allowed file has 4 MiB, which takes a few seconds. Time in which the process waits for a core does
 # not count.
@@ -39,7 +38,7 @@ class Loader:
     """Loads the configuration at `path` and the files that it refers to, as often as needed."""
 
     def __init__(self, path: str, *, deadline: float = DEADLINE, idle: float = IDLE) -> None:
-        self._command: Sequence[str] = python_process.command("balancer.daemon.load_config", os.path.abspath(path))
+        self._path = os.path.abspath(path)
         self._deadline = deadline
         self._idle = idle
         self._reading: AnsweringProcess | None = None
@@ -119,20 +118,10 @@ class Loader:
             return None
         return _DECODER.decode(message)
 
-    def _spawn(self, channel: int, errors: int) -> "subprocess.Popen[bytes]":
-        with as_starter():
-            root_again = os.geteuid() != os.getuid()
-            return subprocess.Popen(
-                self._command,
-                env=python_process.environ() | {RUNS_FUNCTIONS: "2"},
-                stdin=channel,
-                stdout=channel,
-                stderr=errors,
-                user=os.geteuid() if root_again else None,  # this sets the real user ID, too
-                # The daemon may have been started in a folder that the daemon's user owns. The new process runs as
-                # root, so it must not load any code from that folder.
-                cwd="/" if root_again else None,
-            )
+    def _spawn(self, channel: int, errors: int) -> Child:
+        streams = {0: channel, 1: channel, 2: errors}
+        program = Program(ENTRY, self._path, "loader", streams=streams, environ={RUNS_FUNCTIONS: "2"}, privileged=True)
+        return fork_server.spawn(program)
 
     async def _explain_end(self) -> str:
         reading, self._reading = self._reading, None

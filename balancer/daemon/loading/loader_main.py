@@ -1,16 +1,14 @@
 """Configuration process: reads and checks the configuration for the supervisor.
 
-The supervisor runs it as `python -m balancer.daemon.load_config PATH`. Each line on standard input is a question. For
-an empty line, the process reads the file at PATH and checks it as `balancer check` does. Any other line is a list in
-JSON, which names TLS files, error pages and files with passwords. The process reads these files and checks them.
+Each line on standard input is a question. For an empty line, the process reads the configuration file and checks it as
+`balancer check` does. Any other line is a list in JSON, which names TLS files, error pages and files with passwords.
+The process reads these files and checks them.
 
 The process writes each result to standard output: the length in 4 bytes, then a `loader_messages.Answer` as msgpack.
 The process ends when its input ends.
 """
 
 import os
-import signal
-import sys
 from typing import BinaryIO
 
 import msgspec
@@ -23,6 +21,8 @@ from balancer.daemon.loading.file_contents import read_replaced
 from balancer.daemon.loading.loader_messages import LENGTH, RUNS_FUNCTIONS, Answer, BadConfig, GoodConfig
 from balancer.daemon.loading.tls_files import TlsFiles
 from balancer.daemon.loading.worker_files import FilesError, read_files
+from balancer.daemon.processes.exit_codes import OK
+from balancer.daemon.processes.process_setup import ignore_signals
 from balancer.errors import ConfigError
 
 _WANTED = msgspec.json.Decoder(list[TlsFiles | str])
@@ -64,11 +64,11 @@ def serve(path: str, questions: BinaryIO, answers: BinaryIO) -> None:
         answers.flush()
 
 
-def main(path: str) -> None:
+def main(path: str) -> int:
     """Answer questions until the input ends. The supervisor, not a terminal, decides when this process ends."""
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1):
-        signal.signal(number, signal.SIG_IGN)
-    answers = os.fdopen(os.dup(sys.stdout.fileno()), "wb")
-    # If a library prints something, the text must not get into the answers. So it goes to standard error.
-    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
-    serve(path, sys.stdin.buffer, answers)
+    ignore_signals()
+    with open(0, "rb") as questions, open(os.dup(1), "wb") as answers:
+        # If a library prints something, the text must not get into the answers. So it goes to standard error.
+        os.dup2(2, 1)
+        serve(path, questions, answers)
+    return OK

@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 import msgspec
 
 from balancer.errors import BalancerError
-from balancer.transport.sockets.linux import set_thread_euid
+from balancer.transport.sockets.linux import PR_SET_DUMPABLE, drop_capabilities, prctl, set_thread_euid
 
 # Enough descriptors for half a million connections. Some systems allow a billion, but a program should not reserve
 # memory for so many.
@@ -112,6 +112,7 @@ def become(account: Account) -> None:
 
     Child processes cannot return to root, because exec replaces the saved user id by the effective user id. Child
     processes get no capabilities either: only ambient capabilities survive an exec, and this function drops them.
+    A child that is forked without an exec calls `become_for_good`.
     """
     try:
         os.initgroups(account.name, account.gid)
@@ -120,6 +121,18 @@ def become(account: Account) -> None:
         os.setresuid(account.uid, account.uid, 0)
     except OSError as error:
         raise PrivilegeError(f"cannot become user {account.name}: {error.strerror}") from error
+
+
+def become_for_good(uid: int, gid: int, groups: list[int]) -> None:
+    """Change to a user, with no way back. Does nothing if the process has these ids. Raises OSError."""
+    if (uid, gid) == (os.getuid(), os.getgid()):
+        return
+    os.setgroups(groups)
+    os.setresgid(gid, gid, gid)
+    os.setresuid(uid, uid, uid)
+    if uid != 0:
+        drop_capabilities()  # with the secure bit `no-setuid-fixup`, the kernel has kept them
+    prctl(PR_SET_DUMPABLE, 1)  # as after an exec; otherwise the files of this process in /proc belong to root
 
 
 @contextmanager

@@ -1,1 +1,4 @@
-"""What all processes share: `process_setup` and `exit_codes`. `answering_process` runs a child that answers."""
+"""What all processes share: `process_setup` and `exit_codes`.
+
+`fork_server` starts workers and loaders. `answering_process` runs a child that answers.
+"""

@@ -6,7 +6,6 @@ certificates.
 import asyncio
 import os
 import socket
-import subprocess
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -14,6 +13,7 @@ from typing import Final
 import msgspec
 
 from balancer.daemon.privileges.privileges import as_starter
+from balancer.daemon.processes.fork_server import Child
 from balancer.daemon.workers.worker_process import describe_end, until_ended
 from balancer.transport.sockets.linux import memfd_create
 
@@ -21,13 +21,13 @@ _LINE_MAX: Final = 1 << 20
 """The maximum length of an answer in bytes. Each answer is one line. A certificate with its chain has 10 KB."""
 _OUTPUT_MAX: Final = 2000  # only this many bytes at the end of the process's error output are read
 
-Spawn = Callable[[int, int], "subprocess.Popen[bytes]"]
+Spawn = Callable[[int, int], Child]
 
 
 class AnsweringProcess(msgspec.Struct, frozen=True):
     """The running process, our end of the channel to it, and a file in memory with its error output."""
 
-    process: "subprocess.Popen[bytes]"
+    process: Child
     answers: asyncio.StreamReader
     questions: asyncio.StreamWriter
     errors: int

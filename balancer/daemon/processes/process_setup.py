@@ -1,9 +1,17 @@
-"""Process setup: signals and garbage collection in the daemon's processes."""
+"""Process setup: signals, memory and titles of the daemon's processes."""
 
 import gc
+import os
 import signal
+from contextlib import suppress
 
 from balancer.python_process import collect_rarely
+
+HELD_BACK = {signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2}
+"""The signals of terminals and operators. They are for the supervisor, also if they reach all our processes."""
+
+# For each variable of glibc, the number of its option in malloc.h, and our value in bytes.
+_MALLOC_OPTIONS = {"MALLOC_TRIM_THRESHOLD_": (-1, 8 * 1024**2), "MALLOC_MMAP_THRESHOLD_": (-3, 1024**2)}
 
 LARGE = 2
 """A configuration counts as large if building it caused at least this many garbage collections of young objects. This
@@ -65,7 +73,31 @@ def ignore_signals() -> None:
     The supervisor blocked these signals before it started this process. So the signals cannot end the process before
     this call.
     """
-    held_back = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1}
-    for number in held_back:
+    for number in HELD_BACK:
         signal.signal(number, signal.SIG_IGN)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, held_back)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, HELD_BACK)
+
+
+def keep_freed_memory() -> None:
+    """Let glibc keep up to 8 MiB of free memory, unless its variables say otherwise.
+
+    By default, it returns the memory of each large read to the kernel, and requests it again for the next read. That
+    takes a third of the time of large responses.
+    """
+    import ctypes
+
+    libc = ctypes.CDLL(None)
+    for variable, (option, size) in _MALLOC_OPTIONS.items():
+        if variable not in os.environ and hasattr(libc, "mallopt"):
+            libc.mallopt(option, size)
+
+
+def set_title(role: str) -> None:
+    """Let `ps` show `balancer: ROLE`. The title overwrites the command line, and is cut to its length."""
+    with suppress(OSError):  # some sandboxes refuse this, and nothing depends on the title
+        with open("/proc/self/stat", "rb") as stat:
+            fields = stat.read().rpartition(b")")[2].split()
+        start, end = map(int, fields[45:47])  # arg_start and arg_end in proc(5)
+        title = f"balancer: {role}".encode()[: end - start - 1]
+        with open("/proc/self/mem", "r+b", buffering=0) as memory:
+            os.pwrite(memory.fileno(), title.ljust(end - start, b"\0"), start)

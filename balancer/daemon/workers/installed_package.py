@@ -1,8 +1,8 @@
 """Finds out whether the installed package was replaced while this process runs.
 
-`pip install` replaces the files of the package, and the next worker starts from the new files. This works as long as
-the old supervisor and the new worker understand each other's messages. Otherwise, the worker does not start, and this
-module provides advice for the operator.
+Without a fork server, the next worker starts from the new files. This works as long as the old supervisor and the new
+worker understand each other's messages. Otherwise, the worker does not start, and this module provides advice for the
+operator.
 """
 
 import os

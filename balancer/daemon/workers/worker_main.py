@@ -1,8 +1,7 @@
 """A worker process: it carries the traffic, and obeys the supervisor through the control channel.
 
-The supervisor starts it with `python -m balancer.daemon.worker ORDERS`. ORDERS is a `Start` in JSON. The worker ignores
-signals from the terminal, and ends only when the supervisor asks it to end. If the channel closes, the supervisor has
-died. In this case, the worker finishes its exchanges within 5 seconds, and exits.
+The worker ignores signals from the terminal, and ends only when the supervisor asks it to end. If the channel closes,
+the supervisor has died. In this case, the worker finishes its exchanges within 5 seconds, and exits.
 """
 
 import asyncio
@@ -24,7 +23,7 @@ from balancer.config.model import Config
 from balancer.config.model.effective_access_log import log_places
 from balancer.config.model.private_files import private_files
 from balancer.daemon.privileges.privileges import connection_budget
-from balancer.daemon.processes.process_setup import Settling, ignore_signals, settle_memory
+from balancer.daemon.processes.process_setup import Settling, ignore_signals, keep_freed_memory, settle_memory
 from balancer.daemon.workers import limit_memory, queue_memory
 from balancer.daemon.workers.messages import (
     PROTOCOL_VERSION,
@@ -580,6 +579,7 @@ async def _run(start: Start) -> int:
 def main(arguments: list[str], new_loop: Callable[[], asyncio.AbstractEventLoop] = uvloop.new_event_loop) -> int:
     """Run a worker. `arguments` contains its orders, a `Start` in JSON. Returns the exit code."""
     ignore_signals()
+    keep_freed_memory()
     try:
         start = msgspec.json.decode(arguments[0], type=Start)
     except msgspec.ValidationError as error:

@@ -1,20 +1,20 @@
 """The supervisor's side of one worker process: it starts, watches and ends the worker.
 
-The worker is a new program, which inherits only the descriptors that it needs.
+The worker comes from the fork server, and gets only the descriptors that it needs.
 """
 
 import asyncio
 import math
 import os
 import signal
-import subprocess
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
-from balancer import python_process
 from balancer.clock import cpu_time, monotonic
+from balancer.daemon.processes import fork_server
+from balancer.daemon.processes.fork_server import Child, Program
 from balancer.daemon.workers.messages import (
     Counters,
     Hello,
@@ -33,6 +33,7 @@ from balancer.protocols.logins.messages import LoginMessage
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, RequestTimeoutError, pair
 from balancer.transport.sockets.linux import exit_descriptor
 
+ENTRY = "balancer.daemon.worker"
 PING_EVERY = 1.0
 # If a worker uses no CPU time for this many seconds while it builds a configuration, we assume that it hangs.
 IDLE_MAX = 10.0
@@ -46,11 +47,6 @@ SILENCE_MAX = 5.0  # seconds; a worker that has not answered for this time is ki
 _SECOND_TIMEOUT = 0.5
 # After the end of the process, the supervisor reads the rest of its channel for at most this many seconds.
 _READ_REST = 1.0
-_HELD_BACK = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1}
-# Without these settings, glibc returns the memory of each large read to the kernel, and requests it again for the next
-# read. That took a third of the time of large responses. Both values are in bytes. The cost is extra memory in the
-# worker, up to MALLOC_TRIM_THRESHOLD_.
-_KEEP_MEMORY = {"MALLOC_TRIM_THRESHOLD_": "8388608", "MALLOC_MMAP_THRESHOLD_": "1048576"}
 
 
 class WorkerError(BalancerError):
@@ -76,7 +72,7 @@ class WorkerProcess:
     def __init__(
         self,
         slot: int,
-        process: "subprocess.Popen[bytes]",
+        process: Child,
         counters: Callable[[int, Counters], None],
         outcomes: Callable[[int, Outcomes], None],
         limit_use: Callable[[Mapping[int, int]], None],
@@ -255,17 +251,8 @@ def spawn(
     ours, theirs = pair()
     try:
         orders = orders_for(slot, theirs.fileno())
-        # Block these signals until the worker ignores them, because Ctrl-C signals the whole process group.
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, _HELD_BACK)
-        try:
-            process = subprocess.Popen(
-                python_process.command("balancer.daemon.worker", msgspec.json.encode(orders).decode()),
-                env={**_KEEP_MEMORY, **python_process.environ()},
-                stdin=subprocess.DEVNULL,
-                pass_fds=(orders.channel, orders.memory, orders.limits, orders.queues, orders.inbox, *orders.outlets),
-            )
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        descriptors = (orders.channel, orders.memory, orders.limits, orders.queues, orders.inbox, *orders.outlets)
+        process = fork_server.spawn(Program(ENTRY, msgspec.json.encode(orders).decode(), f"worker {slot}", descriptors))
     except OSError:
         ours.close()
         raise
@@ -307,7 +294,7 @@ def _cpu_time_of(pid: int) -> float:
         return 0.0  # the process has ended; its channel reports this
 
 
-async def until_ended(process: "subprocess.Popen[bytes]") -> int:
+async def until_ended(process: Child) -> int:
     """Wait until a process has ended and was reaped, and return its return code. Several tasks may wait."""
     loop = asyncio.get_running_loop()
     if process.poll() is None:

@@ -1,6 +1,7 @@
 """A short process that checks files with keys, so that the supervisor never loads cryptography.
 
 It reads a list of contents in JSON from standard input, and writes a list with the problem of each, or "".
+The name of this module must not change, because a running daemon starts it after the package was replaced.
 """
 
 import sys

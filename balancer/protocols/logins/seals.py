@@ -1,6 +1,7 @@
 """Seals what browsers carry for us, so that they can neither read nor change it.
 
 Fernet encrypts and authenticates. It has no associated data, so each purpose gets its own key by HKDF.
+cryptography is imported on demand, because it takes 18 MB of memory.
 """
 
 import zlib
@@ -8,9 +9,6 @@ from base64 import urlsafe_b64encode
 from typing import Final, TypeVar
 
 import msgspec
-from cryptography.fernet import Fernet, InvalidToken, MultiFernet
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from balancer.config.model.sticky import secrets_in
 
@@ -23,6 +21,10 @@ _ZLIB: Final = b"x"  # begins the output of zlib, and no JSON
 class Seal:
     def __init__(self, secret: bytes, *purpose: str) -> None:
         """The first line of `secret` seals, and all lines open. Raises ValueError if it has none."""
+        from cryptography.fernet import Fernet, MultiFernet
+        from cryptography.hazmat.primitives.hashes import SHA256
+        from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
         info = msgspec.json.encode(purpose)
         keys = [HKDF(SHA256(), 32, None, info).derive(line) for line in secrets_in(secret)]
         self._fernet = MultiFernet([Fernet(urlsafe_b64encode(key)) for key in keys])
@@ -35,6 +37,8 @@ class Seal:
         return self._fernet.encrypt(plain).rstrip(b"=")
 
     def open(self, sealed: bytes, kind: type[T]) -> T | None:
+        from cryptography.fernet import InvalidToken
+
         try:
             plain = self._fernet.decrypt(sealed + b"=" * (-len(sealed) % 4))
             return msgspec.json.decode(zlib.decompress(plain) if plain.startswith(_ZLIB) else plain, type=kind)

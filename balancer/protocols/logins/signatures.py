@@ -5,18 +5,16 @@ ignored. Secrets for HMAC come only from a file that has no public key.
 """
 
 import re
-from typing import Any, Final
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
 
-import jwt
 import msgspec
-from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
-from cryptography.hazmat.primitives.serialization import load_pem_public_key
-from jwt.algorithms import ECAlgorithm, OKPAlgorithm, RSAAlgorithm
 
 from balancer.errors import BalancerError
 from balancer.protocols.logins.claims import Claims, TokenError, shown
+
+if TYPE_CHECKING:
+    from jwt import PyJWK
 
 KEYS_MAX: Final = 200  # providers publish up to about ten
 TRIED_MAX: Final = 10  # keys for one token without a `kid`, because each costs a verification
@@ -30,8 +28,6 @@ _ALGORITHMS: Final = {
     "oct": ("HS256", "HS384", "HS512"),
 }
 _PEM: Final = re.compile(rb"-----BEGIN ([A-Z ]+)-----.*?-----END \1-----", re.DOTALL)
-_JWS: Final = jwt.PyJWS(options={"verify_signature": True, "enforce_minimum_key_length": True})
-_UNREADABLE: Final = jwt.PyJWTError, ValueError, TypeError, KeyError, UnsupportedAlgorithm
 
 
 class KeysError(BalancerError):
@@ -46,17 +42,26 @@ class UnknownKeyError(SignatureError):
     """Probably the provider has a new key."""
 
 
+def load_libraries() -> None:
+    """Import the libraries of logins, so that no request waits for that. They take 18 MB. Raises ImportError."""
+    for name in ("jwt", "cryptography.x509", "cryptography.fernet", "cryptography.hazmat.primitives.kdf.hkdf"):
+        import_module(name)
+
+
 class KeySet:
     def __init__(self, content: bytes, *, is_file: bool) -> None:
         """`content` is a key set or one key in JSON, or public keys and certificates in PEM. Raises KeysError."""
+        import jwt
+
+        self._jws = jwt.PyJWS(options={"verify_signature": True, "enforce_minimum_key_length": True})
         described = _described(content)[:KEYS_MAX]
         allows_secrets = is_file and all(each.get("kty") == "oct" for each in described)
-        self._keys: list[tuple[jwt.PyJWK, tuple[str, ...]]] = []
+        self._keys: list[tuple[PyJWK, tuple[str, ...]]] = []
         problem = "the list is empty"
         for each in described:
             try:
                 self._keys.append(_key(each, allows_secrets))
-            except _UNREADABLE as error:  # a set may have keys for other purposes (RFC 7517 section 5)
+            except _errors_of_keys() as error:  # a set may have keys for other purposes (RFC 7517 section 5)
                 # The messages of PyJWT can contain the key.
                 problem = str(error) if type(error) is ValueError else "a key is incomplete or damaged"
         if not self._keys:
@@ -64,8 +69,10 @@ class KeySet:
 
     def verify(self, token: bytes) -> Claims:
         """Return the claims, of which none is checked yet. Raises TokenError."""
+        import jwt
+
         try:
-            header = _JWS.get_unverified_header(token)
+            header = self._jws.get_unverified_header(token)
         except (jwt.PyJWTError, RecursionError):
             raise TokenError("the token is no signed JWT, or has an unsupported header") from None
         name, algorithm = header.get("kid"), header.get("alg")
@@ -78,7 +85,7 @@ class KeySet:
             raise TokenError(f"the token's `alg` is {shown(algorithm)}, expected one of {shown(named[0][1])}")
         for key, algorithms in fitting[:TRIED_MAX]:
             try:
-                return msgspec.json.decode(_JWS.decode(token, key.key, algorithms), type=dict[str, object])
+                return msgspec.json.decode(self._jws.decode(token, key.key, algorithms), type=dict[str, object])
             except jwt.InvalidSignatureError:
                 continue
             except jwt.InvalidKeyError:
@@ -90,10 +97,19 @@ class KeySet:
 
 def unverified_claims(token: bytes) -> Claims:
     """Anybody can have written these, so use them only to choose keys or to refuse. Raises TokenError."""
+    import jwt
+
     try:
         return jwt.decode(token, options={"verify_signature": False})
     except (jwt.PyJWTError, RecursionError):
         raise TokenError("the token's payload is no JSON object") from None
+
+
+def _errors_of_keys() -> tuple[type[Exception], ...]:
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from jwt import PyJWTError
+
+    return PyJWTError, ValueError, TypeError, KeyError, UnsupportedAlgorithm
 
 
 def _described(content: bytes) -> list[dict[str, Any]]:
@@ -103,11 +119,16 @@ def _described(content: bytes) -> list[dict[str, Any]]:
             return [_from_pem(block[1], block[0]) for block in blocks]
         document = msgspec.json.decode(content, type=dict[str, Any])
         return msgspec.convert(document.get("keys", [document]), list[dict[str, Any]])
-    except (*_UNREADABLE, msgspec.DecodeError, RecursionError):
+    except (*_errors_of_keys(), msgspec.DecodeError, RecursionError):
         raise KeysError('expected a key set in JSON, {"keys": [...]}, or public keys or certificates in PEM') from None
 
 
 def _from_pem(kind: bytes, block: bytes) -> dict[str, Any]:
+    from cryptography import x509
+    from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
+    from cryptography.hazmat.primitives.serialization import load_pem_public_key
+    from jwt.algorithms import ECAlgorithm, OKPAlgorithm, RSAAlgorithm
+
     if b"PRIVATE" in kind:
         raise KeysError("this is a private key; `openssl pkey -pubout` makes the public key from it")
     key = x509.load_pem_x509_certificate(block).public_key() if kind == b"CERTIFICATE" else load_pem_public_key(block)
@@ -120,7 +141,9 @@ def _from_pem(kind: bytes, block: bytes) -> dict[str, Any]:
     return {}
 
 
-def _key(described: dict[str, Any], allows_secrets: bool) -> tuple[jwt.PyJWK, tuple[str, ...]]:
+def _key(described: dict[str, Any], allows_secrets: bool) -> tuple["PyJWK", tuple[str, ...]]:
+    import jwt
+
     kind = described.get("crv") or described.get("kty", "")
     algorithms = tuple(each for each in _ALGORITHMS.get(kind, ()) if described.get("alg", each) == each)
     if not algorithms or described.get("use", "sig") != "sig" or "verify" not in described.get("key_ops", ["verify"]):

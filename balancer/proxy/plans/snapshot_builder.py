@@ -28,12 +28,15 @@ from balancer.config.model.tcp_routes import for_tcp, passthrough_routes, tcp_ro
 from balancer.config.model.tokens import all_logins
 from balancer.protocols.http2 import client_session
 from balancer.protocols.http2.session import MISSING
+from balancer.protocols.logins.signatures import load_libraries
 from balancer.proxy.exchange.listener_plan import AnyTable, ListenerPlan
 from balancer.proxy.exchange.route_plan import RoutePlan
 from balancer.proxy.gates.gate import GateSources
 from balancer.proxy.gates.rate_limits import PerClient
 from balancer.proxy.gates.route_gates import gate_files, gate_pools, gates_of, guards_of, slow_parts
+from balancer.proxy.logins.login_plans import LoginPlans, settings_of
 from balancer.proxy.plans.challenges import Challenges, uses_challenges
+from balancer.proxy.plans.login_tables import with_logins
 from balancer.proxy.plans.route_edits import edits_of
 from balancer.proxy.plans.routes import RoutePlanner, shared_settings
 from balancer.proxy.plans.snapshot import BackendKey, Snapshot
@@ -63,7 +66,6 @@ from balancer.transport.tls.session_tickets import TicketSecret
 if TYPE_CHECKING:
     from random import Random
 
-    from balancer.proxy.logins.login_plans import LoginPlans
     from balancer.proxy.logins.providers import Providers
 
 SLICE = 0.005  # seconds of building before the event loop can run
@@ -274,10 +276,9 @@ class SnapshotBuilder:
         if self._logins is not old and self._providers is not None:
             self._updates.append(functools.partial(self._providers.keep_only, providers))
 
-    def _plan_logins(self, old: "LoginPlans | None") -> None:
+    def _plan_logins(self, old: LoginPlans | None) -> None:
         try:
-            import balancer.proxy.plans.login_tables  # noqa: F401 - here, the import runs in a thread
-            from balancer.proxy.logins.login_plans import LoginPlans, settings_of
+            load_libraries()  # here, the imports run in a thread
         except ImportError as error:
             raise ValueError(f"this worker cannot load `jwt` and `oidc` ({error}); run `balancer upgrade`") from error
         assert self._providers is not None
@@ -287,8 +288,6 @@ class SnapshotBuilder:
     def _with_logins(self, listener: model.Listener, scheme: bytes, table: AnyTable) -> AnyTable:
         if self._logins is None or not listener.is_http:
             return table
-        from balancer.proxy.plans.login_tables import with_logins
-
         is_redirected = scheme == b"http" and listener.redirect_to_https is not None
         by_name = {route.name: route for route in self._config.routes}
         routes = [by_name[name] for name in (listener.plain_routes if is_redirected else listener.routes)]

@@ -13,14 +13,17 @@ import threading
 from contextlib import suppress
 from typing import Any, Final
 
-# From linux/fcntl.h, linux/memfd.h, linux/falloc.h, linux/tcp.h and asm/socket.h. They are the same on all usual
-# architectures.
+# From linux/fcntl.h, linux/memfd.h, linux/falloc.h, linux/prctl.h, linux/capability.h, linux/tcp.h and asm/socket.h.
+# They are the same on all usual architectures.
 F_ADD_SEALS: Final = 1033
 F_SEAL_SEAL: Final = 1
 F_SEAL_SHRINK: Final = 2
 F_SEAL_GROW: Final = 4
+PR_SET_DUMPABLE: Final = 4
+PR_SET_CHILD_SUBREAPER: Final = 36
 SO_PEERNAME: Final = 28
 TCP_NOTSENT_LOWAT: Final = 25
+_LINUX_CAPABILITY_VERSION_3: Final = 0x20080522
 _MFD_CLOEXEC: Final = 1
 _MFD_ALLOW_SEALING: Final = 2
 _FALLOC_FL_KEEP_SIZE: Final = 1
@@ -75,6 +78,22 @@ def set_thread_euid(uid: int) -> None:
         os.seteuid(uid)
     else:
         _call("syscall", *map(c_long, (number, -1, uid, -1)))
+
+
+def prctl(option: int, value: int) -> None:
+    """Set an option of this process. Raises OSError."""
+    from ctypes import c_ulong
+
+    _call("prctl", *map(c_ulong, (option, value, 0, 0, 0)))
+
+
+def drop_capabilities() -> None:
+    """Empty the effective, permitted and inheritable capabilities of this thread, and with them the ambient ones."""
+    from ctypes import c_uint32
+
+    header = (c_uint32 * 2)(_LINUX_CAPABILITY_VERSION_3, 0)
+    empty_sets = (c_uint32 * 6)()
+    _call("capset", header, empty_sets)
 
 
 def _report_exit(pid: int, write_end: int) -> None:

@@ -121,7 +121,7 @@ def test_a_process_exists_only_with_the_key_and_ends_with_the_supervisor() -> No
             "def check(request): subprocess.Popen(['sleep', '100']); ctypes.PyDLL(None).sleep(100)"
         )
         with Daemon(settings, folder) as daemon:
-            assert children_of(daemon.pid) == [*daemon.workers().values()]
+            assert {*children_of(daemon.pid)} == {daemon.fork_server, *daemon.workers().values()}
             route["python"] = {"function": "rules.py:check", "timeout": "1m"}
             daemon.write(settings)
             assert by_request(daemon).ok

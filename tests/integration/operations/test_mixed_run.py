@@ -321,7 +321,7 @@ class Run:
 
     def loaders(self) -> dict[str, int]:
         """The process that reads the configuration, while it exists."""
-        others = set(children_of(self.daemon.pid)) - set(self.daemon.workers().values())
+        others = set(children_of(self.daemon.pid)) - {self.daemon.fork_server, *self.daemon.workers().values()}
         return {f"loader {n}": pid for n, pid in enumerate(sorted(others))}
 
     # ---- actions

@@ -1,6 +1,7 @@
-"""pip replaces the package while a daemon uses it. Processes that start later run the new version."""
+"""pip replaces the package while a daemon uses it. Only processes that start from the files run the new version."""
 
 import os
+import shutil
 import signal
 import sys
 from collections.abc import Iterator
@@ -9,11 +10,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
+from balancer.cli.main import main
 from tests.support.daemons.daemon import Daemon, children_of, wait_until
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.pausing import pause, resume
 from tests.support.daemons.queries import get
+from tests.support.daemons.reloads import by_request
+from tests.support.daemons.upgrades import upgrade
 from tests.support.network.ports import free_ports
 from tests.support.origins.echo_origin import running_origins
 
@@ -91,7 +96,9 @@ def test_a_daemon_of_the_last_release_can_start_new_processes_of_this_version(tm
 
 
 @pytest.mark.ci
-def test_an_incompatible_new_version_is_logged_and_the_old_workers_continue(tmp_path: Path, origin: int) -> None:
+def test_without_a_fork_server_an_incompatible_version_is_logged_and_old_workers_continue(
+    tmp_path: Path, origin: int
+) -> None:
     installation = Installation(tmp_path / "site")
     installation.put("1.0")
     environ, folder = installation.environ, tmp_path
@@ -101,7 +108,37 @@ def test_an_incompatible_new_version_is_logged_and_the_old_workers_continue(tmp_
         installation.put("2.0")
         messages = installation.package / "daemon" / "workers" / "messages.py"
         messages.write_text(f"{messages.read_text()}\nPROTOCOL_VERSION += 1\n")
+        os.kill(daemon.fork_server, signal.SIGKILL)
         os.kill(daemon.workers()[0], signal.SIGKILL)
         assert wait_until(lambda: daemon.events("worker.failed"), STARTS_WITHIN), daemon.stderr
         assert "`balancer upgrade`" in daemon.events("worker.failed")[0]["error"]
         assert statuses(daemon) == {200}
+
+
+@pytest.mark.ci
+def test_a_daemon_needs_none_of_its_files_until_an_upgrade(tmp_path: Path, origin: int) -> None:
+    installation = Installation(tmp_path / "site")
+    installation.put("1.0")
+    with Daemon(configuration(origin), tmp_path, environ=installation.environ, current_folder=tmp_path) as daemon:
+        shutil.rmtree(installation.package)  # the next version has moved every module
+        installation.package.mkdir()
+        (installation.package / "__init__.py").write_text("raise SystemExit('the new version runs')")
+
+        changed = configuration(origin, weight=4)
+        login = {"issuer": f"http://127.0.0.1:{origin}", "audience": "shop"}
+        changed["routes"].insert(0, {"name": "api", "match": {"path_prefix": "/api"}, "pool": "web", "jwt": login})
+        daemon.write(changed)
+        assert by_request(daemon).ok, daemon.stderr
+        for worker in daemon.workers().values():
+            os.kill(worker, signal.SIGKILL)
+        assert wait_until(lambda: len(daemon.events("worker.became_ready")) == 4, STARTS_WITHIN), daemon.stderr
+        assert statuses(daemon) == {200}
+        assert get(daemon.address("web"), "/api")[0] == 401
+        assert b"balancer_requests_total{" in get(daemon.admin_address, "/metrics")[1]
+        assert "version 1.0" in CliRunner().invoke(main, ["status", "--admin", daemon.admin]).output
+        explained = CliRunner().invoke(main, ["explain", "--admin", daemon.admin, daemon.listening["web"][0]])
+        assert explained.exit_code == 0, explained.output
+
+        installation.put("2.0")
+        assert upgrade(daemon)[0] == 200
+        assert "version 2.0" in CliRunner().invoke(main, ["status", "--admin", daemon.admin]).output

@@ -11,6 +11,7 @@ import yaml
 
 from balancer import python_process
 from tests.support.clients.steady_load import SteadyLoad
+from tests.support.daemons.daemon import children_of, is_alive
 from tests.support.daemons.queries import PATIENCE, get
 from tests.support.daemons.real_systemd import RealSystemd
 from tests.support.network.ports import free_ports
@@ -102,8 +103,11 @@ def running(configuration: Path) -> list[str]:
 @pytest.mark.ci
 def test_a_stop_frees_the_port_and_leaves_no_process(service: Service) -> None:
     service.ctl("start", "balancer")
-    assert running(service.path)
+    (keeper,) = running(service.path)
+    (supervisor,) = children_of(int(keeper))
+    processes = [supervisor, *children_of(supervisor)]
     service.ctl("stop", "balancer")
     with pytest.raises(ConnectionRefusedError):
         get(("127.0.0.1", service.port), "/")
     assert running(service.path) == []
+    assert not any(map(is_alive, processes))

@@ -133,6 +133,7 @@ class Machine:
         if not restart:
             (self.folder / "run" / "balancer.off").touch()
         self.signal(signal.SIGKILL, f"{sys.executable} -m balancer run")  # only this, and not the shell around it
+        self.signal(signal.SIGKILL, "balancer: ")
         self.signal(signal.SIGKILL, "python_process.py balancer")
 
     def is_role(self, role: str) -> bool:

@@ -104,5 +104,5 @@ def _connections(machine: Machine, address: str) -> list[str]:
     """The connections of this balancer to the address of a database."""
     command = [*machine.command, "ss", "-Htnp", "state", "established", "dst", address]
     said = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    own = [f"pid={pid}," for pid in machine.processes("python_process.py balancer")]
+    own = [f"pid={pid}," for pid in machine.processes("balancer: worker")]
     return [line for line in said.splitlines() if any(each in line for each in own)]

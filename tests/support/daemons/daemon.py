@@ -194,9 +194,17 @@ class Daemon:
         found = []
         for pid in children_of(supervisor or self.pid):
             arguments = _arguments(pid)
-            if "balancer.daemon.worker" in arguments:
+            if arguments and arguments[0].startswith("balancer: worker "):
+                found.append((int(arguments[0].split()[-1]), pid))
+            elif "balancer.daemon.worker" in arguments:  # of an earlier release, or without a fork server
                 found.append((int(json.loads(arguments[-1])["worker"]), pid))
         return found
+
+    @property
+    def fork_server(self) -> int:
+        """That of the supervisor in charge. A new fork has the same title for a moment."""
+        titled = [pid for pid in children_of(self.pid) if _arguments(pid) == ["balancer: fork server"]]
+        return min(titled, key=_started)
 
     # ---- its end
 

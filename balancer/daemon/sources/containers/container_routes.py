@@ -10,32 +10,30 @@ import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from balancer.admin.containers import ContainerList, ShownContainer, ShownRouter
 from balancer.admin.problem_kinds import CONTAINERS, Problem
 from balancer.backoff import Backoff
+from balancer.config.labels.checked import Checker
 from balancer.config.labels.container import Container
+from balancer.config.labels.definitions import LabelProblem
+from balancer.config.labels.extension import extended
+from balancer.config.labels.translation import Surroundings, Translation, translate
 from balancer.config.model import Backend, Config, Containers
 from balancer.daemon.privileges.runtime_dir import KNOWN_CONTAINERS
-from balancer.daemon.reloading.plan import NotUsableError
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode, replace_file
+from balancer.daemon.sources.containers.container_api import ContainerApi
+from balancer.daemon.sources.containers.follower import Follower
+from balancer.daemon.sources.containers.known_containers import KnownContainers
 from balancer.daemon.sources.containers.open_ports import OpenPorts, Port
 from balancer.daemon.sources.found_backends import Listing
 from balancer.daemon.sources.source import Source, SourceContext
-from balancer.daemon.workers.installed_package import advice
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_client import HttpClientError
-
-if TYPE_CHECKING:
-    from balancer.config.labels.checked import Checker
-    from balancer.config.labels.definitions import LabelProblem
-    from balancer.config.labels.translation import Surroundings, Translation
-    from balancer.daemon.sources.containers.follower import Follower
-    from balancer.daemon.sources.containers.known_containers import KnownContainers
 
 log = get_logger()
 
@@ -68,7 +66,7 @@ class ContainerRoutes(Source):
         self._good: tuple[Container, ...] | None = None  # the last containers whose routes the workers accepted
         # True if the workers refused the routes of newer containers. The containers in `_good` then stay in use.
         self._holds_back = False
-        self._checker: Checker | None = None
+        self._checker = Checker()
         self._reported: frozenset[LabelProblem] = frozenset()
         self._saved = b""
         self._lost = ""  # the reason why the API does not answer, or "" if it answers
@@ -97,15 +95,10 @@ class ContainerRoutes(Source):
         return {}
 
     async def extend(self, file: Config) -> Config:
-        """Return `file` with the routes and pools of containers.
-
-        Raises NotUsableError if the late imports would mix the modules of two versions in this process.
-        """
+        """Return `file` with the routes and pools of containers."""
         if file.containers is None:
             return file
         await self._translate_in_thread(file)
-        from balancer.config.labels.extension import extended
-
         made = self._translation(file, self._containers())
         starts = self._starts()
         pools = tuple(
@@ -128,9 +121,7 @@ class ContainerRoutes(Source):
                 self._wake.set()
             self._settings_changed.set()
 
-    def _use_settings(self, settings: Containers) -> "KnownContainers":
-        from balancer.daemon.sources.containers.known_containers import KnownContainers
-
+    def _use_settings(self, settings: Containers) -> KnownContainers:
         if self._known is None or self._settings is None or self._settings.api != settings.api:
             # The new address may belong to the same API as before. So keep the known containers until the API has
             # answered.
@@ -147,12 +138,7 @@ class ContainerRoutes(Source):
             return self._good
         return self._known.in_use(asyncio.get_running_loop().time())
 
-    def _translation(self, file: Config, containers: tuple[Container, ...]) -> "Translation":
-        from balancer.config.labels.checked import Checker
-        from balancer.config.labels.translation import Surroundings, Translation, translate
-
-        if self._checker is None:
-            self._checker = Checker()
+    def _translation(self, file: Config, containers: tuple[Container, ...]) -> Translation:
         around = Surroundings.of(file)
         known = self._made
         if known is not None and known[:2] == (containers, around):
@@ -190,8 +176,6 @@ class ContainerRoutes(Source):
 
     async def _translate_in_thread(self, file: Config) -> None:
         """Fill the cache of `_translation`. Thousands of labels take seconds."""
-        if self._checker is None and (replaced := advice()):
-            raise NotUsableError(f"containers: this daemon cannot begin to follow containers{replaced}")
         async with self._translating:
             await asyncio.to_thread(self._translation, file, self._containers())
 
@@ -217,10 +201,7 @@ class ContainerRoutes(Source):
                 if following is not None:
                     following.cancel()
 
-    def _follower(self, settings: Containers, known: "KnownContainers") -> "tuple[Follower, Callable[[], None]]":
-        from balancer.daemon.sources.containers.container_api import ContainerApi
-        from balancer.daemon.sources.containers.follower import Follower
-
+    def _follower(self, settings: Containers, known: KnownContainers) -> tuple[Follower, Callable[[], None]]:
         api = ContainerApi(settings.api)
         return Follower(api, known, expose_all=settings.expose_all, changed=self._wake.set), api.close
 

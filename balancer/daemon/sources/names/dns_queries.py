@@ -1,19 +1,19 @@
 """The DNS queries that the system's resolver cannot make. These are queries for SRV records, and queries to DNS servers
 that the configuration lists.
 
-This module is imported only if the configuration needs it, because dnspython takes 0.1 s to load. So a supervisor of
-an earlier release may import this file after its package was replaced. Import only modules that it has loaded already.
+dnspython is imported at the first query, because it takes 0.1 s to load. A supervisor up to 0.5.0 may import this file
+after its package was replaced. So import only modules that it has loaded already.
 """
 
 import socket
 from collections.abc import Callable, Sequence
-
-import dns.exception
-import dns.nameserver
-import dns.resolver
+from typing import TYPE_CHECKING
 
 from balancer.daemon.sources.names.known_name import Answer
 from balancer.daemon.sources.names.service import target
+
+if TYPE_CHECKING:
+    from dns.resolver import Resolver
 
 LIFETIME = 5.0
 """The time limit for one lookup in seconds, for all DNS servers together."""
@@ -22,7 +22,7 @@ LIFETIME = 5.0
 def look_up_service(service: str, servers: Sequence[str]) -> Answer:
     """Look up the SRV records of `service`. Blocks. If `servers` is empty, ask the DNS servers in /etc/resolv.conf."""
 
-    def ask(resolver: dns.resolver.Resolver) -> list[str]:
+    def ask(resolver: "Resolver") -> list[str]:
         found = resolver.resolve(service, "SRV", search=True, lifetime=LIFETIME)
         return [record for record in map(str, found) if _is_server(record)]
 
@@ -32,7 +32,7 @@ def look_up_service(service: str, servers: Sequence[str]) -> Answer:
 def look_up_host(host: str, servers: Sequence[str]) -> Answer:
     """Ask the DNS servers in `servers` for the IP addresses of `host`. Blocks."""
 
-    def ask(resolver: dns.resolver.Resolver) -> list[str]:
+    def ask(resolver: "Resolver") -> list[str]:
         found = resolver.resolve_name(host, socket.AF_UNSPEC, search=True, lifetime=LIFETIME)
         return list(found.addresses())
 
@@ -48,7 +48,10 @@ def _is_server(record: str) -> bool:
     return True
 
 
-def _answer(ask: Callable[[dns.resolver.Resolver], list[str]], servers: Sequence[str]) -> Answer:
+def _answer(ask: Callable[["Resolver"], list[str]], servers: Sequence[str]) -> Answer:
+    import dns.exception
+    import dns.resolver
+
     try:
         found = ask(_resolver(servers))
     except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer) as error:
@@ -58,11 +61,14 @@ def _answer(ask: Callable[[dns.resolver.Resolver], list[str]], servers: Sequence
     return Answer(tuple(dict.fromkeys(found)), "" if found else "no SRV record names a server")
 
 
-def _resolver(servers: Sequence[str]) -> dns.resolver.Resolver:
+def _resolver(servers: Sequence[str]) -> "Resolver":
     """Create a resolver that asks `servers`.
 
     Each lookup gets a new resolver, so that changes of /etc/resolv.conf take effect.
     """
+    import dns.nameserver
+    import dns.resolver
+
     try:
         resolver = dns.resolver.Resolver()
     except dns.resolver.NoResolverConfiguration:

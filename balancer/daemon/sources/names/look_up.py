@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from balancer.clock import monotonic
 from balancer.config.model import SERVICE
+from balancer.daemon.sources.names import dns_queries
 from balancer.daemon.sources.names.known_name import Answer
 from balancer.daemon.sources.names.look_up_schedule import THREADS
 
@@ -72,12 +73,8 @@ def _look_up(name: str, servers: Sequence[str]) -> Answer:
     If there are none, or if they do not know the name, ask the system's resolver.
     """
     if name.startswith(SERVICE):
-        from balancer.daemon.sources.names import dns_queries
-
         return dns_queries.look_up_service(name.removeprefix(SERVICE), servers)
     if servers:
-        from balancer.daemon.sources.names import dns_queries
-
         answer = dns_queries.look_up_host(name, servers)
         if answer.found or answer.failed:
             return answer

@@ -12,6 +12,7 @@ from typing import Any
 
 import uvloop
 
+_KEEPER = os.getpid()
 _FACTOR = 1e6 if "MEASURED_WORKER" in os.environ else 20.0
 
 
@@ -27,5 +28,12 @@ class LateLoop(uvloop.Loop):
         return self.call_later(when - self.time(), callback, *args, context=context)
 
 
+def _end_fork_server() -> None:
+    """valgrind can only run a worker that starts from the files. The only other fork is the supervisor."""
+    if os.getppid() != _KEEPER:
+        os._exit(0)
+
+
+os.register_at_fork(after_in_child=_end_fork_server)
 sys.executable = os.environ["MEASURED_PYTHON"]
 uvloop.new_event_loop = LateLoop

@@ -6,12 +6,10 @@ import threading
 
 import pytest
 
-from balancer.admin.change_requests import BadRequestError
 from balancer.admin.status import PoolStatus
 from balancer.config.load import load
 from balancer.daemon.admin import explanations
 from balancer.daemon.workers.messages import Prepare
-from balancer.diagnosis.explaining import way
 from balancer.transport.api.http_server import Request
 
 FILE = b"""
@@ -43,18 +41,6 @@ def test_a_backend_without_an_address_is_listed_and_the_request_gets_503() -> No
 
 def test_explanations_run_outside_the_thread_of_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     threads = []
-    monkeypatch.setattr(way, "explain", lambda *_: threads.append(threading.current_thread()))
+    monkeypatch.setattr(explanations, "explain", lambda *_: threads.append(threading.current_thread()))
     asyncio.run(ask(supervisor()))
     assert threads not in ([], [threading.current_thread()])
-
-
-def test_no_code_is_imported_from_a_replaced_package(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario() -> None:
-        used, unused = supervisor(), supervisor()
-        await ask(used)
-        monkeypatch.setattr(explanations, "advice", lambda: "; run `balancer upgrade`")
-        assert (await ask(used))["route"] == "all"
-        with pytest.raises(BadRequestError, match="balancer upgrade"):
-            await ask(unused)
-
-    asyncio.run(scenario())

@@ -2,8 +2,6 @@
 
 import asyncio
 import contextlib
-import subprocess
-import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -236,11 +234,3 @@ def test_without_the_extension_the_check_says_nothing_about_the_backend(monkeypa
     monkeypatch.setattr(client_session, "MISSING", "it is missing")
     result, _ = run(only_a_head, type="grpc")
     assert (result.ours, result.evidence) == (True, "this machine cannot make the check: it is missing")
-
-
-@pytest.mark.ci
-def test_the_supervisor_does_not_load_the_extension_in_advance() -> None:
-    code = "import sys, balancer.daemon.starting.startup, balancer.daemon.supervisor; print(*sys.modules)"
-    modules = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True, text=True).stdout.split()
-    assert "balancer.transport.probes.probe" in modules
-    assert "balancer.protocols.http2._client" not in modules
