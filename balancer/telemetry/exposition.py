@@ -23,7 +23,7 @@ OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 # If a pool has more backends than this, the histograms of its backends are written only on request, because each
 # backend adds 18 lines.
 DURATIONS_MAX = 200
-# A piece has at most this many samples. If their series are new, the library needs a few milliseconds for the labels.
+# A piece has at most this many samples. They take about a millisecond.
 SAMPLES_PER_PIECE = 500
 
 _END = b"# EOF\n"

@@ -1,14 +1,13 @@
 """The lines of one metric family, in the text format or as OpenMetrics.
 
-prometheus-client writes the headings, the numbers, the exemplars, and the labels with their escapes. Labels are most of
-its work, so each series keeps their text, which is the same in both formats.
+prometheus-client writes the headings, the numbers and the exemplars. It would check the names of the labels again for
+each line, so a template writes the labels. Each series keeps their text, which is the same in both formats.
 
 Invariant: the lines equal those that the library would write for the whole family.
 """
 
-import re
 from collections.abc import Callable, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from itertools import accumulate
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -24,8 +23,7 @@ _BUCKETS = (*map(repr, SHOWN_BOUNDS), "+Inf")
 _shown_buckets = itemgetter(*map(BOUNDS.index, SHOWN_BOUNDS), len(BOUNDS))
 # The label that tells the lines of one series apart.
 _LINE_LABELS = {Kind.CODES: "code", Kind.HISTOGRAM: "le"}
-# The place for that label's value. No other value can match, because its quotes are escaped.
-_GAP = re.compile(r'[{,](?:code|le)="(?=")')
+_GAP = "?"  # the place for that label's value in a template
 _HEADING_LINES = 2  # HELP and TYPE
 
 
@@ -34,6 +32,16 @@ class _Collector(NamedTuple):
 
     def collect(self) -> list["Metric"]:
         return [self.metric]
+
+
+def _template(labels: dict[str, str]) -> str:
+    """Return the labels in braces, for `str.format`."""
+    pairs = ",".join(f'{name}="{value}"' for name, value in sorted(labels.items()))
+    return "{{" + pairs + "}}" if pairs else ""
+
+
+def _escaped(value: str) -> str:
+    return value.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
 
 
 class SampleLines:
@@ -105,23 +113,14 @@ class SampleLines:
 
     def _keep_label_texts(self, batch: Sequence[Series]) -> None:
         """Keep the text of the labels. Series of several lines also keep the texts before and after `_GAP`."""
-        plain = self._label_texts(batch, {})
-        line_label = _LINE_LABELS.get(self._family.kind)
-        if line_label is None:
-            for series, labels in zip(batch, plain, strict=True):
-                series.label_texts = (labels,)
-            return
-        for series, labels, with_gap in zip(batch, plain, self._label_texts(batch, {line_label: ""}), strict=True):
-            (gap,) = _GAP.finditer(with_gap)
-            series.label_texts = (labels, with_gap[: gap.end()], with_gap[gap.end() :])
-
-    def _label_texts(self, batch: Sequence[Series], further: dict[str, str]) -> list[str]:
-        name = self._family.name
-        metric = self._metric()
+        places = {name: f"{{{index}}}" for index, name in enumerate(self._family.labels)}
+        templates = [_template(places)]
+        if line_label := _LINE_LABELS.get(self._family.kind):
+            templates += _template(places | {line_label: _GAP}).split(_GAP)
+        escaped = cache(_escaped)
         for series in batch:
-            labels = dict(zip(self._family.labels, series.labels, strict=True))
-            metric.add_sample(name, labels | further, 0.0)
-        return [line[len(name) : line.rindex(" ")] for line in self._sample_lines(metric)]
+            values = list(map(escaped, series.labels))
+            series.label_texts = tuple([template.format(*values) for template in templates])
 
     def _metric(self, help_text: str = "") -> "Metric":
         from prometheus_client import Metric
