@@ -65,7 +65,7 @@ def problems_of(path: str) -> tuple[list[Problem], list[str]]:
     return [msgspec.structs.replace(each, warning=each.warning and not each.tolerated) for each in found], notes
 
 
-@click.command(short_help="Check a configuration file.")
+@click.command()
 @click.argument("config")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object instead of lines.")
 def command(config: str, as_json: bool) -> None:

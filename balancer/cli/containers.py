@@ -13,7 +13,7 @@ from balancer.cli.terminal import printable, table_console
 _NONE = "no containers found: they need the label traefik.enable=true, unless `expose_all` is set in `containers`"
 
 
-@click.command("containers", short_help="Show the routes from the labels of containers.")
+@click.command("containers")
 @click.option("--json", "as_json", is_flag=True, help="Print the daemon's answer as JSON.")
 @with_daemon
 def command(daemon: RunningDaemon, as_json: bool) -> None:

@@ -31,7 +31,7 @@ def _what_it_shows(file: Path) -> str:
     return str(json.loads(text)["description"]) if file.suffix == ".json" else text.partition("\n")[0].lstrip("# ")
 
 
-@click.command("example", short_help="Print an example configuration.")
+@click.command("example")
 @click.argument("name", required=False)
 def command(name: str | None) -> None:
     """Print the example configuration NAME. Without NAME, print a list of all examples.

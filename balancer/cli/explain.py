@@ -15,7 +15,7 @@ from balancer.errors import ConfigError
 _TIMEOUT: Final = 60.0  # seconds; the daemon tests every route, and answers only one question at a time
 
 
-@click.command(short_help="Show which route and backends would get a request, and why.")
+@click.command()
 @click.argument("method")
 @click.argument("url")
 @click.option("-H", "--header", "headers", multiple=True, metavar="'NAME: VALUE'", help="A header field; repeatable.")

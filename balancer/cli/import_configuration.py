@@ -75,7 +75,7 @@ def _list(texts: Iterable[str], heading: str = "") -> None:
         click.echo(f"{'    ' if heading else '  '}{text}", err=True)
 
 
-@click.command("import", short_help="Convert a configuration of nginx, HAProxy, Caddy or Traefik.")
+@click.command("import")
 @click.argument("file")
 @click.option("--from", "product", type=click.Choice(NAMES), help="The product. Default: found out from the content.")
 @click.option("-o", "--output", metavar="FILE", help="Write to this new file. Default: standard output.")

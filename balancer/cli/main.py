@@ -4,37 +4,43 @@ import io
 import sys
 from contextlib import nullcontext
 from importlib import import_module
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 
 from balancer.python_process import IS_LINUX, collect_rarely, permanent_imports, use_installed_modules
 
-# For each command, the module that defines it as a click command named `command`.
+
+class _Entry(NamedTuple):
+    module: str  # in this folder; it defines a click command named `command`
+    summary: str
+
+
 _COMMANDS = {
-    "run": "balancer.cli.run",
-    "check": "balancer.cli.check",
-    "reload": "balancer.cli.reload",
-    "upgrade": "balancer.cli.upgrade",
-    "status": "balancer.cli.status",
-    "top": "balancer.cli.top",
-    "explain": "balancer.cli.explain",
-    "why": "balancer.cli.why",
-    "simulate": "balancer.cli.simulate",
-    "containers": "balancer.cli.containers",
-    "deploy": "balancer.cli.deploy",
-    "drain": "balancer.cli.drain",
-    "undrain": "balancer.cli.undrain",
-    "weight": "balancer.cli.weight",
-    "cache": "balancer.cli.cache",
-    "cluster": "balancer.cli.cluster",
-    "import": "balancer.cli.import_configuration",
-    "example": "balancer.cli.example",
-    "schema": "balancer.cli.schema",
-    "systemd-unit": "balancer.cli.systemd_unit",
-    "demo": "balancer.cli.demo",
+    "run": _Entry("run", "Run the daemon in the foreground."),
+    "check": _Entry("check", "Check a configuration file."),
+    "reload": _Entry("reload", "Make the running daemon read its configuration again."),
+    "upgrade": _Entry("upgrade", "Replace the running version by the installed one."),
+    "status": _Entry("status", "Show the problems, pools and backends of the running daemon."),
+    "top": _Entry("top", "Watch the problems and the traffic of the running daemon."),
+    "explain": _Entry("explain", "Show which route and backends would get a request, and why."),
+    "why": _Entry("why", "Show the life of a request that failed or was slow."),
+    "simulate": _Entry("simulate", "Predict response times with another strategy, other weights or more traffic."),
+    "containers": _Entry("containers", "Show the routes from the labels of containers."),
+    "deploy": _Entry("deploy", "Replace the backends of a pool with a new version."),
+    "drain": _Entry("drain", "Send no new work to a backend."),
+    "undrain": _Entry("undrain", "Send new work to a backend again."),
+    "weight": _Entry("weight", "Set the weight of a backend."),
+    "cache": _Entry("cache", "Remove responses from the cache."),
+    "cluster": _Entry("cluster", "Use the locks, elections, keys and members of the cluster."),
+    "import": _Entry("import_configuration", "Convert a configuration of nginx, HAProxy, Caddy or Traefik."),
+    "example": _Entry("example", "Print an example configuration."),
+    "schema": _Entry("schema", "Print the JSON Schema of the configuration, for editors."),
+    "systemd-unit": _Entry("systemd_unit", "Print the systemd unit for this installation."),
+    "demo": _Entry("demo", "Run three small backends, and a balancer in front of them."),
 }
 _PORTABLE = ("check", "example", "schema")  # the modules of the other commands import parts that only Linux has
+_NEEDS_LINUX = "Needs Linux: use a container or WSL 2."
 
 
 def _placeholder(name: str) -> click.Command:
@@ -44,9 +50,7 @@ def _placeholder(name: str) -> click.Command:
         raise click.ClickException(f"`balancer {name}` needs Linux; run it in a container, or on Windows in WSL 2.")
 
     settings = {"ignore_unknown_options": True, "allow_extra_args": True}
-    return click.Command(
-        name, settings, refuse, short_help="Needs Linux: use a container or WSL 2.", add_help_option=False
-    )
+    return click.Command(name, settings, refuse, short_help=_NEEDS_LINUX, add_help_option=False)
 
 
 class LazyGroup(click.Group):
@@ -75,6 +79,13 @@ class LazyGroup(click.Group):
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(_COMMANDS)
 
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands without importing them."""
+        usable = _COMMANDS if IS_LINUX else _PORTABLE
+        rows = [(name, entry.summary if name in usable else _NEEDS_LINUX) for name, entry in _COMMANDS.items()]
+        with formatter.section("Commands"):
+            formatter.write_dl(rows)
+
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
@@ -89,13 +100,14 @@ class LazyGroup(click.Group):
         return super().resolve_command(ctx, args)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        module = _COMMANDS.get(cmd_name)
-        if module is None:
+        entry = _COMMANDS.get(cmd_name)
+        if entry is None:
             return None
         if not IS_LINUX and cmd_name not in _PORTABLE:
             return _placeholder(cmd_name)
         with permanent_imports() if self._owns_process else nullcontext():
-            command: click.Command = import_module(module).command
+            command: click.Command = import_module(f"balancer.cli.{entry.module}").command
+        command.short_help = entry.summary  # for the completion in shells
         return command
 
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from balancer.daemon.cluster.early_member import EarlyMember
 
 
-@click.command(short_help="Run the daemon in the foreground.")
+@click.command()
 @click.argument("config")
 def command(config: str) -> None:
     """Run the balancer with the configuration file CONFIG, in the foreground.

@@ -7,7 +7,7 @@ import click
 from balancer.config.schema.file import json_schema
 
 
-@click.command(short_help="Print the JSON Schema of the configuration, for editors.")
+@click.command()
 def command() -> None:
     """Print the JSON Schema of the configuration file, with the description and the default value of every key.
 

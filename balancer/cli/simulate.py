@@ -74,7 +74,7 @@ def _factor(text: str) -> float:
     return factor
 
 
-@click.command(short_help="Predict response times with another strategy, other weights or more traffic.")
+@click.command()
 @click.argument("file")
 @click.option("--config", metavar="FILE", help="Use the settings of a pool in this configuration.")
 @click.option("--pool", metavar="NAME", help="The pool, if the log or the configuration has several.")

@@ -102,7 +102,7 @@ def _word(text: str) -> str:
     return text if text and not set(text) & set(" \t'\"\\;") else f'"{text}"'
 
 
-@click.command("systemd-unit", short_help="Print the systemd unit for this installation.")
+@click.command("systemd-unit")
 @click.argument("config", default=_CONFIG)
 def command(config: str) -> None:
     """Print a systemd unit that runs this installation with the configuration file CONFIG. The default is

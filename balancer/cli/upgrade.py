@@ -29,7 +29,7 @@ class _Defaults(msgspec.Struct):
     lines: list[str]
 
 
-@click.command("upgrade", short_help="Replace the running version by the installed one.")
+@click.command("upgrade")
 @with_daemon
 def command(daemon: RunningDaemon) -> None:
     """Start the installed version beside the running one, and let it take over. No connection is refused or

@@ -36,7 +36,7 @@ _ALL_ARE_BAD = "If every request gets it, the pool may need `tls`, or the backen
 _TIME_WIDTH = 10
 
 
-@click.command("why", short_help="Show the life of a request that failed or was slow.")
+@click.command("why")
 @click.argument("request_id", default="", metavar="[REQUEST_ID]")
 @click.option("--limit", type=click.IntRange(1, 1000), default=20, show_default=True, help="Most requests to show.")
 @click.option("--json", "as_json", is_flag=True, help="Print the daemon's answer as JSON.")

@@ -53,7 +53,7 @@ from balancer.daemon.sources.names.saved_names import SavedNames
 from balancer.daemon.sources.source import Source, SourceContext
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.trace_export import TraceExport
-from balancer.daemon.workers import access_log_file
+from balancer.daemon.workers import log_rotation
 from balancer.daemon.workers.in_flight_report import predecessor_loads
 from balancer.daemon.workers.log_rotation import RotationWatch
 from balancer.daemon.workers.messages import BackendStates, Counters, EndTunnels, LogLevel, Prepare
@@ -226,7 +226,7 @@ class Components:
             sources=self._sources,
             parts=self.coordination,
         )
-        self._rotation = RotationWatch(lambda path: access_log_file.reopen_one(path, self.workers.living()))
+        self._rotation = RotationWatch(lambda path: log_rotation.reopen_one(path, self.workers.living()))
         self._traffic = TrafficView(self.view, self.workers.pull_counters)
         self._requests = RequestView(self.workers.pull_counters, self.view.kept)
         explanations = Explanations(self._generation, self.view.pools, self.standings.standing)
@@ -343,7 +343,7 @@ class Components:
 
     def reopen_moved_logs(self) -> None:
         """Scripts for logrotate ask for a reload. So this comes first, and does not depend on the reload's result."""
-        access_log_file.reopen(self.config, self.workers.living(), if_moved=True)
+        log_rotation.reopen(self.config, self.workers.living(), if_moved=True)
 
     # ---- reports of the workers
 

@@ -31,7 +31,7 @@ from balancer.daemon.processes.process_setup import settle_memory
 from balancer.daemon.reloading.plan import NotUsableError
 from balancer.daemon.starting.announcement import print_addresses
 from balancer.daemon.starting.opened import Opened
-from balancer.daemon.workers import access_log_file
+from balancer.daemon.workers import log_rotation
 from balancer.daemon.workers.in_flight_report import InFlightReport
 from balancer.daemon.workers.messages import Drain
 from balancer.daemon.workers.shared_memory import SlotsExhaustedError
@@ -390,7 +390,7 @@ class Supervisor:
         for number in SIGNALS:
             loop.add_signal_handler(number, self._stop.signalled, number)
         loop.add_signal_handler(signal.SIGHUP, self._reload_requested_by_signal)
-        loop.add_signal_handler(signal.SIGUSR1, lambda: access_log_file.reopen(self._config, self._workers.living()))
+        loop.add_signal_handler(signal.SIGUSR1, lambda: log_rotation.reopen(self._config, self._workers.living()))
         loop.add_signal_handler(signal.SIGUSR2, lambda: self._in_background(self._upgrade_by_signal()))
         held_back = {signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2}  # blocked since this process started
         signal.pthread_sigmask(signal.SIG_UNBLOCK, held_back)

@@ -127,7 +127,7 @@ def wrong_commands(text: str) -> Iterator[str]:
         if name not in _COMMANDS:
             yield name
             continue
-        command = import_module(_COMMANDS[name]).command
+        command = import_module(f"balancer.cli.{_COMMANDS[name].module}").command
         words = words[: words.index("--")] if "--" in words else words  # what follows belongs to another command
         context = click.Context(command, parent=click.Context(main))
         while isinstance(command, click.Group) and len(words) > 1 and (part := command.get_command(context, words[1])):

@@ -61,9 +61,9 @@ def test_entries_for_the_current_folder_are_removed_from_sys_path(
 
 
 def test_only_two_modules_use_the_python_executable() -> None:
-    """`python_process` starts processes with it, and `change_user` checks that it can be executed."""
+    """`python_process` starts processes with it, and `permissions` checks that it can be executed."""
     using = {path.name for path in PACKAGE.rglob("*.py") if "sys.executable" in path.read_text(encoding="utf-8")}
-    assert using == {"python_process.py", "change_user.py"}
+    assert using == {"python_process.py", "permissions.py"}
 
 
 def test_a_process_that_may_not_raise_its_priority_keeps_its_priority(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,6 +8,7 @@ The process writes each result to standard output: the length in 4 bytes, then a
 The process ends when its input ends.
 """
 
+import gc
 import os
 from typing import BinaryIO
 
@@ -62,11 +63,13 @@ def serve(path: str, questions: BinaryIO, answers: BinaryIO) -> None:
         message = msgspec.msgpack.encode(answer)
         answers.write(len(message).to_bytes(LENGTH, "little") + message)
         answers.flush()
+        gc.collect()
 
 
 def main(path: str) -> int:
     """Answer questions until the input ends. The supervisor, not a terminal, decides when this process ends."""
     ignore_signals()
+    gc.disable()  # nearly all objects of a file live until the answer, so `serve` collects only then
     with open(0, "rb") as questions, open(os.dup(1), "wb") as answers:
         # If a library prints something, the text must not get into the answers. So it goes to standard error.
         os.dup2(2, 1)

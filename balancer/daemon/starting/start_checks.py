@@ -25,7 +25,7 @@ from balancer.daemon.loading.tls_checks import Finding
 from balancer.daemon.privileges import privileges
 from balancer.daemon.privileges.privileges import Account, PrivilegeError, as_starter, is_out_of_reach
 from balancer.daemon.privileges.runtime_dir import folder_problem
-from balancer.daemon.starting.change_user import check_installation, what_is_closed
+from balancer.daemon.starting.permissions import check_installation, what_is_closed
 from balancer.daemon.workers import access_log_file
 from balancer.daemon.workers.shared_memory import CONNECTION_COLUMNS
 from balancer.daemon.workers.usable_cores import usable_cores

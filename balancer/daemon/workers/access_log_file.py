@@ -8,20 +8,13 @@ another user.
 import os
 import pwd
 import stat
-from collections.abc import Iterable
 from contextlib import suppress
 
 from balancer.config.model import Config
 from balancer.config.model.effective_access_log import NO_FILES, log_places
 from balancer.daemon.privileges.privileges import PrivilegeError, as_starter, is_out_of_reach
-from balancer.daemon.workers.messages import ReopenLogs
-from balancer.daemon.workers.worker_process import WorkerProcess
-from balancer.telemetry import events
 from balancer.telemetry.log_probe import probe
 from balancer.telemetry.log_writer import MODE
-from balancer.telemetry.logs import get_logger
-
-log = get_logger()
 
 
 def make_all_ready(config: Config) -> None:
@@ -79,29 +72,6 @@ def _root_may_give(path: str, *, rotated: bool = False) -> bool:
         except FileNotFoundError:
             return True
         return _is_given(found, rotated=rotated) and bool(found.st_mode & stat.S_IWUSR)
-
-
-def reopen(config: Config, workers: Iterable[WorkerProcess], *, if_moved: bool = False) -> None:
-    """Make the workers open all log files again after a rotation. Log an error for each file that is not writable."""
-    for path in log_places(config):
-        _take_over(path)
-    for child in workers:
-        child.send(ReopenLogs(if_moved))
-
-
-def reopen_one(path: str, workers: Iterable[WorkerProcess]) -> None:
-    """Like `reopen` with `if_moved`, for one log. The rotation of the others may not be complete yet."""
-    _take_over(path)
-    for child in workers:
-        child.send(ReopenLogs(if_moved=True, path=path))
-
-
-def _take_over(path: str) -> None:
-    try:
-        make_ready(path, rotated=True)
-    except PrivilegeError as error:
-        text = str(error)
-        log.error(events.ACCESS_LOG_REOPEN_FAILED, path=path, error=text)  # noqa: TRY400 - no traceback is needed
 
 
 def _may_write(path: str) -> bool:

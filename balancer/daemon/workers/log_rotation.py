@@ -1,4 +1,4 @@
-"""Notices that an access log was renamed or removed, so that a rotation needs no signal.
+"""Makes the workers reopen their access logs: after a signal, or when a log was renamed or removed.
 
 The supervisor watches the paths, because only it can take over a file that logrotate has created for another user.
 
@@ -7,13 +7,21 @@ Invariant: each path has at most one `stat` under way, in a thread. So a disk th
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final, NamedTuple
 
 from balancer.config.model import Config
 from balancer.config.model.effective_access_log import NO_FILES, log_places
+from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.sources.names.look_up import LookUpThreads
+from balancer.daemon.workers.access_log_file import make_ready
+from balancer.daemon.workers.messages import ReopenLogs
+from balancer.daemon.workers.worker_process import WorkerProcess
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
+
+log = get_logger()
 
 INTERVAL: Final = 1.0
 _THREADS_MAX: Final = 64  # one for each log that a configuration may have
@@ -75,3 +83,26 @@ def _stat(path: str) -> os.stat_result | None:
         return os.stat(path)
     except OSError:  # the attempt to open the log reports the reason
         return None
+
+
+def reopen(config: Config, workers: Iterable[WorkerProcess], *, if_moved: bool = False) -> None:
+    """Make the workers open all log files again after a rotation. Log an error for each file that is not writable."""
+    for path in log_places(config):
+        _take_over(path)
+    for child in workers:
+        child.send(ReopenLogs(if_moved))
+
+
+def reopen_one(path: str, workers: Iterable[WorkerProcess]) -> None:
+    """Like `reopen` with `if_moved`, for one log. The rotation of the others may not be complete yet."""
+    _take_over(path)
+    for child in workers:
+        child.send(ReopenLogs(if_moved=True, path=path))
+
+
+def _take_over(path: str) -> None:
+    try:
+        make_ready(path, rotated=True)
+    except PrivilegeError as error:
+        text = str(error)
+        log.error(events.ACCESS_LOG_REOPEN_FAILED, path=path, error=text)  # noqa: TRY400 - no traceback is needed

@@ -35,7 +35,7 @@ def test_the_version_option_shows_the_package_version_and_whether_it_is_compiled
 
 def test_each_command_has_a_sentence_of_help() -> None:
     def check(name: str) -> None:
-        command = import_module(_COMMANDS[name]).command
+        command = import_module(f"balancer.cli.{_COMMANDS[name].module}").command
         assert isinstance(command, click.Command)
         assert (command.help or "").strip().partition("\n")[0]
 
@@ -87,10 +87,11 @@ def test_looking_up_an_unknown_command_returns_none() -> None:
 @pytest.mark.parametrize(
     ("code", "heavy"),
     [
-        ("import balancer.cli.main", ("uvloop", "httptools", "pydantic", "yaml")),
+        ("from balancer.cli.main import main; main(['--help'], standalone_mode=False)", ("asyncio", "msgspec", "rich")),
+        ("import balancer.cli.check, balancer.daemon.starting.start_checks", ("asyncio", "structlog")),
         ("from balancer.cli.main import main; main(['cluster', 'kv', '--help'], standalone_mode=False)", ("pydantic",)),
     ],
-    ids=["all commands", "cluster"],
+    ids=["help", "check", "cluster"],
 )
 def test_commands_import_the_proxy_and_the_validation_only_if_they_need_them(code: str, heavy: tuple[str]) -> None:
     code = f"import sys; {code}; print([name for name in {heavy} if name in sys.modules])"
