@@ -73,6 +73,9 @@ class SupervisorView(Protocol):
     async def aggregate(self) -> Aggregate:
         """Fetch the metrics of all workers, and add them to the metrics of the supervisor."""
 
+    async def overview(self) -> tuple[list[PoolStatus], list[Problem]] | None:
+        """Return what one line for each pool needs, and the listed problems. None if there are only a few pools."""
+
     async def pools(self) -> list[PoolStatus]:
         """Return the current state of every pool, in the order of the configuration file."""
 
@@ -117,6 +120,7 @@ class AdminApi:
         further: Paths | None = None,
     ) -> None:
         self._view = view
+        self._brief_text = Coalesced(self._make_brief_text)
         self._pools_text = Coalesced(self._make_pools_text)
         self._status_text = Coalesced(self._make_status_text)
         self._tokens = tokens
@@ -191,7 +195,8 @@ class AdminApi:
         return Response(200, f"ready\n{remark}\n".encode() if remark else b"ready\n")
 
     async def _pools(self, request: Request) -> Response:
-        return Response(200, await self._pools_text(), "application/json")
+        text = self._brief_text if request.query == "brief=1" else self._pools_text
+        return Response(200, await text(), "application/json")
 
     async def _status(self, request: Request) -> Response:
         return Response(200, await self._status_text(), "application/json")
@@ -204,13 +209,22 @@ class AdminApi:
 
     async def _make_pools_text(self) -> bytes:
         statuses, own = await self._view.pools(), await self._view.problems()
+        return await self._text_of(statuses, await self._view.listed_problems(own, statuses), own)
+
+    async def _make_brief_text(self) -> bytes:
+        overview = await self._view.overview()
+        if overview is None:
+            return await self._pools_text()
+        return await self._text_of(*overview, own=[])
+
+    async def _text_of(self, statuses: list[PoolStatus], problems: list[Problem], own: list[Problem]) -> bytes:
         pools = []
         for place, pool in enumerate(statuses, start=1):
             pools.append(msgspec.Raw(msgspec.json.encode(pool)))
             if place % _POOLS_PER_TURN == 0:
                 await asyncio.sleep(0)
         known = {
-            "problems": await self._view.listed_problems(own, statuses),
+            "problems": problems,
             "remarks": own,
             "certificates": self._view.certificates(),
             "pools": pools,

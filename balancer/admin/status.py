@@ -26,6 +26,7 @@ PARTLY = "partly"  # some addresses of the backend are in use, and others are no
 _DRAIN_STATES = ("draining", "drained")
 MIXED = "mixed"  # no address of the backend is in use, and the addresses have different reasons for this
 OUTAGES_WITHIN = 300.0  # `Faults.outages` counts the outages within this many seconds
+TABLES_MAX = 10  # with more pools, `balancer status` shows a line for each instead of a table
 MEDIAN_OF = 20  # a median needs this many requests; with fewer, one slow route can dominate it by chance
 # A backend counts as slow only if its median is at least this share of `slow_ms`. The check is needed because `slow_ms`
 # may be a mean.
@@ -303,7 +304,7 @@ def needed_pools(config: model.Config) -> set[str | None]:
 
 
 async def pool_statuses(
-    config: model.Config, resolved: Iterable[model.ResolvedBackend], facts: PoolFacts
+    config: model.Config, resolved: Iterable[model.ResolvedBackend], facts: PoolFacts, *, brief: bool = False
 ) -> list[PoolStatus]:
     """Return the state of every pool, in the order of the file.
 
@@ -316,13 +317,14 @@ async def pool_statuses(
         by_name.setdefault((one.pool, one.name), []).append(one)
         if place % _ADDRESSES_PER_TURN == 0:
             await asyncio.sleep(0)
+    describe = _brief_status if brief else _backend_status
     statuses = []
     done = 0
     for pool in config.pools:
         backends = []
         for backend in pool.backends:
             addresses = by_name.get((pool.name, backend.name), [])
-            backends.append(_backend_status(pool, backend, addresses, facts))
+            backends.append(describe(pool, backend, addresses, facts))
             done += 1
             if done % _BACKENDS_PER_TURN == 0:
                 await asyncio.sleep(0)
@@ -343,6 +345,26 @@ async def pool_statuses(
             )
         )
     return statuses
+
+
+def _brief_status(
+    pool: model.Pool, backend: model.Backend, resolved: list[model.ResolvedBackend], facts: PoolFacts
+) -> BackendStatus:
+    """Like `_backend_status`. But a backend that is up gets only the fields that the line of its pool adds up."""
+    labels = (pool.name, backend.name)
+    is_up = all(condition.state == UP for condition in facts.conditions(*labels).values())
+    if not resolved or not is_up or facts.operator.drained(*labels):
+        return _backend_status(pool, backend, resolved, facts)
+    recent = facts.recent(*labels)
+    codes = [0.0] * len(CODES) if recent is None else recent[: len(CODES)]
+    health, _ = _health(resolved, facts)
+    return BackendStatus(
+        name=backend.name,
+        address=address_of(backend),
+        health=health,
+        in_flight=sum(facts.in_flight(one.slot) for one in resolved),
+        last_minute=Lately(requests=round(sum(codes)), errors=failures_of(codes, facts.failed(*labels))),
+    )
 
 
 def _backend_status(

@@ -19,6 +19,7 @@ from balancer.admin.problems import OUT, current
 from balancer.admin.status import (
     FAILING,
     REMOVED,
+    TABLES_MAX,
     UNCHECKED,
     UNRESOLVED,
     UP,
@@ -56,8 +57,6 @@ _ONLY_WIDE = ("4xx", "since start", "failed", "idle/open")
 _STATE_STYLES = {UP: "green", UNCHECKED: "dim", FAILING: "red", UNRESOLVED: "red", "unhealthy": "red", "ejected": "red"}
 # Without --all, at most this many problems are shown. Further problems usually have the same cause.
 _PROBLEMS_MAX = 20
-# If there are more pools than this, each pool gets a line instead of a table, unless the user has named that pool.
-_TABLES_MAX = 10
 
 
 class _Answer(msgspec.Struct, kw_only=True):
@@ -98,7 +97,8 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
         body = daemon.ask("/api/v1/status" if only_problems else "/api/v1/pools").body
         sys.stdout.write(body.decode())
         sys.exit(1 if only_problems and msgspec.json.decode(body)["problems"] else 0)
-    known = daemon.decoded(daemon.ask("/api/v1/pools"), _Answer)
+    path = "/api/v1/pools" if every or pools else "/api/v1/pools?brief=1"
+    known = daemon.decoded(daemon.ask(path), _Answer)
     chosen = [pool for pool in _with_removed(known) if not pools or pool.name in pools]
     unknown = set(pools) - {pool.name for pool in chosen}
     if unknown:
@@ -125,7 +125,7 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
     if known.last_minute is not None and not pools:
         console.print(_all_clients(known.last_minute, known.pools), highlight=False, soft_wrap=True)
     troubled = {(part.pool, part.backend) for problem in problems for part in problem.parts}
-    if every or pools or len(chosen) <= _TABLES_MAX:
+    if every or pools or len(chosen) <= TABLES_MAX:
         for pool in chosen:
             _show_pool(console, pool, troubled, every=every)
     else:

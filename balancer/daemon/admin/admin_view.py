@@ -31,6 +31,7 @@ from balancer.admin.rejected_requests import rejected_requests
 from balancer.admin.silent_backends import SilentBackends
 from balancer.admin.status import (
     MEDIAN_OF,
+    TABLES_MAX,
     BackendStatus,
     CertificateStatus,
     Lately,
@@ -380,13 +381,22 @@ class AdminView:
             await asyncio.sleep(0)
         return await self._statuses(self.config.pools, traffic)
 
+    async def overview(self) -> tuple[list[PoolStatus], list[Problem]] | None:
+        if len(self.config.pools) <= TABLES_MAX:
+            return None
+        await self._workers.pull_counters()
+        traffic = no_tallies()
+        for _ in self.traffic.of_clients(traffic):
+            await asyncio.sleep(0)
+        return await self._statuses(self.config.pools, traffic, brief=True), await self.survey()
+
     async def backends_of(self, name: str) -> list[BackendStatus]:
         """Return the state of one pool's backends, with fresh counts."""
         await self._workers.pull_counters()
         pools = tuple(pool for pool in self.config.pools if pool.name == name)
         return [backend for pool in await self._statuses(pools, no_tallies()) for backend in pool.backends]
 
-    async def _statuses(self, pools: tuple[Pool, ...], traffic: Tallies) -> list[PoolStatus]:
+    async def _statuses(self, pools: tuple[Pool, ...], traffic: Tallies, *, brief: bool = False) -> list[PoolStatus]:
         operator, seconds = self._operator, self._seconds()
         facts = PoolFacts(
             aggregate=self.counted,
@@ -407,7 +417,7 @@ class AdminView:
             needed=self._needed,
         )
         backends = [backend for pool in pools for backend in self._by_pool.get(pool.name, ())]
-        return await pool_statuses(msgspec.structs.replace(self.config, pools=pools), backends, facts)
+        return await pool_statuses(msgspec.structs.replace(self.config, pools=pools), backends, facts, brief=brief)
 
     def forget_worker(self, slot: int) -> None:
         """Remove the gauges of a worker that has ended and will not be replaced."""

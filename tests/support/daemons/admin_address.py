@@ -101,6 +101,9 @@ class Supervisor:
     async def last_minute(self) -> Lately:
         return Lately()
 
+    async def overview(self) -> None:
+        return None
+
     async def pools(self) -> list[PoolStatus]:
         config = self.live.apply(self.file)
         named = [(pool.name, entry) for pool in config.pools for entry in pool.backends]

@@ -57,6 +57,9 @@ class View:
     async def last_minute(self) -> Lately:
         return Lately()
 
+    async def overview(self) -> None:
+        return None
+
     async def pools(self) -> list[PoolStatus]:
         return [PoolStatus(name="web", strategy="random", backends=(BackendStatus(name="a", address="x:1"),))]
 

@@ -160,6 +160,9 @@ class View:
     async def last_minute(self) -> Lately:
         return Lately()
 
+    async def overview(self) -> None:
+        return None
+
     async def pools(self) -> list[PoolStatus]:
         return POOLS
 
