@@ -140,11 +140,12 @@ def counters(text: str) -> Iterator[tuple[str, float]]:
 
 
 def resident(pid: int) -> int:
-    """The memory of a process in bytes, or 0 if the process has ended."""
+    """The memory of a process in bytes, or 0 if it has ended. A fork maps its code gradually, so no files count."""
     try:
-        return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except (OSError, IndexError):
+        _, pages, of_files, *_ = map(int, Path(f"/proc/{pid}/statm").read_text().split())
+    except (OSError, ValueError):
         return 0
+    return (pages - of_files) * os.sysconf("SC_PAGE_SIZE")
 
 
 # ---- tunnels and downloads, before backends that never fail

@@ -320,7 +320,13 @@ def test_a_second_signal_ends_the_daemon_at_once(tmp_path: Path, origin: int) ->
 
 @pytest.mark.ci
 def test_a_daemon_can_be_stopped_while_it_starts(tmp_path: Path) -> None:
-    with Daemon(configuration(), tmp_path, ready_within=0) as daemon:
+    with_slow_workers = (
+        "import time; from balancer.cli.main import main; from balancer.daemon.workers import worker_main\n"
+        "worker_main.main = lambda _: time.sleep(600)\n"
+        "main()"
+    )
+    program = [sys.executable, "-c", with_slow_workers]
+    with Daemon(configuration(), tmp_path, program=program, ready_within=0) as daemon:
         assert wait_until(lambda: daemon.events("worker.started"), PATIENCE)
         pids = list(daemon.workers().values())
         assert daemon.stop(timeout=PATIENCE) == 0

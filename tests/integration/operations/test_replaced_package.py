@@ -125,7 +125,7 @@ def test_a_daemon_needs_none_of_its_files_until_an_upgrade(tmp_path: Path, origi
         (installation.package / "__init__.py").write_text("raise SystemExit('the new version runs')")
 
         changed = configuration(origin, weight=4)
-        login = {"issuer": f"http://127.0.0.1:{origin}", "audience": "shop"}
+        login = {"issuer": f"http://127.0.0.1:{origin}", "audiences": ["shop"]}
         changed["routes"].insert(0, {"name": "api", "match": {"path_prefix": "/api"}, "pool": "web", "jwt": login})
         daemon.write(changed)
         assert by_request(daemon).ok, daemon.stderr
