@@ -4,8 +4,6 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from balancer.cache.rules import urls
-
 RESULTS = ("hit", "collapsed", "stale", "revalidated", "miss", "bypass")
 URL_MAX = 16 * 1024  # bytes; few servers accept longer URLs, and each purge may have to be stored in the cluster
 
@@ -33,6 +31,8 @@ class Purge(msgspec.Struct, frozen=True, kw_only=True):
 
     def test(self) -> Callable[[bytes], bool]:
         """Return a function that tests whether a key is selected. Raises ValueError if `url` is not valid."""
+        from balancer.cache.rules import urls  # here, so that `balancer status` does not load the data path
+
         if self.prefix and not self.url:
             return lambda key: True
         if not (self.url.isascii() and self.url.isprintable() and len(self.url) <= URL_MAX):

@@ -136,7 +136,7 @@ def test_a_daemon_needs_none_of_its_files_until_an_upgrade(tmp_path: Path, origi
         assert get(daemon.address("web"), "/api")[0] == 401
         assert b"balancer_requests_total{" in get(daemon.admin_address, "/metrics")[1]
         assert "version 1.0" in CliRunner().invoke(main, ["status", "--admin", daemon.admin]).output
-        explained = CliRunner().invoke(main, ["explain", "--admin", daemon.admin, daemon.listening["web"][0]])
+        explained = CliRunner().invoke(main, ["explain", "--admin", daemon.admin, "GET", daemon.listening["web"][0]])
         assert explained.exit_code == 0, explained.output
 
         installation.put("2.0")

@@ -118,10 +118,10 @@ def test_a_new_worker_and_a_reload_and_the_upgrade_lose_no_request(release: str,
 @pytest.mark.parametrize(
     "release", [*EARLIER, pytest.param(LAST, marks=pytest.mark.full), pytest.param(THIS, marks=pytest.mark.ci)]
 )
-def test_a_reload_can_add_logins_and_dns_servers_but_containers_need_the_upgrade(
+def test_a_reload_can_add_logins_and_dns_servers_but_no_containers_to_earlier_releases(
     release: str, tmp_path: Path, origin: int, api: ContainerApi
 ) -> None:
-    """The old supervisor has not imported the code for DNS servers and for containers yet."""
+    """Their supervisors have not imported the code for DNS servers and for containers yet."""
     run_shop(api, origin)
     (tmp_path / "users").write_text(f"ann:{{SHA}}{base64.b64encode(hashlib.sha1(b'secret').digest()).decode()}\n")
     file = configuration(origin)
@@ -140,9 +140,9 @@ def test_a_reload_can_add_logins_and_dns_servers_but_containers_need_the_upgrade
         assert (status_of(daemon, "app.example"), status_of(daemon, "app.example", Authorization=login)) == (401, 200)
         daemon.write(file | {"containers": {"api": f"unix:{api.path}"}})
         for _ in range(2):
-            refused = by_signal(daemon)
-            assert not refused.ok
-            assert "`balancer upgrade`" in refused.text
+            result = by_signal(daemon)
+            assert result.ok == (release == THIS), result.text
+            assert result.ok or "`balancer upgrade`" in result.text
     assert load.failures == []
 
 

@@ -88,7 +88,7 @@ def test_looking_up_an_unknown_command_returns_none() -> None:
     ("code", "heavy"),
     [
         ("from balancer.cli.main import main; main(['--help'], standalone_mode=False)", ("asyncio", "msgspec", "rich")),
-        ("import balancer.cli.check, balancer.daemon.starting.start_checks", ("asyncio", "structlog")),
+        ("import balancer.cli.check, balancer.daemon.starting.start_checks", ("uvloop", "structlog")),
         ("from balancer.cli.main import main; main(['cluster', 'kv', '--help'], standalone_mode=False)", ("pydantic",)),
     ],
     ids=["help", "check", "cluster"],
