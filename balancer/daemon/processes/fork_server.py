@@ -244,7 +244,7 @@ def _exit_after(main: Callable[[], int]) -> NoReturn:
     code = CRASHED
     try:
         code = main()
-    except ConnectionError:
+    except BrokenPipeError:
         code = OK  # the supervisor has ended
     except Exception:  # noqa: BLE001 - the outermost function of a process
         traceback.print_exc()
@@ -317,7 +317,7 @@ def _follow_orders(channel: socket.socket, mains: Mains) -> int:
 def _receive_descriptor(channel: socket.socket, number: int) -> None:
     _, descriptors, _, _ = socket.recv_fds(channel, _MESSAGE_MAX, 1)
     if not descriptors:
-        raise ConnectionAbortedError
+        raise BrokenPipeError
     if descriptors[0] != number:
         os.dup2(descriptors[0], number)
         os.close(descriptors[0])
