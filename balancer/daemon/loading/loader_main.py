@@ -58,18 +58,19 @@ def read(path: str) -> Answer:
 def serve(path: str, questions: BinaryIO, answers: BinaryIO) -> None:
     """Write an answer for every line of `questions`, until the input ends."""
     for question in questions:
+        gc.disable()  # nearly all objects of a file live until the answer
         wanted = question.strip()
         answer = read_replaced(_WANTED.decode(wanted)) if wanted else read(path)
         message = msgspec.msgpack.encode(answer)
         answers.write(len(message).to_bytes(LENGTH, "little") + message)
         answers.flush()
+        gc.enable()
         gc.collect()
 
 
 def main(path: str) -> int:
     """Answer questions until the input ends. The supervisor, not a terminal, decides when this process ends."""
     ignore_signals()
-    gc.disable()  # nearly all objects of a file live until the answer, so `serve` collects only then
     with open(0, "rb") as questions, open(os.dup(1), "wb") as answers:
         # If a library prints something, the text must not get into the answers. So it goes to standard error.
         os.dup2(2, 1)
