@@ -60,10 +60,10 @@ def test_entries_for_the_current_folder_are_removed_from_sys_path(
     assert left(Path(standard), standard) == [standard, named, standard], "Python's own modules"
 
 
-def test_only_two_modules_use_the_python_executable() -> None:
-    """`python_process` starts processes with it, and `permissions` checks that it can be executed."""
+def test_only_three_modules_use_the_python_executable() -> None:
+    """`python_process` starts processes with it, `permissions` checks it, and `tracebacks` names it in advice."""
     using = {path.name for path in PACKAGE.rglob("*.py") if "sys.executable" in path.read_text(encoding="utf-8")}
-    assert using == {"python_process.py", "permissions.py"}
+    assert using == {"python_process.py", "permissions.py", "tracebacks.py"}
 
 
 def test_a_process_that_may_not_raise_its_priority_keeps_its_priority(monkeypatch: pytest.MonkeyPatch) -> None:

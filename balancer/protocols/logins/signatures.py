@@ -114,12 +114,13 @@ def _errors_of_keys() -> tuple[type[Exception], ...]:
 
 def _described(content: bytes) -> list[dict[str, Any]]:
     content = content.removeprefix(b"\xef\xbb\xbf").lstrip()
+    unreadable: tuple[type[Exception], ...] = (*_errors_of_keys(), msgspec.DecodeError, RecursionError)
     try:
         if not content.startswith(b"{") and (blocks := list(_PEM.finditer(content))):
             return [_from_pem(block[1], block[0]) for block in blocks]
         document = msgspec.json.decode(content, type=dict[str, Any])
         return msgspec.convert(document.get("keys", [document]), list[dict[str, Any]])
-    except (*_errors_of_keys(), msgspec.DecodeError, RecursionError):
+    except unreadable:
         raise KeysError('expected a key set in JSON, {"keys": [...]}, or public keys or certificates in PEM') from None
 
 
