@@ -124,7 +124,7 @@ def test_the_check_finds_changes_to_fields_of_other_objects() -> None:
 def compiled(project: Path) -> dict[str, ast.Module]:
     """The modules that mypyc compiles, by file."""
     text = (project / "setup.py").read_text(encoding="utf-8")
-    names = {}
+    names = {"re": re, "Path": Path}
     exec(text[text.index("DATA_PATH =") : text.index("def fill_in_commit")], names)
     files = names["data_path"]()
     assert len(files) > 60
