@@ -10,8 +10,8 @@ from typing import Any, Generic, Literal, ParamSpec, TypeVar, overload
 from weakref import WeakKeyDictionary
 
 from balancer.client.claim import Ahead, Claim, Name, PlaceDeletedError, oldest, queue_name
-from balancer.client.errors import LeaseLostError, NotAcquiredError, NotReachedError, RefusedError
-from balancer.client.grant import Grant
+from balancer.client.errors import ClosedError, LeaseLostError, NotAcquiredError, NotReachedError, RefusedError
+from balancer.client.grant import CLIENT_CLOSED, PROGRAM_ENDS, Grant, track, untrack
 from balancer.client.holder import SHARED, Holder, own_identity, printable
 from balancer.client.kv import RANGE, get_prefix
 from balancer.client.lease import Context, Lease
@@ -54,6 +54,7 @@ class Acquisition(Generic[G]):
     - NotReachedError if the cluster does not answer within `timeout`, or within one second if `timeout` is shorter,
     - NotReachedError if another client held the lock, and the cluster no longer answers when `timeout` ends,
     - LeaseLostError if our lease ended before we joined the queue, or if another client deleted our key,
+    - ClosedError if the client is closed, or the program ends,
     - RefusedError if the cluster refuses the request.
 
     If entering fails or is cancelled, no key stays in the queue. If the lock was lost inside the block, leaving the
@@ -279,6 +280,8 @@ class Acquisition(Generic[G]):
             try:
                 return await self._acquire_once(reach, reuse=is_first)
             except CoordinationError as error:
+                if self._lease.why in (CLIENT_CLOSED, PROGRAM_ENDS):
+                    raise ClosedError from None
                 if not self._tries_again(error, reach, is_first=is_first):
                     raise
                 if self._queued:
@@ -315,8 +318,11 @@ class Acquisition(Generic[G]):
     async def _acquire_once(self, reach: float | None, *, reuse: bool) -> G:
         await self._lease.start(timeout=self._share(reach), reuse=reuse)
         self._lease.subject = f"the place in the queue of {printable(self.name)}"
+        track(self._lease, self._context)
         grant = None
         try:
+            if self._context.background.closing:
+                raise ClosedError  # noqa: TRY301
             grant = self._granted(await self._claim(reach))
             self._lease.subject = f"the {self._KIND} {printable(self.name)}"
             await self._prepare(grant)
@@ -326,6 +332,7 @@ class Acquisition(Generic[G]):
             # Release the lock in the background, so that a cancelled caller does not wait for the cluster.
             self._lease.retire()
             if grant is None:
+                untrack(self._lease)
                 self._lease.abandon()
             else:
                 self._context.background.cleanup(grant.give_up(), f"give up {self.name!r}")

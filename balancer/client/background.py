@@ -63,8 +63,10 @@ class Background:
 
     def __init__(self) -> None:
         self._tasks = LoopLocal(_Tasks, _Tasks.finish_deferred)
+        self.closing = False
+        """Whether `close` was called."""
         self.closed = False
-        """Whether `close` was called. Tasks that start after that are cancelled at once."""
+        """Whether the time for cleanups is over. Tasks that start after that are cancelled at once."""
 
     @property
     def renewals(self) -> asyncio.Semaphore:
@@ -114,6 +116,7 @@ class Background:
 
     async def close(self, grace: float) -> None:
         """Cancel all tasks of this event loop. Cleanup tasks have `grace` seconds before they are cancelled."""
+        self.closing = True
         tasks = self._tasks.peek()
         if tasks is None:
             self.closed = True

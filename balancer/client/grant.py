@@ -1,7 +1,6 @@
 """A lock or a leadership that this process holds, until it is released or lost, or until the program ends."""
 
 import asyncio
-import atexit
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -10,6 +9,7 @@ from balancer.client.background import LAST_TRY, Cleanup
 from balancer.client.errors import CoordinationError, LeaseLostError, LockLostError, RefusedError
 from balancer.client.kv import TXN, comparison, created_at, delete, prefix_range, transaction
 from balancer.client.lease import Context, Lease
+from balancer.client.program_end import at_program_end, hook_child_exit
 from balancer.cluster.store.requests import Compare, PutRequest
 from balancer.cluster.store.responses import TxnResponse
 
@@ -22,7 +22,7 @@ _WATCH_AFTER = 0.1
 _TURNS_PER_TTL = 20  # an event loop with fewer turns has no time to open a watch between two renewals
 _CHECK_EVERY = 5.0  # seconds between two reads of a key that has no watch
 
-_unreleased: "dict[Grant, None]" = {}  # of all clients and event loops
+_unreleased: dict[Lease, Context] = {}  # the holders and waiters of all clients and event loops
 
 
 class Grant:
@@ -48,7 +48,6 @@ class Grant:
         self._reusable = reusable
         self._unanswered_changes = context.calls.endpoints.unanswered_changes
         self._watching = context.background.task(self._watch(), f"holding {key!r}")
-        _unreleased[self] = None
 
     @property
     def guard(self) -> Compare:
@@ -113,7 +112,7 @@ class Grant:
         if self.given_up or self.inherited:
             return
         self.given_up = True
-        _unreleased.pop(self, None)
+        untrack(self._lease)
         self._watching.cancel()
         if not self.held:
             self._lease.abandon()
@@ -160,7 +159,7 @@ class Grant:
                 await asyncio.sleep(_CHECK_EVERY)
             if not self.why:
                 revision = await self._check_key() or revision
-        _unreleased.pop(self, None)
+        untrack(self._lease)
 
     async def _until_loop_has_time(self) -> None:
         """Wait while the program keeps the GIL for long. Each system call for a new connection would wait for it."""
@@ -189,19 +188,29 @@ class Grant:
         return bool(self.why)
 
 
+def track(lease: Lease, context: Context) -> None:
+    """End the lease of a waiter or holder with its client, or with the program."""
+    _unreleased[lease] = context
+    hook_child_exit()
+
+
+def untrack(lease: Lease) -> None:
+    _unreleased.pop(lease, None)
+
+
 def abandon_grants(context: Context, why: str) -> None:
-    """Mark all that this process holds through a client as lost, and then release it in the background."""
-    for grant in [*_unreleased]:
-        if grant._context is context and not grant.inherited:
-            _unreleased.pop(grant, None)
-            grant._lease.lose_from_any_thread(why)
-            context.background.insist(Cleanup(grant._lease.send_revocation, grant._lease.subject))
+    """Mark all that this process holds or waits for through a client as lost, and release it in the background."""
+    for lease, owner in _unreleased.copy().items():
+        if owner is context and not lease.inherited:
+            untrack(lease)
+            lease.lose_from_any_thread(why)
+            context.background.insist(Cleanup(lease.send_revocation, lease.subject))
 
 
-@atexit.register
+@at_program_end
 def _release_at_exit() -> None:
     """The end of an event loop would be too early, because a program may go on working under its lock."""
-    contexts = {grant._context for grant in [*_unreleased] if not grant.inherited}
+    contexts = {context for lease, context in _unreleased.copy().items() if not lease.inherited}
 
     async def release() -> None:
         for context in contexts:

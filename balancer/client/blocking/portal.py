@@ -5,9 +5,6 @@ and gevent's timeouts are such interruptions.
 """
 
 import asyncio
-import atexit
-import sys
-import threading
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, suppress
@@ -21,6 +18,7 @@ from balancer.client.errors import ClosedError, LockLostError
 from balancer.client.grant import CLIENT_CLOSED, PROGRAM_ENDS, Grant, abandon_grants
 from balancer.client.lease import Lease
 from balancer.client.loop_local import LoopLocal, Process, this_process
+from balancer.client.program_end import at_program_end, hook_child_exit
 from balancer.client.threads import caller_id
 
 T = TypeVar("T")
@@ -146,7 +144,7 @@ def _outlives_program(thread: int) -> bool:
     return bool(_exiting_threads) and _exiting_threads.get(this_process(), thread) != thread
 
 
-@atexit.register
+@at_program_end
 def _release_at_exit() -> None:
     async def release() -> None:
         await asyncio.gather(*(portal._release_all() for portal in _portals.get()))
@@ -156,17 +154,8 @@ def _release_at_exit() -> None:
         Call(release).run()
 
 
-def _release_at_end_of_child() -> None:
-    """multiprocessing calls this before it waits for the child's threads, which may still need their locks."""
-    if all(thread.daemon or thread is threading.current_thread() for thread in threading.enumerate()):
-        _release_at_exit()
-
-
 def _track_portals() -> weakref.WeakSet[Portal]:
-    multiprocessing = sys.modules.get("multiprocessing")
-    if multiprocessing is not None and multiprocessing.parent_process() is not None:
-        # A forked child of multiprocessing runs no handlers of atexit.
-        multiprocessing.util.Finalize(None, _release_at_end_of_child, exitpriority=-1000)
+    hook_child_exit()
     return weakref.WeakSet()
 
 

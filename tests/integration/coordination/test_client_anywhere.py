@@ -75,3 +75,11 @@ def test_a_program_that_ends_gives_up_all_that_it_holds(url: str) -> None:
     assert (done.returncode, done.stdout, done.stderr) == (0, "the program ends\n", "")
     with blocking.Coordination(url) as client:
         assert client.get_prefix("ending/").kvs == ()
+
+
+def test_a_program_keeps_its_lock_until_its_children_have_ended(url: str) -> None:
+    program = [sys.executable, "-W", "ignore::DeprecationWarning", Path(__file__).with_name("parent_program.py"), url]
+    done = subprocess.run(program, capture_output=True, text=True, timeout=120)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "True\n", "")
+    with blocking.Coordination(url) as client:
+        assert client.get_prefix("parent/").kvs == ()

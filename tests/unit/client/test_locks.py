@@ -11,7 +11,7 @@ from uuid import UUID
 
 import pytest
 
-from balancer.client import Coordination, Grant, Lock, LockLostError, NotReachedError, put
+from balancer.client import ClosedError, Coordination, Grant, Lock, LockLostError, NotReachedError, put
 from balancer.client.claim import LONG_QUEUE
 from balancer.client.deletions import WATCHES_MAX
 from balancer.transport.api.http_client import Response
@@ -368,6 +368,21 @@ def test_a_client_that_closes_marks_its_locks_as_lost_and_releases_them() -> Non
         async with store.client()[0] as client:
             grant = await client.lock("l").acquire()
         assert grant.lost.is_set()
+        assert not await store.client()[0].lock("l").locked()
+
+    run(scenario)
+
+
+def test_a_client_that_closes_ends_its_waiters_and_leaves_no_key() -> None:
+    async def scenario(store: Store) -> None:
+        client, member = with_two_members(store)
+        member.latency = 0.01
+        async with client:
+            await client.lock("l").acquire()
+            waiters = [await enqueue(lock_of(client, limit)) for limit in (1, 2, inf)]
+            waiters.append(asyncio.create_task(client.lock("l").acquire()))  # this one begins during the close
+        results = await asyncio.gather(*waiters, return_exceptions=True)
+        assert {type(result) for result in results} == {ClosedError}
         assert not await store.client()[0].lock("l").locked()
 
     run(scenario)
