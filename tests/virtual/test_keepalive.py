@@ -56,3 +56,16 @@ def test_a_request_that_has_killed_a_worker_is_not_sent_there_again(virtual: Vir
     call = virtual.begin("/poison")
     site.backends[0].take().close()
     assert (call.wait().status, site.backends[0].targets) == (502, ["/", "/poison"])
+
+
+@pytest.mark.parametrize("seconds", [0, 3])
+def test_a_request_is_sent_again_if_a_worker_exits_without_reading_it(virtual: VirtualDaemon, seconds: int) -> None:
+    """The kernel then resets the connection."""
+    site = Site(virtual, 1)
+    site.answer_with(HOLD, "/page")
+    virtual.ask()
+    call = virtual.begin("/page")
+    virtual.advance(seconds)
+    site.answer_with(Reply(200), "/page")
+    site.backends[0].take().reset()
+    assert call.wait().status == 200

@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from balancer.proxy.upstream.requester import Requester
 
 REPLAY_BYTES: Final = 64 * 1024  # of a body are kept for a retry; Pingora and Linkerd have the same limit
-RESENDS_MAX: Final = 2  # of a refused request to the same backend, which may only be replacing its connection
+# Resends of a refused request to the same backend. Three refusals retire a connection (`http2.REFUSALS_MAX`), so the
+# last resend gets another one.
+RESENDS_MAX: Final = 3
 _NUMBER_LINE: Final = re.compile(rb"\r\nX-Balancer-Attempt:[^\r]*", re.IGNORECASE)
 
 

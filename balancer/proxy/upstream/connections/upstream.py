@@ -29,7 +29,7 @@ from balancer.errors import (
 from balancer.protocols.http1.message import ResponseHead
 from balancer.protocols.http1.response import announced_idle_timeout
 from balancer.proxy.upstream.connections.small_reads import SmallReads
-from balancer.proxy.upstream.connections.stale_connections import AT_ONCE, dropped_request, with_margin
+from balancer.proxy.upstream.connections.stale_connections import dropped_request, with_margin
 from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseReceiver
 from balancer.transport.scheduling.timers import LATE
 from balancer.transport.sockets.lingering import end_after_delivery
@@ -194,8 +194,8 @@ class Upstream(BackendStream):
         if not self._may_be_stale:
             return UPSTREAM_RESET, CUT_HEAD
         self.dropped = dropped_request(self, error, self._sent, self._sent_at)
-        was_read = error is None or monotonic() - self._sent_at > AT_ONCE  # closing with unread data gives a reset
-        if self.dropped and was_read:
+        # Closing with unread data gives a reset. That can take seconds, as when gunicorn replaces a worker.
+        if self.dropped and error is None:
             return UPSTREAM_RESET, CUT_HEAD
         return STALE_CONNECTION, "a reused connection was closed before a response"
 
