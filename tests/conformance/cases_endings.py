@@ -173,10 +173,10 @@ def _reused(
 
 
 _RETRIES_CASES: list[Case] = [
-    _reused("get", "GET /second HTTP/1.1", again=True),
+    _reused("get", "GET /second HTTP/1.1", again=False),
     _reused("get-reset", "GET /second HTTP/1.1", again=True, how=_reset),
-    _reused("delete", "DELETE /second HTTP/1.1", again=True),
-    _reused("options", "OPTIONS /second HTTP/1.1", again=True),
+    _reused("delete", "DELETE /second HTTP/1.1", again=True, how=_reset),
+    _reused("options", "OPTIONS /second HTTP/1.1", again=True, how=_reset),
     _reused("post", "POST /second HTTP/1.1", "Content-Length: 5", body=b"hello", framing="length", again=False),
     _reused(
         "post-reset",
@@ -205,7 +205,7 @@ _RETRIES_CASES: list[Case] = [
         (sent_on(), _seen, _seen),
         (OK, Own((502,))),
         "stated",
-        script=(Reply((REPLY,)), _lost, _lost, Reply((REPLY,))),
+        script=(Reply((REPLY,)), _reset, _reset, Reply((REPLY,))),
     ),
     case(
         "retry-not-after-bytes",

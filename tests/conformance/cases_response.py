@@ -17,6 +17,7 @@ from tests.conformance.model import Case, Own
 
 _SPLITTING = "4.4/response-splitting"
 _LINE = "HTTP/1.1 200 OK"
+_LINE_500 = "HTTP/1.1 500 Internal Server Error"
 _TWO_BYTES = "Content-Length: 2"
 _CONNECTION = proxy_status("connection_terminated")
 
@@ -55,7 +56,6 @@ def _status_lines() -> list[Case]:
         "other-reason": ("HTTP/1.1 200 Fine By Me", "HTTP/1.1 200 Fine By Me"),
         "obs-text-reason": ("HTTP/1.1 200 \xc9a", "HTTP/1.1 200 OK"),
         "404": ("HTTP/1.1 404 Not Found", "HTTP/1.1 404 Not Found"),
-        "500": ("HTTP/1.1 500 Internal Server Error", "HTTP/1.1 500 Internal Server Error"),
         "502": ("HTTP/1.1 502 From Behind", "HTTP/1.1 502 From Behind"),
         "503-no-reason": ("HTTP/1.1 503", "HTTP/1.1 503 Service Unavailable"),
         "unregistered": ("HTTP/1.1 299 Odd", "HTTP/1.1 299 Odd"),
@@ -68,6 +68,15 @@ def _status_lines() -> list[Case]:
         *(
             _simple(f"status-{name}", row, reply(line, DATE, _TWO_BYTES, body=b"ok"), wanted, DATE, _TWO_BYTES)
             for name, (line, wanted) in good.items()
+        ),
+        case(
+            "status-500",
+            row,
+            request(),
+            sent_on(),
+            relayed(_LINE_500, DATE, _TWO_BYTES),
+            script=reply(_LINE_500, DATE, _TWO_BYTES, body=b"ok"),
+            upstream="closed",
         ),
     ]
 

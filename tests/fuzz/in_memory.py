@@ -95,6 +95,7 @@ class Wire(asyncio.Transport):
 
     def __init__(self) -> None:
         self.written = bytearray()
+        self.unsent = 0
         self.paused = self.ended = self.closed = self.aborted = self.lost = False
         self.socket = _Socket()
 
@@ -105,7 +106,7 @@ class Wire(asyncio.Transport):
         pass
 
     def get_write_buffer_size(self) -> int:
-        return 0
+        return self.unsent
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self.ended or self.closed:

@@ -119,7 +119,7 @@ def _read(data: bytes, asked: Asked, expected: Expected, *, ended: bool) -> None
         if parsed.status >= 200:
             _final(data[at:], parsed, asked, expected)
             expected.ending = _ending(expected.body, parsed.framing, ended=ended)
-            expected.reusable = expected.reusable and persists
+            expected.reusable = expected.reusable and persists and parsed.status != 500
             return
         if parsed.status == 101:
             _switch(data[at:], parsed, asked, expected)

@@ -62,7 +62,10 @@ class ResponseRun:
             if wire_of(self.upstream).closed:
                 break
             self.upstream.data_received(piece)
-        if ended and not wire_of(self.upstream).closed:
+        wire = wire_of(self.upstream)
+        if ended and not wire.closed:
+            if not any(pieces):  # it closed the idle connection, and never got the request
+                wire.unsent = len(wire.written)
             self.upstream.eof_received()
             end_wire(self.upstream)
 

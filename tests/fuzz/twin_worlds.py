@@ -211,7 +211,6 @@ def configuration(address: str, ports: Mapping[str, int], folder: Path) -> dict[
             },
             "raw": {**calm, "backends": [f"{address}:{ports['raw']}"], "proxy_protocol": "v1"},
             # Which of the two is first depends on recent failures, so no request may find a connection that was kept.
-            # Without a hash, the retry after a 500 would depend on which of them has served the page last.
             "retried": {**hashed, "retry": {"budget": "off"}, "keepalive": {"max_idle": "off"}},
         },
     }

@@ -41,7 +41,7 @@ def once_per_server(written: dict[str, Any] | str, backends: list[Any], plan: Pl
     is_counted = all(map(_ONE_ADDRESS.fullmatch, addresses))
     if len(addresses) == 1 and (is_counted or not written):
         return {"when": ["connect_failure"]}
-    if not is_counted and written.get("attempts", 2) > len(addresses):
+    if not is_counted and written.get("attempts", 0) > len(addresses):
         plan.remark(
             "`retry` assumes that a backend's name has several addresses. If it has one, that server gets a failed "
             "request again, unlike in nginx. `when: [connect_failure]` prevents this."

@@ -64,7 +64,7 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         "routes": [*listed, only_files, {"name": "usual", "pool": "app", "cache": PATIENT}],
         "pools": {
             "app": app,
-            "retried": app | {"retry": {}},
+            "retried": app | {"retry": {"attempts": 2}},
             "hedged": app | {"backends": twice, "retry": {}, "hedge": "20ms"},
         },
         "cache": {"size": "64MiB", "max_response": "1MiB"},

@@ -48,8 +48,8 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
         pools = {
             "grpc": {"protocol": "http2", "backends": [grpc.address]},
             "web": {"backends": [f"127.0.0.1:{web.port}"]},
-            "down": {"protocol": "http2", "backends": down, "retry": {}},
-            "web-down": {"backends": down, "retry": {}},
+            "down": {"protocol": "http2", "backends": down, "retry": {"wait": "off"}},
+            "web-down": {"backends": down, "retry": {"wait": "off"}},
         }
         routes = [{"name": name, "match": {"path": f"/{name}"}, "pool": name} for name in pools]
         routes += [

@@ -250,13 +250,12 @@ def dying(how: str, partial: bytes = b"") -> Script:
     return script
 
 
-@pytest.mark.parametrize("how", ["fin", "reset"])
 @pytest.mark.parametrize(("method", "body"), [("GET", b""), ("HEAD", b""), ("PUT", b"abc"), ("DELETE", b"")])
 def test_an_idempotent_request_on_a_closing_connection_is_sent_again(
-    scene: Scene, origin: Origin, how: str, method: str, body: bytes, fresh: str
+    scene: Scene, origin: Origin, method: str, body: bytes, fresh: str
 ) -> None:
     path = f"/{fresh}/dying"
-    origin.on(path, dying(how))
+    origin.on(path, dying("reset"))
     with scene.connect("plain") as client:
         assert client.send(request(path, method=method, body=body)).response(method).status == 200
         assert client.send(request(path, method=method, body=body)).response(method).status == 200
@@ -265,14 +264,15 @@ def test_an_idempotent_request_on_a_closing_connection_is_sent_again(
     scene.logged(target=path, attempts=2, status=200, reason="ok")
 
 
-def test_a_post_request_is_not_repeated_once_it_was_sent_on_a_reused_connection(
-    scene: Scene, origin: Origin, fresh: str
+@pytest.mark.parametrize("method", ["POST", "PUT"])
+def test_a_request_is_not_repeated_once_it_was_read_from_a_reused_connection(
+    scene: Scene, origin: Origin, method: str, fresh: str
 ) -> None:
     path = f"/{fresh}/dying"
     origin.on(path, dying("fin"))
     with scene.connect("plain") as client:
-        assert client.send(request(path, method="POST", body=b"abc")).response().status == 200
-        assert client.send(request(path, method="POST", body=b"abc")).response().status == 502
+        assert client.send(request(path, method=method, body=b"abc")).response().status == 200
+        assert client.send(request(path, method=method, body=b"abc")).response().status == 502
     assert len(origin.seen(path)) == 2
     assert stale(scene, fresh) == (0, 0)
     line = scene.logged(target=path, status=502)

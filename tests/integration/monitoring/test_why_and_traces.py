@@ -67,7 +67,7 @@ def configuration(origin: Origin, collector: Origin, refusing: int) -> dict[str,
         ],
         "pools": {
             "both": {"strategy": "weighted", "backends": both, "retry": {}},
-            "dead": {"backends": [dead], "retry": {}},
+            "dead": {"backends": [dead], "retry": {"wait": "off"}},
             "database": {"backends": [dead]},
             "good": {"backends": [good], "retry": {}},
             "narrow": {"backends": [{"address": good, "max_connections": 1}], "queue_timeout": "60s"},
