@@ -19,6 +19,7 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 import traceback
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -246,10 +247,10 @@ def _exit_after(main: Callable[[], int]) -> NoReturn:
         code = main()
     except BrokenPipeError:
         code = OK  # the supervisor has ended
-    except Exception:  # noqa: BLE001 - the outermost function of a process
-        traceback.print_exc()
     finally:
         try:
+            if error := sys.exception():
+                traceback.print_exception(error)
             standard_streams.flush()
         finally:
             os._exit(code)
