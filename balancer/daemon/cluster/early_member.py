@@ -109,7 +109,7 @@ def save(config: Config, source: str, orders: MemberStart) -> None:
     """
     path = os.path.join(orders.cluster.data_dir, FILE)
     with suppress(OSError):  # if this fails, the next start only takes longer
-        if not source or config.include or config.user or config.group:
+        if not source or config.include or config.user not in (None, "root") or config.group:
             os.unlink(path)
             return
         saved = msgspec.json.encode(SavedOrders(source, not config.listeners, orders.without_descriptors()))
