@@ -17,8 +17,8 @@ _NOT_LINUX = "outside Linux, the files, addresses and users that the configurati
 _CONTAINERS = "the labels of containers are not checked here; `balancer containers` shows their routes and problems"
 
 
-def _as_json(file: str, problems: list[Problem], unusable: str = "") -> str:
-    """Return the result as JSON: {"file", "good", "problems": [{line, column, path, message, warning}]}.
+def _as_json(file: str, problems: list[Problem], notes: list[str], unusable: str = "") -> str:
+    """Return the result as JSON: {"file", "good", "problems": [{line, column, path, message, warning}], "notes"}.
 
     If the file cannot be read, the object also has the key "unusable" with the reason.
     """
@@ -26,6 +26,7 @@ def _as_json(file: str, problems: list[Problem], unusable: str = "") -> str:
         "file": file,
         "good": not unusable and all(problem.warning for problem in problems),
         "problems": [_fields(problem) for problem in problems],
+        "notes": notes,
     }
     if unusable:
         result["unusable"] = unusable
@@ -76,12 +77,12 @@ def command(config: str, as_json: bool) -> None:
     try:
         problems, notes = problems_of(config)
     except UnusableFileError as error:
-        click.echo(_as_json(config, [], str(error)) if as_json else str(error), err=not as_json)
+        click.echo(_as_json(config, [], [], str(error)) if as_json else str(error), err=not as_json)
         sys.exit(UNUSABLE)
     errors = sum(not problem.warning for problem in problems)
     warnings = len(problems) - errors
     if as_json:
-        click.echo(_as_json(config, problems))
+        click.echo(_as_json(config, problems, notes))
     else:
         for problem in problems:
             click.echo(str(problem))
