@@ -98,6 +98,28 @@ class Request:
         attributes[name] = value
 
 
+class _WatchedRequest(Request):
+    """Notes the fields that a function reads. It needs no call for a reading that differs only in other fields."""
+
+    __slots__ = ("_unread",)
+
+    def __new__(cls, *_arguments: object, **_named: object) -> Any:
+        request = super().__new__(cls)
+        object.__setattr__(request, "_unread", set())  # also for copies, which skip `__init__`
+        return request
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        object.__setattr__(self, "_unread", set(self.__dataclass_fields__))
+
+    def __getattribute__(self, name: str) -> Any:
+        unread = super().__getattribute__("_unread")
+        if name in ("__dict__", "__getstate__", "__reduce__", "__reduce_ex__"):  # vars, copy and pickle read all
+            unread.clear()
+        unread.discard(name)
+        return super().__getattribute__(name)
+
+
 @dataclass
 class Reply:
     """Answer the request without a backend. A list in `headers` repeats the field, as Set-Cookie needs it."""

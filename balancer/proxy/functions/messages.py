@@ -29,6 +29,7 @@ _CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 class Decision(msgspec.Struct, tag=True):
     pool: str | None
     values: dict[str, str]
+    unread: frozenset[str] = frozenset()  # fields of the request on which this decision cannot depend
 
     def checked_values(self) -> dict[str, bytes]:
         return {name: _checked(name, value) for name, value in self.values.items()}
@@ -66,13 +67,36 @@ def _checked(name: str, value: str) -> bytes:
     return value.encode()
 
 
-def describe(request: RequestValues, values: dict[str, str], lines: bytes) -> bytes:
-    """Return the first part of a call. Raises ProtocolError if the path cannot be normalised."""
+class Reading(msgspec.Struct, frozen=True):
+    """One way to read a request. The fields have their names in `balancer.functions.Request`."""
+
+    method: bytes
+    host: bytes
+    path: bytes
+    query: bytes
+    client: bytes
+    scheme: bytes
+    target: bytes
+    values: bytes
+    headers: bytes
+
+    def differs(self, other: "Reading", unread: frozenset[str]) -> bool:
+        return any(getattr(self, name) != getattr(other, name) for name in self.__struct_fields__ if name not in unread)
+
+    def pack(self, *, watch: bool) -> bytes:
+        """Return the first part of a call. With `watch`, the answer names the fields that the function did not read."""
+        # An older process skips all that stands before the CRLF of the first field line.
+        last = b"%b %b %b %b%b" % (self.scheme, self.target, b"watch" if watch else b"", self.values, self.headers)
+        return b"\n".join((self.method, self.host, self.path, self.query, self.client, last))
+
+
+def describe(request: RequestValues, target: bytes, values: dict[str, str], lines: bytes) -> Reading:
+    """Raises ProtocolError if the path cannot be normalised."""
     head = request.head
     path = b"*" if head.target == b"*" else head.path
-    # An older process skips all that stands before the CRLF of the first field line.
-    last = b"%b %b %b%b" % (request.view.scheme, head.target, msgspec.json.encode(values) if values else b"", lines)
-    return b"\n".join((head.method, head.host, path, head.query, request.get("client"), last))
+    encoded = msgspec.json.encode(values) if values else b""
+    client = request.get("client")
+    return Reading(head.method, head.host, path, head.query, client, request.view.scheme, target, encoded, lines)
 
 
 def pack_call(described: bytes, user: bytes, body: bytes) -> bytes:

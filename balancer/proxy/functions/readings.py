@@ -1,4 +1,4 @@
-"""The other forms in which a backend may read a request. Nobody knows what a function tests, so it must pass each."""
+"""The other forms in which a backend may read a request. A function must pass each that it can tell apart."""
 
 from balancer.errors import BAD_REQUEST, ProtocolError
 from balancer.protocols.http1.message import RequestHead

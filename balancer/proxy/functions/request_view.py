@@ -36,17 +36,17 @@ class RequestView:
         self._is_strict = listener.ambiguous_path == "reject"
         self._edits = with_hosts(listener.hosts, route.match.hosts, partial(_visible_edits, listener, route, captures))
 
-    def describe(self, exchange: "Exchange") -> list[bytes]:
-        """Return the first part of a call for the request, and for each of its other readings. Raises ProtocolError."""
+    def describe(self, exchange: "Exchange") -> list[messages.Reading]:
+        """Return the request as routes read it, and then its other readings. Raises ProtocolError."""
         request = exchange.values()
         heads = other_heads(request.head, request.view.host, strict=self._is_strict)
         return [self._describe(exchange, each) for each in (request, *map(request.of_head, heads))]
 
-    def _describe(self, exchange: "Exchange", request: RequestValues) -> bytes:
+    def _describe(self, exchange: "Exchange", request: RequestValues) -> messages.Reading:
         if request.user is None:
             request.log_in(b"", None)  # otherwise {user} is a name that the client claims
         values = {name: text.fill(request).decode(errors="replace") for name, text in self._texts.items()}
-        return messages.describe(request, values, self._field_lines(exchange, request))
+        return messages.describe(request, exchange.head.target, values, self._field_lines(exchange, request))
 
     def _field_lines(self, exchange: "Exchange", request: RequestValues) -> bytes:
         head = exchange.head

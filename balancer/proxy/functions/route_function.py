@@ -112,7 +112,8 @@ class Call:
 
     def message(self) -> bytes:
         self._sends += 1
-        return messages.pack_call(self._described[0], self._user, b"" if self._body is None else self._body.content)
+        described = self._described[0].pack(watch=len(self._described) > 1)
+        return messages.pack_call(described, self._user, b"" if self._body is None else self._body.content)
 
     def may_resend(self, sends_max: int) -> bool:
         return self._exchange is not None and self._sends < sends_max
@@ -152,15 +153,17 @@ class Call:
             destination = self._function.destinations.get(result.pool)
             if destination is None:
                 raise ValueError(f"the pool {result.pool[:80]!r} is not in `python.pools` of the route")
-        return partial(self._go_on, exchange, Decided(destination, result.checked_values()))
+        return partial(self._go_on, exchange, Decided(destination, result.checked_values()), result.unread)
 
     def _check_values(self, values: Mapping[str, str]) -> None:
         if self._decided is None:  # those for further readings are not used
             self._function.check_values(values)
 
-    def _go_on(self, exchange: "Exchange", decided: Decided) -> None:
+    def _go_on(self, exchange: "Exchange", decided: Decided, unread: frozenset[str] = frozenset()) -> None:
         self._decided = self._decided or decided
-        del self._described[0]
+        passed = self._described.pop(0)
+        if self._described:
+            self._described = [each for each in self._described if each.differs(passed, unread)]
         if not self._described:
             exchange.follow(self._decided)
             return

@@ -43,9 +43,10 @@ DEEDS = {
     "terminate": "(child := fork()).terminate() or child.join()",
     "fork and exit": "fork() and os._exit(3)",
     "exit": "os._exit(3)",
+    "count": "count(r.query, eval(r.headers['X-Read']))",
 } | {text: text for text in NONSENSE}
 RULES = f"""
-import asyncio, ctypes, itertools, json, multiprocessing, os, sys, time
+import asyncio, copy, ctypes, dataclasses, itertools, json, multiprocessing, os, pickle, sys, time
 import neighbour
 from balancer.functions import Decision, Reply
 
@@ -57,6 +58,10 @@ def fork():
     child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(1000,))
     child.start()
     return child
+
+def count(name, _):
+    with open(name, "a") as file:
+        file.write("x")
 
 def hold(name):
     open(name, "x").close()
@@ -106,6 +111,7 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     }
     pools["calls"] = pools["app"] | {"protocol": "http2"}
     listeners = {"web": {"bind": "127.0.0.1:0"}, "hasty": {"bind": "127.0.0.2:0", "timeouts": {"body_idle": "100ms"}}}
+    listeners["behind"] = {"bind": "127.0.0.3:0", "trusted_proxies": "127.0.0.0/8"}
     with Origin() as second:
         second.scripts, second.requests = origin.scripts, origin.requests
         pools["twice"] = {"backends": [f"127.0.0.1:{each.port}" for each in (origin, second)], "retry": {}}
@@ -150,6 +156,15 @@ def test_the_function_sees_the_normalised_request_and_only_a_verified_user(scene
     for route in ("/usual", "/office"):
         assert json.loads(do(scene, route, "show", alice).body)["user"] is None
     assert do(scene, "/login/never", "show").status == 401
+
+
+def test_a_function_is_called_again_only_for_readings_that_it_can_tell_apart(scene: Scene) -> None:
+    whole = ("vars(r)", "repr(r)", "copy.copy(r).path", "dataclasses.replace(r)", "pickle.loads(pickle.dumps(r)).path")
+    calls = {"r.target, r.user, r.values": 1, "r.host": 2, "r.path": 4, **dict.fromkeys(whole, 8)}
+    for number, (read, expected) in enumerate(calls.items()):
+        fields = "X-Do: count", f"X-Read: {read}", "X-Forwarded-Host: public.test"
+        assert scene.ask("behind", f"/usual/%40a%2Fb?calls{number}", *fields).status == 200, read
+        assert len((scene.daemon.folder / f"calls{number}").read_text()) == expected, read
 
 
 def test_a_decision_reaches_pool_fields_and_log_but_not_the_next_request(scene: Scene, origin: Origin) -> None:

@@ -34,16 +34,23 @@ class Codec:
         user = buffer[user_at:body_at].decode(errors="surrogateescape") if user_size else None
         body = bytes(buffer[body_at:]) if body_size else b""
         buffer.clear()
-        request_line = lines.partition("\r")[0] or "  "  # an older worker sends none
-        scheme, target, encoded = request_line.split(" ", 2)
+        request_line = lines.partition("\r")[0] or "   "  # an older worker sends none
+        scheme, target, watch, encoded = request_line.split(" ", 3)
         values = json.loads(encoded.encode("latin-1")) if encoded else {}
-        return self._types.Request(method, host, path, query, lines, client, user, body, scheme, target, values)
+        kind = self._types._WatchedRequest if watch else self._types.Request
+        return kind(method, host, path, query, lines, client, user, body, scheme, target, values)
 
     def pack_result(self, result: Any, request: Any) -> bytes:
+        is_watched = type(request) is self._types._WatchedRequest
         if result is None:
-            return GO_ON
+            if not is_watched:
+                return GO_ON
+            result = self._types.Decision()
         if isinstance(result, self._types.Decision):
-            return pack({"type": "Decision", "pool": result.pool, "values": _as_texts(result.values, request)})
+            answer = {"type": "Decision", "pool": result.pool, "values": _as_texts(result.values, request)}
+            if is_watched:
+                answer["unread"] = list(request._unread)
+            return pack(answer)
         if isinstance(result, self._types.Reply):
             body = result.body.encode() if isinstance(result.body, str) else result.body
             return pack({"type": "Reply", "status": result.status, "headers": _as_texts(result.headers, request)}, body)
