@@ -119,6 +119,28 @@ def test_a_reported_host_has_its_guards(virtual: VirtualDaemon) -> None:
     assert virtual.ask("/", "X-Forwarded-Host: office", "X-Forwarded-For: 10.1.1.1").status == 400
 
 
+def test_an_original_url_reaches_the_backend_unless_it_has_further_guards(virtual: VirtualDaemon) -> None:
+    guarded = at(OFFICE, hosts="office"), at(OFFICE, path_prefix="/admin"), at(OFFICE, hosts="b", path="/x")
+    virtual.start(text_of(*guarded, at(APP, hosts=["a", "b"]), REFUSAL, trusted_proxies=CLIENT))
+
+    def arrives(*fields: str, target: str = "/") -> bool:
+        assert virtual.ask(target, *fields).status == 200
+        return bool(virtual.backend("10.0.0.1:80").requests[-1].field(fields[0].partition(":")[0].lower()))
+
+    for host in ("office", "OFFICE.:80", "b, office"):
+        assert not arrives(f"X-Original-Host: {host}")
+    for url in ("/admin?a", "/admin%2Fx", "http://a/admin", "admin", "/admin#a", "/%zz"):
+        assert not arrives(f"X-Original-URL: {url}")
+        assert not arrives(f"X-Rewrite-URL: {url}")
+    assert not arrives("X-Original-URL: /admin", "X-Original-URL: /")
+    assert not arrives("X-Original-URL: /x", "X-Original-Host: b")
+    assert not arrives("X-Original-URL: /x", "X-Forwarded-Host: b")
+    assert arrives("X-Original-Host: public.example", "X-Original-URL: /shop/a%2Fb?c")
+    assert arrives("X-Original-URL: https://office/page")  # as a login service gets it
+    office = "X-Original-URL: /admin", "X-Forwarded-For: 10.1.1.1"
+    assert [arrives(*office, target=target) for target in ("/", "/admin", "/", "/admin")] == [False, True] * 2
+
+
 def test_a_proxy_can_be_trusted_for_the_address_alone(virtual: VirtualDaemon) -> None:
     virtual.start(text_of(OFFICE, trusted_proxies=CLIENT, trusted_for="address"))
     reports = "X-Forwarded-Host: evil", "X-Forwarded-Proto: https", "X-Original-URL: /evil", "X-Forwarded-Port: 4433"

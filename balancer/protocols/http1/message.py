@@ -231,6 +231,9 @@ class RequestHead:
             head.target = self.target
         return head
 
+    def with_target(self, target: bytes) -> "RequestHead":
+        return self._copy(self.method, target)
+
     def with_host(self, host: bytes) -> "RequestHead":
         head = self.with_method(self.method)
         head.host = host

@@ -26,18 +26,18 @@ ADDRESS_FIELDS: Final = frozenset(
 of them. Go's chi reads True-Client-IP before all others.
 """
 
-_URL_FIELDS: Final = frozenset(b"x-original-host x-original-url x-rewrite-url".split())
+URL_FIELDS: Final = frozenset(b"x-original-host x-original-url x-rewrite-url".split())
 """IIS and its modules write the original host and URL into these fields before they change a URL. Some PHP frameworks
 read the path from them.
 """
 
-NAMES: Final = frozenset((b"forwarded", *ADDRESS_FIELDS, *_URL_FIELDS, *SCHEME_FIELDS))
+NAMES: Final = frozenset((b"forwarded", *ADDRESS_FIELDS, *URL_FIELDS, *SCHEME_FIELDS))
 """The names that `is_proxy_field` accepts in addition to those that begin with PREFIX."""
 
 
 REPORTS: Final = {
     "scheme": frozenset((b"x-forwarded-proto", *SCHEME_FIELDS)),
-    "host": _URL_FIELDS | {PREFIX + name for name in b"host port server prefix path uri url".split()},
+    "host": URL_FIELDS | {PREFIX + name for name in b"host port server prefix path uri url".split()},
 }
 """The fields that a proxy may send only with this word in `trusted_for`."""
 

@@ -38,6 +38,7 @@ from balancer.protocols import grpc
 from balancer.protocols.grpc_web import WebResponse, is_grpc
 from balancer.protocols.http1.framing import forwardable_trailers
 from balancer.protocols.http1.message import CHUNKED, PLAIN, RequestHead, ResponseHead
+from balancer.protocols.http1.proxy_fields import URL_FIELDS
 from balancer.proxy.exchange import call_errors, local_replies, named_files, webdav
 from balancer.proxy.exchange.base_exchange import BaseExchange
 from balancer.proxy.exchange.expectation import Expectation
@@ -54,7 +55,8 @@ from balancer.proxy.upstream.mirror import MirrorCopy, MirrorPlan, can_be_copied
 from balancer.proxy.upstream.request import BackendRequest, ScriptFile, backend_request
 from balancer.proxy.upstream.requester import Requester
 from balancer.proxy.upstream.stream import BackendStream, ResponseReceiver
-from balancer.routing.guards import follows_reported_host
+from balancer.routing.guards import Guards, follows_reported_host
+from balancer.routing.original_urls import drop_guarded_urls
 from balancer.routing.private_responses import for_status
 
 if TYPE_CHECKING:
@@ -214,15 +216,31 @@ class Exchange(BaseExchange):
         table = downstream.listener.tables[view.scheme]
         head = self.head
         route = table.find(self.values() if table.needs_values else head, view.address)
-        if route is None or view.authority == head.host_field or view.host == head.host:
-            return route
-        # A proxy reports another host, and the backend may believe either.
-        reported = head.with_host(view.host)
-        other = table.find(self.values().of_head(reported) if table.needs_values else reported, view.address)
+        if route is not None and view.authority != head.host_field and view.host != head.host:
+            route = self._route_for_both_hosts(route, view.host)
+        if route is not None and downstream.trusted:
+            for name, _, _ in head.rare.forwarding:
+                if name in URL_FIELDS:
+                    drop_guarded_urls(head, view.host, route.guards, self._guards_for, downstream.listener.sites)
+                    break
+        return route
+
+    def _route_for_both_hosts(self, route: "RoutePlan", host: bytes) -> "RoutePlan | None":
+        """A proxy reports another `host`, and the backend may believe either."""
+        other = self._route_for(self.head.with_host(host))
         if other is route:
             return route
         guards = None if other is None else other.guards
-        return other if follows_reported_host(view.host, route.guards, guards, downstream.listener.sites) else route
+        return other if follows_reported_host(host, route.guards, guards, self.downstream.listener.sites) else route
+
+    def _route_for(self, reading: RequestHead) -> "RoutePlan | None":
+        view = self.downstream.view(self.head)
+        table = self.downstream.listener.tables[view.scheme]
+        return table.find(self.values().of_head(reading) if table.needs_values else reading, view.address)
+
+    def _guards_for(self, reading: RequestHead) -> Guards | None:
+        route = self._route_for(reading)
+        return None if route is None else route.guards
 
     def act(self, waited: bool = False) -> None:
         head, route = self.head, self.route
