@@ -61,7 +61,8 @@ def check_readings(request: Request, client: str, own: Guards, find: FindGuards)
             other = find(request.with_path(reading), client)
             if is_exception and (other is None or other.covers(request, client)):
                 continue
-            if other is None or other.answers or other.checks_more(own):
+            # Many sites redirect their start page. That hides nothing, and `//health` is a common slip.
+            if other is None or other.exceeds(own) or (other.answers and reading != b"/"):
                 raise ProtocolError(BAD_REQUEST, f"read as {ascii(reading)[1:]} its path has other guards")
 
 

@@ -52,6 +52,8 @@ def files(tmp_path: Path) -> dict[str, Any]:
         ([at(REFUSAL, path="/%40a:b"), APP], {"/@a:b": 403, "/%40a:b": 403, "/@a%3Ab": 400}),
         ([at(OFFICE, path_regex=r"^/é %24[%40]\d$"), APP], {"/%C3%A9%20$41": 403, "/%C3%A9%20%2441": 400}),
         ([at(OFFICE, path_prefix="/a"), APP], {"/a/../b": 400, "//b/a": 400, "/c/../b": 200, "//b/c": 200}),
+        ([at({"redirect": "/home"}, path=["/", "/a"]), APP], {"//health": 200, "//b/a": 400}),
+        ([at(REFUSAL, path="/"), APP], {"//health": 400}),
         ([at(APP, path="/@a"), APP], {"/%40a": 200}),
         ([at(APP, path_regex="/[^@].*"), OFFICE], {"/%40a": 400, "/a%40": 200}),
         ([at(APP, path_regex=r"/a/[\w%]+"), OFFICE], {"/a/b%40c": 200, "//a/b": 200}),
