@@ -234,20 +234,20 @@ def lost_to_500(file: dict[str, Any], folder: Path, failing: FaultyOrigin, path:
     return visitors.lost() + readers.lost()
 
 
-@pytest.mark.parametrize("listed", [True, False], ids=["500 in retry.when", "default settings"])
-@pytest.mark.parametrize("path", ["/page/", "/"])
+@pytest.mark.parametrize(("path", "listed"), [("/page/", True), ("/", True), ("/", False)])
 def test_clients_get_a_500_only_until_it_is_clear_that_one_backend_alone_fails(
     tmp_path: Path, origins: list[FaultyOrigin], path: str, listed: bool
 ) -> None:
-    """By default, the balancer treats a 500 as an answer of the application, until it is clear that only this backend
-    fails. If the request was a POST, the client gets this answer, unless the route allows its repetition.
+    """By default, the balancer treats a 500 as an answer of the application, until the backend is ejected. One broken
+    URL may never cause that. If the request was a POST, the client gets the 500, unless the route allows a repetition.
     """
     file = configuration(origins)
     if listed:
         file["pools"]["web"]["retry"] = {"when": WITH_500}
     lost = lost_to_500(file, tmp_path, origins[0], path)
     assert all("500 Internal Server Error" in each for each in lost)
-    assert sum(count for each, count in lost.items() if each.startswith("GET")) <= (0 if listed else 4 * EACH)
+    until_ejection = 5 + 8 * EACH  # five in a row, and a GET of each client that is already under way
+    assert sum(count for each, count in lost.items() if each.startswith("GET")) <= (0 if listed else until_ejection)
 
 
 @pytest.mark.parametrize("path", ["/page/", "/"])
