@@ -2,7 +2,7 @@
 
 import io
 import sys
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from importlib import import_module
 from typing import Any, NamedTuple
 
@@ -76,6 +76,9 @@ class LazyGroup(click.Group):
                     stream.reconfigure(encoding=encoding, errors="backslashreplace")
         return super().main(*words, **settings)
 
+    def importing(self) -> AbstractContextManager[None]:
+        return permanent_imports() if self._owns_process else nullcontext()
+
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(_COMMANDS)
 
@@ -105,7 +108,7 @@ class LazyGroup(click.Group):
             return None
         if not IS_LINUX and cmd_name not in _PORTABLE:
             return _placeholder(cmd_name)
-        with permanent_imports() if self._owns_process else nullcontext():
+        with self.importing():
             command: click.Command = import_module(f"balancer.cli.{entry.module}").command
         command.short_help = entry.summary  # for the completion in shells
         return command
@@ -118,10 +121,11 @@ def _print_version(context: click.Context, _option: click.Parameter, wanted: boo
         if not IS_LINUX:
             click.echo(f"balancer, version {__version__} (outside Linux, it has only {', '.join(_PORTABLE)})")
             context.exit()
-        from balancer.admin.compiled_parts import COMPILED_PARTS
-        from balancer.cli.build_summary import in_words
-        from balancer.protocols.http2 import client_session, session
-        from balancer.transport.sockets.layer.extension import MISSING, TLS_MISSING
+        with main.importing():
+            from balancer.admin.compiled_parts import COMPILED_PARTS
+            from balancer.cli.build_summary import in_words
+            from balancer.protocols.http2 import client_session, session
+            from balancer.transport.sockets.layer.extension import MISSING, TLS_MISSING
 
         click.echo(f"balancer, version {__version__} ({in_words(COMPILED_PARTS)})")
         if session.MISSING:
