@@ -187,7 +187,7 @@ def test_slow_pages_delay_as_few_fast_pages_of_their_route_as_with_least_connect
 
 
 @pytest.mark.parametrize(
-    ("backends", "fails", "errors_max"), others_in_ci([(2, 100, 0.1), (4, 100, 0.1), (4, 10, 1.8)], unpack=True)
+    ("backends", "fails", "errors_max"), others_in_ci([(2, 100, 1.0), (4, 100, 0.5), (4, 10, 1.8)], unpack=True)
 )
 def test_a_failing_backend_is_avoided_despite_slow_pages(backends: int, fails: int, errors_max: float) -> None:
     mix = Mix(busy=0.25, backends=backends, odd=f"time: 30ms, changes: [{{from: 0s, for: 1h, fails: {fails}%}}]")

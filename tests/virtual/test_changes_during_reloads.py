@@ -73,7 +73,7 @@ def test_a_frozen_worker_holds_no_other_back_and_catches_up(
     with monkeypatch.context() as patch:
         patch.setattr(frozen._channel, "_received", unread.append)
         if with_reload:
-            site._write(FIRST.replace("30s", "20s"))
+            site.write(FIRST.replace("30s", "20s"))
             site._background(site.components.reloader.reload())
             site.advance(0.1)
         move(site, "10.0.0.2")
@@ -110,7 +110,7 @@ def test_requests_keep_waiting_at_a_pool_that_a_reload_removes(site: VirtualDaem
 @pytest.mark.parametrize("pool", ["app", "renamed"])
 @pytest.mark.parametrize("address", ["typo.test:80", "srv:_http._tcp.typo.test"])
 def test_a_name_that_does_not_exist_does_not_empty_a_pool(site: VirtualDaemon, pool: str, address: str) -> None:
-    site._write(SITE % {"pool": pool, "address": address})
+    site.write(SITE % {"pool": pool, "address": address})
     for dry_run in (True, False):
         result = site.run(site.components.reloader.reload(dry_run=dry_run))
         assert not result.ok

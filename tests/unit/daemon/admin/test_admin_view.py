@@ -84,7 +84,9 @@ def view_of(
 
 def test_a_backend_without_a_standing_is_shown_with_its_configured_weight() -> None:
     """The view gets a new generation before the standings get it. A request for the status may arrive in between."""
-    config = Config(listeners=(), routes=(), pools=(Pool(name="p", backends=(Backend(name="a", port=1, weight=3),)),))
+    config = Config(
+        user="www", listeners=(), routes=(), pools=(Pool(name="p", backends=(Backend(name="a", port=1, weight=3),)),)
+    )
     backend = ResolvedBackend(pool="p", name="a", host="h", address=("10.0.0.1", 1, ""), slot=0, weight=3)
     memory = SharedMemory.create(rows=1, backends=1)
     states = standings()
@@ -111,7 +113,7 @@ class CountingAggregate(Aggregate):
 
 def test_the_status_of_a_large_pool_is_built_in_steps_and_shared_by_callers() -> None:
     count = 20 * BACKENDS_PER_TURN
-    config = Config(listeners=(), routes=(), pools=(Pool(name="p"),))
+    config = Config(user="www", listeners=(), routes=(), pools=(Pool(name="p"),))
     backends = [
         ResolvedBackend(pool="p", name=str(slot), host="h", address=("10.0.0.1", 1 + slot, ""), slot=slot, weight=1)
         for slot in range(count)
@@ -144,7 +146,7 @@ def test_readiness_needs_one_resolved_backend_and_lists_the_unresolved_backends(
     pools = tuple(
         Pool(name=name, backends=(Backend(name=f"{name}:80", host=name, port=80),)) for name in ("api", "shop")
     )
-    config = Config(listeners=(), routes=(), pools=pools)
+    config = Config(user="www", listeners=(), routes=(), pools=pools)
     memory = SharedMemory.create(rows=1, backends=1)
     view = view_of(config, memory, OneWorker())
     view.ready = True
@@ -162,7 +164,7 @@ def test_readiness_needs_one_resolved_backend_and_lists_the_unresolved_backends(
 
 
 def test_a_balancer_without_backends_is_ready() -> None:
-    config = Config(listeners=(), routes=(), pools=())
+    config = Config(user="www", listeners=(), routes=(), pools=())
     memory = SharedMemory.create(rows=1, backends=1)
     view = view_of(config, memory, OneWorker())
     view.ready = True
@@ -174,7 +176,7 @@ def test_a_balancer_without_backends_is_ready() -> None:
 
 def test_a_stopping_daemon_reports_its_stop_as_the_first_problem() -> None:
     memory = SharedMemory.create(rows=1, backends=1)
-    view = view_of(Config(listeners=(), routes=(), pools=()), memory, NoWorkers())
+    view = view_of(Config(user="www", listeners=(), routes=(), pools=()), memory, NoWorkers())
     assert asyncio.run(view.problems()) == []
     view.draining = True
     assert [(problem.subject, problem.text) for problem in asyncio.run(view.problems())] == [
@@ -187,7 +189,7 @@ def test_a_missing_library_for_http_2_is_shown(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr("balancer.protocols.http2.session.MISSING", "it was not found; install it")
     listener = Listener(name="web", bind=(), http2=Http2())
     memory = SharedMemory.create(rows=1, backends=1)
-    view = view_of(Config(listeners=(listener,), routes=(), pools=()), memory, NoWorkers())
+    view = view_of(Config(user="www", listeners=(listener,), routes=(), pools=()), memory, NoWorkers())
     (problem,) = asyncio.run(view.problems())
     memory.close()
     assert (problem.subject, problem.text[-28:]) == ("http2", "it was not found; install it")
@@ -202,8 +204,8 @@ def test_a_role_is_recommended_for_a_tcp_service_that_is_checked_by_http() -> No
         Pool(name="web", health_check=check),
     )
     memory = SharedMemory.create(rows=1, backends=1)
-    view = view_of(Config(listeners=(), routes=(), pools=()), memory, NoWorkers())
-    view.serve_generation(1, Config(listeners=(listener,), routes=(), pools=pools), [])
+    view = view_of(Config(user="www", listeners=(), routes=(), pools=()), memory, NoWorkers())
+    view.serve_generation(1, Config(user="www", listeners=(listener,), routes=(), pools=pools), [])
     (problem,) = asyncio.run(view.problems())
     memory.close()
     assert (problem.subject, problem.pool) == ("configuration", "db")

@@ -102,7 +102,7 @@ def test_a_copied_folder_wins_over_that_of_the_machine(tmp_path: Path) -> None:
         ("proxy_ssl_protocols TLSv1;", "proxy_ssl_protocols TLSv1.2 TLSv1.3;", "backends get TLS"),
         ("limit_req zone=z;", "limit_req zone=z; limit_req_status 429;", "429 instead of 503"),
         ("set_real_ip_from 10.0.0.0/8;", "", "last address in X-Real-IP"),
-        ("proxy_next_upstream timeout;", "", "gets a failed request again"),
+        ("proxy_next_upstream_tries 2;", "proxy_next_upstream timeout;", "gets a failed request again"),
         ("expires 1d;", "expires off;", "no Expires"),
         ("charset utf-8;", "charset off;", "Content-Type of backends"),
         ("gzip on;", "gzip off;", "zstd and br"),
