@@ -151,16 +151,22 @@ class Run:
     # ---- the steps
 
     def _deploy(self) -> str:
+        # An earlier run has made these final. They join the others only for the last wait, so they cannot go back.
+        final = [target for target in self._targets if target.seen.is_final]
+        for target in final:
+            self._order(target, "adopt")
+        self._targets = [target for target in self._targets if target not in final]
         try:
             for target in self._targets:
                 if not target.is_open:
                     self._order(target, "begin", addresses=target.addresses, back=self._options.back)
-            if not any(target.seen.is_final for target in self._targets):
+            if self._targets:
                 self._try_version()
         except (_StopError, RefusedError) as error:
             if not self._has_begun:
                 raise
             return self._undo("rolled_back", f"rolled back: {error}")
+        self._targets += final
         try:
             if work := self._drain():
                 return self._end("old_in_use", f"the old backends still have {work}. {self._ways_to_end}")

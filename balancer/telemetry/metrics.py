@@ -248,8 +248,8 @@ LIMITED_SECONDS = _family(
 DEPLOYMENT_REQUESTS = _family(
     "balancer_deployment_requests_total",
     Kind.COUNTER,
-    "Requests during deployments, at the old or new version: served, failed, rejected (4xx but 404 and 429), and "
-    "missing_page or missing_file (404 for what the other version serves).",
+    "Requests during deployments, at the old or new version: served, failed, rejected (4xx but 429, and 404 for GET "
+    "or HEAD), and missing_page or missing_file (404 for what the other version serves).",
     "pool",
     "route",
     "version",

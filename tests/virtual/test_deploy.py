@@ -411,6 +411,36 @@ def test_broken_pages_are_rolled_back(virtual: VirtualDaemon, terminal: Terminal
     assert terminal.said("median time")
 
 
+def test_an_api_that_answers_each_post_with_404_is_rolled_back(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(file())
+    virtual.backend(GREEN).reply = Reply(404)
+    terminal.rate = 0
+    terminal.meanwhile = lambda: virtual.ask("/graphql", method="POST")
+    assert terminal.deploy(GREEN, "--steps", "50") == 1
+    assert terminal.said("rejected with 4xx")
+
+
+def test_a_pool_that_joins_a_second_run_is_tried_alone(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(f"pools: {{app: {{backends: [{BLUE}]}}, api: {{backends: [{BLUE}]}}}}")
+    terminal.at(100, lambda: signal.raise_signal(signal.SIGTERM))
+    assert terminal.deploy(GREEN) == 3
+    before = terminal.differs()
+    virtual.backend(RED).crash()
+    assert terminal.deploy(f"app={GREEN}", f"api={RED}", "--start-timeout", "0", pools="app,api") == 1
+    assert terminal.differs() == before
+    assert terminal.deploy(GREEN, *SHORT_STEPS, pools="app,api") == 0
+    assert [event["pool"] for event in terminal.events if "verdict" in event] == ["api"] * 3
+
+
+def test_stopped_deployed_servers_hold_back_no_file_that_works(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(file())
+    assert terminal.deploy(GREEN) == 0
+    virtual.backend(GREEN).crash()
+    virtual.backend(SPARE).crash()
+    virtual.reload(file(f"{RED}, {SPARE}"))
+    assert terminal.addresses() == [RED, SPARE]
+
+
 def test_a_scanner_that_comes_in_the_last_step_blames_nobody(virtual: VirtualDaemon, terminal: Terminal) -> None:
     virtual.start(file())
     for address in (BLUE, GREEN):

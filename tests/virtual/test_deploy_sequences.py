@@ -31,9 +31,10 @@ class Manual:
     def load(self, written: set[str], running: set[str]) -> None:
         if written == self._file_then:
             return
+        answers = written <= running or bool(written & running and not self._deployed & running)
         if self._follows_file and self._deployed and not written & running and self._deployed <= running:
             self.deploy(self._deployed, self._deployed)
-        elif self._follows_file or written <= running or written == self._deployed:
+        elif self._follows_file or answers or written == self._deployed:
             self.serving = self._file_then = written
             self._follows_file = True
 

@@ -64,6 +64,15 @@ def test_an_earlier_page_gets_its_files(virtual: VirtualDaemon, routes: str) -> 
     assert (virtual.ask("/old.js").status, virtual.ask().body) == (404, b"new")
 
 
+def test_the_fetch_of_node_gets_both_versions_and_that_of_a_tab_one(virtual: VirtualDaemon) -> None:
+    begin(virtual, file())
+    order(virtual, "shift", percent=50)
+    node = ["Sec-Fetch-Mode: cors"]
+    tab = [*node, "Sec-Fetch-Site: same-origin"]
+    assert {virtual.ask("/", *node).body for _ in range(20)} == {b"old", b"new"}
+    assert len({virtual.ask("/", *tab).body for _ in range(20)}) == 1
+
+
 def test_the_cache_keeps_no_retry_at_the_other_version(virtual: VirtualDaemon) -> None:
     begin(virtual, file() + CACHED)
     order(virtual, "shift", percent=50)

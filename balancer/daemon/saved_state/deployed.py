@@ -1,7 +1,8 @@
 """The result of a pool's last deployment. No I/O.
 
 A pool uses the addresses of its last deployment, until the file names other addresses than it did then, and all of
-them answer. The record stays after that, because a later file may name stopped servers.
+them answer. If no deployed server answers, one is enough. The record stays after that, because a later file may name
+stopped servers.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -40,7 +41,8 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         named = named_by(pool)
         deployed = addresses_of(self.backends)
         silent = tuple(address for address in named if address not in answering)
-        if self.in_use and silent and named != deployed:
+        only_file_answers = silent != named and not any(address in answering for address in deployed)
+        if self.in_use and silent and named != deployed and not only_file_answers:
             return replace(self, silent=silent)
         if silent and silent == named and all(address in answering for address in deployed):
             return replace(self, in_use=True, file=deployed, silent=silent)

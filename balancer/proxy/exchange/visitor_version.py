@@ -27,7 +27,7 @@ def choose_version(
         return side, None
     head = requester.head
     is_page = any(b"text/html" in value for value in head.field(b"accept"))
-    if head.field(b"sec-fetch-mode") and not is_page:
+    if head.field(b"sec-fetch-site") and not is_page:  # only browsers send it; Node also sends Sec-Fetch-Mode
         # A tab that was open before sends several requests at once, which must agree.
         ticket = crc32(b" ".join([client_key(requester.values), *head.field(b"user-agent")])) % TICKETS
     else:

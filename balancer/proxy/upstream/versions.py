@@ -20,6 +20,7 @@ from balancer.telemetry import metrics
 from balancer.telemetry.registry import Registry
 
 TICKETS: Final = 100
+_LENT_METHODS: Final = (b"GET", b"HEAD")
 _FILE: Final = re.compile(rb"\.(?!html?$|php$|aspx?$|jsp$)\w{1,12}$", re.IGNORECASE)
 
 
@@ -46,7 +47,7 @@ class Side:
 
     def claim_lender(self, request: RequestHead, rng: Random) -> BackendState | None:
         """Reserve room at a backend of the other version. Visitors of the old version get no pages of the new one."""
-        if self.is_lender or request.method not in (b"GET", b"HEAD"):
+        if self.is_lender or request.method not in _LENT_METHODS:
             return None
         if not self.is_new and not _is_file(request):
             return None
@@ -70,7 +71,9 @@ class Side:
             self._add(registry, route, self.is_new, "failed")
         elif status < 400:
             self._add(registry, route, self.is_new, "served")
-        elif status not in (404, 429):
+        elif status == 404 and request.method in _LENT_METHODS:
+            return  # the lender's answer decides
+        elif status != 429:
             self._add(registry, route, self.is_new, "rejected")
 
     def _add(self, registry: Registry, route: str, is_new: bool, result: str) -> None:
