@@ -449,7 +449,7 @@ def test_a_scanner_that_comes_in_the_last_step_blames_nobody(virtual: VirtualDae
     assert terminal.deploy(GREEN, *SHORT_STEPS) == 0
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_scanner_that_comes_in_the_last_step_blames_nobody")
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize(("rate", "status"), [(0.02, 0), (0.1, 1)])
 def test_a_scanner_changes_no_verdict(
