@@ -26,7 +26,7 @@ TESTS = (
     *(f"tests/unit/migration/traefik/test_{name}.py" for name in ("options", "protection", "reader", "sources")),
     *(f"tests/virtual/test_{name}.py" for name in ("busy_backend", "hedge", "outage", "preflights", "silence")),
     *(f"tests/virtual/test_{name}.py" for name in ("backend_timeouts", "http2_clients", "queue", "rewrite")),
-    "tests/virtual/test_request_troubles.py",
+    *(f"tests/virtual/test_{name}.py" for name in ("guards", "request_troubles")),
     *(f"tests/property/test_{name}.py" for name in ("field_lines", "routing_shortcuts")),
     "tests/unit/cluster/api/zookeeper",
 )

@@ -1,11 +1,14 @@
 """The key decides the algorithm, and nothing that a client sends raises another error than TokenError."""
 
+import io
 import json
+import runpy
 from random import Random
 
 import jwt
+import msgspec
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa, x25519
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 from jwt.algorithms import HMACAlgorithm, RSAAlgorithm
 from jwt.utils import base64url_encode
@@ -81,6 +84,13 @@ def test_a_wrong_file_says_what_would_be_right():
     for content, advice in {b"": "expected a key set", b"[]": "in PEM", private: "-pubout", short: "2048"}.items():
         with pytest.raises(KeysError, match=advice):
             KeySet(content, is_file=True)
+
+
+def test_the_process_for_keys_names_the_problem_of_each_file(monkeypatch, capsys):
+    other_kind = pem(x25519.X25519PrivateKey.generate())
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(msgspec.json.encode([pem(RSA), b"[]", other_kind]))))
+    runpy.run_module("balancer.protocols.logins.check_keys", run_name="__main__")
+    assert [bool(problem) for problem in json.loads(capsys.readouterr().out)] == [False, True, True]
 
 
 def test_odd_headers_are_refused():
