@@ -95,8 +95,9 @@ def _http2_to_backends(config: model.Config) -> Iterator[Finding]:
     # This import loads an extension that most supervisors never need.
     from balancer.protocols.http2.client_session import MISSING
 
+    remedy = "if the daemon is running, also run `balancer upgrade`"
     for place in places if MISSING else ():
-        yield place, f"HTTP/2 to backends is not available, because {MISSING}", False
+        yield place, f"HTTP/2 to backends is not available, because {MISSING}; {remedy}", False
 
 
 def _bodies(loaded: Loaded) -> Iterator[Finding]:

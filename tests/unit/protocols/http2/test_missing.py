@@ -62,7 +62,10 @@ def test_check_refuses_a_pool_that_needs_http_2(keys: str, place: str, monkeypat
     monkeypatch.setattr(client_session, "MISSING", "it is missing")
     text = FILE + f"pools: {{app: {{{keys}, backends: ['a:1']}}}}\n"
     found = [str(problem) for problem in check_named_files(load(text.encode(), "f.yaml", {}, cores=1))]
-    assert found == [f"f.yaml:{place}: HTTP/2 to backends is not available, because it is missing"] * bool(place)
+    remedy = "if the daemon is running, also run `balancer upgrade`"
+    assert found == [f"f.yaml:{place}: HTTP/2 to backends is not available, because it is missing; {remedy}"] * bool(
+        place
+    )
 
 
 def test_the_output_of_the_option_version_has_the_reason(missing: str) -> None:
@@ -117,7 +120,7 @@ def test_without_the_extension_for_backends_no_daemon_takes_a_pool_with_http_2(t
                 shutil.copy(tmp_path / "away", extension)
             refused = by_request(daemon).text
             assert reason in refused
-            assert ("run `balancer upgrade`" in refused) == comes_late
+            assert "run `balancer upgrade`" in refused
     extension.unlink()
     for word in ("check", "run"):
         code, output = command(word, "balancer.yaml")
