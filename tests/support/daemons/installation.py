@@ -3,6 +3,7 @@
 import shutil
 import subprocess
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -33,12 +34,17 @@ class Installation:
 
     def put_commit(self, commit: str) -> None:
         """Install the code of a commit, without the compiled parts. Skips the test if this clone lacks the commit."""
-        shutil.rmtree(self.package, ignore_errors=True)
         archive = subprocess.run(["git", "archive", commit, "balancer"], cwd=SOURCES.parent, capture_output=True)
         if archive.returncode:
             pytest.skip(f"this clone lacks {commit}: {archive.stderr.decode().strip()}")
-        subprocess.run(["tar", "x"], cwd=self.folder, input=archive.stdout, check=True)
-        self._share_byte_code(_BYTE_CODE / commit)
+        # A running member may import just now, and so write byte code into the package.
+        with TemporaryDirectory(dir=self.folder) as folder:
+            staged = Installation(Path(folder))
+            subprocess.run(["tar", "x"], cwd=folder, input=archive.stdout, check=True)
+            staged._share_byte_code(_BYTE_CODE / commit)
+            if self.package.exists():
+                self.package.rename(staged.folder / "replaced")
+            staged.package.rename(self.package)
 
     def _share_byte_code(self, cache: Path) -> None:
         """Without byte code, a daemon's start costs several times as much."""
