@@ -134,6 +134,8 @@ def _client_fields(head: RequestHead, listener: Listener) -> Pairs:
         passes = of_proxies(line.key) and b"_" not in line.key
         if not passes or line.key in (b"forwarded", *(name.lower() for name, _ in ours), b"x-forwarded-host"):
             continue
+        if line.key == b"x-rewrite-url" and not _is_one_path(head.fields(line.key)):
+            continue
         if line.key in SAYS_ADDRESS:
             others += [(line.name, address) for address in client.known]
         elif line.key not in SAYS_SCHEME or line.value.lower() in (SECURE if client.scheme == b"https" else PLAIN):
@@ -150,6 +152,11 @@ def _client_fields(head: RequestHead, listener: Listener) -> Pairs:
     if any(head.fields(b"cdn-loop")):
         ours.append((b"CDN-Loop", b", ".join(head.fields(b"cdn-loop"))))
     return ours
+
+
+def _is_one_path(values: list[bytes]) -> bool:
+    """Otherwise nobody knows which page a backend would serve."""
+    return len(values) == 1 and re.fullmatch(rb"(?:/[^\x00-\x20#\\]*)?", values[0]) is not None
 
 
 class _Client:

@@ -5,9 +5,9 @@ import pytest
 from tests.simulation.standings import BrokenLawError, run
 
 SHOWING = (6, 4, 1, 2)  # the seeds that find the most bugs
-RARE = 69  # this seed finds bugs that need many ejections
+RARE = (69, 50, 38)  # these seeds find bugs that need many ejections or early trials
 SLOW_START = 22  # in this seed, requests wait during a slow start
-SCHEDULES = (*SHOWING, SLOW_START, *(seed for seed in range(20) if seed not in SHOWING), RARE)
+SCHEDULES = (*SHOWING, SLOW_START, *(seed for seed in range(20) if seed not in SHOWING), *RARE)
 
 
 def found(*words: str) -> None:

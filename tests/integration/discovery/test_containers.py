@@ -96,7 +96,7 @@ def test_routes_follow_containers_that_start_and_stop_and_change(api: ContainerA
         for name in ("one", "two"):
             api.state(name, "exited", "die")
             api.remove(name)
-        assert wait_until(lambda: answers(daemon) == {"503"}, SOON)
+        assert wait_until(lambda: answer(daemon) == "503", SOON)  # after a wait for the next container
         assert not daemon.events("containers.lost")
 
 

@@ -186,7 +186,8 @@ def test_routes_match_hosts(scene: Scene, host: str, route: str) -> None:
         ("/prefixx", "-"),
         ("/Prefix", "-"),
         ("/%70refix", "prefix"),
-        ("/x/../prefix/y", "prefix"),
+        ("/below/../prefix/y", "prefix"),
+        ("/x/../prefix/y", "-"),  # a backend may serve it from /x, which has no route
         ("//prefix", "prefix"),
         ("/prefix/../exact", "exact"),
         ("/below", "-"),

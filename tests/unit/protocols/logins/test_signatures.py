@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from jwt.algorithms import HMACAlgorithm, RSAAlgorithm
 from jwt.utils import base64url_encode
 
+from balancer.protocols.logins import check_keys
 from balancer.protocols.logins.claims import TokenError
 from balancer.protocols.logins.signatures import KeysError, KeySet, SignatureError, UnknownKeyError, unverified_claims
 
@@ -89,7 +90,7 @@ def test_a_wrong_file_says_what_would_be_right():
 def test_the_process_for_keys_names_the_problem_of_each_file(monkeypatch, capsys):
     other_kind = pem(x25519.X25519PrivateKey.generate())
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(msgspec.json.encode([pem(RSA), b"[]", other_kind]))))
-    runpy.run_module("balancer.protocols.logins.check_keys", run_name="__main__")
+    runpy.run_path(check_keys.__file__, run_name="__main__")
     assert [bool(problem) for problem in json.loads(capsys.readouterr().out)] == [False, True, True]
 
 
