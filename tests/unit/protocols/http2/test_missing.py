@@ -63,9 +63,8 @@ def test_check_refuses_a_pool_that_needs_http_2(keys: str, place: str, monkeypat
     text = FILE + f"pools: {{app: {{{keys}, backends: ['a:1']}}}}\n"
     found = [str(problem) for problem in check_named_files(load(text.encode(), "f.yaml", {}, cores=1))]
     remedy = "if the daemon is running, also run `balancer upgrade`"
-    assert found == [f"f.yaml:{place}: HTTP/2 to backends is not available, because it is missing; {remedy}"] * bool(
-        place
-    )
+    problem = f"f.yaml:{place}: HTTP/2 to backends is not available, because it is missing; {remedy}"
+    assert found == [problem] * bool(place)
 
 
 def test_the_output_of_the_option_version_has_the_reason(missing: str) -> None:
