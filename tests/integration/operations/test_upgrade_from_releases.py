@@ -37,6 +37,7 @@ THIS, LAST = "this", "461462e"
 OTHER_PATHS = ["776e46a", "dbb73f4"]  # the releases whose modules have other paths
 EARLIER = [pytest.param(OTHER_PATHS[0], marks=pytest.mark.ci), pytest.param(OTHER_PATHS[1], marks=pytest.mark.full)]
 RELEASES = [pytest.param(LAST, marks=pytest.mark.ci), *EARLIER]
+ALL_RELEASES = [*RELEASES, *(pytest.param(each, marks=pytest.mark.ci) for each in ("ff1f140", "de44315"))]
 SOON = 60.0
 
 
@@ -56,7 +57,7 @@ def configuration(origin: int, **more: Any) -> dict[str, Any]:
     return {
         "workers": 2,
         "listeners": {"web": {"bind": "127.0.0.1:0"}},
-        "routes": [{"name": "all", "match": {"hosts": "test.example"}, "pool": "web"}],
+        "routes": [{"name": "all", "match": {"hosts": ["test.example"]}, "pool": "web"}],
         "pools": {"web": {"backends": [f"127.0.0.1:{origin}"]}},
         **more,
     }
@@ -97,7 +98,7 @@ def run_shop(api: ContainerApi, origin: int) -> None:
     api.run("shop", "traefik.http.routers.shop.rule=Host(`shop.example`)", port=origin)
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", ALL_RELEASES)
 def test_a_new_worker_and_a_reload_and_the_upgrade_lose_no_request(release: str, tmp_path: Path, origin: int) -> None:
     """Only the connections of the killed worker may fail."""
     with replaced(release, configuration(origin), tmp_path) as (daemon, load):
