@@ -1,6 +1,7 @@
 /* What nghttp3 calls while it reads a request. `data` is the connection, and `own` the stream. */
 #define FIELD_OVERHEAD 32 /* bytes that count for each field in addition to its name and value (RFC 9114 4.2.2) */
-#define OVERSIZE 16       /* incomplete heads may have so many times the limit for one head, all together */
+#define OVERSIZE 16       /* a head of more than so many times the limit ends the connection */
+#define ALL_HEADS 64      /* the same for all incomplete heads together: a page of 100 requests with 40 KB of cookies */
 #define SHOWN 1000        /* a TOO_LARGE event has at most this many bytes of the path */
 
 /* Reports that a stream has something to take, unless Python knows that already. */
@@ -32,7 +33,8 @@ static int on_field(nghttp3_conn *http, int64_t id, int32_t token, nghttp3_rcbuf
     nghttp3_vec name = nghttp3_rcbuf_get_buf(name_buffer), value = nghttp3_rcbuf_get_buf(value_buffer);
     size_t size = name.len + value.len + FIELD_OVERHEAD, limit = (size_t)self->limits.head_bytes;
     head->counted += size;
-    if ((self->head_bytes += size) > OVERSIZE * limit)
+    self->head_bytes += size;
+    if (head->counted > OVERSIZE * limit || self->head_bytes > ALL_HEADS * limit)
         overloaded(self);
     if (head->too_large || breaks_line(value))
         return http_result(self);

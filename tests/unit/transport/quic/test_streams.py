@@ -226,6 +226,32 @@ def test_an_endless_head_ends_the_connection(site: QuicSite, client: Http3Client
     assert (client.closed, site.connection.fault) == (h3.EXCESSIVE_LOAD, session.ENHANCE_YOUR_CALM)
 
 
+def begin_heads(client: Http3Client, count: int, size: int) -> list[int]:
+    """Send heads with a cookie of this size, each without its last byte."""
+    pseudo = [(b":method", b"GET"), (b":scheme", b"https"), (b":authority", b"localhost"), (b":path", b"/1")]
+    frame = h3.fields_frame([*pseudo, (b"cookie", b"x" * size), (b"last", b"y")])
+    streams = [4 * number for number in range(count)]
+    for stream in streams:
+        client.quic.send_stream_data(stream, frame[:-1])
+    return streams
+
+
+def test_all_requests_of_a_page_may_interleave_heads_of_half_the_limit() -> None:
+    with QuicSite(head_bytes=2000) as site, site.client() as client:
+        streams = begin_heads(client, 100, 800)
+        exchange_until_silent(site, client)
+        for stream in streams:
+            client.quic.send_stream_data(stream, b"y", True)
+        assert {client.response(stream).status for stream in streams} == {200}
+
+
+def test_the_incomplete_heads_of_a_connection_have_a_limit() -> None:
+    with QuicSite(head_bytes=2000) as site, site.client() as client:
+        begin_heads(client, 100, 1600)
+        client.wait(lambda: client.closed)
+        assert client.closed == h3.EXCESSIVE_LOAD
+
+
 @pytest.mark.parametrize("field", [(b"transfer-encoding", b"chunked"), (b"Upper", b"x"), (b"content-length", b"5")])
 def test_a_malformed_request_is_not_passed_on(site: QuicSite, client: Http3Client, field: tuple[bytes, bytes]) -> None:
     assert (client.request(fields=[field]).reset or client.closed) == h3.MESSAGE_ERROR
