@@ -4,6 +4,7 @@ import asyncio
 import copy
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractContextManager, nullcontext
 from functools import wraps
 from types import EllipsisType, TracebackType
 from typing import Any, Generic, Literal, ParamSpec, TypeVar, overload
@@ -85,11 +86,11 @@ class Acquisition(Generic[G]):
         self.owner = 0
         """The id of the task or thread that acquires. By default, this is the task that enters the block."""
         self.ahead: KeyValue | None = None
-        """The key directly before our key in the queue. It is None while we do not wait."""
+        """The key directly before our key in the queue. It is None while we do not wait there."""
         self.interrupted: CoordinationError | None = None
         """The reason why we lost our place in the queue. It is None again when we have a new place."""
         self._outage: CoordinationError | None = None  # the last failure before we had a place
-        self._queued = False  # True once we have joined the queue, even if we lost our place later
+        self._queued = False  # True once we have begun to wait, even if we lost our place later
         self._taken = False  # the cluster reported that another client holds the lock
         self._patience = asyncio.Timeout(None)  # unlike `asyncio.timeout`, this needs no running loop
         self._began = 0.0
@@ -162,7 +163,8 @@ class Acquisition(Generic[G]):
         self._patience = asyncio.timeout_at(self._expires)
         try:
             async with self._patience:
-                return await self._acquire(reach)
+                with self._ticket(reach) as ticket:
+                    return await self._acquire(reach, ticket)
         except TimeoutError:
             if not self._patience.expired():
                 raise
@@ -203,8 +205,8 @@ class Acquisition(Generic[G]):
         """Return the keys that are deleted together with our key when the lock is released."""
         return ()
 
-    def _wait_for(self, ahead: KeyValue) -> None:
-        """Store `ahead`, the key that we wait for.
+    def _wait_for(self, ahead: KeyValue | None) -> None:
+        """Store `ahead`, the key that we wait for, or None while we wait for admission.
 
         The cluster has now answered, so the minimum of _REACH_LEAST seconds no longer applies. From now on, only the
         caller's timeout limits the wait.
@@ -274,10 +276,26 @@ class Acquisition(Generic[G]):
             raise self._not_acquired(f"{printable(self.name)} is not free", Holder.of(holder))
         return claim
 
-    async def _acquire(self, reach: float | None) -> G:
+    def _ticket(self, reach: float | None) -> AbstractContextManager[asyncio.Event | None]:
+        """A writer joins at once, so that nobody overtakes it. So does a caller that will hardly wait."""
+        if self._limit == 1 or reach == _REACH_LEAST:
+            return nullcontext()
+        return self._context.admission.ticket(self.name)
+
+    async def _wait_for_admission(self, ticket: asyncio.Event) -> None:
+        """As for a place in the queue, the cluster must answer at the start. Later outages end no wait."""
+        await self._context.admission.probe(self.name)
+        self._wait_for(None)
+        await ticket.wait()
+        if self._context.background.closing:
+            raise ClosedError
+
+    async def _acquire(self, reach: float | None, ticket: asyncio.Event | None) -> G:
         is_first = True
         while True:
             try:
+                if ticket is not None and not ticket.is_set():
+                    await self._wait_for_admission(ticket)
                 return await self._acquire_once(reach, reuse=is_first)
             except CoordinationError as error:
                 if self._lease.why in (CLIENT_CLOSED, PROGRAM_ENDS):

@@ -182,7 +182,7 @@ class Claim:
             await self._follow_deletions(on_wait)
             if self._is_partial or self._is_deleted or not self._ahead.has_room():
                 await self._read_until_answered()
-        self._lease.is_waiting = False
+        await self._lease.end_wait()
 
     async def _follow_deletions(self, on_wait: Callable[[KeyValue], None]) -> None:
         """Return when the known keys leave room, when our key is deleted, or when the watch has failed."""

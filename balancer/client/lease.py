@@ -21,6 +21,7 @@ from math import ceil
 from random import Random
 from typing import NamedTuple, NoReturn, Self
 
+from balancer.client.admission import Admission
 from balancer.client.background import LAST_TRY, Background, Cleanup
 from balancer.client.calls import Calls
 from balancer.client.deadline import Deadline
@@ -60,10 +61,12 @@ class Context(NamedTuple):
     rng: Random
     spares: SpareLeases
     deletions: Deletions
+    admission: Admission
 
     @classmethod
     def of(cls, calls: Calls, background: Background, clock: Callable[[], float], rng: Random) -> Self:
-        return cls(calls, background, clock, rng, SpareLeases(background), Deletions(calls, background))
+        spares = SpareLeases(background)
+        return cls(calls, background, clock, rng, spares, Deletions(calls, background), Admission(calls, background))
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("only a client or a blocking lock can be pickled; pass the client, or the token of a grant")
@@ -172,6 +175,18 @@ class Lease:
             raise
         self._renewing = self._context.background.task(self._renew(), f"lease {self.id:x}")
         return self
+
+    async def end_wait(self) -> None:
+        """Make up for a renewal that is stuck behind other waiters. Otherwise a holder could begin with no time."""
+        self.is_waiting = False
+        background = self._context.background
+        if self._renewing is None or self._until_renewal() > 0 or not background.waiter_renewals.locked():
+            return
+        self._renewing.cancel()
+        with suppress(CoordinationError):  # the new task tries again
+            async with background.renewals:
+                await self._renew_once()
+        self._renewing = background.task(self._renew(), f"lease {self.id:x}")
 
     def another(self) -> "Lease":
         """Return a new lease with the same settings."""

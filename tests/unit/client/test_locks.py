@@ -21,6 +21,7 @@ from balancer.client import (
     NotReachedError,
     put,
 )
+from balancer.client.admission import WAITERS_MAX
 from balancer.client.background import cancel_all
 from balancer.client.claim import LONG_QUEUE
 from balancer.client.deletions import WATCHES_MAX
@@ -246,6 +247,84 @@ def test_many_waiters_send_a_slow_member_few_checks_and_these_delay_no_turn() ->
                 await asyncio.sleep(1)
                 assert member.requests.count(TXN) == 4
             await asyncio.wait_for(asyncio.gather(*readers), 0.1)
+
+    run(scenario)
+
+
+def test_a_waiter_whose_renewal_is_stuck_at_its_turn_keeps_the_lock() -> None:
+    async def scenario(store: Store) -> None:
+        client, _ = store.client()
+        member = client._endpoints.servers[0] = Member(store)
+        async with client, store.client()[0] as holder, holder.lock("other"):
+            async with holder.lock("l"):
+                others = [asyncio.create_task(client.lock("other").acquire()) for _ in range(80)]
+                await asyncio.sleep(0.1)
+                waiter = await enqueue(client.lock("l"))
+                member.latency = 1
+                await asyncio.sleep(5)
+            grant = await waiter
+            await asyncio.sleep(5)
+            assert grant.held
+            await cancel_all(others)
+
+    run(scenario)
+
+
+async def crowd(client: Coordination, limit: float = 3) -> "list[asyncio.Task[Grant]]":
+    """Start more waiters than a client admits to a queue."""
+    tasks = [asyncio.create_task(lock_of(client, limit).acquire()) for _ in range(2 * WAITERS_MAX + 1)]
+    await asyncio.sleep(0.1)
+    return tasks
+
+
+@pytest.mark.parametrize("limit", [3, inf])
+def test_a_crowd_takes_few_places_and_is_served_in_order(limit: float) -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client:
+            async with client.lock("l"):
+                tasks = await crowd(client, limit)
+                await cancel_all([tasks.pop(1), tasks.pop(-2)])
+                await asyncio.sleep(0.1)
+                assert (await client.get_prefix("l/")).count == 1 + WAITERS_MAX
+            while tasks:
+                await asyncio.sleep(0.01)
+                assert [task for task in tasks if task.done()] == tasks[: min(limit, len(tasks))]
+                await tasks.pop(0).result().give_up()
+
+    run(scenario)
+
+
+def test_behind_a_crowd_timeouts_hold_and_a_writer_joins_at_once() -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client:
+            grant = await client.lock("l").acquire()
+            tasks = await crowd(client)
+            for timeout in (0, 0.5, 2):
+                began = loop_time()
+                with pytest.raises(NotAcquiredError) as refused:
+                    await lock_of(client, 3).acquire(timeout=timeout)
+                assert refused.value.holder.key == grant.key
+                assert loop_time() - began == pytest.approx(timeout, abs=0.01)
+            tasks.append(await enqueue(client.lock("l")))
+        assert {type(error) for error in await asyncio.gather(*tasks, return_exceptions=True)} == {ClosedError}
+        assert not await store.client()[0].lock("l").locked()
+
+    run(scenario)
+
+
+def test_a_crowd_outlasts_an_outage_unless_it_begins_in_it() -> None:
+    async def scenario(store: Store) -> None:
+        client, wire = store.client()
+        async with client, store.client()[0] as holder:
+            async with holder.lock("l"):
+                early = await crowd(client, inf)
+                wire.cut()
+                late = await crowd(client, inf)
+                await asyncio.sleep(5.5)
+                assert {type(task.exception()) for task in late} == {NotReachedError}
+                await asyncio.sleep(10)
+                wire.mend()
+            assert all(grant.held for grant in await asyncio.gather(*early))
 
     run(scenario)
 
