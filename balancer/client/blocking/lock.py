@@ -1,7 +1,14 @@
-"""Locks for blocking code. Each use is an acquisition of its own, so threads exclude each other as processes do."""
+"""Locks for blocking code. Each use is an acquisition of its own, so threads exclude each other as processes do.
+
+A release does not name its grant. So each grant has an owner: the innermost generator or coroutine on the stack that
+acquires it, or else the thread. A generator may go on in any thread, as FastAPI's dependencies do.
+
+Invariant: a release that matches no owner is only counted. The grants end when there is such a release for each.
+"""
 
 import inspect
 import sys
+import threading
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import AsyncContextDecorator, ContextDecorator
 from functools import partial, wraps
@@ -15,6 +22,8 @@ from balancer.client.blocking.portal import Portal, end_thread_at_exit
 from balancer.client.errors import NotAcquiredError
 from balancer.client.grant import Grant as AsyncGrant
 from balancer.client.holder import Holder, printable
+from balancer.client.loop_local import Process, this_process
+from balancer.client.retries import log
 from balancer.client.threads import ThreadEvent, caller_id
 from balancer.cluster.store.requests import PutRequest
 
@@ -76,7 +85,7 @@ class Grant:
 class _Use(NamedTuple, Generic[G]):
     acquisition: AsyncAcquisition[Any]
     grant: G
-    generator: FrameType | None  # the generator or coroutine that has acquired, if any
+    generators: list[FrameType]  # those on the stack that has acquired
 
 
 class _Block(NamedTuple, Generic[G]):
@@ -84,6 +93,14 @@ class _Block(NamedTuple, Generic[G]):
 
     use: _Use[G]
     frame: FrameType
+
+
+class _Unmatched:
+    """The releases whose grants are not known."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.mutex = threading.RLock()  # the garbage collector can end a generator at any point
 
 
 class Acquisition(Generic[G]):
@@ -98,16 +115,21 @@ class Acquisition(Generic[G]):
         self._grant_type = grant_type
         self._uses: list[_Use[G]] = []
         self._blocks: list[_Block[G]] = []
+        self._unmatched: dict[Process, _Unmatched] = {}
         self.name = create().name  # this also checks the arguments
 
     def __getstate__(self) -> dict[str, object]:
         """A copy in another process holds nothing."""
-        return vars(self) | {"_uses": [], "_blocks": []}
+        return vars(self) | {"_uses": [], "_blocks": [], "_unmatched": {}}
 
     @property
     def grant(self) -> G:
-        """The grant of the calling thread, for example in a decorated function."""
-        return self._own_use(sys._getframe(1)).grant
+        """The grant of the calling generator or thread, for example in a decorated function."""
+        uses = self._uses.copy()
+        uses = _of_generator(uses, sys._getframe(1)) or _of_thread(uses)
+        if not uses:
+            raise self._not_owner()
+        return uses[-1].grant
 
     def holder(self) -> Holder | None:
         """Return the oldest holder, or None if the lock is free."""
@@ -135,18 +157,23 @@ class Acquisition(Generic[G]):
 
     def release(self) -> None:
         """Release the lock of the calling generator or thread. Raises LockLostError if it was lost."""
-        self._end(self._own_use(sys._getframe(1)), check=True)
+        self._release(sys._getframe(1), check=True)
 
     def __enter__(self) -> G:
         return self._begin(..., sys._getframe(1), is_block=True)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        block = self._ending_block(sys._getframe(1))
-        if block is not None:
-            self._blocks.remove(block)
-        # The block may have called `release`, and perhaps `acquire` again.
-        use = block.use if block is not None and block.use in self._uses else self._own_use(sys._getframe(1))
-        self._end(use, check=kind is None)
+        frame = sys._getframe(1)
+        check = kind is None
+        block = self._ending_block(frame)
+        if block is None:
+            self._release(frame, check=check, in_any_thread=bool(self._blocks))
+            return
+        self._blocks.remove(block)
+        if block.use in self._uses:
+            self._end(block.use, check=check)
+        else:  # the block has called `release`, and perhaps `acquire` again
+            self._release(frame, check=check)
 
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
         """Hold the lock during each call of `function`."""
@@ -162,11 +189,11 @@ class Acquisition(Generic[G]):
         return locked
 
     def _begin(self, timeout: Timeout, frame: FrameType, *, is_block: bool = False) -> G:
-        generator = frame if frame.f_code.co_flags & _RESUMABLE else None
+        generators = _generators_at(frame)
         acquisition = self._create() if timeout is ... else self._create(timeout=timeout)
         acquisition.owner = caller_id()
         try:
-            use = _Use(acquisition, self._grant_type(self._portal, self._portal.enter(acquisition)), generator)
+            use = _Use(acquisition, self._grant_type(self._portal, self._portal.enter(acquisition)), generators)
             self._uses.append(use)
             if is_block:
                 self._blocks.append(_Block(use, frame))
@@ -176,37 +203,110 @@ class Acquisition(Generic[G]):
         return use.grant
 
     def _ending_block(self, frame: FrameType) -> _Block[G] | None:
-        """A block in a generator may end in another thread, as FastAPI's dependencies do, but it keeps its frame.
-
-        With an ExitStack the frames differ. Then the thread decides, unless there is only one block.
-        """
+        """With an ExitStack or a wrapper, a block begins and ends in different frames. Then the owner decides."""
         blocks = self._blocks.copy()
         matches = [block for block in blocks if block.frame is frame]
-        matches = matches or [block for block in blocks if block.use.acquisition.owner == caller_id()]
-        if matches:
-            return matches[-1]
-        return blocks[0] if len(blocks) == 1 else None
+        if not matches:
+            owned = _owned([block.use for block in blocks], frame)
+            matches = [block for block in blocks if block.use in owned]
+        return matches[-1] if matches else None
 
-    def _own_use(self, frame: FrameType) -> _Use[G]:
-        """A generator may go on in another thread, which may have acquired for another generator."""
-        uses = [use for use in self._uses.copy() if use.generator is frame]
-        uses = uses or [use for use in self._uses.copy() if use.acquisition.owner == caller_id()]
-        if not uses:
-            raise RuntimeError(f"this thread has not acquired {printable(self.name)}")
-        return uses[-1]
+    def _release(self, frame: FrameType, *, check: bool, in_any_thread: bool = False) -> None:
+        uses = self._uses.copy()
+        if owned := _owned(uses, frame):
+            self._end(owned[-1], check=check)
+            return
+        candidates = uses if in_any_thread else _of_thread(uses)
+        if all(_is_of_another_run(use, frame) for use in candidates):
+            raise self._not_owner()
+        self._unmatched.setdefault(this_process(), _Unmatched())
+        if not self._settle(releases=1):
+            log.warning(
+                "%s stays taken until the other users of its lock object are done, because it was released outside "
+                "the generator or thread that acquired it; create a lock object for each use",
+                printable(self.name),
+            )
+        if check:
+            for use in uses:  # any of them may be the caller's
+                use.grant._raise_if_lost()
+
+    def _settle(self, releases: int = 0) -> bool:
+        """Count further unmatched releases, and end all grants once nobody can need one. Returns False if some wait."""
+        unmatched = self._unmatched.get(this_process())
+        if unmatched is None:
+            return True
+        with unmatched.mutex:
+            unmatched.count += releases
+            uses = [use for use in self._uses.copy() if not use.grant._grant.inherited]
+            if unmatched.count < len(uses):
+                return False
+            unmatched.count = 0
+            for use in uses:
+                self._uses.remove(use)
+            for block in self._blocks.copy():
+                if block.use in uses:
+                    self._blocks.remove(block)
+        for use in uses:
+            self._leave(use)
+        return True
 
     def _end(self, use: _Use[G], *, check: bool) -> None:
         self._uses.remove(use)
         try:
+            self._leave(use)
+        finally:
+            self._settle()
+        if check:
+            use.grant._raise_if_lost()
+
+    def _leave(self, use: _Use[G]) -> None:
+        try:
             _ = use.grant.held  # in this thread, the check waits for a renewal that this thread has delayed
         finally:
             self._portal.leave(use.acquisition)
-        if check:
-            use.grant._raise_if_lost()
+
+    def _not_owner(self) -> RuntimeError:
+        return RuntimeError(f"this thread has not acquired {printable(self.name)}")
 
 
 class Lock(Acquisition[Grant]):
     """A lock: `with client.lock("deploy") as grant: ...`."""
+
+
+def _generators_at(frame: FrameType | None) -> list[FrameType]:
+    """Return the generators and coroutines on a stack, innermost first."""
+    generators = []
+    while frame is not None:
+        if frame.f_code.co_flags & _RESUMABLE:
+            generators.append(frame)
+        frame = frame.f_back
+    return generators
+
+
+def _owned(uses: list[_Use[G]], frame: FrameType) -> list[_Use[G]]:
+    return _of_generator(uses, frame) or [use for use in _of_thread(uses) if not use.generators]
+
+
+def _of_thread(uses: list[_Use[G]]) -> list[_Use[G]]:
+    return [use for use in uses if use.acquisition.owner == caller_id()]
+
+
+def _of_generator(uses: list[_Use[G]], frame: FrameType) -> list[_Use[G]]:
+    """A generator without a grant of its own answers for its helpers, such as a wrapper's `__aenter__`."""
+    for generator in _generators_at(frame):
+        below = [use for use in uses if generator in use.generators]
+        if below:
+            return [use for use in below if use.generators[0] is generator] or below
+    return []
+
+
+def _is_of_another_run(use: _Use[G], frame: FrameType) -> bool:
+    """Two runs of one generator are two requests. One whose `acquire` has failed may still release in `finally`."""
+    generators = _generators_at(frame)
+    if not generators or not use.generators:
+        return False
+    code = generators[0].f_code
+    return code is use.generators[0].f_code and bool(code.co_flags & inspect.CO_GENERATOR)
 
 
 def require_blocking(function: Callable[..., object]) -> None:

@@ -11,7 +11,7 @@ import sys
 import weakref
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import wraps
 from queue import Queue
 from types import SimpleNamespace
@@ -125,6 +125,107 @@ def test_a_generator_releases_its_own_grant_in_any_thread(
     assert [grant.held for grant in grants] == [False, True]
     threads.submit(list, second).result()
     assert semaphore.holder() is None
+
+
+class Wrapper:
+    def __init__(self, lock: blocking.Lock) -> None:
+        self.lock = lock
+
+    def __enter__(self) -> blocking.Grant:
+        return self.lock.acquire()
+
+    def __exit__(self, *_: object) -> None:
+        self.lock.release()
+
+    async def __aenter__(self) -> blocking.Grant:
+        return self.lock.acquire()
+
+    async def __aexit__(self, *_: object) -> None:
+        self.lock.release()
+
+
+@pytest.mark.parametrize("is_wrapped", [False, True])
+@pytest.mark.parametrize("limit", [1, 2])
+def test_a_generator_owns_what_its_helpers_acquire(
+    client: blocking.Coordination, threads: ThreadPoolExecutor, limit: int, is_wrapped: bool
+) -> None:
+    def dependency() -> Iterator[blocking.Grant]:
+        with ExitStack() as stack:
+            yield stack.enter_context(Wrapper(lock) if is_wrapped else lock)
+
+    lock = client.semaphore("l", limit, ttl=600)
+    first, second = dependency(), dependency()
+    grants = [threads.submit(next, first).result()]
+    if limit == 1:
+        client.delete(grants[0].key)
+    grants.append(next(second))
+    with suppress(LockLostError):
+        list(first)
+    assert [grant.held for grant in grants] == [False, True]
+    threads.submit(list, second).result()
+    assert lock.holder() is None
+
+
+def test_a_coroutine_owns_what_its_helpers_acquire(client: blocking.Coordination) -> None:
+    async def request() -> bool:
+        async with Wrapper(semaphore) as grant:
+            await asyncio.sleep(0)
+            return grant.held
+
+    async def serve() -> list[bool]:
+        return await asyncio.gather(request(), request())
+
+    semaphore = client.semaphore("l", 2, ttl=600)
+    assert asyncio.run(serve()) == [True, True]
+    assert semaphore.holder() is None
+
+
+def test_a_generator_that_owns_nothing_cannot_release_for_another_run(client: blocking.Coordination) -> None:
+    def dependency() -> Iterator[blocking.Grant]:
+        try:
+            yield lock.acquire(timeout=next(timeouts))
+        finally:
+            lock.release()
+
+    lock = client.lock("l", ttl=600)
+    timeouts = iter([None, 0])
+    first = dependency()
+    grant = next(first)
+    with pytest.raises(RuntimeError, match="has not acquired"):
+        next(dependency())
+    assert grant.held
+    first.close()
+
+
+@pytest.mark.parametrize("last_is_owner", [False, True])
+def test_a_release_without_an_owner_waits_for_the_other_users(
+    client: blocking.Coordination, threads: ThreadPoolExecutor, caplog: pytest.LogCaptureFixture, last_is_owner: bool
+) -> None:
+    def enter(stack: ExitStack) -> Iterator[blocking.Grant]:
+        with stack:
+            yield stack.enter_context(semaphore)
+
+    semaphore = client.semaphore("l", 2, ttl=600)
+    stacks = [ExitStack(), ExitStack()]
+    generators = [enter(stack) for stack in stacks]
+    grants = [next(generator) for generator in generators]
+    stacks[0].close()
+    assert grants[1].held
+    assert "create a lock object for each use" in caplog.text
+    threads.submit(generators[1].close if last_is_owner else stacks[1].close).result()
+    assert semaphore.holder() is None
+
+
+def test_a_thread_may_release_a_lock_whose_owner_is_one_of_its_coroutines(client: blocking.Coordination) -> None:
+    lock = client.lock("l", ttl=600)
+    assert asyncio.run(Wrapper(lock).__aenter__()) is lock.grant
+    asyncio.run(Wrapper(lock).__aexit__())
+    assert not lock.locked()
+    grant = asyncio.run(Wrapper(lock).__aenter__())
+    client.delete(grant.key)
+    assert grant.lost.wait(PATIENCE)
+    with pytest.raises(LockLostError):
+        lock.release()
 
 
 def test_an_election_refuses_a_function_that_returns_a_coroutine(client: blocking.Coordination) -> None:
