@@ -8,7 +8,7 @@ from dataclasses import astuple, replace
 import pytest
 
 from balancer.proxy.files.disk.disks import Mount
-from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, without_private
+from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, find_public
 from balancer.proxy.files.disk.private_files import PrivateFiles
 
 PATIENCE = 20.0
@@ -49,7 +49,7 @@ def found_without_thread(lookup: Lookup, path: bytes, private: PrivateFiles | No
     """
     private, deadline = private or PrivateFiles(), time.monotonic() + PATIENCE
     while time.monotonic() < deadline:
-        expected = without_private(lookup.find(path), private)
+        expected = find_public(lambda: lookup.find(path), private)
         close(expected)
         if (look := lookup.find_cached(path, private)) is not None:
             close(look)

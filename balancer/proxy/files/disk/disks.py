@@ -90,12 +90,13 @@ DISK: Final = Disk()
 
 class CachedDisk(Disk):
     """Serves one lookup in the event loop. The kernel keeps each path, with its links, below the open `folder` and on
-    its mount. `root` is the path of the folder, without a slash at the end.
+    its mount. `root` is the path of the folder, without a slash at the end, and `target` its device and inode.
     """
 
-    __slots__ = ("_atime_lasts", "_folder", "_opened", "_root")
+    __slots__ = ("_atime_lasts", "_folder", "_opened", "_root", "target")
 
-    def __init__(self, root: bytes, folder: int, atime_lasts: int) -> None:
+    def __init__(self, root: bytes, folder: int, target: tuple[int, int], atime_lasts: int) -> None:
+        self.target = target
         self._root = root
         self._folder = folder
         self._atime_lasts = atime_lasts
@@ -184,7 +185,7 @@ class Mount:
             return None
         device, inode, atime_lasts = local
         folder = kernel.open_root(self._path or b"/", device, inode)
-        return CachedDisk(self._path, folder, atime_lasts) if folder >= 0 else None
+        return CachedDisk(self._path, folder, (device, inode), atime_lasts) if folder >= 0 else None
 
     def is_local(self, device: int) -> bool:
         local = self._local

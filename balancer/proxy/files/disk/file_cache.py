@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from balancer.clock import monotonic
 from balancer.proxy.files.disk.evicted_contents import EVICTED
-from balancer.proxy.files.disk.file_lookup import Fact, Found, Look, Nothing, Result, changed, without_private
+from balancer.proxy.files.disk.file_lookup import Fact, Found, Look, Nothing, Result, changed, find_public
 from balancer.proxy.files.disk.listing_pages import LargePages
 from balancer.proxy.files.disk.private_files import PrivateFiles
 from balancer.proxy.files.disk.stored_file import IN_MEMORY_MAX, JOINED_MAX
@@ -116,7 +116,7 @@ class _Search:
         self._find = find
 
     def run(self) -> Look:
-        return without_private(self._find(), self.private)
+        return find_public(self._find, self.private)
 
 
 def _is_shared(result: Result) -> bool:

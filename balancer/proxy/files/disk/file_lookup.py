@@ -13,7 +13,7 @@ import os
 import re
 import stat
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
@@ -23,7 +23,7 @@ from balancer.proxy.files.disk.evicted_contents import EVICTED
 from balancer.proxy.files.disk.known_tags import known_tag, remember_tag
 from balancer.proxy.files.disk.media_types import media_type
 from balancer.proxy.files.disk.precompressed import SUFFIXES
-from balancer.proxy.files.disk.private_files import COPY, PrivateFiles
+from balancer.proxy.files.disk.private_files import COPY, Inode, PrivateFiles, inode_at
 from balancer.proxy.files.disk.stored_file import (
     IN_MEMORY_MAX,
     StoredFile,
@@ -40,6 +40,7 @@ file that is newer than this is therefore checked again later.
 _ABSENT: Final = (errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG, errno.ELOOP)
 _HASHED_IN_LOOP: Final = 64 * 1024  # hashing more bytes takes about as long as the way through a thread
 _START: Final = 64 * 1024  # the charset of a large file is detected from this many bytes at its start
+_TRIES: Final = 5  # a deployment spoils one or two lookups in a row
 _WELL_KNOWN: Final = b"/.well-known/"
 _CONTROLS: Final = re.compile(rb"[\x00-\x1f\x7f]")
 # Matches scripts, and their backup copies, as editors and people name them.
@@ -92,19 +93,28 @@ class Look:
     """The result of a lookup for one path.
 
     `covered` is a prefix of the path, and usually the whole path. `covered` and all paths below it have this same
-    result. `problem` explains why a file is not sent, if the reason is not obvious.
+    result. `problem` explains why a file is not sent, if the reason is not obvious. After `Lookup.find`, `root`
+    is the path of the served folder, and `target` is where it led before the lookup.
     """
 
-    __slots__ = ("covered", "facts", "problem", "result")
+    __slots__ = ("covered", "facts", "problem", "result", "root", "target")
 
     def __init__(self, result: Result, facts: Sequence[Fact], covered: bytes, problem: str = "") -> None:
         self.result = result
         self.facts = facts
         self.covered = covered
         self.problem = problem
+        self.root = b""
+        self.target: Inode | None = None
+
+    def set_root(self, root: bytes, target: Inode | None) -> None:
+        self.root = root
+        self.target = target
 
     def covering(self, covered: bytes | None) -> "Look":
-        return self if covered is None else Look(self.result, self.facts, covered, self.problem)
+        if covered is not None:
+            self.covered = covered
+        return self
 
 
 def _state_at(disk: Disk, path: bytes, now_ns: int) -> tuple[int, ...] | None:
@@ -122,13 +132,37 @@ def _is_settled(status: Status, now_ns: int) -> bool:
     return now_ns - status.changed_ns >= _SETTLED_NS
 
 
+def find_public(find: Callable[[], Look], private: PrivateFiles) -> Look:
+    """Return the result of `find` without private files. Raises OSError.
+
+    If the served folder is replaced meanwhile, look again: the private files of one release say nothing about another.
+    """
+    for _ in range(_TRIES):
+        look = find()
+        root = look.root
+        target = look.target
+        if not root:  # a listing searches the private files itself
+            return look
+        private.follow(root, target)
+        look = without_private(look, private)
+        if inode_at(root) == target:
+            return look
+        _close(look, DISK)
+    raise OSError("the served folder is replaced again and again")
+
+
+def _close(look: Look, disk: Disk) -> None:
+    if isinstance(look.result, Found):
+        for file in look.result.all_files():
+            if file.descriptor >= 0:
+                disk.close(file.descriptor)
+
+
 def without_private(look: Look, private: PrivateFiles, disk: Disk = DISK) -> Look:
     """Return `look`, or the result for a missing file if the file that was found is one of `private`."""
     if not isinstance(look.result, Found) or not _has_private(disk, look.facts, private):
         return look
-    for file in look.result.all_files():
-        if file.descriptor >= 0:
-            disk.close(file.descriptor)
+    _close(look, disk)
     return _refused(look.covered, look.facts[0][0], "it has settings, a secret or an access log of the balancer")
 
 
@@ -195,15 +229,35 @@ class Lookup:
         slash at the end. Raises OSError if the system cannot open more files, or if a disk fails.
         """
         self.mount.examine()
-        return self._find(DISK, path)
+        root = self._last_linked_folder(path) if self._by_owner else self.root
+        target = inode_at(root)
+        look = self._find(DISK, path)
+        look.set_root(root, target)
+        return look
+
+    def _last_linked_folder(self, path: bytes) -> bytes:
+        """A link that leads out serves another folder, which may have its own releases."""
+        linked = self.root
+        folder = self._root
+        for name in path.split(b"/")[1:-1]:
+            folder += b"/" + name
+            if not os.path.isdir(folder):
+                break
+            if os.path.islink(folder):
+                linked = folder
+        return linked
 
     def find_cached(self, path: bytes, private: PrivateFiles) -> Look | None:
-        """Return what `find` and `without_private` would, or None if that needs a thread."""
+        """Return what `find_public` would, or None if that needs a thread."""
         disk = self.mount.cached_disk()
         if disk is None:
             return None
         try:
+            if not private.knows(self.root, disk.target):
+                return None
             look = without_private(self._find(disk, path), private, disk)
+            if not private.knows(self.root, disk.target):  # a thread has searched the next release meanwhile
+                return None
             disk.keep_files()
         except (UncachedError, OSError):
             return None

@@ -10,6 +10,7 @@ import glob
 import os
 import re
 import stat
+import threading
 import time
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -18,6 +19,7 @@ from balancer.proxy.files.disk.disks import DISK, Disk
 
 _RENEWED_AFTER: Final = 1.0  # seconds
 _PATHS_PER_SECOND: Final = 500  # checking this many paths takes 0.3 % of a core; longer lists are checked less often
+_TARGETS_MAX: Final = 4096  # with a loop of links, clients can give a folder any number of paths
 COPY: Final = (
     rb"(?:~|\.(?:bak|backup|copy|old|new|orig|save|swp|swo|tmp|dist|disabled|gz|br|zst|[0-9][0-9_.T:-]*"
     rb"|dpkg-[a-z]+|ucf-[a-z]+|rpm[a-z]+|pacnew|pacsave))"
@@ -37,6 +39,8 @@ class PrivateFiles:
         self._inodes: frozenset[Inode] = frozenset()
         self._by_name: dict[bytes, list[str]] = {}
         self._renewed = float("-inf")
+        self._targets: dict[bytes, Inode | None] = {}  # where served folders led when these inodes were found
+        self._searching = threading.Lock()  # a slow search must not overwrite the result of a later one
 
     def inodes(self, *, renew: bool = False, disk: Disk = DISK) -> frozenset[Inode]:
         """Return the inodes of the files. Programs may replace the files, so they are searched again after a while, or
@@ -45,11 +49,32 @@ class PrivateFiles:
         now = time.monotonic()
         if renew or self._is_outdated(now):
             disk.require_thread()
-            found = [each for path in self.paths for each in matching(path)]
-            self._inodes = frozenset(inode for each in found for inode in _inodes(each))
-            self._by_name = _group_by_name(found)
-            self._renewed = now
+            with self._searching:
+                if self._renewed <= now:  # otherwise another thread has searched while this one waited
+                    self._search()
         return self._inodes
+
+    def _search(self) -> None:
+        began = time.monotonic()
+        found = [each for path in self.paths for each in matching(path)]
+        inodes = frozenset(inode for each in found for inode in _inodes(each))
+        self._by_name = _group_by_name(found)
+        if not inodes.issuperset(self._inodes) or len(self._targets) > _TARGETS_MAX:
+            self._targets = {}
+        self._inodes = inodes
+        self._renewed = began
+
+    def knows(self, root: bytes, target: Inode | None) -> bool:
+        """Whether the inodes hold while the served folder `root` leads to `target`. This method never blocks."""
+        return not self.paths or self._targets.get(root) == target
+
+    def follow(self, root: bytes, target: Inode | None) -> None:
+        """Search again if the served folder is another one now, as when a link `current` gets the next release."""
+        if not self.knows(root, target):
+            self.inodes(renew=True)
+            targets = self._targets
+            if inode_at(root) == target:  # not within the search, where one disk that hangs would stop all folders
+                targets[root] = target
 
     def include(self, path: bytes, file: Inode, *, is_new: bool, disk: Disk = DISK) -> bool:
         """Whether the open file at `path` is a private file, or a copy of one.
@@ -70,7 +95,7 @@ class PrivateFiles:
         return now - self._renewed >= max(_RENEWED_AFTER, len(self.paths) / _PATHS_PER_SECOND)
 
     def _has_become_private(self, disk: Disk, path: bytes, file: Inode) -> bool:
-        """An old file becomes private at once when a link such as `current` gets the next release as its target."""
+        """An old file becomes private at once when a link inside the served folder gets another target."""
         namesakes = self._by_name.get(path[path.rfind(b"/") + 1 :])
         if namesakes is None:
             return False
@@ -81,6 +106,11 @@ class PrivateFiles:
         name = original_of(path)
         original = None if name is None else disk.stat(name)
         return original is not None and (original.device, original.inode) in self._inodes
+
+
+def inode_at(path: bytes) -> Inode | None:
+    status = DISK.stat(path)
+    return None if status is None else (status.device, status.inode)
 
 
 def original_of(path: bytes) -> bytes | None:

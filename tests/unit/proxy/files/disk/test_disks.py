@@ -113,6 +113,16 @@ def test_a_deploy_that_replaces_the_folder_applies_at_once(root: Path, *, by_lin
     assert content(lookup, b"/a.txt") == b"new"
 
 
+def test_a_new_release_needs_a_thread_until_its_private_files_are_known(root: Path) -> None:
+    current = root.with_name("current")
+    private = PrivateFiles([f"{current}/key"])
+    private.inodes()
+    current.symlink_to(root)
+    lookup = Lookup(str(current), [], scripts=False)
+    found_without_thread(lookup, b"/hard")
+    assert lookup.find_cached(b"/hard", private) is None
+
+
 def test_the_event_loop_starts_no_read_of_the_disk(lookup: Lookup, root: Path) -> None:
     """Even a read that does not wait for the content waits for a place in the queue of a disk that hangs."""
     with (root / "a.txt").open() as file:

@@ -55,6 +55,47 @@ def is_open(path: Path) -> bool:
     return any(link.resolve() == path.resolve() for link in Path("/proc/self/fd").iterdir())
 
 
+@pytest.mark.parametrize("prefix", [b"", b"/app"])
+@pytest.mark.parametrize("during_lookup", [False, True])
+@pytest.mark.parametrize("path", [b"/key.bak", b"/alias", b"/run/secret", b"/page"])
+async def test_a_switch_of_the_release_opens_no_private_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, prefix: bytes, path: bytes, during_lookup: bool
+) -> None:
+    monkeypatch.setattr(lookup, "_SETTLED_NS", 0)
+    for release in (tmp_path / "1", tmp_path / "2"):
+        (release / "run").mkdir(parents=True)
+        (release / "alias").symlink_to("key")
+        for name in ("key", "key.bak", "run/secret", "page"):
+            (release / name).write_text(name)
+    current = tmp_path / "current"
+    current.symlink_to("1")
+    folder = Folder(current)
+    if prefix:
+        (tmp_path / "www").mkdir()
+        (tmp_path / "www/app").symlink_to(current)
+        folder.lookup = Lookup(str(tmp_path / "www"), [], scripts=False, by_owner=True)
+        path = prefix + path
+    folder.cache.withhold([f"{current}/key", f"{current}/run"])
+    await folder.load(prefix + b"/page")
+
+    def switch() -> None:
+        (tmp_path / "next").symlink_to("2")
+        (tmp_path / "next").replace(current)
+
+    def find_and_switch() -> Look:
+        look = folder.find(path)
+        switch()
+        folder.cache.private.inodes(renew=True)
+        return look
+
+    if during_lookup:
+        entry = await folder.cache.load(folder.entries, path, find_and_switch)
+    else:
+        switch()
+        entry = await folder.load(path)
+    assert isinstance(entry.result, Found) == path.endswith(b"/page")
+
+
 async def test_private_files_are_not_sent_by_any_name(tmp_path: Path) -> None:
     site = tmp_path / "site"
     site.mkdir()
