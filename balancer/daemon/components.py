@@ -265,6 +265,9 @@ class Components:
             await asyncio.wait([self._in_charge])
             tasks.create_task(self.health.run_for_roles())
 
+    def save_for_successor(self) -> None:
+        self._deployments.save_for_successor()
+
     def retire(self) -> None:
         """End the tasks that only one daemon may run, and leave the files in the runtime folder to the next daemon."""
         assert self._in_charge is not None, "run comes first"

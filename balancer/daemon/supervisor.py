@@ -261,6 +261,7 @@ class Supervisor:
             return self._components.standings.known_backends()
 
         try:
+            self._components.save_for_successor()
             await successor.hand_over(addresses, admin, self._runtime, states, self._workers.tickets)
         except UpgradeFailedError as error:
             report.stop()

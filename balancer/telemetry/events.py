@@ -233,6 +233,12 @@ STATE_NOT_SAVED = _event(
     "error",
     "remedy",
 )
+STATE_TIED_TO_RELEASE = _event(
+    "state.tied_to_release",
+    "The daemon was started inside a release folder, so a start in the next one will not find the saved state.",
+    "problem",
+    "remedy",
+)
 LIVE_CHANGES_NOT_SAVED = _event(
     "live.not_saved",
     "Weights and drains of operators are in use, but could not be saved for the next start.",
@@ -240,7 +246,7 @@ LIVE_CHANGES_NOT_SAVED = _event(
     "error",
 )
 LIVE_CHANGES_UNREADABLE = _event(
-    "live.unreadable", "The saved weights and drains of operators cannot be read.", "path", "error"
+    "live.unreadable", "The saved deployments, weights and drains cannot be read.", "path", "error", "kept_as"
 )
 
 NAME_FAILED = _event(

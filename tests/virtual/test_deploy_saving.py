@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from balancer.daemon.handover.upgrade import UpgradeFailedError
 from tests.support.virtual.daemon import virtual_daemon
 from tests.support.virtual.deploying import GREEN, RED, Terminal, file
 
@@ -61,6 +62,7 @@ def test_a_deleted_runtime_folder_loses_nothing(
         secret = (runtime / "session-secret").read_text()
         shutil.rmtree(runtime)
         virtual.admin(f"/api/v1/pools/app/backends/{GREEN}", "PATCH", {"weight": 3})
+        virtual.components.save_for_successor()
     with virtual_daemon(tmp_path) as virtual:
         virtual.start(text, inherits=runtime if is_upgrade else None)
         [backend] = Terminal(virtual, monkeypatch).pool()["backends"]
@@ -74,3 +76,44 @@ def test_a_discarded_deployment_does_not_return(tmp_path: Path, monkeypatch: pyt
         assert Terminal(virtual, monkeypatch).deploy(GREEN) == 0
         virtual.run(virtual.components.reloader.reload(discard_live=True))
     assert not list(tmp_path.rglob("live-changes.json"))
+
+
+def test_an_upgrade_is_refused_while_it_would_lose_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with virtual_daemon(tmp_path) as virtual:
+        virtual.start(file())
+        obstacle = tmp_path / "run/live-changes.new"
+        obstacle.mkdir()
+        virtual.components.save_for_successor()
+        assert Terminal(virtual, monkeypatch).deploy(GREEN) == 0
+        with pytest.raises(UpgradeFailedError, match="would lose deployments"):
+            virtual.components.save_for_successor()
+        obstacle.rmdir()
+        virtual.components.save_for_successor()
+        assert (tmp_path / "run/live-changes.json").exists()
+
+
+@pytest.mark.parametrize("content", ["{broken", '{"version": 99}'])
+def test_an_unreadable_file_is_kept(tmp_path: Path, content: str) -> None:
+    (tmp_path / "state").mkdir(0o700)
+    (tmp_path / "state/live-changes.json").write_text(content)
+    with virtual_daemon(tmp_path) as virtual:
+        virtual.start(file())
+        [event] = virtual.events("live.unreadable")
+    assert (tmp_path / "state/live-changes.unreadable").read_text() == content
+    assert Path(event["kept_as"]).read_text() == content
+
+
+@pytest.mark.parametrize(("uptime", "status"), [(0, 3), (61, 0)])
+def test_sessions_from_before_a_restart_are_awaited(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, uptime: int, status: int
+) -> None:
+    text = file(keys="sticky: {ends_after: 60s}")
+    with virtual_daemon(tmp_path) as virtual:
+        virtual.start(text)
+        assert virtual.ask().field("set-cookie")
+    with virtual_daemon(tmp_path) as virtual:
+        virtual.start(text)
+        virtual.advance(uptime)
+        terminal = Terminal(virtual, monkeypatch)
+        terminal.rate = 0
+        assert terminal.deploy(GREEN, "--drain-timeout", "5") == status

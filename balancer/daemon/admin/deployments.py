@@ -22,8 +22,10 @@ from balancer.config.model import Config, HealthCheck, Pool, ResolvedBackend
 from balancer.daemon.admin.admin_view import AdminView
 from balancer.daemon.admin.operator import ON_ITS_OWN, Operator
 from balancer.daemon.admin.page_checks import page_check
+from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.privileges.runtime_dir import SESSION_SECRET
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
 from balancer.daemon.saved_state.deployed import addresses_of
@@ -71,6 +73,8 @@ class Deployments:
         self._reloader = reloader
         self._state = state
         self._relay = relay
+        self._started = monotonic()
+        self._had_secret = state.has(SESSION_SECRET)
         self._ordered_at = dict.fromkeys(live.changes.deployments, monotonic())  # by pool
         self._finished: dict[str, tuple[Order, Progress]] = {}  # the last one, whose answer may have come too late
         self.paths: Paths = {PATH: {"GET": self._other_balancers, "POST": self._answer}}
@@ -83,6 +87,15 @@ class Deployments:
                 self._live.save()
             elif self._state.problem:
                 self._state.sync()
+
+    def save_for_successor(self) -> None:
+        """Raises UpgradeFailedError if a successor would read older changes, and so return to stopped servers."""
+        self._live.save()
+        if self._live.problem and not self._state.replaces_runtime_folder():
+            raise UpgradeFailedError(
+                f"it would lose deployments, drains or weights that cannot be saved: {self._live.problem}; "
+                "make this folder writable, or make room on its disk, and upgrade again"
+            )
 
     def problems(self) -> list[Problem]:
         now = monotonic()
@@ -196,6 +209,9 @@ class Deployments:
         """Whether a client has come back to an old backend with its code, or may just have got one."""
         if pool.sticky is None or not pool.sticky.has_codes:
             return False
+        accepts_earlier_codes = self._had_secret or pool.sticky.secret_file is not None
+        if accepts_earlier_codes and monotonic() - self._started < pool.sticky.ends_after:
+            return True  # the counters know nothing of the sessions from before a restart
         old = names_of(deployment.old)
         if any(self._view.counted.values(metrics.SESSION_REQUESTS, (pool.name, name, "kept"))[0] for name in old):
             return True

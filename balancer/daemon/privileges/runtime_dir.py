@@ -33,6 +33,7 @@ FOLLOWS_WITHIN = 2.0  # a supervisor ends within this number of seconds after th
 _LOOK_EVERY = 0.01
 # Files that the next daemon reads:
 LIVE_CHANGES = "live-changes.json"
+_LIVE_CHANGES_TOMBSTONE = "live-changes.deleted"
 SHARED_CHANGES = "cluster-changes.json"
 REGISTERED_BACKENDS = "registered-backends.json"
 KNOWN_NAMES = "known-names.json"
@@ -298,7 +299,7 @@ def _as_root_in(path: Path) -> Iterator[None]:
 def _make_ours(path: Path) -> None:
     """Make the current user the owner of the folder and of the daemon's files in it. Other files are not changed."""
     with _as_root_in(path):
-        for name in (LOCK, RUNNING, ADMIN_URL, LIVE_CHANGES, SHARED_CHANGES, *_KNOWN):
+        for name in (LOCK, RUNNING, ADMIN_URL, LIVE_CHANGES, _LIVE_CHANGES_TOMBSTONE, SHARED_CHANGES, *_KNOWN):
             with suppress(FileNotFoundError):
                 os.chown(path / name, os.getuid(), os.getgid(), follow_symlinks=False)
         os.chown(path, os.getuid(), os.getgid())

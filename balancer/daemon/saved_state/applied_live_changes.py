@@ -9,6 +9,7 @@ and the change still stays in effect until the daemon ends. A refused change is 
 file.
 """
 
+import os
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -93,8 +94,7 @@ class AppliedLiveChanges:
     """The live settings of this balancer. `registered` and `everywhere` are None if the balancer does not belong to a
     cluster.
 
-    If the file with the live changes cannot be read, this is logged. The file is not changed until an operator makes
-    the next change.
+    If the file with the live changes cannot be read, this is logged, and the file is kept under another name.
     """
 
     def __init__(
@@ -337,7 +337,7 @@ class AppliedLiveChanges:
             return
         content = changes.to_bytes() if len(changes) else None
         try:
-            if not (durable and self._file_has(content)):
+            if not self._file_has(content):
                 replace_file(self._path, content, durable=durable)
             self.problem = ""
         except OSError as error:  # if this fails, the changes still stay in effect until the daemon ends
@@ -350,6 +350,8 @@ class AppliedLiveChanges:
     def _file_has(self, content: bytes | None) -> bool:
         try:
             return self._path.read_bytes() == content
+        except FileNotFoundError:
+            return content is None
         except OSError:
             return False
 
@@ -359,8 +361,19 @@ class AppliedLiveChanges:
         except FileNotFoundError:
             return LiveChanges()
         except (OSError, UnreadableJsonError) as error:
-            log.warning(events.LIVE_CHANGES_UNREADABLE, path=str(self._path), error=str(error))
+            kept_as = self._set_aside()
+            log.warning(events.LIVE_CHANGES_UNREADABLE, path=str(self._path), error=str(error), kept_as=kept_as)
             return LiveChanges()
+
+    def _set_aside(self) -> str | None:
+        """Return the new path of the file. The operator may repair it, or a newer release may read it."""
+        aside = self._path.with_suffix(".unreadable")
+        try:
+            self._path.replace(aside)
+            self._on_saved(aside.name, aside.read_bytes())
+        except OSError as error:
+            log.warning(events.LIVE_CHANGES_NOT_SAVED, path=str(aside), error=error.strerror or str(error))
+        return None if os.path.exists(self._path) else str(aside)
 
 
 def _further(file: Config, extended: Config) -> frozenset[tuple[str, str]]:

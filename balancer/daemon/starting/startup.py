@@ -107,6 +107,8 @@ def _supervise(
     default_place = runtime_dir.default_path(config_path, os.environ, os.geteuid())
     place = config.runtime_dir or default_place
     state = StateFolder(state_folder.default_path(config_path, os.environ, os.geteuid()), Path(place), default_place)
+    if config.runtime_dir is None:
+        state_folder.warn_of_hidden_link(config_path, os.environ)
     try:
         if predecessor is not None:
             inheritance = predecessor.offer()

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from balancer.daemon.privileges.runtime_dir import LIVE_CHANGES, SESSION_SECRET
-from balancer.daemon.saved_state import given_path
+from balancer.daemon.privileges.runtime_dir import ADMIN_URL, LIVE_CHANGES, SESSION_SECRET
+from balancer.daemon.saved_state import given_path, state_folder
 from balancer.daemon.saved_state.state_folder import StateFolder, default_path
 
 
@@ -121,3 +121,41 @@ def test_a_folder_that_others_can_change_is_neither_trusted_nor_emptied(tmp_path
     shutil.rmtree(tmp_path / "run")
     assert "chmod 700" in started(tmp_path).problem
     assert list(tmp_path.rglob(SESSION_SECRET)) == [tmp_path / "disk/state" / SESSION_SECRET]
+
+
+@pytest.mark.parametrize("way", ["restart", "upgrade", "upgrade after a reboot"])
+def test_changes_that_an_older_release_has_ended_do_not_return(tmp_path: Path, way: str) -> None:
+    state = started(tmp_path)
+    runtime = tmp_path / "run"
+    (runtime / LIVE_CHANGES).write_text("drained")
+    state.keep(LIVE_CHANGES, b"drained")
+    (runtime / LIVE_CHANGES).unlink()
+    if way == "upgrade after a reboot":
+        shutil.rmtree(runtime)
+        runtime.mkdir(0o700)
+    (runtime / ADMIN_URL).touch()
+    started(tmp_path, predecessor=None if way == "restart" else runtime)
+    assert not list(tmp_path.rglob(LIVE_CHANGES))
+
+
+def test_a_start_behind_a_hidden_link_names_the_path_to_use(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "releases/1").mkdir(parents=True)
+    (tmp_path / "live").symlink_to("releases/1")
+    monkeypatch.chdir(tmp_path / "live")
+    with capture_logs() as lines:
+        state_folder.warn_of_hidden_link("a.yaml", {"PWD": "/"})
+        state_folder.warn_of_hidden_link("a.yaml", {"PWD": f"{tmp_path}/live"})
+        state_folder.warn_of_hidden_link(f"{tmp_path}/live/a.yaml", {})
+    [line] = lines
+    assert f"balancer run {tmp_path}/live/a.yaml" in line["remedy"]
+
+
+def test_an_upgrade_reads_a_copy_that_the_start_could_not_use(tmp_path: Path) -> None:
+    state = started(tmp_path)
+    state.keep(LIVE_CHANGES, b"deployed")
+    state.path.chmod(0o777)
+    assert started(tmp_path).problem
+    (tmp_path / "run" / ADMIN_URL).touch()
+    state.path.chmod(0o700)
+    started(tmp_path, predecessor=tmp_path / "run")
+    assert (tmp_path / "run" / LIVE_CHANGES).read_text() == "deployed"
