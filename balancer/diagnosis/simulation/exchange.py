@@ -36,6 +36,7 @@ class Exchange:
 
     __slots__ = (
         "_clients",
+        "_cookie",
         "_failover",
         "_fallback",
         "_last",
@@ -54,6 +55,7 @@ class Exchange:
         self.running: list[Attempt] = []
         self.over = self.fell_back = False
         self._clients = clients
+        self._cookie = clients.cookies.get(request.client)  # as sent; other responses may change the client's meanwhile
         self._fallback = fallback
         self._failover: Failover | None = None
         self._last: BackendState | None = None
@@ -95,7 +97,7 @@ class Exchange:
         return None if self._fallback is None else self._fallback.policy
 
     def _home(self) -> BackendState | None:
-        slot = None if self.fell_back else self._clients.cookies.get(self.request.client)
+        slot = None if self.fell_back else self._cookie
         return None if slot is None else self.worker.state.backends[slot]
 
     def _facts(self) -> failover.Request:
@@ -260,7 +262,7 @@ class Exchange:
         else:
             attempt.end(COMPLETED, status, now)
         sets_cookie = sticky is not None and sticky.has_codes and status < 500 and not self.fell_back
-        if sets_cookie and self.worker.state.takes_session(backend, self._home()):
+        if sets_cookie and backend.slot != self._cookie and self.worker.state.takes_session(backend, self._home()):
             self._clients.cookies[self.request.client] = backend.slot
         self._end(now + transfer - self.request.time if status < 500 else None, backend)
 

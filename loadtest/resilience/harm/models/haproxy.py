@@ -32,7 +32,6 @@ class Haproxy(ProxyModel):
         sticky_by = site.pool.sticky.by if site.pool.sticky else None
         self._strategy = "consistent_hash" if sticky_by == "address" else site.pool.strategy
         self._sets_cookies = sticky_by == "cookie"
-        self._cookies: dict[bytes, Upstream] = {}
         self._queue: dict[Exchange, Upstream | None] = {}
         self._up = set(self.upstreams)
         self._serving = self.tiers[0]
@@ -51,7 +50,7 @@ class Haproxy(ProxyModel):
             self._send_or_queue(exchange, self._home(exchange) or self._pick(exchange))
 
     def _home(self, exchange: Exchange) -> Upstream | None:
-        home = self._cookies.get(exchange.request.client)
+        home = exchange.cookie
         return home if home in self._up and not exchange.tried else None
 
     def _pick(self, exchange: Exchange) -> Upstream | None:
@@ -70,14 +69,15 @@ class Haproxy(ProxyModel):
         if outcome in UNSENT and len(exchange.tried) <= RETRIES:
             self._retry(exchange, upstream)
         else:
-            if status and self._sets_cookies and not exchange.over and upstream in self.tiers[0].upstreams:
-                self._cookies[exchange.request.client] = upstream
+            needs_cookie = self._sets_cookies and exchange.cookie is not upstream
+            if status and needs_cookie and not exchange.over and upstream in self.tiers[0].upstreams:
+                self.cookies[exchange.request.client] = upstream
             self.respond(exchange, status or 502)
         self._serve_queue(upstream)
 
     def _retry(self, exchange: Exchange, upstream: Upstream) -> None:
         has_choice = len(self._up.intersection(self.tiers[0].upstreams)) > 1
-        is_bound = self._strategy == "consistent_hash" or self._cookies.get(exchange.request.client) is upstream
+        is_bound = self._strategy == "consistent_hash" or exchange.cookie is upstream
         is_last = len(exchange.tried) == RETRIES
         if upstream not in self._up or is_last or (has_choice and not is_bound):
             self.timeline.at(self.timeline.now + (0.0 if has_choice else TURN_AROUND), self.dispatch, exchange)

@@ -42,6 +42,7 @@ class Exchange:
     """A request in the proxy. It is `over` when its client has a result or has left."""
 
     request: Request
+    cookie: Upstream | None  # the backend that the request named when it was sent
     tried: list[Upstream] = field(default_factory=list)
     attempt: Attempt | None = None
     over: bool = False
@@ -56,6 +57,7 @@ class ProxyModel(ABC):
         self.site = site
         self.timeline = Timeline()
         self.rng = Random(f"peer {visits.seed}")
+        self.cookies: dict[bytes, Upstream] = {}  # by client
         self._visits = visits
         self._not_found: set[float] = set()
         self._result = Result()
@@ -93,7 +95,7 @@ class ProxyModel(ABC):
     def run(self) -> Result:
         for request in self._visits.requests:
             self.timeline.run_until(request.time)
-            exchange = Exchange(request)
+            exchange = Exchange(request, self.cookies.get(request.client))
             self._waiting += 1
             self.timeline.at(request.time + (request.patience or self.site.deadline), self._leave, exchange)
             self.dispatch(exchange)

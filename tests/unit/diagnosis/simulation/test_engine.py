@@ -14,6 +14,7 @@ from balancer.diagnosis.simulation.described_load import parse_load
 from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_of
 from balancer.diagnosis.simulation.engine import simulate
 from balancer.diagnosis.simulation.result import Result
+from balancer.diagnosis.simulation.scenario import Request
 
 GOOD = "{name: good, count: 3, time: 10ms}"
 
@@ -135,6 +136,16 @@ def test_a_client_stays_at_one_backend_only_with_sticky(
 ) -> None:
     monkeypatch.setattr(described_scenario, "CLIENTS", 1)
     assert len(run(GOOD, sticky=sticky).served) == (3 if sticky is None else 1)
+
+
+def test_a_client_with_overlapping_first_requests_keeps_the_last_cookie() -> None:
+    """The third request has the cookie of `quick`. Its response comes after that of `slow`, but sets no cookie."""
+    backends = "[{name: quick, time: 20ms}, {name: slow, time: 30ms}]"
+    load = parse_load(f"{{duration: 1s, rate: 1, backends: {backends}}}".encode(), "load.yaml")
+    requests = [Request(time, "all") for time in (0.0, 0.001, 0.025, 0.5, 0.6)]
+    scenario = replace(scenario_of(load, warm_up=0), requests=lambda _rng: requests)
+    pool = replace(pool_of(load), sticky=model.Sticky(by="cookie"))
+    assert simulate(scenario, pool).served == {"quick": 2, "slow": 3}
 
 
 def test_the_simulated_and_the_real_supervisor_use_the_same_time_constants() -> None:
