@@ -27,7 +27,7 @@ def check_rate_limits(file: File, source: Source) -> Iterator[Problem]:
         used.update(listener.rate_limits)
         yield from _references(listener.rate_limits, place, source)
         for index, limit in enumerate(listener.rate_limits):
-            if not listener.is_http and limit in file.rate_limits and file.rate_limits[limit].requests is not None:
+            if not listener.is_http and limit in file.rate_limits and _is_for_requests(file.rate_limits[limit]):
                 kind = "TCP" if listener.udp is None else "UDP"
                 yield source.problem(
                     (*place, index),
@@ -70,6 +70,10 @@ def check_rate_limits(file: File, source: Source) -> Iterator[Problem]:
             )
 
 
+def _is_for_requests(limit: RateLimit) -> bool:
+    return limit.requests is not None or limit.concurrent is not None
+
+
 def _is_open(route: Route, file: File) -> bool:
     """Whether any listener lets clients use the route without a login.
 
@@ -99,7 +103,9 @@ def _advice(name: str, known: Sequence[str]) -> str:
 def _limit(limit: RateLimit, place: Path, source: Source) -> Iterator[Problem]:
     if source.damaged(place):
         return
-    if limit.requests is None and limit.connections is None:
+    if limit.concurrent is not None:
+        yield from _concurrent(limit, place, source)
+    elif limit.requests is None and limit.connections is None:
         yield source.problem(place, "has no rate; write such as requests: 10/s")
     if limit.requests is not None and limit.connections is not None:
         yield source.problem(
@@ -110,6 +116,16 @@ def _limit(limit: RateLimit, place: Path, source: Source) -> Iterator[Problem]:
             (*place, "wait", KEY), "only requests can wait, and this limit is for connections; remove this"
         )
     yield from _by(limit, (*place, "by"), source)
+
+
+def _concurrent(limit: RateLimit, place: Path, source: Source) -> Iterator[Problem]:
+    for name in ("requests", "connections", "burst", "wait"):
+        if getattr(limit, name) is not None:
+            yield source.problem(
+                (*place, name, KEY), "belongs to a rate, but this limit has `concurrent`; write two limits"
+            )
+    if limit.share == "cluster":
+        yield source.problem((*place, "share", KEY), "each balancer counts its own concurrent requests; remove this")
 
 
 def _meant(text: str) -> str:

@@ -55,17 +55,30 @@ def rate_limit(draft: Draft, name: str, options: Options) -> None:
     average = options.number("average")
     period = options.duration("period") or "1s"
     burst = options.number("burst", 1)
-    by = "{client}"
-    if field := options.text("sourcecriterion.requestheadername"):
-        by = f"={{header.{field}}}"  # never empty: requests without the field share one count
-    _refuse_depth(options, "sourcecriterion.ipstrategy.depth")
-    if options.boolean("sourcecriterion.requesthost"):
-        by = "{host}"
+    by = _counted_by(options, "{client}")
     if average < 0 or burst < 1:
         raise LabelError("average must not be below 0, and burst not below 1")
     if average:  # 0 means no limit
         limit = {"requests": f"{average}/{period}", "burst": burst, "by": by}
         draft.route.setdefault("rate_limits", []).append(draft.add("rate_limits", name + SUFFIX, limit))
+
+
+def in_flight_requests(draft: Draft, name: str, options: Options) -> None:
+    """Limit concurrent requests. Unlike a rate, Traefik counts them by host unless the options say otherwise."""
+    amount = options.number("amount")
+    by = _counted_by(options, "{client}" if "sourcecriterion.ipstrategy.depth" in options else "{host}")
+    if amount < 1:
+        raise LabelError("amount must be at least 1")
+    limit = {"concurrent": amount, "by": by}
+    draft.route.setdefault("rate_limits", []).append(draft.add("rate_limits", name + SUFFIX, limit))
+
+
+def _counted_by(options: Options, default: str) -> str:
+    by = default
+    if field := options.text("sourcecriterion.requestheadername"):
+        by = f"={{header.{field}}}"  # never empty: requests without the field share one count
+    _refuse_depth(options, "sourcecriterion.ipstrategy.depth")
+    return "{host}" if options.boolean("sourcecriterion.requesthost") else by
 
 
 def _refuse_removed_fields(draft: Draft, needed: str = "") -> None:

@@ -4,7 +4,13 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from balancer.config.labels.access_middlewares import basic_auth, forward_auth, ip_allow_list, rate_limit
+from balancer.config.labels.access_middlewares import (
+    basic_auth,
+    forward_auth,
+    in_flight_requests,
+    ip_allow_list,
+    rate_limit,
+)
 from balancer.config.labels.draft import Draft
 from balancer.config.labels.header_middlewares import headers
 from balancer.config.labels.options import LabelError, Options
@@ -73,6 +79,7 @@ _TYPES: Final[Mapping[str, Callable[[Draft, str, Options], None]]] = {
     "compress": _compress,
     "forwardauth": forward_auth,
     "headers": headers,
+    "inflightreq": in_flight_requests,
     "ipallowlist": ip_allow_list,
     "ipwhitelist": ip_allow_list,
     "ratelimit": rate_limit,

@@ -11,6 +11,7 @@ class RateLimit(Struct, frozen=True, kw_only=True):
     period: float
     burst: int
     of_connections: bool = False
+    concurrent: bool = False  # whether `count` limits the requests in flight; `period` is then 0
     by: str = "{client}"
     wait: float = 0.0  # seconds
     observe: bool = False  # whether requests over the limit are only counted and logged

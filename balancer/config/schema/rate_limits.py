@@ -42,17 +42,21 @@ def rate(text: str) -> Rate:
 
 
 class RateLimit(Base):
-    """A limit for requests or new connections per time. A single value is the rate of requests."""
+    """A limit for requests or new connections per time, or for concurrent requests. A single value is `requests`."""
 
     short: ClassVar[str] = "requests"
 
     requests: Annotated[Rate, of("rate, such as 10/s", rate)] | None = key(
         None,
-        description="Requests per time, such as 10/s, 600/m or 100/10s. Unset: the limit is for new connections.",
+        description="Requests per time, such as 10/s, 600/m or 100/10s. Unset: the limit is of another kind.",
     )
     connections: Annotated[Rate, of("rate, such as 10/s", rate)] | None = key(
         None,
         description="New connections per time. Only listeners can use such a limit. Unset: the limit is for requests.",
+    )
+    concurrent: Annotated[int, integer(1, COUNT_MAX)] | None = key(
+        None,
+        description="Requests that may be in flight at the same time, also WebSockets. Unset: the limit is a rate.",
     )
     burst: Annotated[int, integer(1, 1_000_000)] | None = key(
         None,
@@ -88,13 +92,14 @@ def plain_limits(names: Sequence[str], limits: Mapping[str, RateLimit]) -> tuple
 
 
 def _plain_limit(name: str, limit: RateLimit) -> model.RateLimit:
-    count, period = limit.requests or limit.connections or (1, 1.0)
+    count, period = limit.requests or limit.connections or (limit.concurrent or 1, 0.0)
     return model.RateLimit(
         name=name,
         count=count,
         period=period,
         burst=limit.burst or count,
-        of_connections=limit.requests is None,
+        of_connections=limit.connections is not None,
+        concurrent=limit.concurrent is not None,
         by=limit.by,
         wait=limit.wait or 0.0,
         observe=limit.mode == "observe",

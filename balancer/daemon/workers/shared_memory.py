@@ -149,6 +149,8 @@ class SharedMemory:
                 continue
             cells = self.row(area, row)
             cells[:] = memoryview(bytes(len(cells) * CELL)).cast("q")
+        if self.limits >= 0:
+            limit_memory.forget_in_flight(self.limits, self.rows, row)
 
     def close(self) -> None:
         """Close the descriptors. The memory stays mapped until the process ends."""
@@ -156,6 +158,7 @@ class SharedMemory:
         for fd in (self.limits, self.queues):
             if fd >= 0:
                 os.close(fd)
+        self.limits = -1
 
     def _columns(self, area: Area) -> int:
         return _columns(area, self.rows, self.backend_columns)

@@ -122,7 +122,10 @@ def _retry_text(retry: model.Retry | None, *, repeatable: bool, method: bytes | 
 
 
 def rate_text(limit: model.RateLimit) -> str:
-    parts = [f"{limit.count:,} in {seconds_text(limit.period)}", f"burst {limit.burst:,}"]
+    if limit.concurrent:
+        parts = [f"{limit.count:,} at the same time"]
+    else:
+        parts = [f"{limit.count:,} in {seconds_text(limit.period)}", f"burst {limit.burst:,}"]
     parts += [f"waits up to {seconds_text(limit.wait)}"] if limit.wait else []
     parts += ["for all balancers together"] if limit.shared else []
     return ", ".join([*parts, "only observed"] if limit.observe else parts)

@@ -37,8 +37,8 @@ _TRANSLATED: Final = f"""
     access_log add_header alias allow auth_basic auth_basic_user_file auth_request auth_request_set break
     autoindex autoindex_format client_max_body_size default_type deny disable_symlinks error_page expires fastcgi_param
     geo gzip http http2 http2_max_concurrent_streams if include index internal keepalive_time
-    http3 http3_max_concurrent_streams limit_except limit_req limit_req_zone listen
-    location log_format map mirror mirror_request_body more_set_headers return rewrite root satisfy
+    http3 http3_max_concurrent_streams limit_conn limit_conn_dry_run limit_except limit_req limit_req_zone listen
+    limit_conn_zone location log_format map mirror mirror_request_body more_set_headers return rewrite root satisfy
     server server_name set set_real_ip_from ssl ssl_certificate ssl_certificate_key ssl_client_certificate
     ssl_protocols ssl_reject_handshake stream try_files upstream user valid_referers
     brotli client_body_timeout client_header_timeout fastcgi_index health_check keepalive_requests keepalive_timeout
@@ -130,8 +130,8 @@ _NEEDLESS: Final = {
         js_fetch_buffer_size js_fetch_ciphers js_fetch_keepalive js_fetch_keepalive_requests js_fetch_keepalive_time
         js_fetch_keepalive_timeout js_fetch_max_response_buffer_size js_fetch_protocols js_fetch_proxy js_fetch_timeout
         js_fetch_trusted_certificate js_fetch_verify js_fetch_verify_depth js_import js_include
-        js_load_http_native_module js_path js_preload_object js_shared_dict_zone js_var limit_conn_dry_run
-        limit_conn_status limit_conn_zone limit_rate_after limit_zone match min_delete_depth
+        js_load_http_native_module js_path js_preload_object js_shared_dict_zone js_var
+        limit_rate_after limit_zone match min_delete_depth
         mp4_buffer_size mp4_limit_rate mp4_limit_rate_after mp4_max_buffer_size mp4_start_key_frame oidc_provider
         otel_exporter otel_resource_attr otel_service_name otel_span_attr otel_span_name otel_trace_context perl_modules
         perl_require secure_link_md5 session_log_format session_log_zone ssi_last_modified ssi_min_file_chunk
@@ -234,7 +234,7 @@ _MISSING: Final = {
     "gunzip": "content is never uncompressed",
     "auth_delay": "wrong passwords get their answer at once; `rate_limits` can limit them",
     "ignore_invalid_headers": "requests with invalid fields are refused",
-    "limit_conn": "`limits.max_connections_per_client` of a listener can replace it, but counts idle connections",
+    "limit_conn_status": "clients over a limit get 429",
     "limit_req_status": "clients over a limit get 429",
     "mail": "mail servers get no logins from the balancer; forward their ports with `tcp`",
     "max_headers": "write `limits.head_bytes` of a listener",
@@ -352,7 +352,8 @@ _STREAM_NEEDLESS: Final = {
         "the balancer does this by itself",
     ),
     **with_one_reason(
-        f"""js_load_stream_native_module mqtt_buffers mqtt_rewrite_buffer_size mqtt_set_connect
+        f"""js_load_stream_native_module limit_conn_dry_run limit_conn_zone
+        mqtt_buffers mqtt_rewrite_buffer_size mqtt_set_connect
         {
             _each(
                 "zone_sync",
@@ -390,6 +391,7 @@ _USUAL: Final = {
     "proxy_http_version": r"1\.[01]|2",
     "limit_rate": "0",
     **dict.fromkeys(("grpc_ssl_protocols", "proxy_ssl_protocols"), r"TLSv1\.2 TLSv1\.3"),
+    "limit_conn_status": "429",
     "limit_req_status": "429",
     "merge_slashes": "on",
     "proxy_pass_request_headers": "on",

@@ -21,6 +21,7 @@ from balancer.migration.logins import UnsupportedLoginError, closed, combined
 from balancer.migration.matching import apart, at_path, beginning, both, covers, without_repetitions
 from balancer.migration.nginx.access import ask_service
 from balancer.migration.nginx.headers import keep_private, response_fields
+from balancer.migration.nginx.rate_limits import limits_after_jump
 from balancer.migration.nginx.versioned_paths import VersionedPaths
 from balancer.migration.path_changes import PathChange, pattern_of
 from balancer.migration.plan import ACCESS, Edits, Loss, Match, Place, Plan, Rule
@@ -237,8 +238,7 @@ class _Jumps:
             return [refusal, *self._joined(*_with_same_access(rule, target))]
         target.place = rule.place
         target.settings |= access | {"scripts": ""}
-        # nginx applies the rate limits of the first location that has some.
-        target.settings |= {key: rule.settings[key] for key in ("rate_limits",) if key in rule.settings}
+        target.settings |= limits_after_jump(rule, target, self._plan)
         return [target]
 
     def _with_fallback(self, rule: Rule, target: Rule, page: str) -> list[Rule]:
@@ -326,6 +326,7 @@ class _Jumps:
         rule.action["pool"] = pool
         rule.headers.request = application.headers.request
         _add_fields(rule, application, self._plan)
+        rule.settings |= limits_after_jump(rule, application, self._plan)
         inherited = {key: value for key, value in application.settings.items() if key not in ("scripts", "rewrite")}
         rule.settings = {key: value for key, value in (inherited | rule.settings).items() if value != {}}
 

@@ -59,7 +59,8 @@ _LEFTOVERS: Final = Leftovers(
             """access_log add_header brotli default_type fastcgi_index gzip hash health_check http2
             http2_max_concurrent_streams index ip_hash keepalive_time least_conn least_time limit_req limit_req_dry_run
             limit_req_zone log_format more_set_headers proxy_timeout queue random resolver return server server_name
-            set ssl_alpn sticky user zstd proxy_requests proxy_responses health_check_timeout""",
+            set ssl_alpn sticky user zstd proxy_requests proxy_responses health_check_timeout limit_conn_dry_run
+            limit_conn_zone""",
             "*",
             "",
         ),
@@ -82,7 +83,7 @@ _LEFTOVERS: Final = Leftovers(
 )
 _SETTINGS: Final = names(
     f"""access_log add_header alias auth_basic_user_file brotli client_max_body_size default_type disable_symlinks
-    autoindex autoindex_format
+    autoindex autoindex_format limit_conn_dry_run limit_conn_zone
     error_page expires fastcgi_cache fastcgi_cache_bypass fastcgi_cache_key fastcgi_index fastcgi_no_cache
     fastcgi_param gzip http2 index limit_req_dry_run limit_req_zone log_format more_clear_headers
     more_clear_input_headers more_set_headers more_set_input_headers proxy_cache proxy_cache_bypass proxy_cache_key
@@ -93,7 +94,7 @@ _SETTINGS: Final = names(
     grpc_ssl_verify health_check_timeout proxy_requests proxy_responses {_OF_BACKENDS} {_OF_COMPRESSION}"""
 )
 """These directives have an effect only where another directive needs them."""
-_INHERITED: Final = names("allow auth_basic auth_request deny limit_req set_real_ip_from try_files")
+_INHERITED: Final = names("allow auth_basic auth_request deny limit_conn limit_req set_real_ip_from try_files")
 """Outside of locations, these directives are unused if all locations replace them, or answer with `return`."""
 _OWN_VARIABLES: Final = ("args", "limit_rate")  # nginx itself reads them
 _VARIABLE: Final = re.compile(r"\$\{?(\w+)")

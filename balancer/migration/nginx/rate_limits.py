@@ -1,10 +1,11 @@
-"""Translates `limit_req` of nginx.
+"""Translates `limit_req` and `limit_conn` of nginx.
 
 In nginx, the burst does not include the first request, so our `burst` is one higher. Without `nodelay`, the requests of
 the burst are delayed.
 
 A zone of nginx has one count, but each `limit_req` has its own burst. A limit of ours has both. So a zone with several
 bursts becomes one limit with the largest burst, which all its routes share, and a further limit for each other burst.
+The same holds for the numbers of `limit_conn`.
 
 Invariant: all routes of a zone together pass no more requests than the largest burst allowed in nginx.
 """
@@ -18,7 +19,7 @@ from balancer.migration.names import of_rate_limit
 from balancer.migration.nginx.blocks import Directive, Scope, number
 from balancer.migration.nginx.directives import inside
 from balancer.migration.nginx.text import Context, text_of
-from balancer.migration.plan import Loss, Plan
+from balancer.migration.plan import Listener, Loss, Plan, Rule
 from balancer.migration.units import duration, present
 from balancer.migration.words import flag, option, use
 
@@ -35,9 +36,36 @@ def bursts(http: Scope) -> dict[str, set[tuple[int, int]]]:
     return found
 
 
+def concurrency(http: Scope) -> dict[str, int]:
+    """Map each zone of `limit_conn` to its largest number."""
+    largest: dict[str, int] = {}
+    for each in inside(http.directives):
+        if each.name == "limit_conn" and (most := _most(each)):
+            largest[each.args[0]] = max(most, largest.get(each.args[0], 0))
+    return largest
+
+
 def rate_limits(scope: Scope, context: Context) -> list[str]:
     """Return the names of the rate limits that apply in a block. The limits are added to the plan."""
-    return list(dict.fromkeys(name for each in scope.all("limit_req") for name in _limits(each, scope, context)))
+    names = [name for each in scope.all("limit_req") for name in _limits(each, scope, context)]
+    names += [name for each in scope.all("limit_conn") for name in _concurrent_limits(each, scope, context)]
+    return list(dict.fromkeys(names))
+
+
+def limits_after_jump(first: Rule, second: Rule, plan: Plan) -> dict[str, Any]:
+    """nginx applies the `limit_req` of the first location that has some, and separately so for `limit_conn`."""
+    own = first.settings.get("rate_limits", [])
+    kinds = {_is_concurrent(name, plan) for name in own}
+    further = [name for name in second.settings.get("rate_limits", ()) if _is_concurrent(name, plan) not in kinds]
+    return present(rate_limits=[*own, *further])
+
+
+def limits_concurrency(listener: Listener, plan: Plan) -> bool:
+    return any(_is_concurrent(name, plan) for rule in listener.rules for name in rule.settings.get("rate_limits", ()))
+
+
+def _is_concurrent(name: str, plan: Plan) -> bool:
+    return "concurrent" in plan.settings["rate_limits"][name]
 
 
 def drop_unused_limits(plan: Plan) -> None:
@@ -85,6 +113,48 @@ def _limits(each: Directive, scope: Scope, context: Context) -> Iterator[str]:
         )
         yield of_rate_limit(limit(*own), f"{name}-burst-{own[0]}", context.plan)
     yield of_rate_limit(limit(*shared), name, context.plan)
+
+
+def _concurrent_limits(each: Directive, scope: Scope, context: Context) -> Iterator[str]:
+    most = _most(each)
+    if not most:
+        context.plan.omit(each.place, "its number is unknown; write it as `concurrent` into `rate_limits`", Loss.TASK)
+        return
+    name = use(*each.args)
+    by = _concurrency_key(name, scope, context)
+    if not by:
+        advice = "the key of its zone is missing or has no counterpart, so it counts by client; check `by` of the limit"
+        context.plan.omit(each.place, advice, Loss.TASK)
+    if scope.one("limit_conn_status") is None:
+        context.plan.warn("Clients over a `limit_conn` get 429 instead of 503.")
+    settings = present(
+        by=by if by != "{client}" else "",
+        mode="observe" if scope.is_on("limit_conn_dry_run") else "",
+    )
+    largest = context.concurrency.get(name, most)
+    if most < largest:
+        context.plan.remark(
+            f"The zone {name} has several numbers. Its routes share one limit with the largest. A smaller number is a "
+            "further limit, which counts only the requests of its own routes."
+        )
+        yield of_rate_limit({"concurrent": most, **settings}, f"{name}-{most}", context.plan)
+    yield of_rate_limit({"concurrent": largest, **settings}, name, context.plan)
+
+
+def _concurrency_key(name: str, scope: Scope, context: Context) -> str:
+    """Return `by` for a zone of `limit_conn`, or "" if it is unknown."""
+    zone = next((one for one in scope.all("limit_conn_zone") if _name(one) == name), None)
+    if zone is None:
+        return ""
+    option(zone.args, "zone")
+    by, unknown = text_of(use(zone.args[0]), scope, context)
+    return "" if unknown else with_decoded_parameters(by)
+
+
+def _most(limit_conn: Directive) -> int:
+    """Return the number of the directive, or 0 if it has none."""
+    word = "".join(limit_conn.args[1:])
+    return int(word) if len(limit_conn.args) == 2 and word.isdecimal() else 0
 
 
 def _name(zone: Directive) -> str:

@@ -33,7 +33,7 @@ from balancer.migration.nginx.leftovers import account
 from balancer.migration.nginx.locations import PROXIES, Locations
 from balancer.migration.nginx.logs import access_log
 from balancer.migration.nginx.pools import Upstreams
-from balancer.migration.nginx.rate_limits import bursts, drop_unused_limits
+from balancer.migration.nginx.rate_limits import bursts, concurrency, drop_unused_limits, limits_concurrency
 from balancer.migration.nginx.streams import read_streams
 from balancer.migration.nginx.text import Context, filled
 from balancer.migration.patterns import UnsupportedPatternError, escaped, leftmost, path_match
@@ -80,7 +80,7 @@ def _translated(directives: list[Directive], plan: Plan, files: SourceFiles) -> 
         plan.settings["workers"] = workers
     folder = files.folder if os.path.exists(os.path.join(files.folder, "mime.types")) else "/etc/nginx"
     maps = {each.args[-1].lstrip("$"): each for each in http.own("map", "geo") if each.args}
-    context = Context(plan, maps, folder, bursts(http))
+    context = Context(plan, maps, folder, bursts(http), concurrency(http))
     sites = [_site(each, http, context) for each in http.own("server")]
     _add_ipv4(sites)
     _http3(sites, plan)
@@ -371,6 +371,9 @@ def _http2(listener: Listener, sites: list[_Site], first: _Site, plan: Plan) -> 
     wanted = None
     if "on" in chosen or chosen == {"off"}:
         wanted = "on" in chosen
+    if listener.secure and wanted is None and limits_concurrency(listener, plan):
+        wanted = False
+        listener.notes.append("http2: off as in nginx. With HTTP/2, browsers would exceed `concurrent` of a limit.")
     if listener.secure and wanted is None:
         plan.remark(
             "Clients can now use HTTP/2 with TLS, although nginx only offered HTTP/1.1. `http2: off` of a listener "

@@ -26,13 +26,15 @@ _ROUNDS_MAX: Final = 5
 
 class Context(Struct):
     """The server whose directives are read, and the configuration around it. `secure` means that clients use https.
-    `usual_port` means that URLs need no port. `bursts` has the bursts of each zone (see `rate_limits`).
+    `usual_port` means that URLs need no port. `bursts` has the bursts of each zone (see `rate_limits`), and
+    `concurrency` the largest `limit_conn` of each zone.
     """
 
     plan: Plan
     maps: dict[str, Directive]
     folder: str
     bursts: dict[str, set[tuple[int, int]]] = {}
+    concurrency: dict[str, int] = {}
     names: list[str] = []
     secure: bool = False
     port: int = 80

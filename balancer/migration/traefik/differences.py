@@ -18,6 +18,7 @@ _REMARKS: Final = {
     ),
     r"headers\.sslredirect=t": "`sslRedirect` redirects as in Traefik 2. Traefik 3 ignores it.",
     r"ratelimit\.average": "Routers with the same `rateLimit` share its count. In Traefik, each has its own.",
+    r"inflightreq\.amount": "Routers with the same `inFlightReq` share its count. In Traefik, each has its own.",
     r"loadbalancer\.sticky": "The cookie of `sticky` is always HttpOnly, and with https also Secure.",
     r"replacepath": "After `replacePath` and `replacePathRegex`, backends get no X-Replaced-Path.",
     r"(?:replacepath|stripprefix)regex\.regex=[^^]": "A path pattern without ^ may apply only to the start of paths.",

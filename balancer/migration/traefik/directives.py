@@ -128,7 +128,7 @@ MIDDLEWARES: Final = Table(
         "forwardauth.tls.insecureskipverify headers.* ipallowlist.sourcerange ipallowlist.ipstrategy.depth "
         "ipwhitelist.sourcerange ipwhitelist.ipstrategy.depth ratelimit.average ratelimit.period ratelimit.burst "
         "ratelimit.sourcecriterion.requestheadername ratelimit.sourcecriterion.requesthost "
-        "redirectregex.regex redirectregex.replacement "
+        "inflightreq.* redirectregex.regex redirectregex.replacement "
         "redirectregex.permanent redirectscheme.scheme redirectscheme.port redirectscheme.permanent replacepath.path "
         "replacepathregex.regex replacepathregex.replacement retry.attempts retry.status "
         "retry.retrynonidempotentmethod stripprefix.prefixes stripprefixregex.regex"
@@ -160,7 +160,6 @@ MIDDLEWARES: Final = Table(
         ),
         "grpcweb.*": "gRPC-Web is not converted",
         "headers.accesscontrolalloworiginlistregex": "write the names of the origins in `cors` of the route",
-        "inflightreq.*": "write `max_connections` of the backends",
         "ipallowlist.rejectstatuscode": "refused clients get 403",
         "ratelimit.redis.*": "each balancer counts for itself",
         **with_one_reason(

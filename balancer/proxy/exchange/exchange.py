@@ -91,6 +91,7 @@ class Exchange(Requester):
     """
 
     __slots__ = (
+        "_places",
         "_relay",
         "_wait",
         "admission",
@@ -119,6 +120,7 @@ class Exchange(Requester):
         self.script: ScriptFile | None = None
         self.head_s = -1.0
         self.outcome = COMPLETED
+        self._places: list[bytes] | None = None  # its tags in the limits for concurrent requests
         self._wait: Wait | None = None
         self._relay: ResponseSink | None = None  # gets the body on its way to the client: a filter, or the tunnel
         super().__init__(server.upstream, downstream, dispatch)
@@ -345,6 +347,16 @@ class Exchange(Requester):
 
     def log_in(self, user: bytes, identity: "Identity | None" = None) -> None:
         self.admission = self.admission.with_login(user, identity)
+
+    def try_take_place(self, tag: bytes, most: int) -> bool:
+        """Count as one of at most `most` concurrent requests with this tag, until `flush` or `end`."""
+        places = self._places or []
+        if tag in places:  # a request can pass the gates of two routes
+            return True
+        if not self.server.rate_limits.try_take_place(tag, most):
+            return False
+        self._places = [*places, tag]
+        return True
 
     def change_fields(self, change: Change) -> None:
         """Register `change`, which adds header changes. It runs after the request has passed all gates."""
@@ -607,6 +619,8 @@ class Exchange(Requester):
         """The client's side has the whole response. If it cannot write all now, it calls `report_sent` later."""
         self.state = FLUSHING
         self._release()
+        if self._places is not None:  # saves usual requests the call
+            self._free_places()
         if self.outcome is not COMPLETED or not self.downstream.defers_report(now):
             self.report_sent(now)
             self.downstream.exchange_ended(self.uploading, now)
@@ -674,6 +688,7 @@ class Exchange(Requester):
         self.dispatch.forget()
         self.outcome = outcome
         self._release()
+        self._free_places()
         self.report_sent(now)
 
     def _release(self) -> None:
@@ -681,6 +696,11 @@ class Exchange(Requester):
         self._relay = None
         if self.upload is not None:
             self.upload.close()
+
+    def _free_places(self) -> None:
+        if self._places is not None:
+            self.server.rate_limits.free_places(self._places)
+            self._places = None
 
     # ENDED. A dispatch is costly to create, so the next exchange inherits it.
 

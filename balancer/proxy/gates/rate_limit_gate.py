@@ -56,7 +56,32 @@ class TextLimit:
         return _judge(exchange, meter, meter.tag_of_text(self._text.fill(exchange.values())))
 
 
-def limit_gate(limit: model.RateLimit) -> ClientLimit | TextLimit:
+class ConcurrencyLimit:
+    """A limit for the requests in flight with the same value of `by`. The exchange gives its place back."""
+
+    __slots__ = ("_meter", "_text", "limit")
+
+    checks_login = False
+
+    def __init__(self, limit: model.RateLimit) -> None:
+        self.limit = limit
+        self._text = Text(limit.by, unescaped, known=is_known, getter_of=key_getter)
+        self._meter: Meter | None = None
+
+    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
+        meter = self._meter
+        if meter is None:
+            meter = self._meter = exchange.server.rate_limits.meter(self.limit)
+        tag = meter.tag_of_text(self._text.fill(exchange.values()))
+        if tag and not exchange.try_take_place(tag, self.limit.count):
+            return _over_limit(exchange, meter, 1)
+        add(meter.passed, 0)
+        return None
+
+
+def limit_gate(limit: model.RateLimit) -> ClientLimit | TextLimit | ConcurrencyLimit:
+    if limit.concurrent:
+        return ConcurrencyLimit(limit)
     return ClientLimit(limit) if limit.by == "{client}" else TextLimit(limit)
 
 
@@ -78,9 +103,13 @@ def _judge(exchange: "Exchange", meter: Meter, tag: bytes) -> "LocalReply | Awai
     if delay <= meter.patience and not meter.limit.observe and limits.waiting < WAITING_MAX:
         meter.delayed[0] += 1
         return limits.wait(delay / SECOND)
+    seconds = -((meter.patience - delay) // SECOND)  # rounded up
+    return _over_limit(exchange, meter, max(seconds, 1))
+
+
+def _over_limit(exchange: "Exchange", meter: Meter, retry_after: int) -> "LocalReply | None":
     downstream = exchange.downstream
     proxied = bool(exchange.head.rare.forwarding) and not downstream.trusted and "{client}" in meter.limit.by
-    if limits.exceeded(meter, downstream.listener.name, exchange.client_address(), proxied):
-        seconds = -((meter.patience - delay) // SECOND)  # rounded up
-        return exchange.refusal(RATE_LIMITED, b"Retry-After: %d\r\n" % max(seconds, 1))
+    if exchange.server.rate_limits.exceeded(meter, downstream.listener.name, exchange.client_address(), proxied):
+        return exchange.refusal(RATE_LIMITED, b"Retry-After: %d\r\n" % retry_after)
     return None

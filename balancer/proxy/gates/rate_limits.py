@@ -14,7 +14,8 @@ from balancer.config.model.rate_limits import RateLimit
 from balancer.proxy.gates.shared_use import SharedUse
 from balancer.routing.networks import client_identity
 from balancer.routing.rate_limits.client_tags import identity_of, tag_of
-from balancer.routing.rate_limits.shared_counts import CELL, SECOND, cells_for, opened, plan_of, take
+from balancer.routing.rate_limits.in_flight import InFlight
+from balancer.routing.rate_limits.shared_counts import CELL, SECOND, cells_for, number_of, opened, plan_of, take
 from balancer.telemetry import events, metrics
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
@@ -118,6 +119,7 @@ class RateLimits:
     __slots__ = (
         "_cells",
         "_elsewhere",
+        "_in_flight",
         "_lines",
         "_meters",
         "_others",
@@ -135,6 +137,7 @@ class RateLimits:
         self._meters: WeakValueDictionary[RateLimit, Meter] = WeakValueDictionary()
         self._lines = LineLimit(LINES_PER_MINUTE)
         self._cells: memoryview | None = None
+        self._in_flight: InFlight | None = None
         self._size = cells_for(ALONE)
         self._own = 0
         self._others: tuple[int, ...] = ()
@@ -171,6 +174,22 @@ class RateLimits:
         else:
             meter.count_in(self._registry)
         return meter
+
+    def try_take_place(self, tag: bytes, most: int) -> bool:
+        """Count a request as in flight, unless its client already has `most`. `tag` comes from a meter."""
+        if self._in_flight is None:
+            assert self._cells is not None
+            self._in_flight = InFlight(self._cells, self._size, self._own)
+        client = number_of(tag)
+        if self._in_flight.total(client, self._others) >= most:
+            return False
+        self._in_flight.add(client, 1, monotonic())
+        return True
+
+    def free_places(self, tags: Iterable[bytes]) -> None:
+        assert self._in_flight is not None
+        for tag in tags:
+            self._in_flight.add(number_of(tag), -1, monotonic())
 
     def exceeded(self, meter: Meter, listener: str, client: str, proxied: bool = False) -> bool:
         """Count and log that a client is over a limit. Return True if the client must be refused."""

@@ -76,12 +76,12 @@ def take_twin(cells: memoryview, plan: bytes, tag: bytes, now: float) -> int:
     depth, moment, number = int(depth), int(now * SECOND), number_of(tag)
     first = (number & mask) * BUCKET
     bucket = own + first
-    place = _find(cells, bucket, number)
-    found = [] if place < 0 else [_state(cells, bucket, place)]
+    place = find_entry(cells, bucket, number)
+    found = [] if place < 0 else [read_entry(cells, bucket, place)]
     for other in others:
-        there = _find(cells, other + first, number)
+        there = find_entry(cells, other + first, number)
         if there >= 0:
-            state = _state(cells, other + first, there)
+            state = read_entry(cells, other + first, there)
             # Check the tag again: the worker of that table may have just reassigned the entry to another client.
             if cells[other + first + there] == number:
                 found.append(state)
@@ -101,7 +101,7 @@ def take_twin(cells: memoryview, plan: bytes, tag: bytes, now: float) -> int:
         if soonest > moment and soonest >= until:
             return max(delay, 0)
         cells[bucket + place] = 0
-        _write(cells, bucket, place, (newest, interval, until))
+        write_entry(cells, bucket, place, (newest, interval, until))
         cells[bucket + place] = number
         return max(delay, 0)
     start, used = found[0]
@@ -109,26 +109,26 @@ def take_twin(cells: memoryview, plan: bytes, tag: bytes, now: float) -> int:
         cells[bucket + PLACES + 2 * place + 1] = used + interval
         cells[bucket + 3 * PLACES + place] = until
     else:
-        _write(cells, bucket, place, (newest, max(start + used - newest, 0) + interval, until))
+        write_entry(cells, bucket, place, (newest, max(start + used - newest, 0) + interval, until))
     return max(delay, 0)
 
 
-def _find(cells: memoryview, bucket: int, number: int) -> int:
+def find_entry(cells: memoryview, bucket: int, number: int) -> int:
     for place in range(PLACES):
         if cells[bucket + place] == number:
             return place
     return -1
 
 
-def _state(cells: memoryview, bucket: int, place: int) -> tuple[int, int]:
-    """Return `start` and `used`. `start` must be read first (see `_write`)."""
+def read_entry(cells: memoryview, bucket: int, place: int) -> tuple[int, int]:
+    """Return `start` and `used`. `start` must be read first (see `write_entry`)."""
     at = bucket + PLACES + 2 * place
     start: int = cells[at]
     used: int = cells[at + 1]
     return start, used
 
 
-def _write(cells: memoryview, bucket: int, place: int, state: tuple[int, int, int]) -> None:
+def write_entry(cells: memoryview, bucket: int, place: int, state: tuple[int, int, int]) -> None:
     """Write an entry in a safe order. A concurrent reader must never see the new `start` with the old `used`, because
     the bucket would then look full.
     """

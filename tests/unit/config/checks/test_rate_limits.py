@@ -145,3 +145,10 @@ def test_the_error_for_an_option_of_another_product_shows_our_option(word: str) 
     found = problems("", listener=f"{word}: 1")
     assert len(found) == 1
     assert any(key in found[0].message for key in ("rate_limits", "max_connections_per_client", "bytes per second"))
+
+
+@pytest.mark.parametrize("setting", ["requests: 1/s", "connections: 1/s", "burst: 2", "wait: 1s", "share: cluster"])
+def test_a_limit_of_concurrent_requests_has_no_settings_of_a_rate(setting: str) -> None:
+    assert problems("a: {concurrent: 8}", listener="rate_limits: a") == []
+    with pytest.raises(ConfigError, match="concurrent"):
+        loaded(f"a: {{concurrent: 8, {setting}}}", listener="rate_limits: a")

@@ -305,14 +305,14 @@ http:
   services: {s: {loadBalancer: {servers: [{url: "http://a:1"}]}}}
   middlewares:
     pages: {errors: {status: "500-599", service: s, query: "/{status}.html"}}
-    few: {inFlightReq: {amount: 10}}
+    few: {circuitBreaker: {expression: NetworkErrorRatio() > 0.5}}
 """)
     own = "entryPoints: {web: {address: ':80'}}\nproviders: {docker: {}, file: {filename: sites.yml}}\n"
     made = imported(own, tmp_path, "traefik.yml")
     assert made.route("a")["pool"] == "s"
     assert made.omissions.splitlines() == [
         "sites.yml:6 pages.errors: write the pages as `error_pages` of the route",
-        "sites.yml:7 few.inflightreq: write `max_connections` of the backends",
+        "sites.yml:7 few.circuitbreaker: `outlier_detection` of the pool takes failing backends out of use",
     ]
     labels = dict.fromkeys((f"traefik.http.middlewares.{name}.chain.middlewares" for name in ("pages", "few")), "")
     assert made.tree["containers"]["file_labels"] == labels
