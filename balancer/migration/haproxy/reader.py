@@ -73,6 +73,7 @@ class _Reader:
     def __init__(self, sections: list[Section], plan: Plan, files: SourceFiles) -> None:
         self.plan = plan
         self._sections = sections
+        self._changes_client_fields = settings.changes_client_fields(sections)
         self._files = files
         self._tls = TlsReader(sections, files, plan)
         self._globals = self._tls.globals
@@ -233,7 +234,7 @@ class _Reader:
             pages = settings.error_pages(section, self._pages, self.plan)
             listener.settings |= present(error_pages=pages)
             listener.rules = self._rules(section)
-            settings.note_proxy_in_front(listener, port, section, self.plan)
+            settings.pass_client_fields(listener, port, section, self.plan, are_changed=self._changes_client_fields)
             self.plan.listeners.append(listener)
         self._used[id(section)] = section
         self._bind(listener, lines)

@@ -26,6 +26,10 @@ _INNER: Final = (
     "If a proxy stands in front, write its network into `trusted_proxies` of the listener. Otherwise backends get its "
     "address in X-Forwarded-For, where HAProxy passed on that of the visitor."
 )
+_CLIENT_FIELDS: Final = ("X-Forwarded-For", "X-Real-IP")
+_CHANGES_CLIENT: Final = re.compile(
+    r"(?i)forwardfor|x-forwarded-for|x-real-ip|del-header .* -m|-header \S*\$|^reqi?(?:del|rep)|\blua\."
+)
 _CODE: Final = re.compile(r"%(?:\{[^}]*\})?(?:[A-Za-z]+|\[[^]]*\])")  # a value in a log format
 _SIZES: Final = {"head_bytes": 65536, "uri_bytes": 8192}  # our defaults in `limits`
 BUFFER_BYTES: Final = 16384  # the default of `tune.bufsize`
@@ -107,11 +111,26 @@ def add_http(listener: Listener, section: Section, globals_: Section, plan: Plan
     listener.settings |= present(limits=listener.settings.get("limits", {}) | sizes)
 
 
-def note_proxy_in_front(listener: Listener, port: int, section: Section, plan: Plan) -> None:
-    """Without `option forwardfor`, the backends of an inner HAProxy rely on the field of the proxy in front."""
+def changes_client_fields(sections: list[Section]) -> bool:
+    """Whether any line may write or remove the fields with the visitor's address."""
+    lines = (" ".join([line.name, *line.args]) for section in sections for line in section.lines)
+    return any(map(_CHANGES_CLIENT.search, lines))
+
+
+def pass_client_fields(listener: Listener, port: int, section: Section, plan: Plan, *, are_changed: bool) -> None:
+    """Without `option forwardfor`, the backends of an inner HAProxy rely on the fields of the proxy in front.
+
+    `trusted_proxies` is no counterpart: the proxy's network is unknown, and `src` would mean the reported address.
+    """
     is_inner = not listener.secure and port not in (80, 443)
-    if is_inner and section.option("forwardfor") is None and any("pool" in rule.action for rule in listener.rules):
+    has_backends = any("pool" in rule.action for rule in listener.rules)
+    if not is_inner or not has_backends or section.option("forwardfor") is not None:
+        return
+    if are_changed:
         plan.advise(_INNER)
+        return
+    listener.settings["headers"] = {"request": {name: f"{{header.{name}}}" for name in _CLIENT_FIELDS}}
+    listener.notes.append("headers: as in HAProxy, each client can send these. Remove them if no proxy is in front.")
 
 
 def compression(section: Section) -> dict[str, Any]:

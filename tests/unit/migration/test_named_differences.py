@@ -175,7 +175,17 @@ def test_a_page_before_the_application_is_named(tmp_path: Path) -> None:
     assert "`/page.html` is left out" in imported(_site(lines), tmp_path, "nginx.conf").omissions
 
 
-@pytest.mark.parametrize(("port", "is_named"), [(4000, True), (80, False)])
-def test_an_inner_haproxy_needs_trusted_proxies(tmp_path: Path, port: int, is_named: bool) -> None:
-    text = f"listen web\n mode http\n bind :{port}\n server a 10.0.0.1:80\n"
-    assert ("trusted_proxies" in imported(text, tmp_path, "haproxy.cfg").remarks) is is_named
+@pytest.mark.parametrize(("port", "passes"), [(4000, True), (80, False)])
+def test_an_inner_haproxy_passes_on_the_address_of_the_visitor(tmp_path: Path, port: int, passes: bool) -> None:
+    made = imported(f"listen web\n mode http\n bind :{port}\n server a 10.0.0.1:80\n", tmp_path, "haproxy.cfg")
+    assert ('X-Forwarded-For: "{header.X-Forwarded-For}"' in made.text) is passes
+
+
+@pytest.mark.parametrize(
+    "line", ["option forwardfor", "http-request set-header X-Forwarded-For %[src]", "http-request del-header X-Real-IP"]
+)
+def test_an_inner_haproxy_that_changes_the_address_needs_trusted_proxies(tmp_path: Path, line: str) -> None:
+    text = f"defaults\n mode http\nfrontend web\n bind :4000\n default_backend a\nbackend a\n {line}\n server a a:1\n"
+    made = imported(text, tmp_path, "haproxy.cfg")
+    assert "{header." not in made.text
+    assert "trusted_proxies" in made.remarks
