@@ -146,7 +146,7 @@ class Wrapper:
 
 @pytest.mark.parametrize("is_wrapped", [False, True])
 @pytest.mark.parametrize("limit", [1, 2])
-def test_a_generator_owns_what_its_helpers_acquire(
+def test_a_generator_owns_what_it_acquires_indirectly(
     client: blocking.Coordination, threads: ThreadPoolExecutor, limit: int, is_wrapped: bool
 ) -> None:
     def dependency() -> Iterator[blocking.Grant]:
@@ -166,7 +166,7 @@ def test_a_generator_owns_what_its_helpers_acquire(
     assert lock.holder() is None
 
 
-def test_a_coroutine_owns_what_its_helpers_acquire(client: blocking.Coordination) -> None:
+def test_a_coroutine_owns_what_it_acquires_indirectly(client: blocking.Coordination) -> None:
     async def request() -> bool:
         async with Wrapper(semaphore) as grant:
             await asyncio.sleep(0)
