@@ -26,7 +26,7 @@ class SpareLeases:
 
     def __init__(self, background: Background) -> None:
         self._background = background
-        self._timers: LoopLocal[dict[Spare, asyncio.TimerHandle]] = LoopLocal(dict)
+        self._timers: LoopLocal[dict[Spare, asyncio.TimerHandle]] = LoopLocal(dict, _cancel_timers)
 
     def keep(self, spare: Spare, seconds: float) -> bool:
         """Keep a lease for at most `seconds`. Returns False if there is no room."""
@@ -51,3 +51,9 @@ class SpareLeases:
         """Returns False if the revocation has already begun."""
         self._timers.get().pop(spare).cancel()
         return self._background.withdraw(spare.revocation)
+
+
+async def _cancel_timers(timers: dict[Spare, asyncio.TimerHandle]) -> None:
+    """The end of the event loop revokes the leases."""
+    for timer in timers.values():
+        timer.cancel()
