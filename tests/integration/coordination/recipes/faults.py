@@ -3,6 +3,7 @@
 import os
 import signal
 import time
+from collections.abc import Sequence
 from random import Random
 
 from balancer.client import blocking
@@ -55,7 +56,10 @@ class Faults:
     def pause_holders(self) -> None:
         """Pause holders between their read and their write, until others have written."""
         pids = [self._shop.order(lock, "pause") for lock in _LOCKS]
-        self._await_writes()
+        # A paused worker can hold all visitors of its gunicorn, which then writes nothing until it kills that worker.
+        masters = {os.getpgid(pid) for pid in pids}
+        others = [name for name in GUNICORNS if self._shop.servers[name].pid not in masters]
+        self._await_writes([*others, "celery"])
         for pid in pids:
             resume(pid)
 
@@ -86,8 +90,8 @@ class Faults:
         self._shop.until(lambda: self._client.get_prefix("scheduler/").count == 2, "a worker does not campaign")
         self._shop.until(lambda: self._client.get_prefix("/services/shop/").count == 1, "the API is not registered")
 
-    def _await_writes(self) -> None:
-        before = {writer: len(self._shop.confirmed(writer)) for writer in WRITERS}
+    def _await_writes(self, writers: Sequence[str] = WRITERS) -> None:
+        before = {writer: len(self._shop.confirmed(writer)) for writer in writers}
 
         def all_have_written() -> bool:
             # The first confirmation may belong to a write before the fault.
