@@ -253,7 +253,7 @@ class RequestLaws:
         tickets = self._worker.server.live._queues["p"]._order.tickets
         overtaken = [other for other in overtaken if tickets[other.dispatch].level != wait_queue.LATE]
         first_retries = [other for other in overtaken if _failed_at(other)][:1]
-        if attempt.number > 1:
+        if exchange in self._retries:  # a request that is resent after a stale connection has failed nowhere
             self._world.happened["turn of a retry"] += 1
             if attempt.backend.reserve or attempt.backend in self._unreliable():  # first attempts do not wait for it
                 overtaken = list(filter(_failed_at, overtaken))
