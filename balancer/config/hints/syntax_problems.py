@@ -76,7 +76,7 @@ def _closed_too_late(text: str, lines: list[str], spot: Spot) -> tuple[Spot, str
             if spot_of(token.start_mark) >= spot:
                 break
             quoted = token if isinstance(token, yaml.ScalarToken) and token.style in _ESCAPED_QUOTES else None
-    if quoted is None:
+    if quoted is None or quoted.style is None:
         return None
     end = spot_of(quoted.end_mark)
     if end[0] != spot[0] or lines[end[0] - 1][end[1] - 1 : spot[1] - 1].strip():
