@@ -86,6 +86,7 @@ class _Use(NamedTuple, Generic[G]):
     acquisition: AsyncAcquisition[Any]
     grant: G
     generators: list[FrameType]  # those on the stack that has acquired
+    position: int  # where the innermost of them was in its code
 
 
 class _Block(NamedTuple, Generic[G]):
@@ -190,10 +191,12 @@ class Acquisition(Generic[G]):
 
     def _begin(self, timeout: Timeout, frame: FrameType, *, is_block: bool = False) -> G:
         generators = _generators_at(frame)
+        position = generators[0].f_lasti if generators else 0
         acquisition = self._create() if timeout is ... else self._create(timeout=timeout)
         acquisition.owner = caller_id()
         try:
-            use = _Use(acquisition, self._grant_type(self._portal, self._portal.enter(acquisition)), generators)
+            grant = self._grant_type(self._portal, self._portal.enter(acquisition))
+            use = _Use(acquisition, grant, generators, position)
             self._uses.append(use)
             if is_block:
                 self._blocks.append(_Block(use, frame))
@@ -301,9 +304,12 @@ def _of_generator(uses: list[_Use[G]], frame: FrameType) -> list[_Use[G]]:
 
 
 def _is_of_another_run(use: _Use[G], frame: FrameType) -> bool:
-    """Two runs of one generator are two requests. One whose `acquire` has failed may still release in `finally`."""
+    """Two runs of one generator are two requests. One whose `acquire` has failed may still release in `finally`.
+
+    A generator that releases before it acquires is different: it interrupts the block of its caller.
+    """
     generators = _generators_at(frame)
-    if not generators or not use.generators:
+    if not generators or not use.generators or generators[0].f_lasti < use.position:
         return False
     code = generators[0].f_code
     return code is use.generators[0].f_code and bool(code.co_flags & inspect.CO_GENERATOR)

@@ -197,6 +197,24 @@ def test_a_generator_that_owns_nothing_cannot_release_for_another_run(client: bl
     first.close()
 
 
+def test_a_helper_may_interrupt_a_block_several_times(client: blocking.Coordination) -> None:
+    @contextmanager
+    def unlocked() -> Iterator[None]:
+        lock.release()
+        try:
+            yield
+        finally:
+            lock.acquire()
+
+    lock = client.lock("l", ttl=600)
+    with lock:
+        for _ in range(2):
+            with unlocked():
+                assert not lock.locked()
+            assert lock.grant.held
+    assert not lock.locked()
+
+
 @pytest.mark.parametrize("last_is_owner", [False, True])
 def test_a_release_without_an_owner_waits_for_the_other_users(
     client: blocking.Coordination, threads: ThreadPoolExecutor, caplog: pytest.LogCaptureFixture, last_is_owner: bool
