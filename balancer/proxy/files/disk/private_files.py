@@ -105,7 +105,10 @@ class PrivateFiles:
     def _is_copy(self, disk: Disk, path: bytes) -> bool:
         name = original_of(path)
         original = None if name is None else disk.stat(name)
-        return original is not None and (original.device, original.inode) in self._inodes
+        if name is None or original is None:
+            return False
+        file = (original.device, original.inode)
+        return file in self._inodes or self._has_become_private(disk, name, file)
 
 
 def inode_at(path: bytes) -> Inode | None:

@@ -96,6 +96,21 @@ async def test_a_switch_of_the_release_opens_no_private_file(
     assert isinstance(entry.result, Found) == path.endswith(b"/page")
 
 
+async def test_a_switch_inside_the_folder_opens_no_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lookup, "_SETTLED_NS", 0)
+    current = tmp_path / "current"
+    folder = Folder(tmp_path)
+    folder.cache.withhold([f"{current}/key"])
+    for release, copy in ((".1", "key.old"), (".2", "key.bak")):
+        (tmp_path / release).mkdir()
+        current.unlink(missing_ok=True)
+        current.symlink_to(release)
+        for name in ("key", copy):
+            (current / name).write_text("secret")
+        entry = await folder.load(f"/current/{copy}".encode())
+        assert not isinstance(entry.result, Found)
+
+
 async def test_private_files_are_not_sent_by_any_name(tmp_path: Path) -> None:
     site = tmp_path / "site"
     site.mkdir()
