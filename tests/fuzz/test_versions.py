@@ -8,7 +8,7 @@ from tests.fuzz.versions.comparison import WORKING_TREE, running
 from tests.fuzz.versions.site import ROUTES
 from tests.support.running.tiers import scaled
 
-EARLIER = "e1227385"  # move it on when clients or backends are meant to get something else
+EARLIER = "47aa6f50"  # move it on when clients or backends are meant to get something else
 SEED = 20261226
 # These paths depend on several draws, so a change of the generators can lose them unnoticed.
 RARE_PATHS = (
