@@ -197,7 +197,7 @@ def test_a_generator_that_owns_nothing_cannot_release_for_another_run(client: bl
     first.close()
 
 
-def test_a_context_manager_may_interrupt_a_block_several_times(client: blocking.Coordination) -> None:
+def test_a_generator_may_interrupt_a_block_several_times(client: blocking.Coordination) -> None:
     @contextmanager
     def unlocked() -> Iterator[None]:
         lock.release()
