@@ -136,7 +136,9 @@ def _meant(text: str) -> str:
     family, _, member = text.strip("{}").partition(":")
     if member and family.lower() in FAMILIES:
         return f"{{{family.lower()}.{member}}}"
-    return f"{{{word}}}" if word in VALUES else "a value of the request, such as {client}" if "{" in text else ""
+    if word in VALUES:
+        return f"{{{word}}}"
+    return "a value of the request, such as {client}" if "{" in text else ""
 
 
 def _by(limit: RateLimit, place: Path, source: Source) -> Iterator[Problem]:

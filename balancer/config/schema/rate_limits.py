@@ -25,7 +25,12 @@ def rate(text: str) -> Rate:
     found = _RATE.fullmatch(text)
     if found is None:
         like_nginx = _NGINX.fullmatch(text)
-        right = f"{like_nginx[1]}/{like_nginx[2]}" if like_nginx else f"{text}/s" if text.isdecimal() else "10/s"
+        if like_nginx:
+            right = f"{like_nginx[1]}/{like_nginx[2]}"
+        elif text.isdecimal():
+            right = f"{text}/s"
+        else:
+            right = "10/s"
         raise ValueError(
             f"{shown(text)} is not a rate; write a whole number and a time, such as {right}, 600/m or 100/10s"
         )
