@@ -127,7 +127,8 @@ class PoolPlan:
         self.watches_times = self.times is not None or pool.hedge is not None
         self.tunnel_idle = pool.tunnel_idle
         self.backend_host = pool.host == "backend"
-        self.host = OF_BACKEND if self.backend_host else None if pool.host == "keep" else pool.host.encode("ascii")
+        named_host = None if pool.host == "keep" else pool.host.encode("ascii")
+        self.host = OF_BACKEND if self.backend_host else named_host
         self.buffer_max = pool.buffer_requests or 0
         self.is_fastcgi = pool.fastcgi is not None
         self.index_script = b"" if pool.fastcgi is None else pool.fastcgi.index_path
