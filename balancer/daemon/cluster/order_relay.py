@@ -1,12 +1,13 @@
 """Passes the orders of `balancer deploy --cluster` to other balancers, whose admin addresses are usually private.
 
     /balancer/deploy/orders/NAME/ID  {"version": 1, "pool": "web", "order": "...", "sent": 1.7e9, "signature": "..."}
-    /balancer/deploy/answers/ID      {"version": 1, "status": 200, "body": "..."}
+    /balancer/deploy/answers/ID      {"version": 1, "answer": {"status": 200, "body": "..."}, "signature": "..."}
 
 The sender deletes both keys, and its lease does so if it dies.
 
 Invariant: a balancer obeys only fresh orders that are signed with its admin token, and none if it has no token. So the
-right to write keys does not become the right to choose its backends.
+right to write keys does not become the right to choose its backends. An order's signature covers the one write that
+stores it, so a copy is invalid. Answers are signed too.
 """
 
 import asyncio
@@ -39,6 +40,7 @@ _CLEAN_UP_WITHIN: Final = 2.0
 _NO_TOKEN: Final = (
     "--cluster needs `admin.token_file` with the same token at all balancers; set it, or deploy at each balancer"
 )
+_NOT_SIGNED: Final = Relayed(409, "--cluster needs the same admin token and the same time at all balancers", "refused")
 
 
 class _Envelope(msgspec.Struct, frozen=True):
@@ -48,10 +50,22 @@ class _Envelope(msgspec.Struct, frozen=True):
     signature: str = ""
     version: int = VERSION
 
-    def signed(self, key: bytes, token: str | None) -> "_Envelope":
-        content = msgspec.json.encode((key, self.pool, self.order, self.sent))
-        signature = hmac.digest(token.encode(), content, "sha256").hex() if token else ""
-        return msgspec.structs.replace(self, signature=signature)
+    def signature_in(self, key: bytes, create_revision: int, version: int, token: str) -> str:
+        return _sign(token, key, create_revision, version, self.pool, self.order, self.sent)
+
+
+class _Reply(msgspec.Struct, frozen=True):
+    answer: Relayed
+    signature: str
+    version: int = VERSION
+
+
+def _sign(token: str, *content: object) -> str:
+    return hmac.digest(token.encode(), msgspec.json.encode(content), "sha256").hex()
+
+
+def _match(signature: str, expected: str) -> bool:
+    return hmac.compare_digest(signature.encode(), expected.encode())
 
 
 class OrderRelay:
@@ -72,16 +86,19 @@ class OrderRelay:
         lease = self._nodes.lease
         if lease is None or balancer not in self._nodes.live:
             raise OutOfReachError(f"balancer {balancer} is not reached through the cluster")
+        token = (await self._tokens()).full
+        if not token:
+            return Relayed(409, _NO_TOKEN, "refused")
         client = self._link.client
         name = secrets.token_hex(8)
         key = f"{ORDERS}{balancer}/{name}".encode()
-        envelope = _Envelope(pool, order, wall()).signed(key, (await self._tokens()).full)
         try:
             async with asyncio.timeout(ANSWER_WITHIN):
-                await client.put(key, msgspec.json.encode(envelope), lease=lease)
+                await self._store(key, _Envelope(pool, order, wall()), token, lease.id)
                 while (answer := await client.get(ANSWERS + name, serializable=True)) is None:
                     await asyncio.sleep(_LOOK_EVERY)
-            return decode(answer.value, Relayed, VERSION)
+            reply = decode(answer.value, _Reply, VERSION)
+            return reply.answer if _match(reply.signature, _sign(token, key, reply.answer)) else _NOT_SIGNED
         except (TimeoutError, CoordinationError, UnreadableJsonError) as error:
             reason = str(error) or "it may need `balancer upgrade`"
             raise OutOfReachError(f"balancer {balancer} does not answer: {reason}") from None
@@ -90,6 +107,13 @@ class OrderRelay:
                 async with asyncio.timeout(_CLEAN_UP_WITHIN):
                     await client.delete(key)
                     await client.delete(ANSWERS + name)
+
+    async def _store(self, key: bytes, envelope: _Envelope, token: str, lease: int) -> None:
+        """The key is created empty, because the signature needs its revision. The order is its version 2."""
+        client = self._link.client
+        created = (await client.put(key, b"", lease=lease)).header.revision
+        signed = msgspec.structs.replace(envelope, signature=envelope.signature_in(key, created, 2, token))
+        await client.put(key, msgspec.json.encode(signed), lease=lease)
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
@@ -115,22 +139,20 @@ class OrderRelay:
             orders = (await client.get_prefix(self._prefix)).kvs
             reached()
             for order in [each for each in orders if each.value]:
-                answer = msgspec.json.encode(await self._answer(order))
+                token = (await self._tokens()).full or ""
+                answer = await self._answer(order, token)
+                reply = msgspec.json.encode(_Reply(answer, _sign(token, order.key, answer)))
                 key = ANSWERS.encode() + order.key.rpartition(b"/")[2]
-                done = [put(key, answer, lease=order.lease), put(order.key, b"", lease=order.lease)]
+                done = [put(key, reply, lease=order.lease), put(order.key, b"", lease=order.lease)]
                 await client.txn([modified_at(order.key, order.mod_revision)], then=done)
             await self._arrived.wait()
 
-    async def _answer(self, order: KeyValue) -> Relayed:
+    async def _answer(self, order: KeyValue, token: str) -> Relayed:
         try:
             envelope = decode(order.value, _Envelope, VERSION)
         except UnreadableJsonError as error:
             return Relayed(400, str(error), "bad_body")
-        token = (await self._tokens()).full
-        if not token:
-            return Relayed(409, _NO_TOKEN, "refused")
-        expected = envelope.signed(order.key, token).signature
-        is_signed = hmac.compare_digest(envelope.signature.encode(), expected.encode())
-        if not is_signed or abs(wall() - envelope.sent) > FRESH:
-            return Relayed(409, "--cluster needs the same admin token and the same time at all balancers", "refused")
+        expected = envelope.signature_in(order.key, order.create_revision, order.version, token)
+        if not token or not _match(envelope.signature, expected) or abs(wall() - envelope.sent) > FRESH:
+            return _NOT_SIGNED
         return await self._obey(envelope.pool, envelope.order)
