@@ -28,7 +28,7 @@
 #define SYS_cachestat (SYS_openat2 + 14)
 #endif
 #define COUNTED_MAX (8 * 1024 * 1024) /* bytes; `cachestat` visits each page */
-#define BELOW (RESOLVE_BENEATH | RESOLVE_NO_XDEV)
+#define BELOW (RESOLVE_BENEATH | RESOLVE_NO_XDEV | RESOLVE_NO_SYMLINKS) /* threads judge links */
 
 struct version {
     unsigned long long inode;

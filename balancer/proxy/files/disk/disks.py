@@ -89,8 +89,10 @@ DISK: Final = Disk()
 
 
 class CachedDisk(Disk):
-    """Serves one lookup in the event loop. The kernel keeps each path, with its links, below the open `folder` and on
-    its mount. `root` is the path of the folder, without a slash at the end, and `target` its device and inode.
+    """Serves one lookup in the event loop. The kernel keeps each path below the open `folder` and on its mount, and
+    follows no link.
+
+    `root` is the path of the folder, without a slash at the end, and `target` its device and inode.
     """
 
     __slots__ = ("_atime_lasts", "_folder", "_opened", "_root", "target")

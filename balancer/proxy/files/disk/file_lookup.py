@@ -23,7 +23,7 @@ from balancer.proxy.files.disk.evicted_contents import EVICTED
 from balancer.proxy.files.disk.known_tags import known_tag, remember_tag
 from balancer.proxy.files.disk.media_types import media_type
 from balancer.proxy.files.disk.precompressed import SUFFIXES
-from balancer.proxy.files.disk.private_files import COPY, Inode, PrivateFiles, inode_at
+from balancer.proxy.files.disk.private_files import COPY, Inode, PrivateFiles, inode_at, original_of, still_lead_to
 from balancer.proxy.files.disk.stored_file import (
     IN_MEMORY_MAX,
     StoredFile,
@@ -93,23 +93,22 @@ class Look:
     """The result of a lookup for one path.
 
     `covered` is a prefix of the path, and usually the whole path. `covered` and all paths below it have this same
-    result. `problem` explains why a file is not sent, if the reason is not obvious. After `Lookup.find`, `root`
-    is the path of the served folder, and `target` is where it led before the lookup.
+    result. `problem` explains why a file is not sent, if the reason is not obvious. After a lookup in a thread,
+    `targets` says where the served folder and the links on the way have led.
     """
 
-    __slots__ = ("covered", "facts", "problem", "result", "root", "target")
+    __slots__ = ("covered", "facts", "problem", "result", "targets")
 
     def __init__(self, result: Result, facts: Sequence[Fact], covered: bytes, problem: str = "") -> None:
         self.result = result
         self.facts = facts
         self.covered = covered
         self.problem = problem
-        self.root = b""
-        self.target: Inode | None = None
+        self.targets: dict[bytes, Inode | None] | None = None
 
-    def set_root(self, root: bytes, target: Inode | None) -> None:
-        self.root = root
-        self.target = target
+    def through(self, targets: dict[bytes, Inode | None]) -> "Look":
+        self.targets = targets
+        return self
 
     def covering(self, covered: bytes | None) -> "Look":
         if covered is not None:
@@ -135,20 +134,29 @@ def _is_settled(status: Status, now_ns: int) -> bool:
 def find_public(find: Callable[[], Look], private: PrivateFiles) -> Look:
     """Return the result of `find` without private files. Raises OSError.
 
-    If the served folder is replaced meanwhile, look again: the private files of one release say nothing about another.
+    If a folder or link is replaced meanwhile, look again: the private files of one release say nothing about another.
     """
     for _ in range(_TRIES):
         look = find()
-        root = look.root
-        target = look.target
-        if not root:  # a listing searches the private files itself
-            return look
-        private.follow(root, target)
+        targets = look.targets or {}
+        private.follow(targets)
         look = without_private(look, private)
-        if inode_at(root) == target:
+        if still_lead_to(targets):
             return look
         _close(look, DISK)
-    raise OSError("the served folder is replaced again and again")
+    raise OSError("the served folder, or a link in it, is replaced again and again")
+
+
+def _linked_files(facts: Sequence[Fact]) -> dict[bytes, Inode | None]:
+    """Return the links among the files of a result, and among the originals of copies."""
+    targets: dict[bytes, Inode | None] = {}
+    for path, state in facts:
+        original = original_of(path)
+        if original is not None and os.path.islink(original):
+            targets.setdefault(original, inode_at(original))
+        if isinstance(state, tuple) and os.path.islink(path):
+            targets[path] = (state[0], state[1])
+    return targets
 
 
 def _close(look: Look, disk: Disk) -> None:
@@ -229,23 +237,25 @@ class Lookup:
         slash at the end. Raises OSError if the system cannot open more files, or if a disk fails.
         """
         self.mount.examine()
-        root = self._last_linked_folder(path) if self._by_owner else self.root
-        target = inode_at(root)
+        folders = self._linked_folders(path)
         look = self._find(DISK, path)
-        look.set_root(root, target)
-        return look
+        if not isinstance(look.result, Found):
+            return look.through({self.root: folders[self.root]})
+        return look.through(_linked_files(look.facts) | folders)
 
-    def _last_linked_folder(self, path: bytes) -> bytes:
-        """A link that leads out serves another folder, which may have its own releases."""
-        linked = self.root
+    def _linked_folders(self, path: bytes) -> dict[bytes, Inode | None]:
+        """Return where the served folder leads, and each link among the folders of `path`."""
+        targets = {self.root: inode_at(self.root)}
         folder = self._root
         for name in path.split(b"/")[1:-1]:
             folder += b"/" + name
-            if not os.path.isdir(folder):
+            try:
+                if stat.S_ISLNK(os.lstat(folder).st_mode):
+                    targets[folder] = inode_at(folder)
+            except (OSError, ValueError):
+                targets[folder] = None  # a link may appear here during the lookup
                 break
-            if os.path.islink(folder):
-                linked = folder
-        return linked
+        return targets
 
     def find_cached(self, path: bytes, private: PrivateFiles) -> Look | None:
         """Return what `find_public` would, or None if that needs a thread."""

@@ -115,7 +115,8 @@ class Pages:
             os.close(folder)
         page = StoredFile(len(content), 0, entity_tag(content), reliable=False, content=content)
         media_type = b"application/json" if wanted.as_json else b"text/html; charset=utf-8"
-        return Look(Found(large.shared(page) if page.size > IN_MEMORY_MAX else page, media_type, {}), facts, b"")
+        found = Found(large.shared(page) if page.size > IN_MEMORY_MAX else page, media_type, {})
+        return Look(found, facts, b"").through({whole: (status.st_dev, status.st_ino)})
 
     def _items(self, folder: int, path: bytes, private: PrivateFiles) -> Iterator[_Item]:
         """Yield in order what clients may see of the open `folder`."""

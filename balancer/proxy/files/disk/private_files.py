@@ -12,7 +12,7 @@ import re
 import stat
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from balancer.proxy.files.disk.disks import DISK, Disk
@@ -39,7 +39,7 @@ class PrivateFiles:
         self._inodes: frozenset[Inode] = frozenset()
         self._by_name: dict[bytes, list[str]] = {}
         self._renewed = float("-inf")
-        self._targets: dict[bytes, Inode | None] = {}  # where served folders led when these inodes were found
+        self._targets: dict[bytes, Inode | None] = {}  # where served folders and links led at the search
         self._searching = threading.Lock()  # a slow search must not overwrite the result of a later one
 
     def inodes(self, *, renew: bool = False, disk: Disk = DISK) -> frozenset[Inode]:
@@ -64,17 +64,18 @@ class PrivateFiles:
         self._inodes = inodes
         self._renewed = began
 
-    def knows(self, root: bytes, target: Inode | None) -> bool:
-        """Whether the inodes hold while the served folder `root` leads to `target`. This method never blocks."""
-        return not self.paths or self._targets.get(root) == target
+    def knows(self, path: bytes, target: Inode | None) -> bool:
+        """Whether the inodes hold while a served folder or link leads to `target`. This method never blocks."""
+        return not self.paths or self._targets.get(path) == target
 
-    def follow(self, root: bytes, target: Inode | None) -> None:
-        """Search again if the served folder is another one now, as when a link `current` gets the next release."""
-        if not self.knows(root, target):
-            self.inodes(renew=True)
-            targets = self._targets
-            if inode_at(root) == target:  # not within the search, where one disk that hangs would stop all folders
-                targets[root] = target
+    def follow(self, targets: Mapping[bytes, Inode | None]) -> None:
+        """Search again if a served folder or link leads elsewhere now, as when `current` gets the next release."""
+        if all(self.knows(path, target) for path, target in targets.items()):
+            return
+        self.inodes(renew=True)
+        known = self._targets
+        if still_lead_to(targets):  # not within the search, where one disk that hangs would stop all folders
+            known.update(targets)
 
     def include(self, path: bytes, file: Inode, *, is_new: bool, disk: Disk = DISK) -> bool:
         """Whether the open file at `path` is a private file, or a copy of one.
@@ -95,7 +96,7 @@ class PrivateFiles:
         return now - self._renewed >= max(_RENEWED_AFTER, len(self.paths) / _PATHS_PER_SECOND)
 
     def _has_become_private(self, disk: Disk, path: bytes, file: Inode) -> bool:
-        """An old file becomes private at once when a link inside the served folder gets another target."""
+        """An old file becomes private at once when its folder is renamed into place."""
         namesakes = self._by_name.get(path[path.rfind(b"/") + 1 :])
         if namesakes is None:
             return False
@@ -114,6 +115,10 @@ class PrivateFiles:
 def inode_at(path: bytes) -> Inode | None:
     status = DISK.stat(path)
     return None if status is None else (status.device, status.inode)
+
+
+def still_lead_to(targets: Mapping[bytes, Inode | None]) -> bool:
+    return all(inode_at(path) == target for path, target in targets.items())
 
 
 def original_of(path: bytes) -> bytes | None:

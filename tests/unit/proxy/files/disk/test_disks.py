@@ -58,16 +58,17 @@ def content(lookup: Lookup, path: bytes) -> bytes | None:
 
 
 def test_usual_paths_need_no_thread(lookup: Lookup) -> None:
-    for path in (b"/a", b"/app.js", b"/docs/", b"/empty", b"/large", b"/in"):
+    for path in (b"/a", b"/app.js", b"/docs/", b"/empty", b"/large"):
         assert isinstance(found_without_thread(lookup, path).result, Found)
     for path in (b"", b"/", b"/docs", b"/none", b"/docs/none/a", b"/run.php/x", b"/run.php~", b"/.env", b"/pipe"):
         assert not isinstance(found_without_thread(lookup, path).result, Found)
 
 
-def test_threads_judge_links_that_leave_the_folder_and_unusual_errors(lookup: Lookup, root: Path) -> None:
+def test_threads_judge_links_and_unusual_errors(lookup: Lookup, root: Path) -> None:
     (root / "large.gz").symlink_to("../secret")
-    for path in (b"/out", b"/up/secret", b"/up/site/a.txt", b"/whole", b"/on", b"/large", b"/a.txt/b", b"/x" * 3000):
-        found_without_thread(lookup, b"/in")
+    links = (b"/in", b"/soft", b"/out", b"/up/secret", b"/up/site/a.txt", b"/whole", b"/on", b"/large")
+    for path in (*links, b"/a.txt/b", b"/x" * 3000):
+        found_without_thread(lookup, b"/a.txt")
         close(lookup.find(path))
         assert needs_thread(lookup, path), path
 
@@ -80,7 +81,7 @@ def test_another_mount_needs_a_thread() -> None:
 
 def test_private_files_are_withheld_without_a_thread(lookup: Lookup, root: Path) -> None:
     private = PrivateFiles([str(root / name) for name in ("key", "large", "app.js.gz")])
-    for path in (b"/key", b"/key.bak", b"/hard", b"/soft", b"/large", b"/app.js"):
+    for path in (b"/key", b"/key.bak", b"/hard", b"/large", b"/app.js"):
         assert found_without_thread(lookup, path, private).result is Nothing.MISSING
     assert isinstance(found_without_thread(lookup, b"/a.txt", private).result, Found)
 

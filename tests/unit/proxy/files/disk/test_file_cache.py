@@ -14,6 +14,7 @@ from balancer.proxy.files.disk import file_lookup as lookup
 from balancer.proxy.files.disk import stored_file
 from balancer.proxy.files.disk.file_cache import Entries, Entry, FileCache
 from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, Nothing
+from balancer.proxy.files.disk.private_files import PrivateFiles
 from balancer.proxy.files.disk.stubs import COPIED_MAX
 from balancer.proxy.files.disk.threads import THREADS_MAX
 from tests.support.running.polling import until
@@ -309,3 +310,28 @@ async def test_a_route_whose_disk_hangs_leaves_threads_to_other_routes(tmp_path:
         finally:
             answers.set()
         await asyncio.gather(*waiting)
+
+
+@pytest.mark.parametrize("served", [".", "www"])
+@pytest.mark.parametrize("path", [b"/app/alias", b"/app/run/secret", b"/single", b"/single.bak", b"/", b"/app/page"])
+def test_no_link_opens_a_private_file_of_the_next_release(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, served: str, path: bytes
+) -> None:
+    monkeypatch.setattr(lookup, "_SETTLED_NS", 0)
+    current = tmp_path / "current"
+    root = tmp_path / served
+    root.mkdir(exist_ok=True)
+    (root / "single.bak").write_text("key")
+    for name, target in {"app": current, "single": current / "key", "index.html": current / "key"}.items():
+        (root / name).symlink_to(os.path.relpath(target, root))
+    files = Lookup(str(root), ["index.html"], scripts=False, by_owner=True)
+    private = PrivateFiles([f"{current}/key", f"{current}/run"])
+    for release in (".1", ".2"):
+        (tmp_path / release / "run").mkdir(parents=True)
+        current.unlink(missing_ok=True)
+        current.symlink_to(release)
+        (current / "alias").symlink_to("key")
+        for name in ("key", "run/secret", "page"):
+            (current / name).write_text(name)
+        look = files.find_cached(path, private) or lookup.find_public(lambda: files.find(path), private)
+        assert isinstance(look.result, Found) == path.endswith(b"/page")
