@@ -37,10 +37,12 @@ ANSWER_WITHIN: Final = 25.0  # seconds; an order may probe servers and read the 
 FRESH: Final = 120.0  # seconds; clocks may differ by almost this much
 _LOOK_EVERY: Final = 0.05
 _CLEAN_UP_WITHIN: Final = 2.0
-_NO_TOKEN: Final = (
-    "--cluster needs `admin.token_file` with the same token at all balancers; set it, or deploy at each balancer"
+_NOT_SIGNED: Final = Relayed(
+    409,
+    "the order or its answer has no valid signature; --cluster needs `admin.token_file` with the same token at all "
+    "balancers, and the same time",
+    "refused",
 )
-_NOT_SIGNED: Final = Relayed(409, "--cluster needs the same admin token and the same time at all balancers", "refused")
 
 
 class _Envelope(msgspec.Struct, frozen=True):
@@ -88,7 +90,7 @@ class OrderRelay:
             raise OutOfReachError(f"balancer {balancer} is not reached through the cluster")
         token = (await self._tokens()).full
         if not token:
-            return Relayed(409, _NO_TOKEN, "refused")
+            return _NOT_SIGNED
         client = self._link.client
         name = secrets.token_hex(8)
         key = f"{ORDERS}{balancer}/{name}".encode()
