@@ -277,10 +277,10 @@ class Lock(Acquisition[Grant]):
 
 
 def _generators_at(frame: FrameType | None) -> list[FrameType]:
-    """Return the generators and coroutines on a stack, innermost first."""
+    """Return the generators and coroutines on a stack, innermost first. A generator expression acts for its caller."""
     generators = []
     while frame is not None:
-        if frame.f_code.co_flags & _RESUMABLE:
+        if frame.f_code.co_flags & _RESUMABLE and frame.f_code.co_name != "<genexpr>":
             generators.append(frame)
         frame = frame.f_back
     return generators

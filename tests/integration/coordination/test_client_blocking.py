@@ -127,6 +127,17 @@ def test_a_generator_releases_its_own_grant_in_any_thread(
     assert semaphore.holder() is None
 
 
+def test_a_generator_expression_acquires_for_its_caller(
+    client: blocking.Coordination, threads: ThreadPoolExecutor
+) -> None:
+    semaphore = client.semaphore("l", 2, ttl=600)
+    other = threads.submit(semaphore.acquire).result()
+    [own] = (each.acquire() for each in [semaphore])
+    semaphore.release()
+    assert other.held
+    assert not own.held
+
+
 class Wrapper:
     def __init__(self, lock: blocking.Lock) -> None:
         self.lock = lock
