@@ -136,6 +136,7 @@ def find_public(find: Callable[[], Look], private: PrivateFiles) -> Look:
 
     If a folder or link is replaced meanwhile, look again: the private files of one release say nothing about another.
     """
+    before = None
     for _ in range(_TRIES):
         look = find()
         targets = look.targets or {}
@@ -143,6 +144,10 @@ def find_public(find: Callable[[], Look], private: PrivateFiles) -> Look:
         look = without_private(look, private)
         if still_lead_to(targets):
             return look
+        after = private.inodes(renew=True)
+        if after == before:  # the link leads to no private file, as with the newest picture of a camera
+            return look
+        before = after
         _close(look, DISK)
     raise OSError("the served folder, or a link in it, is replaced again and again")
 
@@ -239,9 +244,8 @@ class Lookup:
         self.mount.examine()
         folders = self._linked_folders(path)
         look = self._find(DISK, path)
-        if not isinstance(look.result, Found):
-            return look.through({self.root: folders[self.root]})
-        return look.through(_linked_files(look.facts) | folders)
+        files = _linked_files(look.facts) if isinstance(look.result, Found) else look.targets or {}
+        return look.through(files | folders)
 
     def _linked_folders(self, path: bytes) -> dict[bytes, Inode | None]:
         """Return where the served folder leads, and each link among the folders of `path`."""
@@ -253,7 +257,7 @@ class Lookup:
                 if stat.S_ISLNK(os.lstat(folder).st_mode):
                     targets[folder] = inode_at(folder)
             except (OSError, ValueError):
-                targets[folder] = None  # a link may appear here during the lookup
+                targets[folder] = None  # a link may appear here meanwhile; `knows` needs no search for None
                 break
         return targets
 
@@ -305,7 +309,7 @@ class Lookup:
             status = disk.fstat(descriptor)
             outside = self._leaves(disk, whole, status, descriptor)
             if outside:
-                return _refused(path, whole, outside)
+                return _refused(path, whole, outside).through({whole: (status.device, status.inode)})
             fact = whole, _state(status, now_ns)
             if not stat.S_ISREG(status.mode):
                 is_folder = stat.S_ISDIR(status.mode)

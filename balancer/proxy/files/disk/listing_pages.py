@@ -107,16 +107,17 @@ class Pages:
             return Look(Nothing.MISSING, facts, b"")
         try:
             status = os.fstat(folder)
-            is_private = (status.st_dev, status.st_ino) in private.inodes(renew=True)
+            target = (status.st_dev, status.st_ino)
+            is_private = target in private.inodes(renew=True)
             if is_private or is_withheld(wanted.path) or self._lookup.outside(whole, status_of(status), folder):
-                return Look(Nothing.MISSING, facts, b"")
+                return Look(Nothing.MISSING, facts, b"").through({whole: target})
             content = _content(self._items(folder, wanted.path, private), wanted)
         finally:
             os.close(folder)
         page = StoredFile(len(content), 0, entity_tag(content), reliable=False, content=content)
         media_type = b"application/json" if wanted.as_json else b"text/html; charset=utf-8"
         found = Found(large.shared(page) if page.size > IN_MEMORY_MAX else page, media_type, {})
-        return Look(found, facts, b"").through({whole: (status.st_dev, status.st_ino)})
+        return Look(found, facts, b"").through({whole: target})
 
     def _items(self, folder: int, path: bytes, private: PrivateFiles) -> Iterator[_Item]:
         """Yield in order what clients may see of the open `folder`."""

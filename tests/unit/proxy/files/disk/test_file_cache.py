@@ -4,6 +4,7 @@ import asyncio
 import os
 import threading
 from functools import partial
+from operator import attrgetter
 from pathlib import Path
 
 import pytest
@@ -335,3 +336,27 @@ def test_no_link_opens_a_private_file_of_the_next_release(
             (current / name).write_text(name)
         look = files.find_cached(path, private) or lookup.find_public(lambda: files.find(path), private)
         assert isinstance(look.result, Found) == path.endswith(b"/page")
+
+
+@pytest.mark.parametrize("step", ["_stored", "links.refused"])
+def test_a_linked_file_that_is_replaced_during_its_lookup_is_found(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    """It is replaced during each reading, or during the first check of the link's owner."""
+    picture = tmp_path / "picture"
+    picture.touch()
+    (tmp_path / "www").mkdir()
+    (tmp_path / "www/latest").symlink_to(picture)
+    original = attrgetter(step)(lookup)
+
+    def replace_picture(*arguments):
+        if step != "_stored":
+            monkeypatch.undo()
+        (tmp_path / "next").touch()
+        (tmp_path / "next").replace(picture)
+        return original(*arguments)
+
+    monkeypatch.setattr(f"{lookup.__name__}.{step}", replace_picture)
+    files = Lookup(str(tmp_path / "www"), [], scripts=False, by_owner=True)
+    look = lookup.find_public(lambda: files.find(b"/latest"), PrivateFiles([__file__]))
+    assert isinstance(look.result, Found)
