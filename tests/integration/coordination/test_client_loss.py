@@ -75,8 +75,10 @@ def test_a_holder_that_cannot_renew_its_lease_gets_an_error_before_the_ttl_ends(
 def test_no_lock_is_lost_if_a_dead_member_returns_in_time(one: Etcd | Own) -> None:
     async def scenario() -> None:
         async with Coordination(one.urls) as client:
-            async with client.lock("l", ttl=5) as grant:
+            async with client.lock("l", ttl=24) as grant:  # a busy machine needs many seconds for the restart
                 await asyncio.to_thread(one.kill)
+                while grant.remaining > grant.lease.ttl / 2:  # by then, a renewal has failed
+                    await asyncio.sleep(0.1)
                 await asyncio.to_thread(one.restart)
                 await renewed(grant)
                 assert (await client.txn([grant.guard])).succeeded
