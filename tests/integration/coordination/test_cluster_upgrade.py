@@ -153,6 +153,7 @@ class Released(Three):
         """Follow the manual, and wait until the old processes have ended. Returns what `balancer upgrade` prints."""
         daemon = self.daemons[name]
         old = daemon.pid
+        self._load_grpc(name)
         self.installations[name].put("99.0")
         upgraded = CliRunner().invoke(main, ["upgrade", "--admin", daemon.admin])
         assert upgraded.exit_code == 0, upgraded.output
@@ -161,6 +162,12 @@ class Released(Three):
         assert status.exit_code == 0, status.output
         assert wait_until(lambda: old not in daemon.supervisors(), PATIENCE), daemon.stderr
         return upgraded.stdout
+
+    def _load_grpc(self, name: str) -> None:
+        """A member imports gRPC some seconds after its start, and the package must not be half replaced then."""
+        with socket.create_connection(("127.0.0.1", self.clients[name]), PATIENCE) as connection:
+            connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+            assert connection.recv(1)
 
 
 @pytest.mark.full
