@@ -13,7 +13,7 @@ from tests.support.running.kernel_cache import KERNEL_CACHE
 
 LARGE = 24 * 1024 * 1024  # bytes; more than the buffers of a connection
 WARM = {"small": 10_000, "medium": 300_000, "large": 1_100_000}
-NAMES = 100
+NAMES = 2000
 CHANGED = {"response": {"set": {"Cache-Control": "max-age=60", "X-Path": "{path}"}, "remove": ["ETag"]}}
 LISTED = {
     "listed": {"compress": "on", "headers": {"response": {"set": {"X-Listed": "1"}}}},
@@ -32,8 +32,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     (site / "warm").mkdir()
     for name, size in WARM.items():
         (site / "warm" / name).write_bytes(os.urandom(size))
-    for number in range(NAMES):
-        (site / "warm" / str(number)).symlink_to(".")
+        for number in range(NAMES):
+            (site / "warm" / f"{name}-{number}").hardlink_to(site / "warm" / name)
     return site
 
 
@@ -187,11 +187,12 @@ def read_by_event_loops(scene: Scene) -> int:
 def test_ranges_and_tags_are_the_same_without_a_thread(scene: Scene, site: Path, name: str) -> None:
     first = scene.ask("web", f"/warm/{name}")
     # Each try has a path that the worker does not know yet.
-    paths = (f"warm/{one}/{other}/{name}" for one in range(NAMES) for other in range(NAMES))
+    paths = (f"warm/{name}-{number}" for number in range(NAMES))
 
     def is_read_by_event_loop() -> bool:
         path, before = next(paths), read_by_event_loops(scene)
         (site / path).stat()
+        assert not any((site / f"{path}.{suffix}").exists() for suffix in ("br", "zst", "gz"))  # the kernel caches this
         answer = scene.ask("web", f"/{path}", "Range: bytes=5-104", f"If-Range: {first.field('etag')}")
         assert (answer.status, answer.body) == (206, first.body[5:105])
         return read_by_event_loops(scene) - before >= WARM["small"]
