@@ -31,7 +31,7 @@ from tests.support.daemons.queries import PATIENCE, get
 from tests.support.network.ports import free_ports
 
 RELEASED = sorted(path for path in (Path(__file__).parents[2] / "released").iterdir() if path.is_dir())
-LAST = "de44315"  # each store needs a daemon, so the default tests use only the stores of this release
+LAST = "71e515a"  # each store needs a daemon, so the default tests use only the stores of this release
 # A store of Raft is in the folder of its release, and a store of Paxos in the subfolder `paxos`.
 STORES = [
     pytest.param(folder, engine, id=f"{release.name}-{engine}", marks=() if release.name == LAST else pytest.mark.ci)
@@ -170,9 +170,11 @@ def test_a_new_release_keeps_stored_keys_nodes_users_and_live_changes(
             assert kv(client, "/v3/auth/authenticate", {"name": "ann", "password": "another"}) is None
 
 
-def test_a_new_release_keeps_a_finished_deployment(tmp_path: Path) -> None:
-    [folder] = [release / "deployment" for release in RELEASED if release.name == "de44315"]
-    shutil.copytree(folder / "run", tmp_path / "run")
+@pytest.mark.parametrize(
+    "release", [release for release in RELEASED if (release / "deployment").is_dir()], ids=lambda path: path.name
+)
+def test_a_new_release_keeps_a_finished_deployment(release: Path, tmp_path: Path) -> None:
+    shutil.copytree(release / "deployment/run", tmp_path / "run")
     (tmp_path / "run").chmod(0o700)
     configuration = {
         "listeners": {"web": {"bind": "127.0.0.1:0"}},
