@@ -196,6 +196,7 @@ async def test_unused_entries_are_dropped(tmp_path: Path, monkeypatch: pytest.Mo
     (tmp_path / "a").write_text("a")
     folder = Folder(tmp_path)
     await folder.load(b"/a")
+    assert folder.entries
     await until(lambda: not folder.entries)
 
 
