@@ -75,7 +75,7 @@ class _OutcomeUnknownError(click.ClickException):
 
 
 class Seconds(click.FloatRange):
-    """The TTL of a lease. click's range would accept `inf` and `nan`."""
+    """A finite time. click's range would accept `inf` and `nan`."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         seconds: float = super().convert(value, param, ctx)

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 import os
 import socket
 from collections.abc import Callable
@@ -57,7 +58,7 @@ def _options(function: Callable[..., None]) -> Callable[..., None]:
     for option in (
         click.option(
             "--grace",
-            type=click.FloatRange(min=0),
+            type=Seconds(min=0, max=10**9),
             default=GRACE,
             show_default=True,
             help="Seconds that CMD gets to end after NAME was lost.",
@@ -162,14 +163,16 @@ async def elect(
 def _margin(ttl: float, grace: float) -> float:
     """Return how many seconds before the end of the TTL the program must get SIGTERM.
 
-    The result is the grace time of the program, plus a margin for differences between clocks.
+    The result is the grace time of the program, plus a margin for differences between clocks. It may take half of
+    the TTL, so that the other half is left for renewals.
     """
-    margin = grace + max(MARGIN_LEAST, MARGIN_SHARE * ttl)
-    if margin > ttl / 2:
+    least_ttl = max(2 * (grace + MARGIN_LEAST), grace / (0.5 - MARGIN_SHARE))
+    if ttl < least_ttl:
         raise click.UsageError(
-            f"a --grace of {grace:g} s is too long for a --ttl of {ttl:g} s; use a --ttl of at least {2 * margin:.0f} s"
+            f"a --grace of {grace:g} s is too long for a --ttl of {ttl:g} s; "
+            f"use a --ttl of at least {math.ceil(least_ttl)} s"
         )
-    return margin
+    return grace + max(MARGIN_LEAST, MARGIN_SHARE * ttl)
 
 
 async def _hold(

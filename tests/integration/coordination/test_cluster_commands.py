@@ -183,7 +183,7 @@ def test_an_old_revision_can_be_read(etcd: Etcd) -> None:
         (["lock", "l"], 2, "Missing argument '-- CMD...'"),
         (["lock", "", "--", "true"], 2, "'NAME': the name is empty"),
         (["elect", "", "--", "true"], 2, "'NAME': the name is empty"),
-        (["lock", "l", "--grace", "9", "--", "true"], 2, "use a --ttl of at least 20 s"),
+        (["lock", "l", "--grace", "9", "--", "true"], 2, "use a --ttl of at least 23 s"),
         (["lock", "l", "--", "no-such-program"], 127, "no-such-program does not exist"),
         (["lock", "l", "--", "/etc/passwd"], 126, "/etc/passwd cannot be run"),
     ],
