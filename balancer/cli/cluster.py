@@ -8,6 +8,7 @@ import click
 from balancer.cli.cluster_access import endpoints_option, group_access_options
 
 _COMMANDS: Final = {
+    "dev": "balancer.cli.cluster_dev",
     "status": "balancer.cli.cluster_status",
     "members": "balancer.cli.cluster_members",
     "sessions": "balancer.cli.cluster_sessions",

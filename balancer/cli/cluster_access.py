@@ -39,6 +39,8 @@ _SETTINGS: Final = {
 }
 """For each parameter: its option, its environment variable, the placeholder for its value, and its text in `--help`."""
 
+ACCESS_VARIABLES: Final = frozenset(variable for _, variable, _, _ in _SETTINGS.values())
+
 F = TypeVar("F", bound=Callable[..., Any])
 
 endpoints_option = click.option(

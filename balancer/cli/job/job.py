@@ -52,6 +52,9 @@ class Job:
     def running(self) -> bool:
         return self._orders is not None
 
+    def set_variable(self, name: str, value: str) -> None:
+        self._environ[name] = value
+
     def send_signal(self, number: int) -> None:
         self._order(f"signal {number:d}")
 
