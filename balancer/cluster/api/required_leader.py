@@ -61,6 +61,7 @@ class RequiredLeader:
             raise NO_LEADER.error() from None
         finally:
             self._waiting.discard(limit)
+            del limit  # breaks a cycle: it has the task, whose CancelledError has this frame
 
     def _look_later(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(LOOK_EVERY, self._look)

@@ -35,13 +35,20 @@ from balancer.daemon.cluster.member_messages import (
     MemberStart,
     MemberStop,
 )
-from balancer.daemon.processes.process_setup import collect_in_short_steps, ignore_signals, settle_memory
+from balancer.daemon.processes.process_setup import (
+    CycleCollector,
+    collect_in_short_steps,
+    ignore_signals,
+    settle_memory,
+)
 from balancer.telemetry import events, logs, standard_streams
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.recent_events import RECENT
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received
 
 log = get_logger()
+
+_STORE_BYTES_PER_BLOCK = 40  # of the quota; tiny keys have about this ratio, and other data needs fewer memory blocks
 
 
 class MemberProgram:
@@ -78,7 +85,8 @@ class MemberProgram:
         """Run the member until it is asked to stop, or fails. Returns the exit code."""
         settle_memory()
         collect_in_short_steps()  # necessary because the store may have a million keys, even at the start
-        reporting = asyncio.ensure_future(self._report())
+        cycles = CycleCollector(frozen_blocks=sys.getallocatedblocks())
+        reporting = asyncio.ensure_future(self._report(cycles))
         try:
             return await self._member.run(self._stop, self._ready)
         finally:
@@ -103,12 +111,16 @@ class MemberProgram:
     def _ready(self) -> None:
         self._send(MemberReady(private=True))
 
-    async def _report(self) -> None:
+    async def _report(self, cycles: CycleCollector) -> None:
+        """Report to the supervisor regularly. The check of the memory shares this timer, to save a wakeup."""
         while True:
             await asyncio.sleep(REPORT_EVERY)
             driver, service = self._member.driver, self._member.service
             if driver is None or service is None:
                 continue
+            cycles.expect(service.machine.size // _STORE_BYTES_PER_BLOCK)
+            if cycles.is_due():
+                cycles.collect()
             status = driver.replica.node.status()
             self._send(
                 MemberReport(

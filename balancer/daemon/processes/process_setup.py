@@ -3,6 +3,7 @@
 import gc
 import os
 import signal
+import sys
 from contextlib import suppress
 
 from balancer.python_process import collect_rarely
@@ -19,7 +20,10 @@ number of collections corresponds to about 100,000 new objects.
 """
 
 NEVER = 2**31 - 1
-"""The threshold for a full garbage collection. It is so high that a full collection never happens."""
+"""The threshold for a full garbage collection. It is so high that Python never starts one."""
+
+SPARE_BLOCKS = 50_000
+"""A process may grow by this many memory blocks, a few megabytes, before it looks for old reference cycles."""
 
 
 def settle_memory() -> None:
@@ -33,21 +37,49 @@ def collect_in_short_steps() -> None:
     """Let each garbage collection visit only the newest objects, at most about 10,000 of them. This takes a few
     milliseconds.
 
-    Use this in a process that keeps millions of objects without reference cycles. A collection of all objects would
-    stop the process for up to a second. The disadvantage: a reference cycle is never freed if it is still in use after
-    the next 10,000 new objects. Connections, requests and their errors form no cycles.
+    Use this in a process that keeps millions of objects, where a full collection takes up to a second. A reference
+    cycle that is still in use after the next 10,000 new objects then needs a `CycleCollector`.
     """
     gc.set_threshold(2_500, 2, NEVER)
+
+
+class CycleCollector:
+    """Bounds the memory of old reference cycles, in a process that avoids full collections because of their pause.
+
+    A collection is due when the memory has doubled since the last one, so a process without such garbage rarely pauses.
+    Memory is counted in the blocks of Python's allocator, about one for each object. `frozen_blocks` do not count,
+    because a collection does not visit them.
+    """
+
+    def __init__(self, frozen_blocks: int = 0) -> None:
+        self._frozen_blocks = frozen_blocks
+        self._live_blocks = self._blocks()
+
+    def expect(self, blocks: int) -> None:
+        """Declare that this many blocks hold data, so that their growth causes no collection."""
+        self._live_blocks = max(self._live_blocks, blocks)
+
+    def is_due(self) -> bool:
+        return self._blocks() > 2 * self._live_blocks + SPARE_BLOCKS
+
+    def collect(self) -> None:
+        gc.collect()
+        self._live_blocks = self._blocks()
+
+    def _blocks(self) -> int:
+        return max(0, sys.getallocatedblocks() - self._frozen_blocks)
 
 
 class Settling:
     """Excludes a large configuration from garbage collection after a reload.
 
     Otherwise, one of the next collections would visit all objects of the configuration at once. This would take 200 ms
-    for 10,000 backends.
+    for 10,000 backends. Python can only freeze all objects, also those of open connections. So if the memory keeps
+    growing, a reload collects what earlier ones have frozen.
     """
 
     def __init__(self) -> None:
+        self._cycles: CycleCollector | None = None  # the first large configuration sets its baseline
         self._before = _young_collections()
 
     def begin(self) -> None:
@@ -55,9 +87,14 @@ class Settling:
         self._before = _young_collections()
 
     def settle(self) -> None:
-        """Call this after the configuration was built. The call takes a few milliseconds if it is large."""
+        """Call this after the configuration was built. The call usually takes a few milliseconds if it is large."""
         if _young_collections() - self._before >= LARGE:
             gc.collect(0)
+            if self._cycles is None:
+                self._cycles = CycleCollector()
+            elif self._cycles.is_due():
+                gc.unfreeze()
+                self._cycles.collect()
             gc.freeze()
         self._before = _young_collections()
 

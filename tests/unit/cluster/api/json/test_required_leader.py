@@ -1,7 +1,9 @@
 """Calls and streams with `grpc-metadata-hasleader` fail at a member without a leader. Others are not affected."""
 
 import asyncio
+import gc
 import json
+import weakref
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -80,3 +82,28 @@ def test_a_stream_survives_an_election_but_not_a_lost_majority(path: str, body: 
         assert member.hub.watchers == 0
 
     run_virtually(scenario())
+
+
+@pytest.mark.parametrize("required", [True, False])
+@pytest.mark.parametrize("path", STREAMS)
+def test_a_stream_whose_client_leaves_is_freed_without_a_garbage_collection(path: str, required: bool) -> None:
+    async def scenario() -> None:
+        member = Member()
+        await member.campaign(CampaignRequest(b"a"))
+        stream: Any = (await post(Gateway(member), path, STREAMS[path], required=required)).body
+        await anext(stream)
+        reading = asyncio.ensure_future(anext(stream))
+        await asyncio.sleep(1)
+        tasks = weakref.WeakSet(asyncio.all_tasks() - {asyncio.current_task()})
+        reading.cancel()
+        await asyncio.wait([reading])
+        await stream.aclose()
+        del reading, stream
+        await asyncio.sleep(1)
+        assert not list(tasks)
+
+    gc.disable()
+    try:
+        run_virtually(scenario())
+    finally:
+        gc.enable()
