@@ -8,6 +8,7 @@ from typing import Any, get_args
 from pydantic.fields import FieldInfo
 from pydantic_core import PydanticUndefined
 
+from balancer.config.reading.key_aliases import ALIASES
 from balancer.config.schema.base import DERIVED, Base, OrOff, element
 from balancer.config.schema.fields import Kind
 from balancer.config.schema.file import File
@@ -21,6 +22,7 @@ This page lists every key of the configuration file, its default, and the reason
 
 - `balancer check FILE` reports every mistake in a file.
 - `balancer schema` prints a JSON Schema for editors.
+- Some [other spellings](#other-spellings) are read as well.
 - [config/](../../config/README.md) contains examples.
 
 ## Sections
@@ -56,6 +58,32 @@ _VALUES = """
 In the tables, *required* means that the key is required if its section exists. *unset* means that there is no default.
 *see its keys* means that a section without a value has the defaults of its keys.
 """
+
+_SPELLINGS = """
+## Other spellings
+
+The manual, the JSON Schema and the paths in messages use one spelling. The balancer also reads those below. Two
+spellings of one key in one section are an error. Names that you choose, such as those of pools, are never changed.
+
+| in | you may write | for |
+|---|---|---|
+| each section | `healthCheck`, `health-check`, `healthcheck` | `health_check`, and likewise for each key |
+| sections by name, such as `pools` | a list: `[{name: app, ...}]` | `{app: {...}}` |
+| `listeners` | a listener without a name | one that is named by its address |
+| `listeners.NAME` | `port: 8080`, `bind: 8080`, `bind: ":8080"` | `bind: 0.0.0.0:8080` |
+| a listener or a backend | `port` beside `host`, `hostname`, `ip` or the address | one address |
+| `listeners.NAME` | `protocol`, `mode` or `type`: `http`, or `https` beside `tls` | nothing |
+| `listeners.NAME` | the same keys with `tcp` or `udp`, beside `pool: db` | `tcp: db` or `udp: db` |
+| `listeners.NAME.routes` | whole routes, if the file has no `routes` | routes that only this listener serves |
+| `listeners.NAME.tls` | `cert` and `key` | the only entry of `certificates` |
+| `routes[]` | `respond: 204` | `respond: {status: 204}` |
+| `pools.NAME` | only a list | its `backends` |
+| `pools.NAME` | `protocol: http` | `protocol: http1` |
+| `pools.NAME.backends[]` | `http://host:port` | `host:port` |
+| `pools.NAME.health_check` | `protocol` with `http`, `tcp` or `grpc` | `type` |
+| `pools.NAME.health_check` | a time of up to 60 without a unit | seconds |
+| `pools.NAME.health_check` | `interval_seconds: 90`, `timeout_ms: 500` | `interval: 90s`, `timeout: 500ms` |
+| `health_check`, `tls`, `sticky`, `retry` | `enabled: true` | nothing |"""
 
 # Sections with the same keys share one description. This table chooses the section that gets the description. By
 # default, the first of these sections gets it.
@@ -172,6 +200,14 @@ def _section(path: str, model: type[Base], described_at: dict[type[Base], str]) 
         yield f"| `{name}` | {label} | {_default(field)} | {_cell(field.description or '')} |"
 
 
+def _aliases(described_at: dict[type[Base], str]) -> Iterator[str]:
+    for model, keys in ALIASES.items():
+        place = f"`{described_at[model]}`" if model is not File else "the file"
+        for name, aliases in keys.items():
+            words = ", ".join(f"`{alias}`" for alias in aliases)
+            yield f"| {place} | {words} | `{name}` |"
+
+
 def reference() -> str:
     described_at = dict(_DESCRIBED_AT)
     places = list(_places("", File, described_at))
@@ -181,4 +217,5 @@ def reference() -> str:
     for place, model in places:
         if described_at[model] == place:
             lines += _section(place, model, described_at)
+    lines += [_SPELLINGS, *_aliases(described_at)]
     return "\n".join(lines) + "\n"

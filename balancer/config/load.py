@@ -18,14 +18,15 @@ from balancer.config.hints.look_alikes import in_value
 from balancer.config.hints.nginx_haproxy_hints import key_here, key_in_section
 from balancer.config.reading.files import Reader, nothing_found
 from balancer.config.reading.include import include
+from balancer.config.reading.listener_routes import assign_routes, collect_routes
 from balancer.config.reading.misindented_sections import correct_indentation
-from balancer.config.reading.misplaced_keys import right_place
+from balancer.config.reading.misplaced_keys import right_place, section_of
 from balancer.config.reading.name_forms import unify_names
-from balancer.config.reading.shorthands import drop_extensions, name_routes
+from balancer.config.reading.shorthands import drop_extensions
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.reading.spellings import respell
 from balancer.config.reading.yaml_nodes import PROBLEMS_MAX, WHOLE_FILE, compose
-from balancer.config.schema.base import model_at
+from balancer.config.schema.base import OrOff, model_at
 from balancer.config.schema.fields import described, did_you_mean, is_typo
 from balancer.config.schema.file import INSTEAD, File
 from balancer.config.schema.scalars import is_off, shown, with_space
@@ -73,15 +74,16 @@ def load(
     document = compose(text, name)
     drop_extensions(document)
     correct_indentation(document, name)
+    respell(document, name)
     unify_names(document, name)
     include(document, name, environ, included)
-    respell(document)
-    name_routes(document)
+    own_routes = collect_routes(document, name)
     source = Source(document, name, environ)
     file = _parse(source)
     problems = list(source.problems)
     if file is None:
         raise ConfigError(_bounded(_ordered(problems, source)))
+    file = assign_routes(file, own_routes)
     problems += check(file, source, base)
     good = _is_good(problems)
     try:
@@ -137,11 +139,20 @@ def _parse(source: Source) -> File | None:
             return File.model_validate(data)
         except ValidationError as error:
             details = error.errors(include_url=False, include_context=True)
-        new = [detail for detail in details if detail["type"] != "missing" or not source.given(detail["loc"])]
+        new = [detail for detail in details if not _is_consequence(detail, source)]
         source.problems += [_explained(detail, source) for detail in new[:PROBLEMS_MAX]]
         for detail in details:
             source.drop(_wrong_part(detail))
     return None
+
+
+def _is_consequence(detail: ErrorDetails, source: Source) -> bool:
+    """Whether a key is missing only because it is invalid, or is written as a word whose hint names it."""
+    if detail["type"] != "missing":
+        return False
+    path: Path = detail["loc"]
+    hints = (key_in_section(word, section_of(path)) for word in source.names(path[:-1]))
+    return source.given(path) or any(hint.startswith(f"write {path[-1]}") for hint in hints)
 
 
 def _wrong_part(detail: ErrorDetails) -> Path:
@@ -215,14 +226,22 @@ def _unknown_key(path: Path) -> str:
     names = list(parent.model_fields) if parent is not None else []
     if spaced := with_space(key):
         return f"unknown key {shown(key)}; {spaced}"
-    # The keys above `key`. Names of listeners, pools and limits are left out, because users choose them.
-    above = path[:1] + path[2:-1] if path[0] in ("listeners", "pools", "rate_limits") else path[:-1]
-    section = next((step for step in reversed(above) if isinstance(step, str)), "")
-    elsewhere = key_in_section(key, section)
+    elsewhere = key_in_section(key, section_of(path)) or _needless_switch(path)
     if not elsewhere and not is_typo(key, names):
         elsewhere = key_here(key) or _longer(key, names) or right_place(path)
     letter = "" if key.isascii() or in_value(key) else f", in Latin letters ({_foreign_letter(key)})"
     return f"unknown key {shown(key)}; {elsewhere or did_you_mean(key, names, likeness=_KEY_LIKENESS)}{letter}"
+
+
+def _needless_switch(path: Path) -> str:
+    """Return advice for a key such as `health_check.enabled`. Otherwise return ""."""
+    if len(path) < 2 or path[-1] not in ("enabled", "enable") or section_of(path) == "routes":
+        return ""
+    parent = model_at(File, path[:-2])
+    field = parent.model_fields.get(str(path[-2])) if parent is not None else None
+    if field is not None and any(isinstance(each, OrOff) for each in field.metadata):
+        return f"remove it, because a section that is written applies; or write {path[-2]}: off"
+    return "remove it, because a section that is written applies; or remove the whole section"
 
 
 def _longer(key: str, names: list[str]) -> str:

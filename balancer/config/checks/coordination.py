@@ -197,7 +197,8 @@ def _is_address(text: str) -> bool:
 
 
 def _is_loopback(address: str) -> bool:
-    host, _ = addresses.backend_address(address)
+    parse = addresses.bind_address if _is_address(address) else addresses.backend_address  # only the first takes port 0
+    host, _ = parse(address)
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

@@ -13,7 +13,7 @@ from balancer.config.checks.match import captures, check_guarding_patterns, chec
 from balancer.config.checks.queue import check_priority
 from balancer.config.checks.resilience import written
 from balancer.config.checks.rewrite import check_rewrite
-from balancer.config.checks.unknown_pool import no_such_pool
+from balancer.config.checks.unknown_pool import no_such_pool, pool_names
 from balancer.config.checks.unreachable_routes import first_covers
 from balancer.config.model.value_names import PLACEHOLDER, is_known, named
 from balancer.config.reading.source import KEY, Path, Source
@@ -35,9 +35,7 @@ _OWN_ANSWER_FIELDS = {"content-type": "write content_type instead", "date": "the
 
 
 def check_routes(file: File, source: Source) -> Iterator[Problem]:
-    pools: Collection[str] | None = dict.fromkeys(source.names(("pools",)))  # ordered, and quick to search
-    if not pools and set(source.names(())) - set(File.model_fields):
-        pools = None  # the key `pools` is probably misspelled; do not repeat that error for each route
+    pools = pool_names(source)
     first: dict[str, int] = {}
     guarding: set[str] = set()
     for index, route in enumerate(file.routes):
@@ -239,6 +237,7 @@ def _unreachable(file: File, source: Source, reported: list[int]) -> Iterator[Pr
         for index, route in enumerate(file.routes)
         if route.enabled
         and not source.damaged(("routes", index, "match"))
+        and set(source.names(("routes", index))) <= Route.model_fields.keys()  # an unknown key may be a condition
         and all(name in file.conditions and not source.damaged(("conditions", name)) for name in route.match.conditions)
     ]
     shadows: dict[str, str] = {}
@@ -258,7 +257,12 @@ def _unreachable(file: File, source: Source, reported: list[int]) -> Iterator[Pr
     places = {route.name: index for index, route in reversed(list(enumerate(file.routes)))}
     idle: dict[str, list[str]] = {}
     for name in reversed(places):  # in the order of the file
-        if name in shadows and name not in reached and shadows[name] != name:
+        if name not in shadows or name in reached or shadows[name] == name:
+            continue
+        if source.is_listener_pool(("routes", places[name])):
+            message = f"gets no request, because the route {shown(shadows[name])} matches all; narrow its match"
+            yield source.problem(("routes", places[name], "pool"), f"{message}, or remove one of the two", warning=True)
+        else:
             idle.setdefault(shadows[name], []).append(name)
     for cover, names in idle.items():
         if places[cover] in reported:

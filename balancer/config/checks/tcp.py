@@ -6,7 +6,7 @@ from typing import Final
 
 from balancer.config.checks.queue import check_fair_by_of_tcp
 from balancer.config.checks.role_advice import ADVICE, checks_own_port, may_need_role, pools_of_tcp
-from balancer.config.checks.unknown_pool import no_such_pool
+from balancer.config.checks.unknown_pool import no_such_pool, pool_names
 from balancer.config.model.value_names import named
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.schema.file import File
@@ -36,6 +36,16 @@ _INSTEAD: Final = {
 _VALUES: Final = {"client", "host"}  # the values that `hash_by` and `fair_by` can use for TCP connections
 _LIMITS: Final = ("max_connections", "max_connections_per_client")
 _TIMEOUTS: Final = ("head", "send")
+_NOT_HTTP: Final = {
+    "22": "SSH",
+    "25": "SMTP",
+    "1883": "MQTT",
+    "3306": "MySQL",
+    "5432": "PostgreSQL",
+    "5672": "AMQP",
+    "6379": "Redis",
+    "27017": "MongoDB",
+}
 _OF_POOL: Final = (
     ("host",),
     ("buffer_requests",),
@@ -52,6 +62,7 @@ def check_tcp(file: File, source: Source) -> Iterator[Problem]:
         if listener.tcp is not None:
             yield from _listener(name, listener, file, source)
             yield from _names(listener.tcp.server_names, ("listeners", name, "tcp", "server_names"), file, source)
+        yield from _meant_for_tcp(name, listener, file, source)
         if listener.tls is not None:
             yield from _names(listener.tls.passthrough, ("listeners", name, "tls", "passthrough"), file, source)
     yield from _routes(file, source)
@@ -77,6 +88,9 @@ def _listener(name: str, listener: Listener, file: File, source: Source) -> Iter
         yield source.problem(
             (*place, "routes"), "routes are for HTTP, and `tcp` names the pool of this listener; remove one of the two"
         )
+    if listener.pool is not None:
+        message = "is for HTTP; for TCP, remove it, and name the pool in `tcp`, such as tcp: postgres"
+        yield source.problem((*place, "pool"), message)
     if tcp.alpn and listener.tls is None:
         yield source.problem(
             (*place, "tcp", "alpn"),
@@ -116,8 +130,8 @@ def _without_effect(place: Path, source: Source) -> Iterator[Problem]:
 
 
 def _pool_name(name: str, place: Path, file: File, source: Source) -> Iterator[Problem]:
-    known = source.names(("pools",))
-    if name not in known:
+    known = pool_names(source)
+    if known is not None and name not in known:
         yield source.problem(place, no_such_pool(name, known))
     elif name in file.pools and file.pools[name].fastcgi is not None:
         yield source.problem(place, f"the pool {shown(name)} speaks FastCGI, which needs HTTP requests; name another")
@@ -133,7 +147,20 @@ def _is_address(name: str) -> bool:
     return True
 
 
+def _meant_for_tcp(name: str, listener: Listener, file: File, source: Source) -> Iterator[Problem]:
+    """A listener with `pool` serves HTTP, whereas the default of HAProxy is TCP."""
+    pool = file.pools.get(listener.pool or "")
+    if pool is None or not listener.is_http or source.damaged(("listeners", name)):
+        return
+    ports = (backend.address.rpartition(":")[2] for backend in pool.backends)
+    if port := next((port for port in ports if port in _NOT_HTTP), ""):
+        message = f"forwards HTTP, but {port} is the port of {_NOT_HTTP[port]}; for TCP, write tcp: {listener.pool}"
+        yield source.problem(("listeners", name, "pool"), f"{message} instead", warning=True)
+
+
 def _routes(file: File, source: Source) -> Iterator[Problem]:
+    if len(file.listeners) < len(source.names(("listeners",))):
+        return  # the invalid listener may serve HTTP
     if file.routes and file.listeners and not any(listener.is_http for listener in file.listeners.values()):
         yield source.problem(
             ("routes",),

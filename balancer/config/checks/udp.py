@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from balancer.config.checks.role_advice import checks_own_port
-from balancer.config.checks.unknown_pool import no_such_pool
+from balancer.config.checks.unknown_pool import no_such_pool, pool_names
 from balancer.config.model.resilience import UDP_CHECKS
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema.file import File
@@ -21,6 +21,7 @@ _REFUSED: Final = {
     "tcp": "a listener has one protocol; write a second listener for TCP, which may have the same `bind`",
     "tls": "the balancer does not decrypt DTLS or QUIC here; remove it, or replace `udp` by http3: on",
     "routes": "routes are for HTTP, and `udp` names the pool of this listener; remove one of the two",
+    "pool": "is for HTTP, and `udp` names the pool of this listener; remove one of the two",
     "proxy_protocol": "headers of the PROXY protocol are not read from datagrams; remove it",
     **dict.fromkeys(("basic_auth", "forward_auth", "jwt", "oidc"), _NO_LOGIN),
 }
@@ -70,8 +71,9 @@ def _way_to_pool(place: Path, listener: Listener, file: File, source: Source) ->
         if source.given((*place, key)):
             yield source.problem((*place, key), "has no effect without `mode: query`; add that", warning=True)
     place = (*place, "pool") if source.given((*place, "pool")) else place
-    known, pool = source.names(("pools",)), file.pools.get(udp.pool)
-    if udp.pool not in known:
+    known = pool_names(source)
+    pool = file.pools.get(udp.pool)
+    if known is not None and udp.pool not in known:
         yield source.problem(place, no_such_pool(udp.pool, known))
     if pool is None:
         return

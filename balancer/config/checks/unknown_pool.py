@@ -4,13 +4,23 @@ import re
 from collections.abc import Collection
 from typing import Final
 
+from balancer.config.reading.source import Source
 from balancer.config.schema.addresses import SCHEMES
 from balancer.config.schema.fields import did_you_mean
+from balancer.config.schema.file import File
 from balancer.config.schema.scalars import shown
 
 _ADDRESS: Final = re.compile(
     r"(?:(https?|tcp|h2c?|grpcs?)://)?(\[[0-9a-f:.]+\]|[\w.-]+)(:[0-9]{1,5})?(?:/.*)?", re.ASCII | re.IGNORECASE
 )
+
+
+def pool_names(source: Source) -> Collection[str] | None:
+    """Return None if a mistake hides names. References are then not checked, because each would repeat it."""
+    names = dict.fromkeys(source.names(("pools",)))  # ordered, and quick to search
+    may_be_misspelled = not set(source.names(())) <= File.model_fields.keys()
+    is_unread = not names and (may_be_misspelled or source.damaged(("pools",)))
+    return None if is_unread or ("pools",) in source.incomplete else names
 
 
 def no_such_pool(name: str, pools: Collection[str]) -> str:

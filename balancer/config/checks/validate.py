@@ -34,6 +34,7 @@ from balancer.config.checks.tcp import check_tcp
 from balancer.config.checks.tokens import check_tokens
 from balancer.config.checks.udp import check_udp
 from balancer.config.convert import plain_bind
+from balancer.config.reading.habits import PROTOCOL_KEYS
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.schema import addresses
 from balancer.config.schema.fields import did_you_mean, located
@@ -118,24 +119,42 @@ def _traffic(file: File, source: Source) -> Iterator[Problem]:
     if not source.given(("listeners",)):
         yield source.problem(
             (),
-            'is missing: addresses to listen on, by name; write for example listeners: {web: {bind: "0.0.0.0:8080"}}; '
+            "is missing: addresses to listen on, by name; write for example "
+            'listeners: {web: {bind: "0.0.0.0:8080", pool: app}}; '
             "a file that another one includes is checked with that one",
             missing="listeners",
         )
     elif not file.listeners and not source.damaged(("listeners",)):
         yield source.problem(("listeners",), 'is empty; write at least one, such as web: {bind: "0.0.0.0:8080"}')
-    http = not file.listeners or any(
-        listener.is_http and not _is_udp(name, source) for name, listener in file.listeners.items()
-    )
-    needed = http and not source.given(("containers",))
+    names = source.names(("listeners",))
+    in_need = [name for name in names if _needs_routes(name, source)]
+    needed = (bool(in_need) or not names) and not source.given(("containers",))
     if needed and not source.given(("routes",)):
-        yield source.problem(
-            (),
-            "is missing: rules for requests; write for example routes: [{name: everything, pool: web}]",
-            missing="routes",
-        )
+        yield from (_without_pool(name, source) for name in _not_redirecting(in_need, source) or in_need)
     elif needed and not file.routes and not source.damaged(("routes",)):
         yield source.problem(("routes",), "is empty; write at least one, such as - {name: everything, pool: web}")
+    elif needed and not source.damaged(("routes",)):
+        for name in _not_redirecting(in_need, source):
+            listener = file.listeners.get(name)
+            if listener is not None and listener.routes is None and listener.served is not None and not listener.served:
+                yield _without_pool(name, source)
+
+
+def _needs_routes(listener: str, source: Source) -> bool:
+    """This is not so if the listener names its pool, or has an unknown key whose hint says how to name it."""
+    keys = source.names(("listeners", listener))
+    return bool(keys) and {"pool", "tcp", "udp", "pools", "backends", "servers", *PROTOCOL_KEYS}.isdisjoint(keys)
+
+
+def _not_redirecting(listeners: list[str], source: Source) -> list[str]:
+    """A key that the schema has refused, such as `redirect`, also counts as a redirect."""
+    return [name for name in listeners if not any("redirect" in key for key in source.names(("listeners", name)))]
+
+
+def _without_pool(listener: str, source: Source) -> Problem:
+    pool = next(iter(source.names(("pools",))), "app")
+    message = f"is missing: where requests go; write for example pool: {pool}, or give the file `routes`"
+    return source.problem(("listeners", listener), message, missing="pool")
 
 
 # A mark describes an occupied address, for finding conflicts. It is ("address", IP address, port) or ("path", path, 0).
@@ -229,6 +248,9 @@ def _listener(name: str, listener: Listener, source: Source) -> Iterator[Problem
         yield source.problem((*place, "bind"), "is empty; write at least one address, such as 0.0.0.0:8080")
     if listener.tls is not None:
         yield from _listener_tls(listener.tls, (*place, "tls"), source)
+    if listener.pool is not None and listener.redirects_the_rest:
+        message = "has no effect, because redirect_to_https answers these requests; remove one of the two"
+        yield source.problem((*place, "pool"), message, warning=True)
     limits = listener.limits
     if limits.uri_bytes > limits.head_bytes and source.given((*place, "limits", "uri_bytes")):
         yield source.problem(
@@ -340,6 +362,8 @@ def _name_servers(file: File, source: Source) -> Iterator[Problem]:
 def _unused(file: File, source: Source) -> Iterator[Problem]:
     if source.damaged(("routes",)) or source.damaged(("listeners",)):
         return  # the invalid parts may use pools and routes that seem to be unused
+    if not file.routes and any(listener.is_http for listener in file.listeners.values()):
+        return  # another check has reported the missing pool of the listener
     used = {*source.names_under(("routes",), "pool"), *source.names_under(("routes",), "fallback")}
     # `names_under` returns names as they are written, such as `${NAME}`. `http_pools` and `tcp_pools` add the same
     # names with their variables replaced.
@@ -361,7 +385,7 @@ def _unused(file: File, source: Source) -> Iterator[Problem]:
     if not served:
         return  # another check has reported the cause: there are no listeners, or they only redirect to https
     for index, route in enumerate(file.routes):
-        if route.name not in served:
+        if route.name not in served and not source.is_listener_pool(("routes", index)):
             yield source.problem(
                 ("routes", index, "name"), "no listener serves this route; add it to one, or remove it", warning=True
             )
@@ -371,7 +395,9 @@ def _switched_off(file: File, source: Source) -> Iterator[Problem]:
     if source.damaged(("routes",)):
         return
     off = {route.name for route in file.routes if not route.enabled}
-    places: list[Path] = [("listeners", name, "routes") for name, one in file.listeners.items() if one.routes]
+    places: list[Path] = [
+        ("listeners", name, "routes") for name, one in file.listeners.items() if one.routes and not one.pool
+    ]
     if off and len(off) == len(file.routes):
         places = [("routes",)]
     for place in places:

@@ -170,7 +170,7 @@ HAPROXY = {
     "hash_balance_factor": "not needed: a busy backend passes keys on",
     "acl": "match of a route",
     "use_backend": "pool of a route",
-    "default_backend": "pool of a route, the last one",
+    "default_backend": "pool of a listener",
     "http_request": "headers.request of a route, redirect of a route, rate_limits of a route, or basic_auth of a route",
     "userlist": "basic_auth.users of a listener or a route",
     "http_response": "headers.response of a route",
@@ -318,7 +318,7 @@ _ACCESS = {
     ),
 }
 _TOKENS = {  # the names of nginx, Envoy and oauth2-proxy
-    **dict.fromkeys(("iss", "issuer_url", "oidc_issuer_url", "provider", "config_url", "url"), "write issuer"),
+    **dict.fromkeys(("iss", "oidc_issuer_url", "provider", "config_url", "url"), "write issuer"),
     **dict.fromkeys(("ssl_trusted_certificate", "provider_ca_files", "ca_file"), "write ca"),
     **dict.fromkeys(("auth_jwt_leeway", "clock_skew", "clock_skew_seconds"), "write leeway, such as 60s"),
     **dict.fromkeys(("auth_jwt_require", "claims", "required_claims"), "write require, such as {role: admin}"),
@@ -334,13 +334,17 @@ IN_SECTION = {
     "listeners": {
         **_NAMED,
         **_ACCESS,
-        **dict.fromkeys(
-            ("port", "ports", "address", "addr", "host", "ip", "interface"), 'write bind, such as bind: "0.0.0.0:8080"'
-        ),
-        **dict.fromkeys(("domain", "domains", "hosts", "hostname"), "write match.hosts of a route"),
+        **dict.fromkeys(("port", "ports", "ip", "interface"), 'write bind, such as bind: "0.0.0.0:8080"'),
+        **dict.fromkeys(("domain", "domains", "host", "hosts", "hostname"), "write match.hosts of a route"),
         **dict.fromkeys(("cert", "key", "certificate", "https"), "write tls.certificates of a listener"),
-        **dict.fromkeys(("pool", "backends"), "write pool of a route; only a listener with tcp names its pool"),
-        **dict.fromkeys(("mode", "protocol", "type"), "write tcp: POOL for TCP; without it, a listener serves HTTP"),
+        **dict.fromkeys(
+            ("pools", "backends", "servers"),
+            "write pool: NAME, and list the backends in this pool, below `pools` of the file",
+        ),
+        **dict.fromkeys(
+            ("mode", "protocol", "type"),
+            "write pool: POOL for HTTP, gRPC and WebSocket, tcp: POOL for TCP, or udp: POOL",
+        ),
         **dict.fromkeys(
             ("alpn", "proto", "protocols", "h2", "h2c", "http_2", "http_version"),
             "write http2: on or http2: off; it is on by default with tls",
@@ -368,10 +372,9 @@ IN_SECTION = {
     "pools": {
         "path": "write health_check.path of a pool, or match.path_prefix of a route",
         "interval": "write health_check.interval of a pool",
-        **dict.fromkeys(("method", "algorithm", "policy", "balancing", "load_balancing", "lb"), "write strategy"),
-        **dict.fromkeys(
-            ("hosts", "targets", "members", "nodes", "endpoints", "urls", "port"), "write backends, each as host:port"
-        ),
+        "lb": "write strategy",
+        "timeout": "did you mean timeouts? Write such as timeouts: {connect: 5s, first_byte: 30s}",
+        "port": "write backends, each as host:port",
         **_NAMED,
         "websocket": _WEBSOCKET,
         **dict.fromkeys(
@@ -385,7 +388,7 @@ IN_SECTION = {
         ),
     },
     "basic_auth": {
-        **dict.fromkeys(("usersfile", "users_file", "htpasswd", "path"), "write file"),
+        "path": "write file",
         **dict.fromkeys(("username", "password"), "write users, with lines as `htpasswd -nB NAME` prints them"),
         "removeheader": "write headers.request.remove of a route, as [Authorization]",
         "headerfield": 'write headers.request.set of a route, such as {X-User: "{user}"}',
@@ -397,13 +400,12 @@ IN_SECTION = {
     },
     "tcp": {
         **dict.fromkeys(("sni", "server_name", "hosts", "hostsni", "rule"), "write server_names, such as {HOST: POOL}"),
-        **dict.fromkeys(("service", "backend", "upstream", "proxy_pass", "default"), "write pool"),
+        **dict.fromkeys(("proxy_pass", "default"), "write pool"),
     },
     "sticky": {
         "name": "write cookie",
         **dict.fromkeys(("secure", "httponly"), "the cookie is always HttpOnly, and Secure if the client uses https"),
-        "samesite": "write same_site",
-        **dict.fromkeys(("expires", "maxage", "maxlife", "ttl"), "write max_age"),
+        **dict.fromkeys(("expires", "maxlife", "ttl"), "write max_age"),
         **dict.fromkeys(("learn", "prefix", "rewrite"), "write application_cookie"),
         "secret": "write secret_file",
     },
@@ -414,7 +416,6 @@ IN_SECTION = {
             "redirect_to_https of a listener",
         ),
         "cookie": "write cookies",
-        **dict.fromkeys(("domain", "domains", "hostname"), "write hosts"),
         **dict.fromkeys(("ip", "ips", "source", "source_ip", "remote_ip", "remote_addr", "src"), "write client"),
         **dict.fromkeys(("except", "unless"), "write not"),
         "header_regexp": "write headers_regex",
@@ -423,12 +424,7 @@ IN_SECTION = {
             ("host_regex", "host_regexp", "hostregexp"), "hosts takes names and *.example.com, which is any depth below"
         ),
     },
-    "redirect": {
-        **dict.fromkeys(("code", "status_code"), "write status"),
-        **dict.fromkeys(("url", "target", "location"), "write to"),
-    },
     "respond": {
-        **dict.fromkeys(("code", "status_code"), "write status"),
         **dict.fromkeys(("file", "path"), "write the text as body: |, or send the route to a pool that has the page"),
     },
     "timeouts": {
@@ -443,29 +439,22 @@ IN_SECTION = {
         "queue": "write queue_timeout of a pool",
     },
     "backends": {
-        **dict.fromkeys(("host", "hostname", "ip", "server", "url", "port"), "write address: host:port"),
+        **dict.fromkeys(("host", "hostname", "ip", "port"), "write address: host:port"),
         **dict.fromkeys(("enabled", "disabled", "state"), "write weight: 0, or run `balancer drain`"),
     },
     "health_check": {
-        **dict.fromkeys(("uri", "url", "endpoint"), "write path"),
         **dict.fromkeys(("grpc", "grpc_health_check", "mode"), "write type: http, tcp, grpc, udp or dns"),
         **dict.fromkeys(("service_name", "grpc_service"), "write type: grpc and service"),
         **dict.fromkeys(("scheme", "https", "ssl", "check_ssl"), "write tls: {} or tls: off"),
         **dict.fromkeys(("sni", "check_sni", "server_name"), "write tls: {server_name: NAME}"),
-        **dict.fromkeys(("status", "status_code", "codes", "match"), "write expect_status"),
+        **dict.fromkeys(("codes", "match"), "write expect_status"),
         **dict.fromkeys(("expect", "string", "expect_body"), "write expect_text"),
-        **dict.fromkeys(("rise", "passes", "success_threshold", "healthy_threshold"), "write healthy_after"),
-        **dict.fromkeys(
-            ("fall", "fails", "retries", "failure_threshold", "unhealthy_threshold"), "write unhealthy_after"
-        ),
-        **dict.fromkeys(("inter", "period", "frequency", "every", "delay"), "write interval"),
+        "retries": "write unhealthy_after",
+        **dict.fromkeys(("inter", "frequency", "delay"), "write interval"),
     },
     "http2": {
         **dict.fromkeys(
-            (
-                *("streams", "concurrent_streams", "max_concurrent_streams", "maxconcurrentstreams"),
-                "http2_max_concurrent_streams",
-            ),
+            ("streams", "concurrent_streams", "max_concurrent_streams", "http2_max_concurrent_streams"),
             "write max_streams",
         ),
         **dict.fromkeys(
@@ -485,8 +474,7 @@ IN_SECTION = {
     },
     "jwt": {
         **_TOKENS,
-        "aud": "write audiences",
-        **dict.fromkeys(("jwks_uri", "jwks_url", "remote_jwks", "auth_jwt_key_request"), "write keys_url"),
+        **dict.fromkeys(("remote_jwks", "auth_jwt_key_request"), "write keys_url"),
         **dict.fromkeys(("local_jwks", "jwks_file", "auth_jwt_key_file", "public_key", "secret"), "write keys_file"),
         **dict.fromkeys(("from_params", "from_query"), "URLs end up in logs; write from_header or from_cookie"),
         "forward": "backends always get the token, unless headers.request.remove of the route has its field",
@@ -516,8 +504,6 @@ IN_SECTION = {
     },
     "forward_auth": {
         **dict.fromkeys(("address", "url", "upstream", "service"), "write pool, and the path of the URL as path"),
-        "uri": "write path",
-        **dict.fromkeys(("authresponseheaders", "auth_response_headers"), "write copy_headers"),
         **dict.fromkeys(("authsigninurl", "auth_signin", "signin_url", "redirect"), "write sign_in"),
         **dict.fromkeys(("authrequestheaders", "header_up"), "write headers.set and headers.remove"),
         "headerfield": "write user",
@@ -539,7 +525,7 @@ IN_SECTION = {
         "size": "write rate_limit_clients of the file",
     },
     "retry": {
-        **dict.fromkeys(("count", "max", "tries", "retries", "max_attempts"), "write attempts, the first one included"),
+        **dict.fromkeys(("count", "max", "retries"), "write attempts, the first one included"),
         **dict.fromkeys(("on", "retry_on", "conditions"), "write when"),
     },
     "log": {
@@ -580,8 +566,8 @@ IN_SECTION = {
         **dict.fromkeys(("path", "folder", "dir"), "remove it: the cache is only in memory"),
     },
     "acme": {
-        **dict.fromkeys(("domains", "domain", "names", "main", "sans", "server_name", "host"), "write hosts"),
-        **dict.fromkeys(("mail", "contact"), "write email"),
+        **dict.fromkeys(("names", "main", "sans", "server_name", "host"), "write hosts"),
+        "contact": "write email",
         **dict.fromkeys(("caserver", "ca_server", "ca", "server", "directory", "issuer"), "write authority"),
         **dict.fromkeys(("staging", "test"), "write authority: letsencrypt-staging"),
         **dict.fromkeys(("ca_root", "cacertificates", "trusted_roots"), "write authority_ca"),

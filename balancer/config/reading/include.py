@@ -14,6 +14,7 @@ from balancer.config.reading.misindented_sections import correct_indentation
 from balancer.config.reading.name_forms import unify_names
 from balancer.config.reading.shorthands import drop_extensions
 from balancer.config.reading.source import Path
+from balancer.config.reading.spellings import respell
 from balancer.config.reading.yaml_nodes import (
     NODES_MAX,
     Document,
@@ -114,6 +115,7 @@ def _composed(files: list[Found], nodes: int, main: str, place: Node) -> list[tu
             )
         drop_extensions(part)
         correct_indentation(part, name)
+        respell(part, name)
         unify_names(part, name)
         parts.append((name, part))
     if problems:
@@ -140,9 +142,10 @@ class _Merger:
         routes: list[tuple[Node, Origin]] = []
         for name, part in parts:
             self._document.problems += part.problems
+            self._document.incomplete |= part.incomplete
             for section, key, node in self._sections(name, part.root):
                 if isinstance(node, Sequence):
-                    routes += [(item, Origin(name, index)) for index, item in enumerate(node.items)]
+                    routes += [(item, Origin(name, ("routes", index))) for index, item in enumerate(node.items)]
                     self._begin(section, key, Sequence(node.line, node.column), name)
                 elif isinstance(node, Mapping):
                     self._begin(section, key, Mapping(node.line, node.column), name)
@@ -201,7 +204,7 @@ class _Merger:
         key, own = self._entries["routes"]
         if not isinstance(own, Sequence):
             return  # the schema reports this
-        kept = [(item, Origin(self._main, index)) for index, item in enumerate(own.items)]
+        kept = [(item, Origin(self._main, ("routes", index))) for index, item in enumerate(own.items)]
         joined = routes + kept if first else kept + routes
         self._entries["routes"] = (key, Sequence(own.line, own.column, [item for item, _ in joined]))
         self._document.origins.update((("routes", index), origin) for index, (_, origin) in enumerate(joined))

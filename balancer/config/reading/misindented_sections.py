@@ -1,8 +1,10 @@
 """Detection of sections that are indented too far or not far enough, such as `routes` inside `listeners`."""
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import takewhile
 
+from balancer.config.reading.key_aliases import our_key
 from balancer.config.reading.source import Path
 from balancer.config.reading.yaml_nodes import Document, Mapping, Node, Scalar, Sequence, path_text
 from balancer.config.schema.base import element, model_at
@@ -34,16 +36,16 @@ def _lower_entries(document: Document, root: Mapping, name: str) -> None:
         inner = model_at(File, (section, "NAME")) if element(field.annotation)[0] == "dict" else None
         if section not in root.entries or inner is None:
             continue
-        _lower(document, root, (section,), name, lambda key: key not in File.model_fields)
+        _lower(document, root, (section,), name, lambda key: not our_key(File, key))
         parent = root.entries[section][1]
         if not isinstance(parent, Mapping):
             continue
         for entry in list(parent.entries):
             if entry in parent.entries:
-                _lower(document, parent, (section, entry), name, inner.model_fields.__contains__)
+                _lower(document, parent, (section, entry), name, partial(our_key, inner))
 
 
-def _lower(document: Document, parent: Mapping, path: Path, name: str, belongs: Callable[[str], bool]) -> None:
+def _lower(document: Document, parent: Mapping, path: Path, name: str, belongs: Callable[[str], object]) -> None:
     """If the section at `path` is empty, move the following keys into it, as long as `belongs` accepts them."""
     section = str(path[-1])
     head, value = parent.entries[section]
@@ -62,12 +64,14 @@ def _lower(document: Document, parent: Mapping, path: Path, name: str, belongs: 
 
 def _lift_sections(document: Document, root: Mapping, name: str) -> None:
     for section in _SECTIONS:
-        if section in root.entries:
+        if any(our_key(File, key) == section for key in root.entries):
             continue
         for parent, path in _mappings(root, ()):
             key, value = parent.entries.get(section, (None, None))
             if key is None or value is None or not _is_section(section, value):
                 continue
+            if section == "routes" and len(path) == 2 and our_key(File, str(path[0])) == "listeners":
+                continue  # a listener may have its own routes
             root.entries[section] = parent.entries.pop(section)
             message = f"is indented too far; `{section}` belongs to the left margin, as `{path[0]}` does"
             document.problems.append(Problem(name, key.line, key.column, path_text((*path, section)), message))
@@ -84,7 +88,7 @@ def _mappings(node: Mapping, path: Path) -> Iterator[tuple[Mapping, Path]]:
 
 def _is_section(section: str, node: Node) -> bool:
     """Whether `node` has the form of `section`. The name alone could also belong to a listener or pool."""
-    if section == "routes":  # inside a listener, `routes` is a list of names
+    if section == "routes":
         return isinstance(node, Sequence) and any(isinstance(item, Mapping) for item in node.items)
     values = [value for _, value in node.entries.values()] if isinstance(node, Mapping) else []
     return any(isinstance(value, Mapping) and _MARKS[section] in value.entries for value in values)

@@ -27,6 +27,12 @@ def right_place(path: Path) -> str:
     return f"it belongs elsewhere: write {' or '.join(found)}" if 0 < len(found) <= _PLACES_MAX else ""
 
 
+def section_of(path: Path) -> str:
+    """Return our nearest key above the key at `path`. The names of listeners, pools and limits are not our keys."""
+    above = path[:1] + path[2:-1] if path[0] in ("listeners", "pools", "rate_limits") else path[:-1]
+    return next((step for step in reversed(above) if isinstance(step, str)), "")
+
+
 def _owner(path: Path) -> str:
     if path[:1] == ("pools",) and path[2:3] == ("backends",) and len(path) > 3:
         return "a backend"

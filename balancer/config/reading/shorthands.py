@@ -2,6 +2,7 @@
 
 import re
 from collections import Counter
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -17,41 +18,51 @@ def drop_extensions(document: Document) -> None:
         root.entries = {key: entry for key, entry in root.entries.items() if not key.startswith("x-")}
 
 
-def name_routes(document: Document) -> None:
+class UniqueNames:
+    """Gives out names that are not taken: `app`, then `app-2`."""
+
+    def __init__(self, taken: Iterable[str]) -> None:
+        self._taken = set(taken)
+        self._numbers: Counter[str] = Counter()
+
+    def add(self, stem: str) -> str:
+        name = stem
+        while name in self._taken:
+            self._numbers[stem] += 1
+            name = f"{stem}-{self._numbers[stem] + 1}"
+        self._taken.add(name)
+        return name
+
+
+def name_routes(routes: list[Node]) -> None:
     """Name each route that has no name. Metrics use names, so these depend on the content, and not on the position."""
-    routes = _child(document.root, "routes")
-    if not isinstance(routes, Sequence):
-        return
-    taken = {_text(route, "name") for route in routes.items}
-    numbers: Counter[str] = Counter()
-    for index, route in enumerate(routes.items):
+    names = UniqueNames(text_at(route, "name") for route in routes)
+    for index, route in enumerate(routes):
         if not isinstance(route, Mapping) or "name" in route.entries:
             continue
-        name = stem = _stem(route)
-        while name in taken:
-            numbers[stem] += 1
-            name = f"{stem}-{numbers[stem] + 1}"
-        taken.add(name)
+        name = names.add(_stem(route))
         entry = Scalar(route.line, route.column, "name"), Scalar(route.line, route.column, name, plain=False)
-        routes.items[index] = replace(route, entries={**route.entries, "name": entry})  # an alias may share the node
+        routes[index] = replace(route, entries={**route.entries, "name": entry})  # an alias may share the node
 
 
 def _stem(route: Mapping) -> str:
-    match = _child(route, "match")
-    conditions = " ".join(_text(match, key) for key in ("hosts", "path", "path_prefix", "path_regex"))
-    for text in (conditions, _text(route, "pool")):
-        if words := re.findall(r"\w+(?:\.\w+)*", text, re.ASCII):
-            return "-".join(words)[:_NAME_LENGTH]
-    return "route"
+    match = child(route, "match")
+    conditions = " ".join(text_at(match, key) for key in ("hosts", "path", "path_prefix", "path_regex"))
+    return as_name(conditions) or as_name(text_at(route, "pool")) or "route"
 
 
-def _child(node: Node | None, key: str) -> Node | None:
+def as_name(text: str) -> str:
+    words = re.findall(r"\w+(?:\.\w+)*", text, re.ASCII)
+    return "-".join(words)[:_NAME_LENGTH]
+
+
+def child(node: Node | None, key: str) -> Node | None:
     return node.entries[key][1] if isinstance(node, Mapping) and key in node.entries else None
 
 
-def _text(node: Node | None, key: str) -> str:
+def text_at(node: Node | None, key: str) -> str:
     """Return the value of `key`, or the first item if it is a list, or ""."""
-    value = _child(node, key)
+    value = child(node, key)
     if isinstance(value, Sequence) and value.items:
         value = value.items[0]
     return value.text if isinstance(value, Scalar) else ""

@@ -29,6 +29,7 @@ class Source:
         self._origins = document.origins
         self.files = document.files or (name,)
         self.blank = document.blank
+        self.incomplete = document.incomplete
         self.problems = list(document.problems)
         self._root = document.root
         self._environ = environ
@@ -168,6 +169,11 @@ class Source:
     def file(self, path: Path) -> str:
         return self._in_file(self._locate(path)[0])[0]
 
+    def is_listener_pool(self, route: Path) -> bool:
+        """Whether the route at this path stands for `pool` of a listener."""
+        _, written = self._in_file(self._locate(route)[0])
+        return written[:-1] == ("listeners",)
+
     def _in_file(self, found: Path) -> tuple[str, Path]:
         """Return the file that contains the part at `found`, and the path of the part inside that file.
 
@@ -176,7 +182,7 @@ class Source:
         origin = self._origins.get(found[:2]) or self._origins.get(found[:1])
         if origin is None:
             return self._name, found
-        return origin.file, found if origin.place is None else (found[0], origin.place, *found[2:])
+        return origin.file, found if origin.place is None else (*origin.place, *found[2:])
 
     def _locate(self, path: Path) -> tuple[Path, Node]:
         """Return the longest beginning of `path` that exists in the file, and its node. The indexes in the returned

@@ -65,10 +65,13 @@ class Sequence(Node):
     items: list[Node] = msgspec.field(default_factory=list)
 
 
+Entries = dict[str, tuple[Scalar, Node]]
+
+
 class Mapping(Node):
     """Keys with their values, in the order of the file."""
 
-    entries: dict[str, tuple[Scalar, Node]] = msgspec.field(default_factory=dict)
+    entries: Entries = msgspec.field(default_factory=dict)
 
 
 class EmptyFileError(ConfigError):
@@ -76,19 +79,17 @@ class EmptyFileError(ConfigError):
 
 
 class Origin(NamedTuple):
-    """The file from which a part of the tree comes. If the part is an item of a list, `place` is its index in that
-    file.
-    """
+    """The file from which a part of the tree comes. `place` is its path in that file, if that may differ."""
 
     file: str
-    place: int | None = None
+    place: tuple[str | int, ...] | None = None
 
 
 class Document(msgspec.Struct):
     """The tree of nodes. `problems` has the mistakes that did not stop the parser, such as duplicate keys.
 
     If there are several files, `files` has their names, with the main file first. `origins` has the file of each part
-    that comes from an included file. A key of `origins` is the first one or two steps of the part's path. All other
+    that is included or was moved. A key of `origins` is the first one or two steps of the part's path. All other
     parts are in the main file, at the same path as in the tree. `blank` has the included files that contain neither
     settings nor comments.
     """
@@ -97,6 +98,8 @@ class Document(msgspec.Struct):
     problems: list[Problem]
     files: tuple[str, ...] = ()
     blank: tuple[str, ...] = ()
+    # Sections in which an entry lacks its name. A reference to an unknown name may mean that entry.
+    incomplete: set[tuple[str | int, ...]] = msgspec.field(default_factory=set)
     origins: dict[tuple[str | int, ...], Origin] = msgspec.field(default_factory=dict)
 
 
@@ -244,7 +247,7 @@ class _Composer:
     def _merge(self, node: Mapping) -> None:
         """Replace the merge key by the entries of its mappings. Own keys win, and then those of earlier mappings."""
         key, value = node.entries.pop(_MERGE)
-        merged: dict[str, tuple[Scalar, Node]] = {}
+        merged: Entries = {}
         for source in value.items if isinstance(value, Sequence) else [value]:
             if not isinstance(source, Mapping):
                 self._problem(key, "<< merges only mappings; write <<: *name, or <<: [*first, *second]")

@@ -18,6 +18,8 @@ from pydantic_core import CoreSchema, core_schema
 from balancer.config.schema import addresses, scalars
 from balancer.config.schema.scalars import shown
 
+TYPO_LIKENESS = 0.85
+
 
 def described(value: object) -> str:
     if isinstance(value, dict):
@@ -37,7 +39,7 @@ def did_you_mean(text: str, choices: Collection[str], *, likeness: float = 0.6) 
 
 def is_typo(text: str, choices: Collection[str]) -> bool:
     """Whether `text` is probably a misspelling of one of `choices`. O(choices)."""
-    return bool(get_close_matches(text.lower(), choices, n=1, cutoff=0.85))
+    return bool(get_close_matches(text.lower(), choices, n=1, cutoff=TYPO_LIKENESS))
 
 
 class Kind(msgspec.Struct, frozen=True, eq=False):

@@ -246,8 +246,8 @@ class File(Base):
     routes: list[Route] = key(
         list,
         description="Rules for requests. The first route that matches a request is used. A request without a "
-        "matching route gets 404. Empty: only possible with `containers`, without `listeners`, or if all listeners "
-        "have `tcp`.",
+        "matching route goes to `pool` of its listener, or gets 404. Empty: enough if the listeners name their pools, "
+        "or with `containers`.",
         example="[{name: everything, pool: web}]",
     )
     pools: dict[Name, Pool] = key(

@@ -1,7 +1,8 @@
 """The schema of listeners."""
 
 import re
-from typing import Annotated, Any, ClassVar
+from collections.abc import Collection
+from typing import Annotated, Any, ClassVar, Self
 
 from pydantic import model_validator
 
@@ -308,6 +309,12 @@ class Listener(Base):
         "any free port.",
         example="0.0.0.0:8080",
     )
+    pool: Reference | None = key(
+        None,
+        description="Pool for the HTTP requests that no route matches. Logs and metrics show them with the route "
+        "LISTENER-default. Unset: such requests get 404.",
+        example="app",
+    )
     tls: ListenerTls | None = key(None, description="Serve HTTPS. Unset: plain HTTP.")
     trusted_proxies: Annotated[list[Annotated[str, of("CIDR, or unix", _proxy)]], OneOrMany()] = key(
         list,
@@ -446,6 +453,26 @@ class Listener(Base):
     limits: ListenerLimits = key(ListenerLimits, description="Limits for what clients may send.")
     timeouts: ListenerTimeouts = key(ListenerTimeouts, description="Time limits for clients.")
 
+    _served: dict[str, None] | None = None  # set by `with_routes`; ordered, and quick to search
+
+    def with_routes(self, shared: list[str], default: str | None) -> Self:
+        """Return a copy for a file in which some routes belong to single listeners.
+
+        `shared` has the names of the other routes. `default` is the name of the route to this listener's `pool`.
+        """
+        served = self.served
+        names = [*shared, *(self.routes or ())] if served is None else list(served)
+        if default is not None and not self.redirects_the_rest:
+            names.append(default)
+        copy = self.model_copy()
+        copy._served = dict.fromkeys(names)
+        return copy
+
+    @property
+    def redirects_the_rest(self) -> bool:
+        """Whether each request outside `routes` is redirected, because none can arrive over https."""
+        return self.redirect_to_https is not None and self.tls is None and not self.trusted_proxies
+
     @property
     def is_http(self) -> bool:
         return self.tcp is None and self.udp is None
@@ -459,13 +486,15 @@ class Listener(Base):
         return Http2() if self.tls is not None or carries_calls else None
 
     @property
-    def served(self) -> list[str] | None:
+    def served(self) -> Collection[str] | None:
         """The names of the routes that requests to this listener can reach. None means all routes."""
         if not self.is_http:
             return []
+        if self._served is not None:
+            return self._served
         if self.redirect_to_https is None:
             return self.routes
-        if self.tls is not None or self.trusted_proxies:
+        if not self.redirects_the_rest:
             return None  # requests over https are not redirected, and may use all routes
         return self.routes or []
 

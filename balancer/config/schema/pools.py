@@ -38,12 +38,12 @@ _STRATEGIES: dict[str, str] = {
     **{spelling: name for name in STRATEGY_NAMES for spelling in (name, name.replace("_", ""))},
     **dict.fromkeys(("least_conn", "leastconn", "least_connection", "least_request"), "least_connections"),
     # HAProxy's `roundrobin` respects weights. Without weights, both of our strategies take turns.
-    **dict.fromkeys(("roundrobin", "static_rr", "wrr", "weighted_round_robin"), "weighted"),
+    **dict.fromkeys(("roundrobin", "static_rr", "wrr", "weighted_round_robin", "weightedroundrobin"), "weighted"),
 }
 
 
 def _strategy(text: str) -> str:
-    if name := _STRATEGIES.get(text.lower().replace("-", "_")):
+    if name := _STRATEGIES.get(text.lower().replace("-", "_").replace(" ", "_")):
         return name
     hint = strategy_here(text) or did_you_mean(text, STRATEGY_NAMES)
     raise ValueError(f"{shown(text)} is not a strategy; {hint}")

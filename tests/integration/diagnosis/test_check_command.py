@@ -291,7 +291,7 @@ def test_the_schema_command_prints_a_json_schema() -> None:
 
 def test_an_unknown_value_in_a_header_is_an_error(tmp_path: Path) -> None:
     file = tmp_path / "f.yaml"
-    file.write_text(GOOD.replace("routes:", "hosts: {a: {headers: {response: {set: {X-A: '{cleint}'}}}}}\nroutes:", 1))
+    file.write_text(GOOD.replace("pools:", "hosts: {a: {headers: {response: {set: {X-A: '{cleint}'}}}}}\npools:", 1))
     run = balancer("check", file)
     assert run.returncode == 1
     assert "did you mean {client}?" in run.stdout

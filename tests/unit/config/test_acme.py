@@ -74,7 +74,7 @@ def test_all_settings_are_converted() -> None:
         ("{agree_to_terms: true, challenge: dns}", {}, ".challenge", "needs a dns_provider or a dns_program"),
         ("{agree_to_terms: true, dns_program: x}", {}, ".dns_program", "without challenge: dns"),
         ("{agree_to_terms: true, shared_secret_file: x}", {}, ".shared_secret_file", "without coordination"),
-        ("{agree_to_terms: true, domains: a.com}", {}, ".domains", "write hosts"),
+        ("{agree_to_terms: true, sans: a.com}", {}, ".sans", "write hosts"),
         ("{agree_to_terms: true, staging: true}", {}, ".staging", "write authority: letsencrypt-staging"),
         (
             "{agree_to_terms: true, challenge: tls}",

@@ -108,8 +108,8 @@ def test_a_file_that_is_not_a_mapping_is_refused(text: str) -> None:
 
 def test_the_error_of_a_missing_section_shows_an_example() -> None:
     found = problems("workers: 1")
-    assert [problem.path for problem in found] == ["listeners", "routes"]
-    assert 'listeners: {web: {bind: "0.0.0.0:8080"}}' in found[0].message
+    assert [problem.path for problem in found] == ["listeners"]
+    assert 'listeners: {web: {bind: "0.0.0.0:8080", pool: app}}' in found[0].message
 
 
 def test_the_error_for_a_missing_key_shows_an_example_value() -> None:
@@ -419,11 +419,11 @@ def test_any_invalid_input_gives_a_configuration_error(text: bytes) -> None:
 
 def test_the_rest_of_the_file_is_checked_if_the_name_of_a_section_is_misspelled() -> None:
     found = problems(MINIMAL.replace("listeners:", "listenrs:").replace("pool: app", "pool: ap"))
-    assert [problem.path for problem in found] == ["listenrs", "listeners", "routes[0].pool"]
+    assert [problem.path for problem in found] == ["listenrs", "routes[0].pool"]
     found = problems(MINIMAL.replace("pools:", "poools:"))
     assert [problem.path for problem in found] == ["poools"]
     text = MINIMAL.replace("routes:", "rotues:").replace('"127.0.0.1:8080"', '"127.0.0.1:8080", routes: [all]')
-    assert [problem.path for problem in problems(text)] == ["routes", "rotues"]
+    assert [problem.path for problem in problems(text)] == ["rotues"]
 
 
 def test_a_required_key_without_a_value_is_reported_once() -> None:

@@ -34,3 +34,8 @@ def test_a_mistake_in_the_member_is_the_only_reported_problem() -> None:
     with pytest.raises(ConfigError) as caught:
         load(MEMBER.replace("data_dir", "data_dri").encode(), "n1.yaml", {})
     assert all(problem.path.startswith("coordination") for problem in caught.value.problems)
+
+
+def test_a_member_may_bind_any_free_port() -> None:
+    text = b"coordination: {embedded: {name: a, members: {a: '127.0.0.1:1'}, bind: '127.0.0.1:0', data_dir: d}}"
+    assert load(text, "f.yaml", {}).config.coordination.embedded.peer.port == 0

@@ -9,7 +9,8 @@ PAGE = Path(__file__).parents[3] / "docs/reference/configuration.md"
 
 
 def test_every_row_has_its_four_cells() -> None:
-    rows = [line for line in reference().splitlines() if line.startswith("| `")]
+    keys, _, _ = reference().partition("## Other spellings")
+    rows = [line for line in keys.splitlines() if line.startswith("| `")]
     assert len(rows) > 80
     for row in rows:
         cells = row.replace("\\|", "").strip("|").split("|")

@@ -43,7 +43,7 @@ def problem(route: str, listener: str = "") -> Problem:
         ("deny: [/etc/denied]", "write the networks themselves", False),
         ("deny: off", "to let in every client, write allow: all", False),
         ("basic_auth: on", "is not a file with users", False),
-        ("basic_auth: {usersFile: a}", "write file", False),
+        ("basic_auth: {path: a}", "write file", False),
         ("htpasswd: users", "write basic_auth for passwords", False),
         ("oauth2: a", "write oidc for a provider of OpenID Connect, or forward_auth", False),
         ("allow: [10.0.0.0/8], deny: [192.0.2.1, 10.0.0.0/8]", "10.0.0.0/8 is also allowed in line 2", False),

@@ -56,7 +56,7 @@ def test_valid_settings_cause_no_problem(login: str) -> None:
         ("{pool: login, sign_in: '/x?a=$request_uri'}", "sign_in", "write `/x?a={target}`"),
         ("{pool: login, headers: {set: {Upgrade: a}}}", "headers.set.Upgrade", "the balancer alone sets it"),
         ("{pool: login, address: http://a}", "address", "write pool, and the path of the URL as path"),
-        ("{pool: login, authResponseHeaders: a}", "authResponseHeaders", "write copy_headers"),
+        ("{pool: login, authResponseHeadersRegex: a}", "authResponseHeadersRegex", "write copy_headers"),
     ],
 )
 def test_the_error_for_a_wrong_setting_shows_the_correct_setting(login: str, place: str, right: str) -> None:

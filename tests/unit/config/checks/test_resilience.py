@@ -84,7 +84,7 @@ def only(keys: str, backends: str = '"a:1"') -> Problem:
         ("{role: ''}", ".role", "1 to 64 printable characters"),
         (f"{{role: {'x' * 65}}}", ".role", "1 to 64 printable characters"),
         ("{port: 65536}", ".port", "out of range"),
-        ("{interval: 5}", ".interval", "write 5s"),
+        ("{interval: 61}", ".interval", "write 61s"),
         ("{interval: off}", ".interval", "cannot be off"),
         ("{timeout: 0s}", ".timeout", "could mean none or no limit"),
         ("{interval: 1s, timeout: 500}", ".timeout", "has no unit"),

@@ -110,9 +110,9 @@ def test_an_unknown_pool_for_connections_that_are_not_decrypted_is_reported() ->
     assert "there is no pool `bd`" in found.message
 
 
-def test_a_listener_for_http_still_needs_routes() -> None:
+def test_a_listener_for_http_needs_a_pool_or_routes() -> None:
     (found,) = [each for each in problems("") if not each.warning]
-    assert (found.path, found.message[:10]) == ("routes", "is missing")
+    assert (found.path, found.message[:10]) == ("listeners.tcp.pool", "is missing")
 
 
 @pytest.mark.parametrize(

@@ -68,7 +68,7 @@ def errors(route: str, listener: str = "", rest: str = "") -> list[str]:
         (jwt("headers: {X-User: sub, x_user: name}"), "same field as X-User"),
         (jwt("headers: {X-User: '{claim.sub}'}"), "write sub"),
         (jwt("from_header: Cookie"), "from_cookie"),
-        (jwt("jwks_uri: a"), "write keys_url"),
+        (jwt("remote_jwks: a"), "write keys_url"),
         (jwt() + ", basic_auth: users", "cannot carry both"),
         (oidc("domains: '*'"), 'require: {sub: "*"}'),
         (oidc("emails: '*@example.com'"), 'require: {sub: "*"}'),

@@ -46,7 +46,7 @@ def message(*, whole: str = "", listener: str = "", route: str = "", pool: str =
         ("route", "reverse_proxy", "Caddy's reverse_proxy is pool of a route here"),
         ("listener", "server_tokens", "nginx's server_tokens is not needed here: answers carry no version"),
         ("whole", "sub_filter", "this balancer has no changes to bodies"),
-        ("listener", "mode", "write tcp: POOL for TCP; without it, a listener serves HTTP"),  # only in this section
+        ("listener", "mode", "tcp: POOL for TCP, or udp: POOL"),  # only in this section
         ("route", "error_page", "did you mean error_pages?"),  # a key here that is nearly the same
     ],
 )
@@ -107,15 +107,15 @@ def test_the_error_for_a_key_at_the_wrong_place_shows_the_correct_place() -> Non
 
     rows = [
         ("route", "hosts", "write match.hosts of a route"),
-        *(("listener", key, "write bind") for key in ("port", "address", "host")),
+        *(("listener", key, "write bind") for key in ("ports", "interface", "ip")),
         *(("route", key, "write match.hosts") for key in ("domain", "host")),
         *(("route", key, "write match.path_prefix") for key in ("prefix", "path")),
-        *(("pool", key, "write strategy") for key in ("method", "algorithm")),
+        ("pool", "lb", "write strategy"),
         ("route", "namespace", "possible here: "),
         ("route", "strategy", "write strategy of a pool"),
         ("listener", "certificates", "write tls.certificates of a listener"),
         ("listener", "name", "the key above it is the name"),
-        ("listener", "pool", "write pool of a route; only a listener with tcp names its pool"),
+        ("listener", "backends", "write pool: NAME"),
         ("listener", "whitelist", "write allow"),
         ("listener", "alpn", "write http2: on or http2: off"),
         ("listener", "h2c", "write http2: on or http2: off"),
@@ -138,7 +138,7 @@ def test_the_error_for_a_key_at_the_wrong_place_shows_the_correct_place() -> Non
         ("route", "match: {scheme: https}", "redirect_to_https of a listener"),
         ("route", "match: {host_regex: a}", "hosts takes names and *.example.com"),
         ("pool", "timeouts: {read: 1s}", "timeouts.first_byte of a pool"),
-        ("listener", "http2: {maxConcurrentStreams: 250}", "write max_streams"),
+        ("listener", "http2: {streams: 250}", "write max_streams"),
         ("listener", "http2: {enabled: true}", "write http2: on or http2: off"),
         ("listener", "http2: h2c", "`h2c` is not possible; write on, off, or a mapping such as {max_streams: 50}"),
         ("whole", "log: {log_format: x}", "log.access of the file"),

@@ -39,8 +39,7 @@ def test_the_content_of_sections_indented_too_far_is_still_checked() -> None:
               app: {backends: ["127.0.0.1:9001"]}
         """
     assert [(line, path) for line, _, path, _ in found(text)] == [
-        (4, "listeners.web.routes"),
-        (5, "routes[0].timeout"),
+        (5, "listeners.web.routes[0].timeout"),
         (6, "listeners.web.pools"),
     ]
 

@@ -45,7 +45,7 @@ def test_a_habit_with_one_meaning_is_accepted(ours: str, habit: str) -> None:
         ("pool: app", "pools: {app: 9}", "each with a weight"),
         ("pools:", "log_level: debug\npools:", "write log: {level"),
         ("a:1", "$BLUE_HOST:1", "write ${BLUE_HOST}"),
-        ("hosts: a.test", "hosts: a.test, host: b.test", "unknown key `host`"),
+        ("hosts: a.test", "hosts: a.test, host: b.test", "are the same key"),
         ("certificates: [{cert: a.pem, key: a.key}]", "cert: a.pem", "key: site.key"),
         ("pools:", "admin: {bind: 9901}\npools:", "is only a port"),
     ],

@@ -1,0 +1,182 @@
+"""Usual forms of single sections that are more than another name for a key, such as `host` and `port` for an address.
+
+Each function edits the entries of one mapping, whose keys already have our spelling. A form without one clear meaning
+is reported here, or stays for the schema to report.
+"""
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from balancer.config.reading.key_aliases import folded, our_key
+from balancer.config.reading.yaml_nodes import Entries, Mapping, Node, Scalar, Sequence
+from balancer.config.schema.base import Base
+from balancer.config.schema.listeners import Certificate, Listener, ListenerTls
+from balancer.config.schema.pool_tls import PoolTls
+from balancer.config.schema.pools import Backend, Pool
+from balancer.config.schema.resilience import HealthCheck, Retry
+from balancer.config.schema.routes import Route
+from balancer.config.schema.scalars import NULLS, shown
+from balancer.config.schema.sticky import Sticky
+
+Report = Callable[[Scalar, str], None]
+"""Takes a key of the mapping, and what is wrong with it."""
+
+PROTOCOL_KEYS: Final = ("protocol", "mode", "type")
+_HOST_KEYS: Final = ("host", "hostname", "ip")
+_ONLY_PORT: Final = re.compile(r"(?:\*?:)?([0-9]{1,5})|\*?:(\$\{[^}]+\})")
+_IPV6: Final = re.compile(r"[0-9a-fA-F]*:[0-9a-fA-F]*:[0-9a-fA-F:.]*")
+_ENDS_IN_PORT: Final = re.compile(r"(?:^|:)[0-9]+/?$")
+_STATUS: Final = re.compile(r"[0-9]{3}")
+_NUMBER: Final = re.compile(r"[0-9]+(?:\.[0-9]+)?")
+_KEY_WITH_UNIT: Final = re.compile(r"(.+?)(ms|seconds|secs?)")
+_CHECK_TIMES: Final = ("interval", "fast_interval", "timeout")
+_SECONDS_MAX: Final = 60  # a larger number without a unit may well be milliseconds, as in HAProxy
+
+
+def spelled_twice(key: Scalar, other: Scalar) -> str:
+    return f"{shown(key.text)} and {shown(other.text)} in line {other.line} are the same key; remove one of the two"
+
+
+def _listener_address(entries: Entries, report: Report) -> None:
+    """A port alone means all addresses. This holds only for listeners: the admin API must not open by a habit."""
+    port = _find(entries, "port")
+    if _text(entries, port) and not _find(entries, "bind", *_HOST_KEYS):
+        key, value = entries[port]
+        entries["bind"] = key, Scalar(value.line, value.column, "0.0.0.0")
+    _join_address(entries, "bind", report)
+    if "bind" in entries:
+        key, value = entries["bind"]
+        entries["bind"] = key, _on_all_addresses(value)
+
+
+def _on_all_addresses(node: Node) -> Node:
+    if isinstance(node, Sequence):
+        return replace(node, items=[_on_all_addresses(item) for item in node.items])
+    if isinstance(node, Scalar) and (port := _ONLY_PORT.fullmatch(node.text)):
+        return replace(node, text=f"0.0.0.0:{port[1] or port[2]}")
+    return node
+
+
+def _backend_address(entries: Entries, report: Report) -> None:
+    _join_address(entries, "address", report)
+
+
+def _join_address(entries: Entries, target: str, report: Report) -> None:
+    if target not in entries and (host_key := _find(entries, *_HOST_KEYS)):
+        entries[target] = entries.pop(host_key)
+    port_name = _find(entries, "port")
+    host = _text(entries, target)
+    port = _text(entries, port_name)
+    if not port_name or target not in entries or not isinstance(entries[target][1], Scalar):
+        return
+    port_key, port_node = entries.pop(port_name)
+    if not host:
+        return  # `Source` reports the empty value
+    key, host_node = entries[target]
+    if _IPV6.fullmatch(host):
+        host = f"[{host}]"
+    if _ENDS_IN_PORT.search(host) or host.startswith(("unix:", "srv:")):
+        report(port_key, f"{shown(host)} is a whole address; remove `port`, or write only the host there")
+        return
+    is_port = port.isdecimal() and len(port) <= 5 and int(port) <= 65535
+    blamed = host_node if is_port else port_node
+    entries[target] = key, Scalar(blamed.line, blamed.column, f"{host}:{port}")
+
+
+def _listener_protocol(entries: Entries, report: Report) -> None:
+    name = _find(entries, *PROTOCOL_KEYS)
+    protocol = _text(entries, name).lower()
+    carried = _find(entries, "tcp", "udp")
+    if protocol in ("http", "https") and not carried:
+        key, _ = entries.pop(name)
+        if protocol == "https" and not _find(entries, "tls", "ssl"):
+            report(key, "https needs a certificate; add tls: {cert: site.pem, key: site.key}")
+    elif protocol in ("tcp", "udp") and not carried and "pool" in entries:
+        del entries[name]
+        entries[protocol] = entries.pop("pool")
+    elif carried and protocol == carried:
+        del entries[name]
+
+
+def _only_certificate(entries: Entries, _report: Report) -> None:
+    names = [name for name in entries if our_key(Certificate, name)]
+    if not names or "certificates" in entries:
+        return
+    key, _ = entries[names[0]]
+    certificate = Mapping(key.line, key.column, {name: entries.pop(name) for name in names})
+    entries["certificates"] = key, Sequence(key.line, key.column, [certificate])
+
+
+def _only_status(entries: Entries, _report: Report) -> None:
+    if _STATUS.fullmatch(_text(entries, "respond")):
+        key, status = entries["respond"]
+        entries["respond"] = key, Mapping(status.line, status.column, {"status": (key, status)})
+
+
+def _pool_protocol(entries: Entries, _report: Report) -> None:
+    if _text(entries, "protocol").lower() == "http":
+        _set_text(entries, "protocol", "http1")
+
+
+def _check_type(entries: Entries, _report: Report) -> None:
+    if "type" not in entries and _text(entries, "protocol").lower() in ("http", "tcp", "grpc"):
+        entries["type"] = entries.pop("protocol")
+
+
+def _check_times(entries: Entries, report: Report) -> None:
+    """Read `interval: 10` and `timeout_ms: 500`."""
+    for name, (key, _) in list(entries.items()):
+        number = _text(entries, name)
+        if not _NUMBER.fullmatch(number):
+            continue
+        if name in _CHECK_TIMES and 0 < float(number) <= _SECONDS_MAX:
+            _set_text(entries, name, f"{number}s")
+        parts = _KEY_WITH_UNIT.fullmatch(folded(name))
+        if parts is None or (ours := our_key(HealthCheck, parts[1]) or "") not in _CHECK_TIMES:
+            continue
+        entry = entries.pop(name)
+        if ours in entries:
+            report(key, spelled_twice(key, entries[ours][0]))
+            continue
+        entries[ours] = entry
+        unit = "ms" if parts[2] == "ms" else "s"
+        _set_text(entries, ours, number + unit)
+
+
+def _enabled(entries: Entries, _report: Report) -> None:
+    """These sections are on as soon as they are written."""
+    name = _find(entries, "enabled")
+    if _text(entries, name).lower() in ("true", "yes", "on"):
+        del entries[name]
+
+
+def _find(entries: Entries, *words: str) -> str:
+    """Return the first key that is one of `words` in any case, or ""."""
+    return next((name for name in entries if name.lower() in words), "")
+
+
+def _text(entries: Entries, name: str) -> str:
+    """Return the value of a key, or "" unless it has a single value."""
+    value = entries[name][1] if name and name in entries else None
+    return value.text if isinstance(value, Scalar) and value.text not in NULLS else ""
+
+
+def _set_text(entries: Entries, name: str, text: str) -> None:
+    key, value = entries[name]
+    entries[name] = key, Scalar(value.line, value.column, text)
+
+
+HABITS: Final[dict[type[Base], tuple[Callable[[Entries, Report], None], ...]]] = {
+    Listener: (_listener_address, _listener_protocol),
+    ListenerTls: (_enabled, _only_certificate),
+    Route: (_only_status,),
+    Pool: (_pool_protocol,),
+    Backend: (_backend_address,),
+    HealthCheck: (_enabled, _check_type, _check_times),
+    PoolTls: (_enabled,),
+    Sticky: (_enabled,),
+    Retry: (_enabled,),
+}
