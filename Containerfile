@@ -10,11 +10,13 @@ ARG BASE=docker.io/library/python:3.13-slim
 FROM $BASE AS build
 COPY . /src
 WORKDIR /src
+# With `--build-arg COMPILE=no`, the data path stays interpreted. The build is minutes shorter, which suits the demo.
+ARG COMPILE=required
 # The wheels of a release are already compiled and pinned.
 RUN set -- *.whl && \
     if [ ! -e "$1" ]; then \
         set -- . && \
-        export BALANCER_COMPILE=required && \
+        export BALANCER_COMPILE="$COMPILE" && \
         export PIP_CONSTRAINT=/src/.ci/constraints.txt PIP_BUILD_CONSTRAINT=/src/.ci/constraints.txt && \
         apt-get update && apt-get install -y --no-install-recommends gcc git libc6-dev; \
     fi && \

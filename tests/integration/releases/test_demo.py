@@ -1,7 +1,6 @@
 """`balancer demo` as a person uses it: it serves requests, prints commands to try, and leaves nothing behind."""
 
 import http.client
-import json
 import os
 import re
 import signal
@@ -15,7 +14,9 @@ from pathlib import Path
 
 import pytest
 
+from balancer.cli.running_daemon import find_admin
 from tests.support.daemons.daemon import wait_until
+from tests.support.daemons.printed_commands import shell
 
 END_SECONDS = 20.0
 
@@ -32,11 +33,11 @@ class Demo:
     """A running `balancer demo` and what it printed until it was ready."""
 
     def __init__(self, *options: str) -> None:
-        self._folder = tempfile.TemporaryDirectory(prefix="demo-")  # a demo that is killed cannot tidy up
+        self.folder = tempfile.TemporaryDirectory(prefix="demo-")  # a demo that is killed cannot tidy up
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115  (closed by `end`)
         self.process = subprocess.Popen(
             [sys.executable, "-m", "balancer", "demo", *options],
-            env={**os.environ, "TMPDIR": self._folder.name},
+            env={**os.environ, "TMPDIR": self.folder.name},
             stdout=subprocess.PIPE,
             stderr=self._errors,
             text=True,
@@ -65,7 +66,7 @@ class Demo:
         self.process.kill()
         self.process.communicate()
         wait_until(lambda: not any(map(is_alive, processes)), END_SECONDS)
-        self._folder.cleanup()
+        self.folder.cleanup()
         self._errors.close()
 
 
@@ -143,24 +144,49 @@ def test_the_printed_commands_work() -> None:
         )
         assert result.returncode == 0, result.stderr
         assert "red" in result.stdout
+        assert find_admin({}, os.geteuid(), [demo.folder.name]) == f"http://{demo.admin}", "--admin is optional"
 
 
-@pytest.mark.ci  # the demo takes 14 s for this
-def test_no_request_fails_while_a_backend_of_the_demo_dies_and_returns() -> None:
+@pytest.mark.ci
+@pytest.mark.real_part("curl", "unshare")
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give the demo a network of its own")
+def test_beyond_loopback_the_admin_address_needs_the_printed_token(tmp_path: Path) -> None:
+    with shell(tmp_path / "reader") as reader:
+        reader.expect("TMPDIR=$PWD balancer demo --host 0.0.0.0 > said &")
+        reader.expect("grep '^Ctrl-C' said")
+        reader.expect("curl -s 127.0.0.2:8080", "hello from ...")
+        reader.expect("curl -s 127.0.0.2:9901/api/v1/pools", "... token_required ...")
+        reader.expect("curl -f 127.0.0.1:9901/readyz")  # the health check of the image
+        *_, metrics, status = re.findall(r"^  (\S.*)", (reader.folder / "said").read_text(), re.MULTILINE)
+        reader.expect(metrics, "... balancer_requests_total ...")
+        reader.expect(status, "... blue ...")
+
+
+def counts(lines: list[str]) -> list[dict[str, int]]:
+    """The rows of the demo's table among `lines`."""
+    columns = ("red", "green", "blue", "waiting", "failed")
+    return [dict(zip(columns, map(int, line.split()), strict=True)) for line in lines if re.match(r" +\d", line)]
+
+
+@pytest.mark.ci
+@pytest.mark.timeout(180)  # a round takes 32 s
+def test_no_request_fails_while_backends_of_the_demo_hang_die_and_return() -> None:
     with running_demo("--port", "0", "--admin-port", "0") as demo:
-        assert lines_until(demo, "red is killed")[-2].split() == ["10", "10", "10", "0"], "the backends take turns"
-        assert re.match("`balancer status` shows: red: (ejected|half_open): ", lines_until(demo, "`balancer")[-1])
-        red, *others, failed = lines_until(demo, "red is started again")[-2].split()
-        assert (red, sum(map(int, others)), failed) == ("0", 30, "0")
-        *rows, end = lines_until(demo, "420 requests")
-        assert end.startswith("420 requests, 0 failed.")
-        assert int(rows[-1].split()[0]) > 0, "the backend is in use again"
+        assert lines_until(demo, "green hangs")[-2].split() == ["10", "10", "10", "0", "0"], "the backends take turns"
+        hang = lines_until(demo, "`balancer")
+        assert hang[-1].startswith("`balancer status` shows: green: unhealthy: ")
+        assert not any(row["green"] for row in counts(hang))
+        assert counts(hang)[0]["waiting"] > 0
+        assert counts(lines_until(demo, "red is killed"))[-1]["green"] > 0, "the backend is in use again"
+        state = lines_until(demo, "`balancer")[-1]
+        assert re.match("`balancer status` shows: red: (ejected|half_open|unhealthy): ", state)
+        row = counts(lines_until(demo, "red is started again"))[-1]
+        assert (row["red"], row["green"] + row["blue"]) == (0, 30)
+        *rows, end = lines_until(demo, "960 requests")
+        assert end.startswith("960 requests, 0 failed.")
+        assert counts(rows)[-1]["red"] > 0, "the backend is in use again"
         assert f"dashboard: http://{demo.admin}/" in demo.said
-
-        def requests() -> int:
-            return int(json.loads(get(demo.admin, "/api/v1/overview")[2])["last_minute"]["requests"])
-
-        assert wait_until(lambda: requests() > 420, END_SECONDS), "the traffic goes on"
+        assert lines_until(demo, "green hangs"), "the faults come again"
         assert demo.errors() == "", "a first look should meet no warning, not even as root"
 
 
@@ -182,6 +208,7 @@ def test_a_signal_ends_every_process_and_leaves_no_file(number: signal.Signals) 
 @pytest.mark.ci
 def test_no_process_outlives_a_demo_that_was_killed() -> None:
     with running_demo("--port", "0", "--admin-port", "0") as demo:
+        lines_until(demo, "green hangs")  # a frozen process must end, too
         processes = descendants(demo.process.pid)
         os.kill(demo.process.pid, signal.SIGKILL)
         assert wait_until(lambda: not any(map(is_alive, processes)), END_SECONDS), "a process outlived the demo"
