@@ -81,6 +81,15 @@ def _has_installed(folder: str) -> bool:
     return any(name.startswith("balancer-") and name.endswith(".dist-info") for name in names)
 
 
+def pid_namespace() -> str:
+    """Return a text that two processes share only if a process id means the same to both, or "" if /proc hides it."""
+    try:
+        with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as boot:
+            return f"{boot.read().strip()} {os.readlink('/proc/self/ns/pid')}"
+    except OSError:
+        return ""
+
+
 def collect_rarely() -> None:
     """Run the garbage collector only after every 50,000 allocations. The default in Python 3.11 is 700.
 

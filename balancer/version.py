@@ -27,7 +27,7 @@ COMMIT = "$Format:%ct %H %at$"
 """The commit's time, hash and author time. `git archive` and setup.py fill them in. In a clone, we ask git instead."""
 
 _ROOT = Path(__file__).resolve().parent.parent
-_BUILT = (".ci", "balancer", "bin", "config", "pyproject.toml", "setup.py")
+_BUILT = (".ci", "_balancer_command.py", "balancer", "config", "pyproject.toml", "setup.py")
 _PATIENCE = 10.0  # seconds for git, which normally needs milliseconds
 _HASH_DIGITS = 10
 _PREVIEW = "+gff1f140"  # the preview of 0.5.0 has no number of its own

@@ -6,6 +6,7 @@ from collections.abc import Callable
 import click
 import msgspec
 
+from balancer.cli.config_argument import config_argument
 from balancer.config.load import Loaded, nothing_further
 from balancer.daemon.loading.config_file import UnusableFileError, read_config
 from balancer.errors import ConfigError, Problem
@@ -67,12 +68,13 @@ def problems_of(path: str) -> tuple[list[Problem], list[str]]:
 
 
 @click.command()
-@click.argument("config")
+@config_argument
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object instead of lines.")
 def command(config: str, as_json: bool) -> None:
     """Check the configuration file CONFIG, and print every problem as FILE:LINE:COLUMN: PATH: message.
 
-    Exit status: 0 the file is good (warnings are allowed), 1 it has errors, 2 it cannot be read.
+    The default is ./balancer.yaml. Exit status: 0 the file is good (warnings are allowed), 1 it has errors, 2 it cannot
+    be read.
     """
     try:
         problems, notes = problems_of(config)

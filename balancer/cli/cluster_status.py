@@ -11,7 +11,7 @@ from rich.table import Table
 
 from balancer.cli.cluster_client import NOT_REACHED, REFUSED, in_words, with_client
 from balancer.cli.member_health import local_only, outdated, problems, unasked
-from balancer.cli.terminal import printable, table_console
+from balancer.cli.terminal import print_table, printable, table_console
 from balancer.client.coordination import Coordination
 from balancer.client.endpoints import LEARNER_REFUSES
 from balancer.client.errors import OutcomeUnknownError, RefusedError
@@ -243,15 +243,15 @@ def _role(one: ServerStatus) -> str:
 def _show(found: list[ServerStatus], names: Mapping[int, str], programs: Mapping[str, Program]) -> None:
     console = table_console()
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0))
-    table.add_column("endpoint", style="bold", overflow="fold")
+    table.add_column("endpoint", style="bold")
     for heading in ("member", "version", "role"):
-        table.add_column(heading, no_wrap=True)
+        table.add_column(heading)
     for heading in ("term", "index", "applied", "revision"):
-        table.add_column(heading, justify="right", no_wrap=True)
-    table.add_column("engine", no_wrap=True)
+        table.add_column(heading, justify="right")
+    table.add_column("engine")
     for one in found:
         table.add_row(escape(one.url), *_cells(one, names, programs))
-    console.print(table)
+    print_table(console, table)
     for one in found:
         troubles = [*one.status.errors] if one.status else []
         if one.error is not None:

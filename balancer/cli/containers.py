@@ -8,7 +8,7 @@ from rich.table import Table
 
 from balancer.admin.containers import ContainerList
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon
-from balancer.cli.terminal import printable, table_console
+from balancer.cli.terminal import print_table, printable, table_console
 
 _NONE = "no containers found: they need the label traefik.enable=true, unless `expose_all` is set in `containers`"
 
@@ -46,4 +46,4 @@ def command(daemon: RunningDaemon, as_json: bool) -> None:
         containers.add_row(escape(printable(container.name)), container.state)
     for table in (routers, containers):
         console.print()
-        console.print(table)
+        print_table(console, table)

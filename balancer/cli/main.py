@@ -18,6 +18,7 @@ class _Entry(NamedTuple):
 
 _COMMANDS = {
     "run": _Entry("run", "Run the daemon in the foreground."),
+    "stop": _Entry("stop", "Stop the running daemon gracefully, and wait for its end."),
     "check": _Entry("check", "Check a configuration file."),
     "reload": _Entry("reload", "Make the running daemon read its configuration again."),
     "upgrade": _Entry("upgrade", "Replace the running version by the installed one."),
@@ -41,13 +42,26 @@ _COMMANDS = {
 }
 _PORTABLE = ("check", "example", "schema")  # the modules of the other commands import parts that only Linux has
 _NEEDS_LINUX = "Needs Linux: use a container or WSL 2."
+_DEMO_IN_CONTAINER = (
+    "docker build -t balancer-demo --build-arg COMPILE=no -f Containerfile . && docker run --rm -it "
+    "-p 127.0.0.1:8080:8080 -p 127.0.0.1:9901:9901 balancer-demo demo --host 0.0.0.0"
+)
+_INSTEAD = {
+    "start": "Use `balancer run`, which stays in the foreground. For a service, see `balancer systemd-unit`.",
+    "restart": "Use `balancer reload` for a changed file, or `balancer upgrade` to replace all processes. Neither "
+    "drops a connection. For a full restart, use `balancer stop` and then `balancer run`.",
+    "validate": "Use `balancer check`.",
+}
 
 
 def _placeholder(name: str) -> click.Command:
     """Return the command that stands for `name` on other systems than Linux."""
 
     def refuse() -> None:
-        raise click.ClickException(f"`balancer {name}` needs Linux; run it in a container, or on Windows in WSL 2.")
+        message = f"`balancer {name}` needs Linux; run it in a container, or on Windows in WSL 2."
+        if name == "demo":
+            message += f" In a clone, this runs it in a container:\n{_DEMO_IN_CONTAINER}"
+        raise click.ClickException(message)
 
     settings = {"ignore_unknown_options": True, "allow_extra_args": True}
     return click.Command(name, settings, refuse, short_help=_NEEDS_LINUX, add_help_option=False)
@@ -95,6 +109,8 @@ class LazyGroup(click.Group):
         """For an unknown command, the error message suggests the command with the most similar name."""
         if args[0].endswith((".yaml", ".yml")):
             ctx.fail(f"No such command {args[0]!r}. Write: balancer run {args[0]}")
+        if args[0] in _INSTEAD:
+            ctx.fail(f"No such command {args[0]!r}. {_INSTEAD[args[0]]}")
         if args[0] not in _COMMANDS:
             from difflib import get_close_matches
 

@@ -11,15 +11,16 @@ from typing import TYPE_CHECKING
 import click
 
 from balancer import python_process
+from balancer.cli.config_argument import config_argument
 
 if TYPE_CHECKING:
     from balancer.daemon.cluster.early_member import EarlyMember
 
 
 @click.command()
-@click.argument("config")
+@config_argument
 def command(config: str) -> None:
-    """Run the balancer with the configuration file CONFIG, in the foreground.
+    """Run the balancer with the configuration file CONFIG, in the foreground. The default is ./balancer.yaml.
 
     When it serves, it prints a line `listening NAME URL` for each address, and `admin URL`. SIGTERM, SIGQUIT or Ctrl-C
     stops it in an orderly way, and a second signal stops it at once. SIGHUP reloads the configuration, SIGUSR1 opens

@@ -9,7 +9,7 @@ import msgspec
 from rich.table import Table
 from rich.text import Text
 
-from balancer.cli.terminal import printable, table_console
+from balancer.cli.terminal import print_table, printable, table_console
 from balancer.diagnosis.simulation.comparison import Comparison, Row
 from balancer.diagnosis.simulation.logged_scenario import LoggedBackend
 from balancer.diagnosis.simulation.result import Result
@@ -49,10 +49,10 @@ def as_object(comparison: Comparison, rows: Sequence[Row]) -> str:
 def print_comparison(comparison: Comparison, rows: Sequence[Row]) -> None:
     console = table_console()
     for table in (_times(rows), _shares(comparison, rows)):
-        console.print(table)
+        print_table(console, table)
         console.print()
     if any(row.result.limited_s for row in rows):
-        console.print(_overloads(rows))
+        print_table(console, _overloads(rows))
         console.print()
     indent = max(len(row.name) for row in rows) + 2
     width = max(min(PLOT_WIDTH, console.width - indent), PLOT_WIDTH_MIN)
@@ -67,9 +67,9 @@ def print_comparison(comparison: Comparison, rows: Sequence[Row]) -> None:
 
 def _table(first: str, headings: Sequence[str]) -> Table:
     table = Table(box=None, pad_edge=False)
-    table.add_column(first, overflow="fold")
+    table.add_column(first)
     for heading in headings:
-        table.add_column(heading, justify="right", overflow="fold")
+        table.add_column(heading, justify="right")
     return table
 
 

@@ -32,7 +32,7 @@ from balancer.admin.udp_listeners import UdpStatus
 from balancer.cli.build_summary import in_words
 from balancer.cli.pool_lines import failures, milliseconds, pool_lines, rate
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, daemon_options, with_daemon
-from balancer.cli.terminal import printable, table_console
+from balancer.cli.terminal import print_table, printable, table_console
 from balancer.clock import time_left, wall
 
 # The maximum number of rows per pool without --all. So a pool fills at most one or two screens.
@@ -140,7 +140,7 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
         console.print(f"\n[bold]cache[/]  {summary(known.cache)}", highlight=False, soft_wrap=True)
     if known.certificates and not pools:
         console.print()
-        console.print(_certificates(known.certificates if every else known.certificates[:_ROWS_MAX], wall()))
+        print_table(console, _certificates(known.certificates if every else known.certificates[:_ROWS_MAX], wall()))
 
 
 def _with_removed(known: _Answer) -> list[PoolStatus]:
@@ -166,7 +166,7 @@ def _show_pool(console: Console, pool: PoolStatus, troubled: Collection[object],
     if len(backends) > rows_max:
         backends.sort(key=lambda backend: (pool.name, backend.name) not in troubled)
     console.print()
-    console.print(_table(pool, backends[:rows_max], narrow=console.width < _WIDTH_FULL))
+    print_table(console, _table(pool, backends[:rows_max], narrow=console.width < _WIDTH_FULL))
     if pool.last_minute is not None:
         queued = f"; {pool.queued:,} in the queue now" if pool.queued else ""
         console.print(f"  clients: {_clients(pool.last_minute)}{queued}", highlight=False, soft_wrap=True)
@@ -236,15 +236,15 @@ def _table(pool: PoolStatus, backends: Sequence[BackendStatus], *, narrow: bool)
         pad_edge=False,
         padding=(0, 1 if narrow else 2, 0, 0),
     )
-    table.add_column("backend", style="bold", min_width=15, overflow="fold")
+    table.add_column("backend", style="bold", min_width=15)
     with_address = not narrow and any(backend.name != backend.address for backend in pool.backends)
     if with_address:
-        table.add_column("address", min_width=15, overflow="fold")
-    table.add_column("state", no_wrap=True)
+        table.add_column("address", min_width=15)
+    table.add_column("state")
     with_share = any(backend.share < 1 for backend in pool.backends)
     columns = [name for name in _COLUMNS if (name != "share" or with_share) and not (narrow and name in _ONLY_WIDE)]
     for heading in columns:
-        table.add_column(heading, justify="right", no_wrap=True)
+        table.add_column(heading, justify="right")
     for backend in backends:
         names = [escape(backend.name), escape(backend.address)] if with_address else [escape(backend.name)]
         cells = _cells(backend)
@@ -263,7 +263,7 @@ def _certificates(certificates: Sequence[CertificateStatus], now: float) -> Tabl
         title="[bold]automatic certificates[/]", title_justify="left", title_style="", box=None, pad_edge=False
     )
     for heading in ("host", "ends in", "next order", "last error"):
-        table.add_column(heading, justify="right" if heading == "ends in" else "left", overflow="fold")
+        table.add_column(heading, justify="right" if heading == "ends in" else "left")
     for one in certificates:
         left = "[red]none[/]"
         if one.expires is not None:

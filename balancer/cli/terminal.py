@@ -1,8 +1,10 @@
 """Output for people: the console for tables, and the removal of control characters from texts."""
 
+from copy import copy
 from typing import Final
 
 from rich.console import Console
+from rich.table import Column, Table
 
 # The maximum width of tables in a file or a pipe. Lines can be shorter, because they have no spaces at their end.
 WIDTH_PIPED: Final = 250
@@ -11,6 +13,48 @@ WIDTH_PIPED: Final = 250
 def table_console() -> Console:
     console = Console()
     return console if console.is_terminal else Console(width=WIDTH_PIPED)
+
+
+def print_table(console: Console, table: Table) -> None:
+    """Cut no cell. Columns that do not fit into the terminal continue below, beside a copy of the first column."""
+    groups = _column_groups(console, table) if console.is_terminal else [table.columns]
+    for columns in groups:
+        part = copy(table)
+        part.columns = []
+        part.rows = []
+        for column in columns:
+            part.add_column(
+                column.header, style=column.style, justify=column.justify, min_width=column.min_width, overflow="fold"
+            )
+        for row in zip(*(column.cells for column in columns), strict=True):
+            part.add_row(*row)
+        if columns is not groups[0]:
+            part.title = None
+            console.print()
+        if columns is not groups[-1]:
+            part.caption = None
+        console.print(part)
+
+
+def _column_groups(console: Console, table: Table) -> list[list[Column]]:
+    _, right, _, left = table.padding
+
+    def width(column: Column) -> int:
+        widest = max(console.measure(cell).maximum for cell in (column.header, *column.cells))
+        return max(widest, column.min_width or 0) + left + right
+
+    first, *others = table.columns
+    room = console.width - min(width(first), console.width // 2)  # a very long name is folded
+    groups = [[first]]
+    used = 0
+    for column in others:
+        needed = width(column)
+        if used and used + needed > room:
+            groups.append([first])
+            used = 0
+        groups[-1].append(column)
+        used += needed
+    return groups
 
 
 def printable(text: str) -> str:

@@ -45,7 +45,9 @@ def test_the_command_runs_in_a_deleted_folder(tmp_path: Path, monkeypatch: pytes
     (tmp_path / "deleted").mkdir()
     monkeypatch.chdir(tmp_path / "deleted")
     (tmp_path / "deleted").rmdir()
-    command = [sys.executable, str(PACKAGE.parent / "bin" / "balancer"), "status", "--help"]
+    script = tmp_path / "script"
+    script.write_text("from _balancer_command import main\nmain()\n")
+    command = [sys.executable, str(script), "status", "--help"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stderr) == (0, "")
 

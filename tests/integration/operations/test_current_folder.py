@@ -27,7 +27,8 @@ def trap_names() -> set[str]:
     loaded = subprocess.run([sys.executable, "-c", STARTED], capture_output=True, text=True, check=True).stdout.split()
     installed = {path.name.partition(".")[0] for folder in site_folders() for path in folder.iterdir()}
     names = {*sys.stdlib_module_names, *installed, "sitecustomize", "usercustomize", "config", "tests"}
-    return {name for name in names if name.isidentifier()} - {*loaded, "balancer", "sitecustomize", "usercustomize"}
+    ours = ("balancer", "_balancer_command")
+    return {name for name in names if name.isidentifier()} - {*loaded, *ours, "sitecustomize", "usercustomize"}
 
 
 def site_folders() -> list[Path]:
@@ -47,13 +48,14 @@ def lay_traps(folder: Path, names: set[str]) -> Path:
 @pytest.fixture(scope="module")
 def clone(project: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A clone with an editable installation in .venv. In its search path, the root comes before the libraries."""
-    root = tmp_path_factory.mktemp("clone")
+    root = tmp_path_factory.mktemp("clone") / "My Projects"
     shutil.copytree(project / "balancer", root / "balancer")
-    shutil.copytree(project / "bin", root / "bin")
+    shutil.copy(project / "_balancer_command.py", root)
     shutil.copy(project / "pyproject.toml", root)
     venv.create(root / ".venv", symlinks=True)
     [site_folder] = (root / ".venv").glob("lib/python*/site-packages")
     (site_folder / "editable.pth").write_text("\n".join(map(str, [root, *site_folders()])) + "\n")
+    (root / ".venv/bin/balancer").write_text("from _balancer_command import main\nmain()\n")
     return root
 
 
@@ -115,7 +117,7 @@ def test_a_command_imports_nothing_from_the_folder_in_which_it_is_started(clone:
     folder = tmp_path / "here"
     folder.mkdir()
     sprung = lay_traps(folder, {*trap_names(), "balancer"})
-    run_and_reload([str(clone / ".venv/bin/python"), str(clone / "bin/balancer")], folder, tmp_path)
+    run_and_reload([str(clone / ".venv/bin/python"), str(clone / ".venv/bin/balancer")], folder, tmp_path)
     assert not sprung.exists(), sprung.read_text()
 
 

@@ -34,6 +34,7 @@ def test_no_command_ends_in_a_traceback(project: Path) -> None:
         "check config/production.yaml": (0, "are not checked"),
         "check README.md": (1, "error"),
         "run a.yaml": (1, "needs Linux; run it in a container, or on Windows in WSL 2"),
+        "demo": (1, "docker run"),
         "cluster status --json": (1, "needs Linux"),
     }
     command = [sys.executable, "-c", PROGRAM, *expected]

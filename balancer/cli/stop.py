@@ -1,0 +1,78 @@
+"""`balancer stop`: shut the daemon down gracefully, and wait for its end.
+
+The admin API only names the process. The command sends a signal, so the kernel decides who may stop the daemon.
+"""
+
+import os
+import signal
+import time
+from http import HTTPStatus
+from itertools import pairwise
+from pathlib import Path
+
+import click
+import msgspec
+
+from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon
+from balancer.python_process import pid_namespace
+
+_MARGIN = 30.0  # seconds beyond the daemon's own limit, for a busy machine
+_POLL_INTERVAL = 0.05
+
+
+class _Process(msgspec.Struct):
+    pid: int
+    namespace: str
+    stopping: bool
+    stop_seconds: float
+
+
+@click.command("stop")
+@with_daemon
+def command(daemon: RunningDaemon) -> None:
+    """Stop the running daemon gracefully, and wait until it has ended. It finishes its requests first.
+
+    The command sends SIGTERM, so run it on the daemon's machine, as root or as the user who started the daemon. Exit
+    status: 0 it has ended, 1 it cannot be stopped from here or has not ended in time, 2 no daemon reached.
+    """
+    process = _local_process(daemon)
+    if not process.stopping:  # a second signal would cut the remaining requests
+        _terminate(process.pid)
+    click.echo(f"process {process.pid} is finishing its requests")
+    deadline = time.monotonic() + process.stop_seconds + _MARGIN
+    while _is_daemon(process.pid):
+        if time.monotonic() > deadline:
+            raise RefusedError(f"it has not ended within its grace times; `kill {process.pid}` ends it at once")
+        time.sleep(_POLL_INTERVAL)
+    click.echo("stopped")
+
+
+def _local_process(daemon: RunningDaemon) -> _Process:
+    answer = daemon.ask("/api/v1/process", good=(HTTPStatus.OK, HTTPStatus.NOT_FOUND))
+    if answer.status == HTTPStatus.NOT_FOUND:
+        raise RefusedError(f"{daemon.url} does not name its process; if it is an older version, send it SIGTERM")
+    process = daemon.decoded(answer, _Process)
+    if not process.namespace or process.namespace != pid_namespace():
+        raise RefusedError(f"the daemon at {daemon.url} runs on another machine or in a container; stop it there")
+    # Any local user could answer at the admin address, and must not make root end another program.
+    if not _is_daemon(process.pid):
+        raise RefusedError(f"{daemon.url} names process {process.pid}, but this user sees no `balancer run` there")
+    return process
+
+
+def _terminate(pid: int) -> None:
+    try:
+        os.kill(pid, signal.SIGTERM)
+    except ProcessLookupError:
+        return  # it has just ended
+    except PermissionError:
+        raise RefusedError(f"process {pid} belongs to another user; run this command as that user or as root") from None
+
+
+def _is_daemon(pid: int) -> bool:
+    """A process that has ended has no command line, even before its parent reaps it."""
+    try:
+        words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+    except OSError:
+        return False
+    return any(b"balancer" in program and word == b"run" for program, word in pairwise(words))
