@@ -325,7 +325,8 @@ def _routes_of_listeners(file: File, source: Source) -> Iterator[Problem]:
 
 
 def _listener_routes(routes: list[str], order: dict[str, int], place: Path, source: Source) -> Iterator[Problem]:
-    if not routes and not source.damaged(place):
+    has_pool = source.given((*place[:-1], "pool"))
+    if not routes and not has_pool and not source.damaged(place):
         yield source.problem(place, "is empty, so every request would get 404; remove the key to serve every route")
     seen: set[str] = set()
     last = -1

@@ -336,7 +336,9 @@ IN_SECTION = {
         **_ACCESS,
         **dict.fromkeys(("port", "ports", "ip", "interface"), 'write bind, such as bind: "0.0.0.0:8080"'),
         **dict.fromkeys(("domain", "domains", "host", "hosts", "hostname"), "write match.hosts of a route"),
-        **dict.fromkeys(("cert", "key", "certificate", "https"), "write tls.certificates of a listener"),
+        **dict.fromkeys(
+            ("cert", "key", "cert_file", "key_file", "certificate", "https"), "write tls.certificates of a listener"
+        ),
         **dict.fromkeys(
             ("pools", "backends", "servers"),
             "write pool: NAME, and list the backends in this pool, below `pools` of the file",

@@ -92,7 +92,8 @@ def _listener_protocol(entries: Entries, report: Report) -> None:
     carried = _find(entries, "tcp", "udp")
     if protocol in ("http", "https") and not carried:
         key, _ = entries.pop(name)
-        if protocol == "https" and not _find(entries, "tls", "ssl"):
+        is_misplaced = any(our_key(Certificate, word) for word in entries)  # the schema reports these, and `ssl`
+        if protocol == "https" and not _find(entries, "tls", "ssl") and not is_misplaced:
             report(key, "https needs a certificate; add tls: {cert: site.pem, key: site.key}")
     elif protocol in ("tcp", "udp") and not carried and "pool" in entries:
         del entries[name]

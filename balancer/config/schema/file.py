@@ -265,6 +265,11 @@ INSTEAD = {
     ("pools", "*", "backends_from", "dns"): "write srv:NAME as the address of a backend, for SRV records",
     ("log_level",): "write log: {level: info}",
     ("loglevel",): "write log: {level: info}",
+    ("version",): "the file has no version; remove it",
+    ("backends",): 'they belong to a pool; write such as pools: {app: {backends: ["127.0.0.1:9001"]}}',
+    ("admin", "port"): 'write bind, such as bind: "127.0.0.1:9901"',
+    ("pools", "*", "health_check", "http"): "write its keys, such as path, directly in health_check",
+    ("pools", "*", "health_check", "tcp"): "write type: tcp",
     ("tracing", "endpoint"): "write collector",
 }
 

@@ -40,6 +40,7 @@ def test_the_pool_comes_last_and_only_at_its_own_listener() -> None:
     routes = "[{name: x, match: {path: /x}, respond: 403}, {name: a-default, match: {path: /y}, respond: 200}]"
     expected = {"a": ("x", "a-default", "a-default-2"), "b": ("x", "b-default"), "c": ("x", "a-default")}
     assert served(listeners=listeners, routes=routes) == expected
+    assert served(listeners=listeners.replace("[x]", "[]"), routes=routes)["b"] == ("b-default",)
 
 
 def test_the_pool_is_no_exception_to_a_redirect_to_https() -> None:
@@ -123,6 +124,8 @@ def test_no_alias_has_two_meanings() -> None:
         ("listeners", "[{port: 80, host: , pool: app}]", "has no value"),
         ("listeners", "[{port: , host: 127.0.0.1, pool: app}]", "has no port"),
         ("listeners", "[{port: 443, protocol: https, pool: app}]", "https needs a certificate"),
+        ("listeners", "[{port: 443, protocol: https, cert: a, pool: app}]", "write tls.certificates"),
+        ("admin", "{port: 1}", "write bind"),
         ("listeners", "[{port: 80, protocol: tcp}]", "tcp: POOL"),
         ("listeners", "[{port: 80, tcp: app, pool: app}]", "is for HTTP"),
         ("listeners", "[{port: 80, udp: app, pool: app}]", "is for HTTP"),
