@@ -174,17 +174,20 @@ class Claim:
         self.token = holder.create_revision  # the request was sent twice
         return None
 
-    async def wait(self, on_wait: Callable[[KeyValue], None]) -> None:
-        """Wait for our turn, even if the cluster does not answer. `on_wait` gets the key directly before ours."""
+    async def wait(self, on_wait: Callable[[KeyValue], None], is_first: Callable[[int], bool]) -> None:
+        """Wait for our turn, even if the cluster does not answer. `on_wait` gets the key directly before ours.
+
+        `is_first` gets our token, and says whether no waiter of this client and kind stands before us.
+        """
         self._lease.is_waiting = True
         while not self._ahead.has_room():
             on_wait(self._ahead.nearest)
-            await self._follow_deletions(on_wait)
+            await self._follow_deletions(on_wait, is_first)
             if self._is_partial or self._is_deleted or not self._ahead.has_room():
                 await self._read_until_answered()
         await self._lease.end_wait()
 
-    async def _follow_deletions(self, on_wait: Callable[[KeyValue], None]) -> None:
+    async def _follow_deletions(self, on_wait: Callable[[KeyValue], None], is_first: Callable[[int], bool]) -> None:
         """Return when the known keys leave room, when our key is deleted, or when the watch has failed."""
 
         def on_deleted(keys: list[bytes]) -> bool:
@@ -199,17 +202,19 @@ class Claim:
         has_one_blocker = self._is_partial and self._limit == 1
         watched = (self._ahead.nearest.key, b"") if has_one_blocker else prefix_range(self._prefix)
         with self._context.deletions.follow(watched, self._revision, on_deleted) as ended:
-            checking = self._context.background.task(self._check_watch(watched), f"waiting {self.key!r}")
+            checking = self._context.background.task(self._check_watch(watched, is_first), f"waiting {self.key!r}")
             checking.add_done_callback(lambda _: ended.set())  # after a refusal, the next read reports it
             try:
                 await ended.wait()
             finally:
                 checking.cancel()
 
-    async def _check_watch(self, watched: KeyRange) -> None:
-        """Close the watch once it has missed a deletion."""
+    async def _check_watch(self, watched: KeyRange, is_first: Callable[[int], bool]) -> None:
+        """Close the watch once it has missed a deletion. Only the first waiter asks, because its turn comes first."""
         while True:
             await asyncio.sleep(_CHECK_EVERY)
+            if not is_first(self.token):
+                continue
             async with self._context.background.waiter_checks:
                 if await self._has_missed_deletion():
                     self._context.deletions.close(watched)

@@ -1,13 +1,14 @@
 """The asyncio client. It joins the parts of this package."""
 
+import asyncio
 import socket
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from functools import partial
 from random import Random, SystemRandom
 from typing import Self
 
-from balancer.client.acquire import timeout_for
+from balancer.client.acquire import owner_id, timeout_for
 from balancer.client.addresses import urls_of
 from balancer.client.background import LAST_TRY, Background
 from balancer.client.backup import Backups
@@ -15,7 +16,6 @@ from balancer.client.calls import Calls
 from balancer.client.claim import Name
 from balancer.client.election import Election
 from balancer.client.endpoints import Endpoints
-from balancer.client.grant import CLIENT_CLOSED, abandon_grants
 from balancer.client.holder import SHARED
 from balancer.client.kv import Keys, Text, prefix_range, to_bytes
 from balancer.client.lease import Context, Lease
@@ -23,6 +23,7 @@ from balancer.client.lock import Lock
 from balancer.client.login import Login
 from balancer.client.members import Members
 from balancer.client.registration import Registration
+from balancer.client.shutdown import announce_close, wait_for_blocks
 from balancer.client.tls import Tls
 from balancer.client.users import Users
 from balancer.client.watch import IDLE, Watch, create_request
@@ -95,15 +96,23 @@ class Coordination(Keys, Members, Backups, Users):
         await self.close()
 
     async def close(self, grace: float | None = None) -> None:
-        """Close the client, and release its locks as lost. What is left after `grace` seconds ends with its TTL.
+        """Close the client, and mark its locks as lost. Each stays taken until its holder is done, or for its TTL.
 
-        By default, `grace` is the `timeout` of the client, but at most 0.25 s if the last request got no answer.
+        What the calling task has taken with `acquire` is released at once. The call takes at most `grace` seconds. By
+        default, it waits a second for the blocks of other tasks, and the client's `timeout` for the cluster (0.25 s if
+        the last request got no answer).
         """
-        abandon_grants(self._context, CLIENT_CLOSED)
+        closer = owner_id(asyncio.current_task())
+        await self._close(grace, closer, finished=closer)
+
+    async def _close(self, grace: float | None, closer: Hashable, *, finished: Hashable) -> None:
+        until = asyncio.get_running_loop().time() + (LAST_TRY if grace is None else grace)
+        announce_close(self._context, finished)
         try:
             await self._background.close(self._endpoints.patience if grace is None else grace)
         finally:
             self._endpoints.close()
+        await wait_for_blocks(self._context, closer, until)
 
     async def flush(self) -> None:
         """Wait up to a second until failed or cancelled acquisitions have left their queues."""
@@ -127,6 +136,7 @@ class Coordination(Keys, Members, Backups, Users):
         delay: float = 0.0,
         shared: bool = False,
         blocking: bool = True,
+        thread_local: bool = True,
     ) -> Lock:
         """Create a lock: `async with client.lock("deploy", ttl=10) as grant`.
 
@@ -135,18 +145,28 @@ class Coordination(Keys, Members, Backups, Users):
         For `delay`, see the class `Lock`.
 
         With `shared`, this is the read side of a read/write lock: readers exclude only holders without `shared`.
+        With `thread_local=False`, a grant of `acquire` belongs to no thread or task, and any may call `release`.
         """
         lease = Lease(self._context, ttl, margin)
         timeout = timeout_for(blocking, timeout)
-        return Lock(self._context, name, lease, timeout=timeout, delay=delay, limit=SHARED if shared else 1)
+        limit = SHARED if shared else 1
+        return Lock(self._context, name, lease, timeout=timeout, delay=delay, limit=limit, thread_local=thread_local)
 
     def semaphore(
-        self, name: Name, limit: int, *, ttl: float = 10.0, timeout: float | None = None, margin: float | None = None
+        self,
+        name: Name,
+        limit: int,
+        *,
+        ttl: float = 10.0,
+        timeout: float | None = None,
+        margin: float | None = None,
+        thread_local: bool = True,
     ) -> Lock:
         """Create a lock with up to `limit` holders: `async with client.semaphore("exports", 3) as grant`."""
         if not isinstance(limit, int) or not 1 <= limit < 2**63:
             raise ValueError(f"the limit of a semaphore is a whole number of at least 1, not {limit!r}")
-        return Lock(self._context, name, Lease(self._context, ttl, margin), timeout=timeout, limit=limit)
+        lease = Lease(self._context, ttl, margin)
+        return Lock(self._context, name, lease, timeout=timeout, limit=limit, thread_local=thread_local)
 
     def election(self, name: Name) -> Election:
         """Create an election, with the methods run, campaign, leader and observe."""

@@ -7,12 +7,14 @@ from typing import Self, TypeVar
 
 from balancer.client.acquire import Acquisition
 from balancer.client.claim import Claim, Name, oldest, queue_name
+from balancer.client.contender import Contender, Terms
 from balancer.client.errors import ClosedError, CompactedError, CoordinationError, NotReachedError
 from balancer.client.grant import Grant
 from balancer.client.holder import own_identity, printable
 from balancer.client.kv import RANGE, Text, get_prefix, put, to_bytes
 from balancer.client.lease import Context, Lease
 from balancer.client.retries import Retries, is_transient, log
+from balancer.client.shutdown import CLIENT_CLOSED, Caller
 from balancer.client.watch import Watch, create_request
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse
 
@@ -34,8 +36,6 @@ class Leadership(Grant):
 class Campaign(Acquisition[Leadership]):
     """An acquisition of a leadership: `async with election.campaign("node-1") as leadership: ...`."""
 
-    _KIND = "leadership"
-
     def __init__(
         self,
         context: Context,
@@ -45,9 +45,21 @@ class Campaign(Acquisition[Leadership]):
         *,
         timeout: float | None = None,
         rejoin: bool = True,
+        thread_local: bool = True,
     ) -> None:
-        super().__init__(context, name, lease, timeout=timeout, rejoin=rejoin)
+        super().__init__(context, name, lease, timeout=timeout, rejoin=rejoin, thread_local=thread_local)
         self._known_by = to_bytes(value)
+
+    def _new_contender(self, caller: Caller) -> Contender[Leadership]:
+        return _Candidate(self._terms, caller, self._known_by)
+
+
+class _Candidate(Contender[Leadership]):
+    _KIND = "leadership"
+
+    def __init__(self, terms: Terms, caller: Caller, value: bytes) -> None:
+        super().__init__(terms, caller)
+        self._known_by = value
 
     def _value(self) -> bytes:
         return self._known_by
@@ -65,8 +77,10 @@ class Candidacy:
         """Seconds to wait before the next attempt."""
         self._subject = f"the candidate for {printable(name)}"
         self._retries = Retries(self._subject)
+        self._leadership: Leadership | None = None
 
-    def elected(self) -> None:
+    def elected(self, leadership: Leadership) -> None:
+        self._leadership = leadership
         self._retries.succeeded()
 
     @contextmanager
@@ -78,6 +92,8 @@ class Candidacy:
             raise
         except Exception as error:
             if cause := _transient_cause(error):
+                if self._leadership is not None and self._leadership.why == CLIENT_CLOSED:
+                    raise ClosedError from None
                 self.pause = self._retries.failed(cause)
                 return
             log.warning("%s gives up: %r", self._subject, error)  # the exception of a task may never be read
@@ -98,6 +114,9 @@ class Election:
         self._context = context
         self.name = queue_name(name)
 
+    def __repr__(self) -> str:
+        return f"<Election {printable(self.name)!r}>"
+
     def campaign(
         self,
         value: Text,
@@ -106,6 +125,7 @@ class Election:
         timeout: float | None = None,
         margin: float | None = None,
         rejoin: bool = True,
+        thread_local: bool = True,
     ) -> Campaign:
         """Become a candidate with the given value. The block begins when this client leads.
 
@@ -114,7 +134,9 @@ class Election:
         `rejoin=False`, it gets LeaseLostError instead.
         """
         lease = Lease(self._context, ttl, margin)
-        return Campaign(self._context, self.name, lease, value, timeout=timeout, rejoin=rejoin)
+        return Campaign(
+            self._context, self.name, lease, value, timeout=timeout, rejoin=rejoin, thread_local=thread_local
+        )
 
     async def run(
         self,
@@ -134,7 +156,7 @@ class Election:
             with candidacy.attempt():
                 campaign = self.campaign(candidacy.value, ttl=ttl, margin=margin)
                 async with campaign as leadership, leadership.while_held():
-                    candidacy.elected()
+                    candidacy.elected(leadership)
                     return await function(leadership)
             await asyncio.sleep(candidacy.pause)
 

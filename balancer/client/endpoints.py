@@ -6,6 +6,7 @@ same rule ("write at most once": learning/api_guarantees.md, client/v3/retry.go)
 """
 
 import asyncio
+import copy
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -224,7 +225,7 @@ class Endpoints:
         """Call `send`, and again for the next member after each `delay`. `copies` were sent before."""
         silent = self.current
 
-        def copy() -> Request | None:
+        def send_copy() -> Request | None:
             others = sum(server.addresses for server in self.servers) - 1
             if copies >= min(others, _COPIES_MAX):
                 return None
@@ -234,7 +235,7 @@ class Endpoints:
                 silent.avoid_last_address()
             return self._hedge(send, delay, change=change, copies=copies + 1)
 
-        return await Hedge(copy).run(send(), delay)
+        return await Hedge(send_copy).run(send(), delay)
 
     def _prefer(self, server: Server) -> None:
         """Ask `server` first from now on, because it has answered."""
@@ -353,6 +354,14 @@ class Endpoints:
         self._closed = True
         for server in (*self.servers, *self._retired):
             server.close()
+
+    def reopened(self) -> "Endpoints":
+        """Return an open copy with connections of its own, for a release that follows `close`."""
+        other = copy.copy(self)
+        other.servers = [copy.copy(server) for server in self.servers]
+        other._retired = []
+        other._closed = False
+        return other
 
     def _share(self, until: float, *, repeatable: bool) -> float:
         """Return the seconds for one attempt: the remaining time, or half of that time if another attempt is

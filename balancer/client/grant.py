@@ -7,22 +7,18 @@ from functools import partial
 
 from balancer.client.background import LAST_TRY, Cleanup
 from balancer.client.errors import CoordinationError, LeaseLostError, LockLostError, RefusedError
+from balancer.client.holder import printable
 from balancer.client.kv import TXN, comparison, created_at, delete, prefix_range, transaction
 from balancer.client.lease import Context, Lease
-from balancer.client.program_end import at_program_end, hook_child_exit
+from balancer.client.shutdown import CLIENT_CLOSED, release_after_close, untrack
 from balancer.cluster.store.requests import Compare, PutRequest
 from balancer.cluster.store.responses import TxnResponse
-
-PROGRAM_ENDS = "the program ends"
-CLIENT_CLOSED = "its client was closed"
 
 # The holder of a lock begins to watch its own key only after this many seconds, because most locks are released
 # earlier. A watch that begins late still gets all changes.
 _WATCH_AFTER = 0.1
 _TURNS_PER_TTL = 20  # an event loop with fewer turns has no time to open a watch between two renewals
 _CHECK_EVERY = 5.0  # seconds between two reads of a key that has no watch
-
-_unreleased: dict[Lease, Context] = {}  # the holders and waiters of all clients and event loops
 
 
 class Grant:
@@ -37,17 +33,38 @@ class Grant:
     again. Code that blocks the event loop must check `held` before each action, because `held` reads the clock.
 
     `reusable` means that no late request can create `key` again, so that another lock may use the lease afterwards.
+    `release` deletes `bound_keys` together with `key`.
     """
 
-    def __init__(self, context: Context, lease: Lease, key: bytes, token: int, *, reusable: bool = False) -> None:
+    def __init__(
+        self,
+        context: Context,
+        lease: Lease,
+        key: bytes,
+        token: int,
+        *,
+        reusable: bool = False,
+        bound_keys: tuple[bytes, ...] = (),
+    ) -> None:
         self.key = key
         self.token = token
         self.given_up = False
+        self.on_release: Callable[[], None] | None = None  # lets the lock object forget this grant
+        self._bound_keys = bound_keys
         self._context = context
         self._lease = lease
         self._reusable = reusable
         self._unanswered_changes = context.calls.endpoints.unanswered_changes
-        self._watching = context.background.task(self._watch(), f"holding {key!r}")
+        self._watching: asyncio.Task[None] | None = None
+
+    def __repr__(self) -> str:
+        if self.held:
+            state = "held"
+        elif self.why:
+            state = f"lost: {self.why}"
+        else:
+            state = "inherited" if self.inherited else "released"
+        return f"<{type(self).__name__} {printable(self.key)!r} token={self.token} {state}>"
 
     @property
     def guard(self) -> Compare:
@@ -103,6 +120,19 @@ class Grant:
     def loss(self) -> LockLostError:
         return LockLostError(f"{self.key.decode('utf-8', 'replace')} was lost: {self.why or 'it was given up'}")
 
+    def watch_key(self) -> None:
+        self._watching = self._context.background.task(self._watch(), f"holding {self.key!r}")
+
+    async def release(self) -> None:
+        """End this grant, from any task. Raises LockLostError if it was lost. Further calls do nothing."""
+        self._report_release()
+        if self.given_up or self.inherited:
+            return
+        was_held = self.held
+        await self.give_up(*self._bound_keys)
+        if self.why or not was_held:
+            raise self.loss()
+
     async def give_up(self, *also: bytes) -> None:
         """Release the grant. If it was still valid, delete the keys in `also` as well. Never raises errors of the
         cluster.
@@ -112,8 +142,11 @@ class Grant:
         if self.given_up or self.inherited:
             return
         self.given_up = True
+        self._stop_watching()
+        if self.why == CLIENT_CLOSED:
+            await release_after_close(self._lease, self._context, self._context.calls.endpoints.patience + LAST_TRY)
+            return
         untrack(self._lease)
-        self._watching.cancel()
         if not self.held:
             self._lease.abandon()
             return
@@ -146,6 +179,22 @@ class Grant:
                     return
         await self._lease.send_revocation()
 
+    def _report_release(self) -> None:
+        on_release = self.on_release
+        self.on_release = None
+        if on_release is not None:
+            on_release()
+
+    def _stop_watching(self) -> None:
+        if self._watching is None:
+            return
+        loop = self._watching.get_loop()
+        if loop is asyncio.get_running_loop():
+            self._watching.cancel()
+        else:
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(self._watching.cancel)
+
     async def _watch(self) -> None:
         """Watch our key, because another client may delete the key while the lease still exists."""
         await self._until_loop_has_time()
@@ -160,7 +209,8 @@ class Grant:
                 await asyncio.sleep(_CHECK_EVERY)
             if not self.why:
                 revision = await self._check_key() or revision
-        untrack(self._lease)
+        if self.why != CLIENT_CLOSED:
+            untrack(self._lease)
 
     async def _until_loop_has_time(self) -> None:
         """Wait while the program keeps the GIL for long. Each system call for a new connection would wait for it."""
@@ -187,36 +237,3 @@ class Grant:
         if self.key in keys:
             self._lease.lose("its key was deleted")
         return bool(self.why)
-
-
-def track(lease: Lease, context: Context) -> None:
-    """End the lease of a waiter or holder with its client, or with the program."""
-    _unreleased[lease] = context
-    hook_child_exit()
-
-
-def untrack(lease: Lease) -> None:
-    _unreleased.pop(lease, None)
-
-
-def abandon_grants(context: Context, why: str) -> None:
-    """Mark all that this process holds or waits for through a client as lost, and release it in the background."""
-    for lease, owner in _unreleased.copy().items():
-        if owner is context and not lease.inherited:
-            untrack(lease)
-            lease.lose_from_any_thread(why)
-            context.background.insist(Cleanup(lease.send_revocation, lease.subject))
-
-
-@at_program_end
-def _release_at_exit() -> None:
-    """The end of an event loop would be too early, because a program may go on working under its lock."""
-    contexts = {context for lease, context in _unreleased.copy().items() if not lease.inherited}
-
-    async def release() -> None:
-        for context in contexts:
-            abandon_grants(context, PROGRAM_ENDS)
-        await asyncio.gather(*(context.background.finish(context.calls.endpoints.patience) for context in contexts))
-
-    if contexts:
-        asyncio.run(release())

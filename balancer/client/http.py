@@ -318,6 +318,14 @@ class Server:
         self._last_peer: Any = None
         self._closed = False
 
+    def __copy__(self) -> "Server":
+        """A copy is open, and has connections of its own."""
+        other = Server.__new__(Server)
+        vars(other).update(vars(self))
+        other._pool = LoopLocal(_Pool, _Pool.aclose)
+        other._closed = False
+        return other
+
     @property
     def connections(self) -> int:
         pool = self._pool.peek()

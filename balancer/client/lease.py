@@ -149,9 +149,7 @@ class Lease:
         if self._context.background.closed:
             raise ClosedError
         if self._process is not None:
-            raise RuntimeError(
-                "a lease, lock or campaign can be used only once: create a new one for each `async with`"
-            )
+            raise RuntimeError("a lease can be used only once: create a new one for each `async with`")
         self._process = this_process()
         self._loop = asyncio.get_running_loop()
         spare = self._context.spares.take(self._ttl_asked) if reuse else None
@@ -196,6 +194,11 @@ class Lease:
         """Ask the cluster whether the lease still exists. Raises NotReachedError and RefusedError."""
         return await self._keep_alive(None) > 0
 
+    async def prolong(self) -> None:
+        """Give the keys of a retired lease one more TTL. Raises NotReachedError and RefusedError."""
+        self._renewed_at = self._context.clock()
+        await self._keep_alive(None)
+
     async def revoke(self) -> None:
         """Revoke the lease, which deletes its keys.
 
@@ -211,10 +214,13 @@ class Lease:
         self.retire()
         return self._context.background.insist(Cleanup(self.send_revocation, self._title()))
 
-    async def send_revocation(self) -> None:
-        """Make one attempt to revoke a retired lease. Raises the errors of a change."""
+    async def send_revocation(self, calls: Calls | None = None) -> None:
+        """Make one attempt to revoke a retired lease. `calls` replaces those of a closed client.
+
+        Raises the errors of a change.
+        """
         if self.id not in (0, _RECYCLED) and not self._shared_id and not self._is_revoked:
-            await self._revoke(self.id)
+            await self._revoke(self.id, calls)
             self._is_revoked = True
 
     def recycle(self) -> bool:
@@ -292,6 +298,10 @@ class Lease:
     def is_overdue(self) -> bool:
         """Whether the last renewal is so old that the lease may have expired."""
         return self._context.clock() >= self._deadline
+
+    def is_expired(self) -> bool:
+        """Whether the whole TTL has passed since the last renewal."""
+        return self._context.clock() >= self._renewed_at + self.ttl
 
     def _title(self) -> str:
         return self.subject or f"the lease {self.id:x}"
@@ -385,11 +395,13 @@ class Lease:
             await asyncio.wait([granting])
         await self.send_revocation()
 
-    async def _revoke(self, lease_id: int) -> None:
-        timeout = LAST_TRY if self.lost.is_set() else None  # after a loss, the cluster may be unreachable
+    async def _revoke(self, lease_id: int, calls: Calls | None = None) -> None:
+        may_be_unreachable = self.lost.is_set() and calls is None  # a loss by `close` says nothing about the cluster
+        timeout = LAST_TRY if may_be_unreachable else None
+        calls = calls or self._context.calls
         request = LeaseRevokeRequest(lease_id)
         try:
-            await self._context.calls.repeat("/v3/lease/revoke", request, LeaseRevokeResponse, timeout=timeout)
+            await calls.repeat("/v3/lease/revoke", request, LeaseRevokeResponse, timeout=timeout)
         except RefusedError as error:
             if error.code is not Code.NOT_FOUND:
                 raise

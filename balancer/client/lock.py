@@ -4,9 +4,11 @@ import asyncio
 
 from balancer.client.acquire import Acquisition
 from balancer.client.claim import Claim, Name
+from balancer.client.contender import Contender, Terms
 from balancer.client.grant import Grant
 from balancer.client.kv import RANGE, TXN, put, transaction
 from balancer.client.lease import Context, Lease
+from balancer.client.shutdown import Caller
 from balancer.cluster.store.requests import RangeRequest
 from balancer.cluster.store.responses import RangeResponse, TxnResponse
 
@@ -18,7 +20,7 @@ The holder deletes the key when it releases the lock. If the key still exists, t
 
 
 class Lock(Acquisition[Grant]):
-    """An acquisition of a lock, a shared lock or a semaphore.
+    """A lock, a shared lock or a semaphore.
 
     If a holder ended without releasing the lock, the next holder waits `delay` seconds longer. This protects resources
     that cannot check fencing tokens, such as an IP address. All clients of the lock must use a delay. `timeout` limits
@@ -34,14 +36,27 @@ class Lock(Acquisition[Grant]):
         timeout: float | None = None,
         delay: float = 0.0,
         limit: float = 1,
+        thread_local: bool = True,
     ) -> None:
         if delay and limit > 1:
             raise ValueError("a delay needs a lock with one holder, so it does not work with a shared lock")
-        super().__init__(context, name, lease, timeout=timeout, limit=limit)
+        super().__init__(context, name, lease, timeout=timeout, limit=limit, thread_local=thread_local)
         self._delay = delay
 
+    def _new_contender(self, caller: Caller) -> Contender[Grant]:
+        return _LockContender(self._terms, caller, self._delay)
+
+
+class _LockContender(Contender[Grant]):
+    def __init__(self, terms: Terms, caller: Caller, delay: float) -> None:
+        super().__init__(terms, caller)
+        self._delay = delay
+        self._bound_keys = (DELAY_PREFIX + self.name,) if delay else ()
+
     def _granted(self, claim: Claim) -> Grant:
-        return Grant(self._context, self._lease, claim.key, claim.token, reusable=claim.is_certain)
+        return Grant(
+            self._context, self._lease, claim.key, claim.token, reusable=claim.is_certain, bound_keys=self._bound_keys
+        )
 
     async def _prepare(self, grant: Grant) -> None:
         """Wait for the delay if the last holder did not release the lock.
@@ -49,7 +64,7 @@ class Lock(Acquisition[Grant]):
         In that case, the key with its token still exists.
         """
         calls = self._context.calls
-        for key in self._bound_keys():
+        for key in self._bound_keys:
             async with grant.while_held():
                 left = await calls.read(RANGE, RangeRequest(key), RangeResponse, hedged=True)
                 if left.kvs:
@@ -60,6 +75,3 @@ class Lock(Acquisition[Grant]):
                 answer = await calls.repeat(TXN, request, TxnResponse)
             if not answer.succeeded:
                 self._lease.lose("its key is gone")
-
-    def _bound_keys(self) -> tuple[bytes, ...]:
-        return (DELAY_PREFIX + self.name,) if self._delay else ()

@@ -5,10 +5,12 @@ would take the whole application for asynchronous code. So our threads are real 
 """
 
 import math
+import signal
 import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from typing import Any
@@ -18,6 +20,7 @@ from balancer.client.loop_local import this_process
 # Seconds. A waiting greenlet survives a fork and must notice it. Also, gevent takes a wait without any timer for a
 # deadlock, and Windows delivers Ctrl-C only between waits.
 _WAIT_MAX = 1.0
+_STOP_SIGNALS = ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT")  # names, because Windows lacks some
 
 
 def unpatched(module: str, name: str) -> Any:
@@ -41,6 +44,14 @@ def start_thread(function: Callable[[], None]) -> None:
 def caller_id() -> int:
     """Return the id of the calling thread, or of the greenlet under gevent."""
     return id(import_module("gevent.hub").getcurrent()) if _uses_gevent() else threading.get_ident()
+
+
+def may_be_in_stop_handler() -> bool:
+    """Whether the program has its own handler for a signal that stops it, and this thread runs the handlers."""
+    if threading.current_thread() is not threading.main_thread():
+        return False
+    handlers = [signal.getsignal(number) for number in signal.Signals if number.name in _STOP_SIGNALS]
+    return any(callable(handler) and handler is not signal.default_int_handler for handler in handlers)
 
 
 class ThreadEvent:
@@ -88,8 +99,15 @@ def _uses_gevent() -> bool:
 def _sleep_and_wake() -> tuple[Callable[[float], object], Callable[[], None]]:
     """Return a function that suspends the caller for some seconds, and one with which any thread ends this early."""
     if not _uses_gevent():
-        event = threading.Event()
-        return event.wait, event.set
+        # threading.Event has a mutex. A signal handler that interrupts its holder would block the waking thread.
+        asleep = threading.Lock()
+        asleep.acquire()
+
+        def wake() -> None:
+            with suppress(RuntimeError):  # the event was set twice
+                asleep.release()
+
+        return partial(asleep.acquire, True), wake
     cooperative = import_module("gevent.event").Event()
     hub = import_module("gevent.hub").get_hub()
     return cooperative.wait, partial(hub.loop.run_callback_threadsafe, cooperative.set)

@@ -15,6 +15,7 @@ from balancer.client.claim import Name
 from balancer.client.coordination import TIMEOUT
 from balancer.client.coordination import Coordination as AsyncCoordination
 from balancer.client.kv import Text
+from balancer.client.threads import may_be_in_stop_handler
 from balancer.client.tls import Tls
 from balancer.client.watch import IDLE
 from balancer.cluster.store.requests import WatchFilter
@@ -62,11 +63,14 @@ class Coordination:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
+        self._portal.close(None)
 
     def close(self, grace: float | None = None) -> None:
-        """Release all that this process holds through the client. Holders see a loss, and waiters get ClosedError."""
-        self._portal.close(grace)
+        """Holders see a loss, and waiters get ClosedError. A lock stays taken until its holder is done, or for its TTL.
+
+        What this thread has taken with `acquire` is released at once, unless a signal may have interrupted its work.
+        """
+        self._portal.close(grace, is_finished=not may_be_in_stop_handler())
 
     def lease(self, ttl: float, *, margin: float | None = None) -> Lease:
         return Lease(self._portal, self._client.lease(ttl, margin=margin))
@@ -81,16 +85,24 @@ class Coordination:
         delay: float = 0.0,
         shared: bool = False,
         blocking: bool = True,
+        thread_local: bool = True,
     ) -> Lock:
         timeout = timeout_for(blocking, timeout)
         create = partial(self._client.lock, name, ttl=ttl, timeout=timeout, margin=margin, delay=delay, shared=shared)
-        return Lock(self._portal, create, Grant)
+        return Lock(self._portal, create, Grant, thread_local=thread_local)
 
     def semaphore(
-        self, name: Name, limit: int, *, ttl: float = 10.0, timeout: float | None = None, margin: float | None = None
+        self,
+        name: Name,
+        limit: int,
+        *,
+        ttl: float = 10.0,
+        timeout: float | None = None,
+        margin: float | None = None,
+        thread_local: bool = True,
     ) -> Lock:
         create = partial(self._client.semaphore, name, limit, ttl=ttl, timeout=timeout, margin=margin)
-        return Lock(self._portal, create, Grant)
+        return Lock(self._portal, create, Grant, thread_local=thread_local)
 
     def election(self, name: Name) -> Election:
         return Election(self._portal, self._client.election(name))

@@ -36,6 +36,9 @@ class Election:
         self._portal = portal
         self._election = election
 
+    def __repr__(self) -> str:
+        return repr(self._election)
+
     def campaign(
         self,
         value: Text,
@@ -44,9 +47,10 @@ class Election:
         timeout: float | None = None,
         margin: float | None = None,
         rejoin: bool = True,
+        thread_local: bool = True,
     ) -> Acquisition[Leadership]:
         create = partial(self._election.campaign, value, ttl=ttl, timeout=timeout, margin=margin, rejoin=rejoin)
-        return Acquisition(self._portal, create, Leadership)
+        return Acquisition(self._portal, create, Leadership, thread_local=thread_local)
 
     def run(
         self,
@@ -66,7 +70,7 @@ class Election:
         campaign = self.campaign(candidacy.value, ttl=ttl, margin=margin)
         while True:
             with candidacy.attempt(), campaign as leadership:
-                candidacy.elected()
+                candidacy.elected(leadership._grant)
                 result = function(leadership)
                 require_finished(function, result)
                 return result

@@ -1,52 +1,61 @@
 """Locks for blocking code. Each use is an acquisition of its own, so threads exclude each other as processes do.
 
-A release does not name its grant. So each grant has an owner: the innermost generator or coroutine on the stack that
-acquires it, or else the thread. A generator may go on in any thread, as FastAPI's dependencies do.
-
-Invariant: a release that matches no owner is only counted. The grants end when there is such a release for each.
+A block and `grant.release()` name their grant. For a bare `release()`, the module `owners` finds it. With
+`thread_local=False`, the grants of `acquire()` have no owner, and the asyncio lock counts them instead.
 """
 
+import asyncio
 import inspect
-import sys
-import threading
-from collections.abc import AsyncGenerator, Callable, Generator
-from contextlib import AsyncContextDecorator, ContextDecorator
+from collections.abc import AsyncGenerator, Callable, Generator, Iterator
+from contextlib import AsyncContextDecorator, ContextDecorator, contextmanager
 from functools import partial, wraps
-from types import FrameType
-from typing import Any, Generic, Literal, NamedTuple, ParamSpec, TypeVar, overload
+from typing import Any, Generic, Literal, ParamSpec, TypeVar, overload
+from weakref import WeakKeyDictionary
 
+from balancer.client.acquire import REMEDIES, Timeout, timeout_for
 from balancer.client.acquire import Acquisition as AsyncAcquisition
-from balancer.client.acquire import Timeout, timeout_for
+from balancer.client.block import Block, exit_per_block
 from balancer.client.blocking.lease import Lease
+from balancer.client.blocking.owners import Owners
 from balancer.client.blocking.portal import Portal, end_thread_at_exit
-from balancer.client.errors import NotAcquiredError
+from balancer.client.errors import LockLostError, NotAcquiredError
 from balancer.client.grant import Grant as AsyncGrant
 from balancer.client.holder import Holder, printable
-from balancer.client.loop_local import Process, this_process
 from balancer.client.retries import log
+from balancer.client.shutdown import Caller
 from balancer.client.threads import ThreadEvent, caller_id
-from balancer.cluster.store.requests import PutRequest
+from balancer.cluster.store.requests import Compare, PutRequest
 
 P = ParamSpec("P")
 T = TypeVar("T")
 G = TypeVar("G", bound="Grant")
 
-_RESUMABLE = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
+# The overlapping grants of a semaphore can share one lease for ever. A callback for each of them would pile up there.
+_loss_events: WeakKeyDictionary[asyncio.Event, ThreadEvent] = WeakKeyDictionary()
 
 
 class Grant:
     """A lock that this process holds. Nothing can cancel blocking code, so check `held`, or wait for `lost`."""
 
-    def __init__(self, portal: Portal, grant: AsyncGrant) -> None:
+    def __init__(self, portal: Portal, grant: AsyncGrant, owners: "Owners[Any]") -> None:
+        self._owners = owners
         self._portal = portal
         self._grant = grant
         self._given_up = False
         self._lease: Lease | None = None
         self.key = grant.key
         self.token = grant.token
-        self.guard = grant.guard
-        self.lost = ThreadEvent()
-        grant.on_loss(self.lost.set)
+        event = ThreadEvent()
+        self.lost = _loss_events.setdefault(grant.lost, event)
+        if self.lost is event:
+            grant.on_loss(event.set)
+
+    def __repr__(self) -> str:
+        return repr(self._grant)
+
+    @property
+    def guard(self) -> Compare:
+        return self._grant.guard
 
     @property
     def lease(self) -> Lease:
@@ -71,37 +80,34 @@ class Grant:
         """Write a key if the grant is still valid. Raises LockLostError, NotReachedError and OutcomeUnknownError."""
         self._portal.call(partial(self._grant.write, request, once=once))
 
+    def release(self) -> None:
+        """End this grant, from any thread. Raises LockLostError if it was lost. Further calls do nothing."""
+        self._release(check=True)
+
     def give_up(self) -> None:
-        """Release the lock before its block ends. Any thread may call this."""
+        """Free the lock, from any thread. The end of its block, or a `release`, must still follow."""
         self._given_up = True
-        self._portal.call(self._grant.give_up)
+        self._portal.finish(self._grant.give_up)
+
+    def _release(self, *, check: bool) -> None:
+        settled = self._owners.remove(self)
+        try:
+            with _reporting_loss(check=check):
+                self._end()
+        finally:
+            for grant in settled:
+                grant._release(check=False)
+
+    def _end(self) -> None:
+        try:
+            _ = self.held  # in this thread, the check waits for a renewal that this thread has delayed
+        finally:
+            self._portal.finish(self._grant.release)
 
     def _raise_if_lost(self) -> None:
         if self.why and not self._given_up and not self._grant.inherited:
             end_thread_at_exit()
             raise self._grant.loss()
-
-
-class _Use(NamedTuple, Generic[G]):
-    acquisition: AsyncAcquisition[Any]
-    grant: G
-    generators: list[FrameType]  # those on the stack that has acquired
-    position: int  # where the innermost of them was in its code
-
-
-class _Block(NamedTuple, Generic[G]):
-    """An open `with` block, and the frame that has entered it."""
-
-    use: _Use[G]
-    frame: FrameType
-
-
-class _Unmatched:
-    """The releases whose grants are not known."""
-
-    def __init__(self) -> None:
-        self.count = 0
-        self.mutex = threading.RLock()  # the garbage collector can end a generator at any point
 
 
 class Acquisition(Generic[G]):
@@ -110,35 +116,46 @@ class Acquisition(Generic[G]):
     The errors are those of the asyncio client.
     """
 
-    def __init__(self, portal: Portal, create: Callable[..., AsyncAcquisition[Any]], grant_type: type[G]) -> None:
+    def __init__(
+        self,
+        portal: Portal,
+        create: Callable[..., AsyncAcquisition[Any]],
+        grant_type: type[G],
+        *,
+        thread_local: bool = True,
+    ) -> None:
         self._portal = portal
         self._create = create
         self._grant_type = grant_type
-        self._uses: list[_Use[G]] = []
-        self._blocks: list[_Block[G]] = []
-        self._unmatched: dict[Process, _Unmatched] = {}
-        self.name = create().name  # this also checks the arguments
+        self._thread_local = thread_local
+        self._owners: Owners[G] = Owners()
+        self._lock = create()
+        self.name = self._lock.name
 
-    def __getstate__(self) -> dict[str, object]:
+    def __reduce__(self) -> tuple[object, ...]:
         """A copy in another process holds nothing."""
-        return vars(self) | {"_uses": [], "_blocks": [], "_unmatched": {}}
+        return partial(type(self), thread_local=self._thread_local), (self._portal, self._create, self._grant_type)
+
+    def __repr__(self) -> str:
+        held = sum(grant.held for grant in self._owners.grants())
+        return f"<blocking.{type(self._lock).__name__} {self._lock._describe(held)}>"
 
     @property
     def grant(self) -> G:
         """The grant of the calling generator or thread, for example in a decorated function."""
-        uses = self._uses.copy()
-        uses = _of_generator(uses, sys._getframe(1)) or _of_thread(uses)
-        if not uses:
-            raise self._not_owner()
-        return uses[-1].grant
+        if grant := self._owners.visible_to_caller():
+            return grant
+        if unowned := self._next_unowned():
+            return self._grant_type(self._portal, unowned, self._owners)
+        raise RuntimeError(f"this thread has not acquired {printable(self.name)}")
 
     def holder(self) -> Holder | None:
         """Return the oldest holder, or None if the lock is free."""
-        return self._portal.call(self._create().holder)
+        return self._portal.call(self._lock.holder)
 
     def locked(self) -> bool:
         """Whether an acquisition would have to wait now."""
-        return self._portal.call(self._create().locked)
+        return self._portal.call(self._lock.locked)
 
     @overload
     def acquire(self, blocking: Literal[True] = True, timeout: Timeout = ...) -> G: ...
@@ -150,31 +167,28 @@ class Acquisition(Generic[G]):
         With `blocking=False`, return False if the lock is taken.
         """
         try:
-            return self._begin(timeout_for(blocking, timeout), sys._getframe(1))
+            return self._begin(timeout_for(blocking, timeout))
         except NotAcquiredError:
             if blocking:
                 raise
             return False
 
     def release(self) -> None:
-        """Release the lock of the calling generator or thread. Raises LockLostError if it was lost."""
-        self._release(sys._getframe(1), check=True)
+        """End the caller's grant, or anybody's with `thread_local=False`. Raises LockLostError if it was lost."""
+        self._release(check=True)
 
     def __enter__(self) -> G:
-        return self._begin(..., sys._getframe(1), is_block=True)
+        return self._begin(..., Block.claim(self), is_entered=True)
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        frame = sys._getframe(1)
+    @exit_per_block
+    def __exit__(self, kind: type[BaseException] | None, *_: object, block: Block | None = None) -> None:
         check = kind is None
-        block = self._ending_block(frame)
-        if block is None:
-            self._release(frame, check=check, in_any_thread=bool(self._blocks))
-            return
-        self._blocks.remove(block)
-        if block.use in self._uses:
-            self._end(block.use, check=check)
-        else:  # the block has called `release`, and perhaps `acquire` again
-            self._release(frame, check=check)
+        if block is None or not block.end(self):
+            self._release(check=check, is_exit=True)
+        elif block.grant is None:  # the block has called `release`, and perhaps `acquire` again
+            self._release(check=check)
+        else:
+            block.grant._release(check=check)
 
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
         """Hold the lock during each call of `function`."""
@@ -189,130 +203,74 @@ class Acquisition(Generic[G]):
 
         return locked
 
-    def _begin(self, timeout: Timeout, frame: FrameType, *, is_block: bool = False) -> G:
-        generators = _generators_at(frame)
-        position = generators[0].f_lasti if generators else 0
-        acquisition = self._create() if timeout is ... else self._create(timeout=timeout)
-        acquisition.owner = caller_id()
+    def _begin(self, timeout: Timeout, block: Block | None = None, *, is_entered: bool = False) -> G:
+        has_owner = self._thread_local or block is not None
+        caller = Caller(caller_id() if has_owner else None, is_block=is_entered, keeps=self._portal)
+
+        async def acquire() -> G:
+            place = await self._lock._contend(timeout, caller)
+            granted = place if has_owner else self._lock._remember(place)
+            return self._grant_type(self._portal, granted, self._owners)
+
+        grant = self._portal.obtain(acquire, lambda unused: unused._grant.release())
         try:
-            grant = self._grant_type(self._portal, self._portal.enter(acquisition))
-            use = _Use(acquisition, grant, generators, position)
-            self._uses.append(use)
-            if is_block:
-                self._blocks.append(_Block(use, frame))
-        except BaseException:
-            self._portal.leave(acquisition)
+            if has_owner:
+                self._owners.add(grant, block, is_entered=is_entered)
+        except BaseException:  # an interruption
+            grant._release(check=False)
             raise
-        return use.grant
+        return grant
 
-    def _ending_block(self, frame: FrameType) -> _Block[G] | None:
-        """With an ExitStack or a wrapper, a block begins and ends in different frames. Then the owner decides."""
-        blocks = self._blocks.copy()
-        matches = [block for block in blocks if block.frame is frame]
-        if not matches:
-            owned = _owned([block.use for block in blocks], frame)
-            matches = [block for block in blocks if block.use in owned]
-        return matches[-1] if matches else None
+    def _release(self, *, check: bool, is_exit: bool = False) -> None:
+        if grant := self._owners.take_from_caller(is_exit=is_exit):
+            grant._release(check=check)
+        elif unowned := self._next_unowned():
+            _ = unowned.held  # see `Grant._end`
+            with _reporting_loss(check=check):
+                self._portal.finish(self._lock.release)  # the loop chooses again, because releases can race
+        elif self._owners.may_count_release(is_exit=is_exit, in_any_thread=not self._thread_local):
+            self._count_release(check=check)
+        elif self._thread_local:
+            raise RuntimeError(
+                f"this thread has not acquired {printable(self.name)}; to release for another, {REMEDIES}"
+            )
+        else:
+            raise RuntimeError(f"{printable(self.name)} cannot be released, because it was not acquired")
 
-    def _release(self, frame: FrameType, *, check: bool, in_any_thread: bool = False) -> None:
-        uses = self._uses.copy()
-        if owned := _owned(uses, frame):
-            self._end(owned[-1], check=check)
-            return
-        candidates = uses if in_any_thread else _of_thread(uses)
-        if all(_is_of_another_run(use, frame) for use in candidates):
-            raise self._not_owner()
-        self._unmatched.setdefault(this_process(), _Unmatched())
-        if not self._settle(releases=1):
+    def _next_unowned(self) -> AsyncGrant | None:
+        holding = self._lock._holdings.next_to_end()
+        return None if holding is None else holding.grant_of(None)
+
+    def _count_release(self, *, check: bool) -> None:
+        candidates = self._owners.grants()
+        settled = self._owners.count_release()
+        for grant in settled:
+            grant._release(check=False)
+        if self._owners.has_unmatched_releases():
             log.warning(
                 "%s stays taken until the other users of its lock object are done, because it was released outside "
-                "the generator or thread that acquired it; create a lock object for each use",
+                "the generator or thread that acquired it; %s",
                 printable(self.name),
+                REMEDIES,
             )
         if check:
-            for use in uses:  # any of them may be the caller's
-                use.grant._raise_if_lost()
-
-    def _settle(self, releases: int = 0) -> bool:
-        """Count further unmatched releases, and end all grants once nobody can need one. Returns False if some wait."""
-        unmatched = self._unmatched.get(this_process())
-        if unmatched is None:
-            return True
-        with unmatched.mutex:
-            unmatched.count += releases
-            uses = [use for use in self._uses.copy() if not use.grant._grant.inherited]
-            if unmatched.count < len(uses):
-                return False
-            unmatched.count = 0
-            for use in uses:
-                self._uses.remove(use)
-            for block in self._blocks.copy():
-                if block.use in uses:
-                    self._blocks.remove(block)
-        for use in uses:
-            self._leave(use)
-        return True
-
-    def _end(self, use: _Use[G], *, check: bool) -> None:
-        self._uses.remove(use)
-        try:
-            self._leave(use)
-        finally:
-            self._settle()
-        if check:
-            use.grant._raise_if_lost()
-
-    def _leave(self, use: _Use[G]) -> None:
-        try:
-            _ = use.grant.held  # in this thread, the check waits for a renewal that this thread has delayed
-        finally:
-            self._portal.leave(use.acquisition)
-
-    def _not_owner(self) -> RuntimeError:
-        return RuntimeError(f"this thread has not acquired {printable(self.name)}")
+            for grant in candidates:  # any of them may be the caller's
+                grant._raise_if_lost()
 
 
 class Lock(Acquisition[Grant]):
     """A lock: `with client.lock("deploy") as grant: ...`."""
 
 
-def _generators_at(frame: FrameType | None) -> list[FrameType]:
-    """Return the generators and coroutines on a stack, innermost first. A generator expression acts for its caller."""
-    generators = []
-    while frame is not None:
-        if frame.f_code.co_flags & _RESUMABLE and frame.f_code.co_name != "<genexpr>":
-            generators.append(frame)
-        frame = frame.f_back
-    return generators
-
-
-def _owned(uses: list[_Use[G]], frame: FrameType) -> list[_Use[G]]:
-    return _of_generator(uses, frame) or [use for use in _of_thread(uses) if not use.generators]
-
-
-def _of_thread(uses: list[_Use[G]]) -> list[_Use[G]]:
-    return [use for use in uses if use.acquisition.owner == caller_id()]
-
-
-def _of_generator(uses: list[_Use[G]], frame: FrameType) -> list[_Use[G]]:
-    """A generator without a grant of its own answers for its helpers, such as a wrapper's `__aenter__`."""
-    for generator in _generators_at(frame):
-        below = [use for use in uses if generator in use.generators]
-        if below:
-            return [use for use in below if use.generators[0] is generator] or below
-    return []
-
-
-def _is_of_another_run(use: _Use[G], frame: FrameType) -> bool:
-    """Two runs of one generator are two requests. One whose `acquire` has failed may still release in `finally`.
-
-    A generator that releases before it acquires is different: it interrupts the block of its caller.
-    """
-    generators = _generators_at(frame)
-    if not generators or not use.generators or generators[0].f_lasti < use.position:
-        return False
-    code = generators[0].f_code
-    return code is use.generators[0].f_code and bool(code.co_flags & inspect.CO_GENERATOR)
+@contextmanager
+def _reporting_loss(*, check: bool) -> Iterator[None]:
+    """Without `check`, a loss is not raised, because it would hide the exception of the block."""
+    try:
+        yield
+    except LockLostError:
+        if check:
+            end_thread_at_exit()
+            raise
 
 
 def require_blocking(function: Callable[..., object]) -> None:

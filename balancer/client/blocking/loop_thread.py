@@ -36,12 +36,13 @@ class Call(Generic[T]):
     def start(self) -> None:
         self._loop.call_soon_threadsafe(self._create_task)
 
-    def run(self) -> T:
-        """Start the work and wait for its result. If the wait is interrupted, the work goes on."""
+    def run(self, timeout: float | None = None) -> T:
+        """Start the work and wait for its result. After an interruption or a TimeoutError, the work goes on."""
         self.start()
         if running_loop() is self._loop:
             raise RuntimeError("a password function or log handler cannot wait for the client that calls it")
-        self._done.wait()
+        if not self._done.wait(timeout):
+            raise TimeoutError
         if self._process != this_process() or self._task is None or not self._task.done():
             raise RuntimeError("the call has no result, because the process has forked or is ending")
         if self._task.cancelled():

@@ -11,14 +11,14 @@ from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from balancer.client.background import cancel_all
+from balancer.client.background import LAST_TRY, cancel_all
 from balancer.client.blocking.loop_thread import Call, Work, is_running
 from balancer.client.coordination import Coordination
 from balancer.client.errors import ClosedError, LockLostError
-from balancer.client.grant import CLIENT_CLOSED, PROGRAM_ENDS, Grant, abandon_grants
 from balancer.client.lease import Lease
 from balancer.client.loop_local import LoopLocal, Process, this_process
 from balancer.client.program_end import at_program_end, hook_child_exit
+from balancer.client.shutdown import CLIENT_CLOSED, announce_close, release_all
 from balancer.client.threads import caller_id
 
 T = TypeVar("T")
@@ -67,36 +67,53 @@ class Portal:
             raise
 
     def enter(self, block: Block[T]) -> T:
-        entered = False
-
         async def enter() -> T:
-            nonlocal entered
             value = await block.__aenter__()
             self._blocks.get()[block] = _Entered(value, self)
-            entered = True
             return value
 
+        return self.obtain(enter, lambda _: self._leave(block))
+
+    def obtain(self, work: Callable[[], Awaitable[T]], give_back: Callable[[T], Awaitable[None]]) -> T:
+        """Like `wait`. If the caller is interrupted although the work has a result, `give_back` gets that."""
+        results: list[T] = []
+
+        async def obtain() -> T:
+            results.append(await work())
+            return results[0]
+
         async def undo() -> None:
-            if entered:
-                await self._leave(block)
+            if results:
+                with suppress(LockLostError):  # nobody has worked under the lock
+                    await give_back(results[0])
             await self._client.flush()  # the process may end next, and our key would block the queue for a TTL
 
         try:
-            return self.wait(enter)
+            return self.wait(obtain)
         except BaseException:
-            if is_running():
-                Call(undo).run()
+            self.finish(undo)
             raise
+
+    def finish(self, work: Work[T]) -> T | None:
+        """Run a release. It also runs after `close`, and goes on if its caller is interrupted."""
+        return Call(work).run() if is_running() else None
 
     def leave(self, block: Block[Any]) -> None:
         """Leave a block, unless `close` has done that, or a parent process entered it."""
-        if is_running():
-            Call(partial(self._leave, block)).run()
+        self.finish(partial(self._leave, block))
 
-    def close(self, grace: float | None) -> None:
+    def close(self, grace: float | None, *, is_finished: bool = True) -> None:
+        """`is_finished` says that this thread no longer works under what it has taken with `acquire`."""
         self._closed = True
-        if is_running():
-            Call(partial(self._close, grace)).run()
+        if not is_running():
+            return
+        closer = caller_id()
+        call = Call(partial(self._close, grace, closer, closer if is_finished else None))
+        # A signal handler may have interrupted a log handler, for which the loop's thread then waits. The close goes
+        # on once we have returned.
+        each_step = self._client._endpoints.timeout if grace is None else grace
+        with suppress(TimeoutError):
+            call.run(2 * each_step + LAST_TRY)
 
     async def _until_closed(self, work: Callable[[], Awaitable[T]], caller: int) -> T:
         if self._closed or _outlives_program(caller):
@@ -111,27 +128,24 @@ class Portal:
 
     async def _leave(self, block: Block[Any]) -> None:
         if self._blocks.get().pop(block, None) is not None:
-            with suppress(LockLostError):  # the blocking lock raises it, in the holder's thread
-                await block.__aexit__(None, None, None)
+            await block.__aexit__(None, None, None)
 
-    async def _close(self, grace: float | None) -> None:
+    async def _close(self, grace: float | None, closer: int, finished: int | None) -> None:
         await cancel_all(self._waits.get())
+        announce_close(self._client._context, finished)  # leaving the other blocks can take seconds
         blocks = self._blocks.get()
         for value, _ in blocks.values():
-            lease = value.lease if isinstance(value, Grant) else value
-            if isinstance(lease, Lease):
-                lease.lose(CLIENT_CLOSED)  # another thread may still work under it
+            if isinstance(value, Lease):
+                value.lose(CLIENT_CLOSED, warn=False)  # another thread may still work under it
         with suppress(TimeoutError):
             async with asyncio.timeout(grace):
                 await asyncio.gather(*map(self._leave, blocks))
-        await self._client.close(grace)
+        await self._client._close(grace, closer, finished=finished)
 
     async def _release_all(self) -> None:
         """Unlike `_close`, this leaves the client usable for later exit handlers."""
         await cancel_all(self._waits.get())
-        context = self._client._context
-        abandon_grants(context, PROGRAM_ENDS)
-        await context.background.finish(context.calls.endpoints.patience)
+        await release_all(self._client._context)
 
 
 def end_thread_at_exit() -> None:

@@ -7,12 +7,14 @@ import os
 import pickle
 import signal
 import socket
+import subprocess
 import sys
 import weakref
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import wraps
+from pathlib import Path
 from queue import Queue
 from types import SimpleNamespace
 
@@ -94,7 +96,7 @@ def test_another_thread_learns_the_holder_and_cannot_release(
     holder = lock.holder()
     assert (holder.host, holder.pid, holder.token) == (socket.gethostname(), os.getpid(), grant.token)
     assert refused.value.holder == holder
-    with pytest.raises(RuntimeError, match="this thread has not acquired l"):
+    with pytest.raises(RuntimeError, match=r"this thread has not acquired l.*on the grant.*thread_local=False"):
         threads.submit(lock.release).result()
     lock.release()
 
@@ -136,6 +138,7 @@ def test_a_generator_expression_acquires_for_its_caller(
     semaphore.release()
     assert other.held
     assert not own.held
+    other.release()
 
 
 class Wrapper:
@@ -232,7 +235,7 @@ def test_a_release_without_an_owner_waits_for_the_other_users(
 ) -> None:
     def enter(stack: ExitStack) -> Iterator[blocking.Grant]:
         with stack:
-            yield stack.enter_context(semaphore)
+            yield stack.enter_context(Wrapper(semaphore))
 
     semaphore = client.semaphore("l", 2, ttl=600)
     stacks = [ExitStack(), ExitStack()]
@@ -240,8 +243,11 @@ def test_a_release_without_an_owner_waits_for_the_other_users(
     grants = [next(generator) for generator in generators]
     stacks[0].close()
     assert grants[1].held
-    assert "create a lock object for each use" in caplog.text
-    threads.submit(generators[1].close if last_is_owner else stacks[1].close).result()
+    assert "thread_local=False" in caplog.text
+    if last_is_owner:
+        threads.submit(generators[1].close).result()
+    else:
+        stacks[1].close()
     assert semaphore.holder() is None
 
 
@@ -270,6 +276,7 @@ def test_the_end_of_a_block_never_releases_the_lock_of_another_thread(
         lock.release()
         other = threads.submit(lock.__enter__).result()
     assert other.held
+    other.release()
 
 
 def test_a_block_may_release_its_lock_for_a_while(client: blocking.Coordination) -> None:
@@ -296,6 +303,74 @@ def test_each_block_of_a_semaphore_releases_its_own_grant(client: blocking.Coord
     second.close()
 
 
+def test_an_exit_stack_ends_its_own_grant_in_a_thread_that_holds_another(
+    client: blocking.Coordination, threads: ThreadPoolExecutor
+) -> None:
+    semaphore = client.semaphore("l", 2, ttl=600)
+    stack = ExitStack()
+    with semaphore as own:
+        other = threads.submit(stack.enter_context, semaphore).result()
+        stack.close()
+        assert [own.held, other.held] == [True, False]
+
+
+def test_a_wrapper_may_call_enter_and_exit_in_different_threads(
+    client: blocking.Coordination, threads: ThreadPoolExecutor
+) -> None:
+    lock = client.lock("l", ttl=600)
+    threads.submit(lock.__enter__).result()
+    lock.__exit__(None, None, None)
+    assert not lock.locked()
+
+
+@pytest.mark.parametrize("thread_local", [True, False])
+@pytest.mark.parametrize("limit", [1, 2])
+def test_a_grant_is_released_from_anywhere_and_leaves_nothing(
+    client: blocking.Coordination, threads: ThreadPoolExecutor, limit: int, thread_local: bool
+) -> None:
+    lock = client.semaphore("l", limit, ttl=600, thread_local=thread_local)
+    with lock as first:
+        threads.submit(first.release).result()
+        second = lock.acquire()
+    first.release()
+    assert second.held
+    assert lock.grant.token == second.token
+    assert repr(lock).endswith("ttl=600 held=1 waiting=0>")
+    threads.submit(second.release).result()
+    assert lock.holder() is None
+    with pytest.raises(RuntimeError, match="not acquired"):
+        lock.release()
+    grants = weakref.WeakSet([first._grant, second._grant])
+    del first, second
+    gc.collect()
+    assert not grants
+
+
+def test_without_owners_each_release_frees_a_place_and_all_others_stay_valid(
+    client: blocking.Coordination, threads: ThreadPoolExecutor
+) -> None:
+    semaphore = client.semaphore("l", 2, ttl=600, thread_local=False)
+    semaphore.acquire()
+    for _ in range(3):
+        grant = semaphore.acquire(timeout=0)
+        threads.submit(semaphore.release).result()
+        assert grant.held
+        assert client.txn([grant.guard]).succeeded
+    semaphore.release()
+    assert semaphore.holder() is None
+
+
+def test_without_owners_a_late_release_after_a_loss_spares_the_next_holder(client: blocking.Coordination) -> None:
+    lock = client.lock("l", ttl=600, thread_local=False)
+    client.delete(lock.acquire().key)
+    successor = lock.acquire()
+    with pytest.raises(LockLostError):
+        lock.release()
+    assert successor.held
+    lock.release()
+    assert not lock.locked()
+
+
 def test_a_reader_does_not_overtake_a_writer(client: blocking.Coordination, threads: ThreadPoolExecutor) -> None:
     read = client.lock("l", shared=True)
     with read, read as last:
@@ -304,6 +379,7 @@ def test_a_reader_does_not_overtake_a_writer(client: blocking.Coordination, thre
         assert read.acquire(False) is False
         assert not writer.done()
     assert writer.result(PATIENCE).token > last.token
+    writer.result().release()
 
 
 def test_a_pickled_lock_holds_nothing(url: str) -> None:
@@ -393,6 +469,13 @@ def test_closing_ends_holders_and_waiters(url: str, client: blocking.Coordinatio
     with pytest.raises(LockLostError, match="its client was closed"):
         lock.release()
     wait_for_queue(client, 0)
+
+
+def test_a_signal_handler_that_closes_lets_the_work_end_first(url: str, client: blocking.Coordination) -> None:
+    program = [sys.executable, Path(__file__).with_name("stopping_program.py"), url]
+    done = subprocess.run(program, capture_output=True, text=True, timeout=120)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert client.get_prefix("").kvs == ()
 
 
 def test_a_forgotten_client_is_closed_unless_it_holds_something(url: str) -> None:

@@ -165,15 +165,13 @@ def test_an_empty_lock_name_is_refused() -> None:
                 make(name)
 
 
-def test_entering_a_lock_twice_raises_an_error_with_the_reason() -> None:
+def test_entering_a_lease_twice_raises_an_error_with_the_reason() -> None:
     async def scenario(gateway: FakeGateway, client: Coordination) -> None:
-        gateway.on(TXN, ok(succeeded=True, header={"revision": "7"}, responses=[{}, {"response_range": {"kvs": [{}]}}]))
-        for used in (client.lock("l"), client.election("l").campaign("me"), client.lease(5)):
-            async with used:
-                with pytest.raises(RuntimeError, match="can be used only once"):
-                    await used.__aenter__()
+        async with client.lease(5) as used:
             with pytest.raises(RuntimeError, match="can be used only once"):
                 await used.__aenter__()
+        with pytest.raises(RuntimeError, match="can be used only once"):
+            await used.__aenter__()
 
     against(scenario)
 

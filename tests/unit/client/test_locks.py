@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -130,8 +131,9 @@ def test_the_key_of_another_kind_of_client_excludes_everybody(value: bytes, limi
 
 def test_a_long_queue_keeps_its_order() -> None:
     async def scenario(store: Store) -> None:
-        async with store.client()[0] as client:
-            tasks = [await enqueue(client.lock("l")) for _ in range(LONG_QUEUE + 4)]
+        async with AsyncExitStack() as stack:
+            clients = [await stack.enter_async_context(store.client()[0]) for _ in range(LONG_QUEUE + 4)]
+            tasks = [await enqueue(client.lock("l")) for client in clients]
             tasks.pop(-2).cancel()
             while tasks:
                 await asyncio.sleep(0.01)
@@ -240,12 +242,12 @@ def test_many_waiters_send_a_slow_member_few_checks_and_these_delay_no_turn() ->
         member = client._endpoints.servers[0] = Member(store)
         async with client, store.client()[0] as holder:
             async with holder.lock("l"):
-                readers = [asyncio.create_task(lock_of(client, inf).acquire()) for _ in range(30)]
+                readers = [asyncio.create_task(lock_of(client, inf).acquire()) for _ in range(WAITERS_MAX)]
                 await asyncio.sleep(1)
                 member.latency = 2
                 member.requests.clear()
                 await asyncio.sleep(1)
-                assert member.requests.count(TXN) == 4
+                assert member.requests.count(TXN) == 1
             await asyncio.wait_for(asyncio.gather(*readers), 0.1)
 
     run(scenario)
@@ -255,9 +257,11 @@ def test_a_waiter_whose_renewal_is_stuck_at_its_turn_keeps_the_lock() -> None:
     async def scenario(store: Store) -> None:
         client, _ = store.client()
         member = client._endpoints.servers[0] = Member(store)
-        async with client, store.client()[0] as holder, holder.lock("other"):
+        async with client, store.client()[0] as holder:
+            for number in range(10):
+                await holder.lock(number).acquire()
             async with holder.lock("l"):
-                others = [asyncio.create_task(client.lock("other").acquire()) for _ in range(80)]
+                others = [asyncio.create_task(client.lock(number % 10).acquire()) for number in range(80)]
                 await asyncio.sleep(0.1)
                 waiter = await enqueue(client.lock("l"))
                 member.latency = 1
@@ -277,7 +281,7 @@ async def crowd(client: Coordination, limit: float = 3) -> "list[asyncio.Task[Gr
     return tasks
 
 
-@pytest.mark.parametrize("limit", [3, inf])
+@pytest.mark.parametrize("limit", [1, 3, inf])
 def test_a_crowd_takes_few_places_and_is_served_in_order(limit: float) -> None:
     async def scenario(store: Store) -> None:
         async with store.client()[0] as client:
@@ -290,6 +294,64 @@ def test_a_crowd_takes_few_places_and_is_served_in_order(limit: float) -> None:
                 await asyncio.sleep(0.01)
                 assert [task for task in tasks if task.done()] == tasks[: min(limit, len(tasks))]
                 await tasks.pop(0).result().give_up()
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("limit", [1, 3, inf])
+@pytest.mark.parametrize("timeout", [0.5, 20])
+def test_the_traffic_does_not_grow_with_the_waiters(limit: float, timeout: float) -> None:
+    async def requests_of(store: Store, waiters: int) -> int:
+        client, _ = store.client()
+        member = client._endpoints.servers[0] = Member(store)
+        member.latency = 0.01
+        async with client:
+            waits = [lock_of(client, limit).acquire(timeout=timeout) for _ in range(waiters)]
+            errors = await asyncio.gather(*waits, return_exceptions=True)
+        assert {type(error) for error in errors} == {NotAcquiredError}
+        return len(member.requests)
+
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as holder, holder.lock("l"):
+            assert await requests_of(store, 200) == pytest.approx(await requests_of(store, 20), rel=0.05)
+
+    run(scenario)
+
+
+def test_a_crowd_of_readers_with_a_short_timeout_gets_a_free_lock() -> None:
+    async def scenario(store: Store) -> None:
+        client, _ = store.client()
+        member = client._endpoints.servers[0] = Member(store)
+        member.latency = 0.06
+        async with client:
+            assert all(await asyncio.gather(*(lock_of(client, inf).acquire(timeout=0.01) for _ in range(100))))
+
+    run(scenario)
+
+
+def test_a_waiter_with_a_spare_lease_does_not_overtake_one_without() -> None:
+    async def scenario(store: Store) -> None:
+        client, _ = store.client()
+        member = client._endpoints.servers[0] = Member(store)
+        member.latency = 0.05
+        async with client:
+            await use(client)
+            tasks = [asyncio.create_task(client.lock("l", ttl=ttl).acquire()) for ttl in (20, 10)]
+            await asyncio.sleep(1)
+            assert [task.done() for task in tasks] == [True, False]
+            await cancel_all(tasks)
+
+    run(scenario)
+
+
+def test_a_crowd_does_not_starve_another_client() -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client, store.client()[0] as other:
+            tasks = [asyncio.create_task(use(client, 1)) for _ in range(3 * WAITERS_MAX)]
+            await asyncio.sleep(0.5)
+            await use(other)
+            assert loop_time() == pytest.approx(WAITERS_MAX + 1, abs=0.1)
+            await asyncio.gather(*tasks)
 
     run(scenario)
 

@@ -25,7 +25,6 @@ from tests.integration.coordination.recipes.history import (
 )
 from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.coordination_own import Own
-from tests.support.network.ports import free_ports
 from tests.support.real_parts.programs import RECIPES_PYTHON, require_program
 from tests.support.running.tiers import scaled
 
@@ -138,9 +137,6 @@ def test_three_machines_run_the_cron_job_once(folder: Path, environ: dict[str, s
 
 
 def test_the_readers_own_test_passes(folder: Path, environ: dict[str, str]) -> None:
-    ports = dict(zip(("23790", "23800"), map(str, free_ports(2)), strict=True))
-    for file in (folder / "member.yaml", folder / "test.sh"):
-        file.write_text(re.sub("|".join(ports), lambda port: ports[port[0]], file.read_text()))
     subprocess.run(["sh", "test.sh"], cwd=folder, env=environ, check=True)
 
 

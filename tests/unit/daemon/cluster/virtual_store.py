@@ -56,6 +56,10 @@ class Wire:
     def close(self) -> None:
         self.snap()
 
+    def __copy__(self) -> "Wire":
+        """Like the copy of a server, this one is open."""
+        return Wire(self._gateway)
+
     async def exchange(self, path: str, body: bytes, *, timeout: float, headers: Headers = ()) -> Answer:
         try:
             async with asyncio.timeout(timeout):
