@@ -82,6 +82,7 @@ class TraceExport:
     def __init__(self, rng: Random) -> None:
         self._rng = rng
         self._collector: _Collector | None = None
+        self._authorities: bytes | None = None
         self._queue: deque[RequestRecord] = deque()
         self._changed = asyncio.Event()  # set when the settings change
         self._sending = asyncio.Lock()
@@ -89,11 +90,15 @@ class TraceExport:
         self._lost = Counter[str]()  # the number of traces lost since the last log event, by reason
         self._next_event = self._next_warning = 0.0
 
-    def configure(self, settings: Tracing | None) -> None:
-        """Use these settings from now on. Queued traces go to the new collector."""
+    def configure(self, settings: Tracing | None, authorities: bytes | None = None) -> None:
+        """Use these settings from now on. Queued traces go to the new collector.
+
+        `authorities` is the digest of the system's certificate authorities.
+        """
         old = self._collector
-        if settings == (None if old is None else old.settings):
+        if settings == (None if old is None else old.settings) and authorities == self._authorities:
             return
+        self._authorities = authorities
         if old is not None:
             old.server.retire()
         self._collector = None if settings is None else _Collector(settings)

@@ -9,6 +9,8 @@ REQUESTED_HOST: Final = "{host}"
 """This value of `server_name` means that the TLS server name is taken from the Host field sent to the backend."""
 NEVER_OFFERED: Final = "!aNULL:!eNULL"
 """Lists such as ALL have ciphers without a certificate, with which a backend would escape `verify`."""
+SYSTEM_AUTHORITIES: Final = "authorities of the system"
+"""Among the files of a configuration, this name has a digest of these authorities."""
 
 
 class PoolTls(Struct, frozen=True, kw_only=True):

@@ -9,6 +9,8 @@ from balancer.config.model import Config
 from balancer.config.model.access import password_files
 from balancer.config.model.errors import page_files
 from balancer.config.model.login_files import login_files
+from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
+from balancer.daemon.loading import system_authorities
 from balancer.daemon.loading.tls_files import named_files
 from balancer.errors import BalancerError
 from balancer.text_encoding import as_utf8
@@ -50,4 +52,6 @@ def read_files(config: Config) -> dict[str, bytes]:
             failures.append(f"{path}: {error.strerror or error}")
     if failures:
         raise FilesError("\n".join(failures))
+    if system_authorities.are_used(config):
+        files[SYSTEM_AUTHORITIES] = system_authorities.digest()
     return files

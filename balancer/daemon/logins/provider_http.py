@@ -19,6 +19,7 @@ from balancer.client.connect import Connector, connected_socket
 from balancer.client.http import Connect, ExchangeError, exchange_once
 from balancer.client.tls import Tls
 from balancer.config.model import Pool, Provider, ResolvedBackend
+from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.daemon.logins.documents import ProviderError, without_query
 from balancer.daemon.outgoing_proxy import proxy_for
 from balancer.daemon.workers.messages import Prepare
@@ -56,11 +57,13 @@ class ProviderHttp:
         paths = (pool.tls.ca, pool.tls.cert, pool.tls.key) if pool and pool.tls else ()
         files = {
             path: generation.files.get(path, b"")
-            for path in (self._provider.ca, self._provider.token_file, *paths)
+            for path in (self._provider.ca or SYSTEM_AUTHORITIES, self._provider.token_file, *paths)
             if path
         }
         if (pool, set(backends), files) == (self._pool, set(self._backends), self._files):
             return False
+        if files.get(SYSTEM_AUTHORITIES) != self._files.get(SYSTEM_AUTHORITIES):
+            self._tls = Tls()
         self._pool, self._backends, self._files, self._pool_context = pool, backends, files, None
         return True
 

@@ -12,6 +12,7 @@ import msgspec
 from balancer.config.diff import difference
 from balancer.config.model import Backend, Config
 from balancer.config.model.login_files import login_files
+from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.renames import Renames, find_renames, purposes_of, renames_in_file
 from balancer.daemon.loading.loader_messages import GoodConfig
@@ -122,6 +123,9 @@ def changes_in_words(old: Prepare, target: Target, file: GoodConfig, renames: Re
     if any(old.files[path] != file.files[path] for path in secrets):
         is_sticky = any(pool.sticky is not None for pool in config.pools)
         files.append(f"{'sticky sessions' if is_sticky else 'logins'} have another secret")
+    authorities = {each[SYSTEM_AUTHORITIES] for each in (old.files, file.files) if SYSTEM_AUTHORITIES in each}
+    if len(authorities) > 1:
+        files.append("the system's certificate authorities have changed")
     return (*found.changes, *files, *_other_addresses(old, config, target.resolution))
 
 

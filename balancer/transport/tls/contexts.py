@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from balancer.config import model
+from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.transport.tls.key_pairs import Files, KeyPair, UnusableFileError, content, load_pair, prove
 from balancer.transport.tls.listener_context import ListenerContext, ShownCertificates
 from balancer.transport.tls.session_tickets import TicketSecret, with_ticket_keys
@@ -45,6 +46,9 @@ class Digests:
     def __init__(self, files: Files) -> None:
         self._files = files
         self._by_path: dict[str, bytes] = {}
+
+    def has(self, path: str) -> bool:
+        return path in self._files
 
     def of(self, path: str) -> bytes:
         if path not in self._by_path:
@@ -148,7 +152,8 @@ def client_key(tls: model.PoolTls, digests: Digests) -> ClientKey:
     """Return a key for the client context of a pool. Pools with equal keys can share a context. The server name is not
     part of the key, because each connection sets it.
     """
-    paths = (tls.ca, tls.cert, tls.key)
+    trusts_system = tls.ca is None and tls.verify and digests.has(SYSTEM_AUTHORITIES)
+    paths = (SYSTEM_AUTHORITIES if trusts_system else tls.ca, tls.cert, tls.key)
     return msgspec.structs.replace(tls, server_name=None), tuple(digests.of(path) for path in paths if path is not None)
 
 

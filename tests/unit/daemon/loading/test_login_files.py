@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.daemon.loading import loader_main
 from balancer.daemon.loading.file_contents import read_replaced
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig
@@ -28,6 +29,7 @@ def test_the_editor_does_not_change_a_secret(tmp_path: Path, encoding: str) -> N
         (tmp_path / name).write_text(f"{text} \r\n\r\n", encoding)
     answer = loader_main.read(str(tmp_path / "file"))
     assert isinstance(answer, GoodConfig), answer
+    assert answer.files.pop(SYSTEM_AUTHORITIES)
     assert answer.files == {str(tmp_path / name): text.encode() for name, text in TEXTS.items()}
     assert read_replaced([f"{LOGIN_PREFIX}keys_file:{tmp_path}/keys"]).files.items() < answer.files.items()
 

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from balancer.config.model import Bind, Certificate, Config, Listener, ListenerTls, Pool, PoolTls
+from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.daemon.loading.worker_files import FilesError, read_files
 
 
@@ -37,6 +38,7 @@ def test_every_named_file_is_read(tmp_path: Path) -> None:
     for name in names:
         (tmp_path / name).write_bytes(name.encode() + b"\0\xff")
     files = read_files(config_of(tmp_path))
+    assert files.pop(SYSTEM_AUTHORITIES)
     assert files == {str(tmp_path / name): name.encode() + b"\0\xff" for name in names}
 
 
