@@ -237,6 +237,8 @@ class AdminApi:
             known["cache"] = cache
         if removed := self._view.removed_backends():
             known["removed"] = removed
+        if overrides := self._changes.overrides():
+            known["overrides"] = overrides
         if udp := self._view.udp_listeners():
             known["udp"] = udp
         if http3 := self._view.http3_listeners():

@@ -96,6 +96,8 @@ class ChangeRequests:
         _no_body(request, "dry_run=1 and discard_live=1 belong in the query")
         result = await self._changes.reload(**flags)
         content = msgspec.to_builtins(result)
+        if not result.overrides:
+            del content["overrides"]
         if result.ok:
             return _json(200, content)
         message = "\n".join(result.problems) or "the configuration was refused"

@@ -8,6 +8,7 @@ from typing import Annotated, Literal, Protocol
 
 import msgspec
 
+from balancer.admin.overrides import Override
 from balancer.config import model
 from balancer.config.schema import addresses
 from balancer.config.schema.scalars import shown
@@ -91,12 +92,14 @@ class ReloadResult(msgspec.Struct, frozen=True):
 
     `generation` is the number of the configuration that is in use after the reload. `changes` lists what changed, or
     would change. `problems` lists what is wrong with the file. If `ok` is true, the problems are only warnings.
+    `overrides` lists what still differs from the file.
     """
 
     ok: bool
     generation: int
     changes: list[str] = []
     problems: list[str] = []
+    overrides: list[Override] = []
 
 
 class SupervisorChanges(Protocol):
@@ -141,6 +144,9 @@ class SupervisorChanges(Protocol):
 
     async def upgrade(self) -> str:
         """Replace the running version by the installed version, if that can serve. Returns the installed version."""
+
+    def overrides(self) -> list[Override]:
+        """Return what commands have set in place of the file."""
 
     async def differs(self) -> list[str]:
         """Return the differences between the configuration in use and the file, one sentence per difference."""

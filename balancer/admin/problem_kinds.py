@@ -519,7 +519,7 @@ DEPLOYMENT_KEPT = _kind(
     "deployment_kept",
     "configuration",
     "The file names other servers for a deployed pool. They did not answer, so the deployed ones still serve.",
-    "Start these servers, or write the deployed addresses into the file. Then run `balancer reload`.",
+    "Start these servers, and they take over. Or write the deployed addresses into the file, and reload.",
 )
 UPGRADE_FAILED = _kind(
     "upgrade_failed",

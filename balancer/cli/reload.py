@@ -7,6 +7,7 @@ import click
 
 from balancer.admin.changes import ReloadResult
 from balancer.cli.running_daemon import REFUSED, RunningDaemon, with_daemon
+from balancer.cli.terminal import printable
 
 # The time limit for a reload in seconds. Every worker builds the configuration, which can need minutes.
 _TIMEOUT = 900.0
@@ -17,7 +18,7 @@ _TIMEOUT = 900.0
 @click.option(
     "--discard-live",
     is_flag=True,
-    help="Also end live weights, drains and added backends of this balancer. Changes with --cluster stay.",
+    help="Also end deployments, live weights, drains and added backends. Changes with --cluster stay.",
 )
 @with_daemon
 def command(daemon: RunningDaemon, dry_run: bool, discard_live: bool) -> None:
@@ -36,8 +37,11 @@ def command(daemon: RunningDaemon, dry_run: bool, discard_live: bool) -> None:
     if not result.ok:
         click.echo(f"refused: nothing was changed, generation {result.generation} stays in use", err=True)
         sys.exit(REFUSED)
-    for change in result.changes or ["nothing differs from the configuration in use"]:
+    unchanged = "nothing changes" if result.overrides else "nothing differs from the configuration in use"
+    for change in result.changes or [unchanged]:
         click.echo(change)
+    for override in result.overrides:
+        click.echo(printable(str(override)))
     if dry_run:
         click.echo(f"dry run: nothing was changed, generation {result.generation} is in use")
     else:

@@ -14,6 +14,7 @@ from balancer import __version__
 from balancer.admin.cache import CacheStatus, summary
 from balancer.admin.deployments import ways_to_end
 from balancer.admin.http3_listeners import Http3Status
+from balancer.admin.overrides import Override
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.problems import OUT, current
 from balancer.admin.status import (
@@ -72,6 +73,7 @@ class _Answer(msgspec.Struct, kw_only=True):
     udp: list[UdpStatus] = []
     http3: list[Http3Status] = []
     removed: dict[str, list[BackendStatus]] = {}
+    overrides: list[Override] = []
     last_minute: Lately | None = None
     pools: list[PoolStatus]
 
@@ -121,6 +123,7 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
         if pool.deployment:
             line = f"pool {pool.name}: {pool.deployment}. {ways_to_end(pool.name, daemon_options())}"
             console.print(f"\n[yellow]{escape(printable(line))}[/]", highlight=False, soft_wrap=True)
+    _show_overrides(console, [each for each in known.overrides if not pools or each.pool in pools], every=every)
     console.print("\n[dim]req/s, errors, p50 and p99 are those of the last minute[/]", highlight=False)
     if known.last_minute is not None and not pools:
         console.print(_all_clients(known.last_minute, known.pools), highlight=False, soft_wrap=True)
@@ -157,6 +160,16 @@ def _show_problems(console: Console, problems: Sequence[Problem], *, every: bool
         console.print(f"{margin}{escape(printable(line))}", highlight=False, soft_wrap=True)
     if len(problems) > _PROBLEMS_MAX and not every:
         console.print(f"{margin}and {len(problems) - _PROBLEMS_MAX:,} more; --all shows them", highlight=False)
+
+
+def _show_overrides(console: Console, overrides: Sequence[Override], *, every: bool) -> None:
+    shown = overrides if every else overrides[:_PROBLEMS_MAX]
+    if shown:
+        console.print()
+    for override in shown:
+        console.print(escape(printable(str(override))), highlight=False, soft_wrap=True)
+    if len(shown) < len(overrides):
+        console.print(f"and {len(overrides) - len(shown):,} more; --all shows them", highlight=False)
 
 
 def _show_pool(console: Console, pool: PoolStatus, troubled: Collection[object], *, every: bool) -> None:

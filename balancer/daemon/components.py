@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from balancer.admin.api import AdminApi, json_response, reading
 from balancer.clock import monotonic, wall
 from balancer.config.model import Config
+from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.admin.admin_view import AdminView
 from balancer.daemon.admin.deployments import Deployments
@@ -87,6 +88,7 @@ class Components:
         upgrade: Callable[[], Awaitable[str]],
     ) -> None:
         self.config = config
+        self._state = opened.state
         folder, rng, counted = opened.runtime.path, Random(), Aggregate()
         self._counted, self.metrics = counted, MetricsRelay(counted)
         self._make_workers(opened, config_path, rng, accept=not has_predecessor)
@@ -97,37 +99,20 @@ class Components:
 
             self.member_upgrade = MemberUpgrade(self.member)
         self._found = FoundBackends(counted)
-        coordination = self.coordination = join(config.coordination, self.member, counted, folder, self._found)
+        coordination = self.coordination = join(
+            config.coordination, self.member, counted, folder, self._found, changes=self._state.shared_changes
+        )
         self._live = AppliedLiveChanges(
-            folder,
+            self._state.live_changes,
             self.standings,
             registered=self._found,
             everywhere=None if coordination is None else coordination.changes,
-            on_saved=opened.state.keep,
         )
         self._make_sources(folder, rng)
         loader = Loader(config_path)
         self._automatic = AutomaticCertificates(self.workers, counted, rng, coordination)
-        session_secret = SessionSecret(opened.runtime, opened.state.keep)
-        self.reloader = Reloader(
-            loader=loader,
-            workers=self.workers,
-            sockets=opened.bindings,
-            slots=self._slots,
-            names=self._names,
-            health=self.health,
-            live=self._live,
-            certificates=self._automatic,
-            containers=self._containers,
-            session_secret=session_secret,
-            functions=self.functions,
-            included=opened.included,
-            sources=self._sources,
-            found=self._found,
-            configure=self._configure,
-            configure_pools=self._configure_pools,
-            on_result=lambda result: self.view.reload_ended(result),
-        )
+        session_secret = SessionSecret(self._state.session_secret)
+        self.reloader = self._make_reloader(opened, loader, session_secret)
         self.operator = Operator(
             self._live,
             self.standings,
@@ -146,6 +131,27 @@ class Components:
         self._in_charge: asyncio.Task[None] | None = None
         self._retired = asyncio.Event()
         self._make_admin(opened)
+
+    def _make_reloader(self, opened: Opened, loader: Loader, session_secret: SessionSecret) -> Reloader:
+        return Reloader(
+            loader=loader,
+            workers=self.workers,
+            sockets=opened.bindings,
+            slots=self._slots,
+            names=self._names,
+            health=self.health,
+            live=self._live,
+            certificates=self._automatic,
+            containers=self._containers,
+            session_secret=session_secret,
+            functions=self.functions,
+            included=opened.included,
+            sources=self._sources,
+            found=self._found,
+            configure=self._configure,
+            configure_pools=self._configure_pools,
+            on_result=lambda result: self.view.reload_ended(result),
+        )
 
     def _make_sources(self, folder: Path, rng: Random) -> None:
         self._names = BackendNames(saved=SavedNames(folder / runtime_dir.KNOWN_NAMES))
@@ -268,12 +274,15 @@ class Components:
     def save_for_successor(self) -> None:
         self._deployments.save_for_successor()
 
+    def downgrade_objection(self) -> str:
+        return self._deployments.downgrade_objection()
+
     def retire(self) -> None:
-        """End the tasks that only one daemon may run, and leave the files in the runtime folder to the next daemon."""
+        """End the tasks that only one daemon may run, and leave the saved files to the next daemon."""
         assert self._in_charge is not None, "run comes first"
         self._in_charge.cancel()
         self._retired.set()
-        self._live.owns_file = False
+        self._state.live_changes.may_write = False
 
     async def _run_in_charge(self, is_sole_daemon: asyncio.Event) -> None:
         """Run the tasks that end with `retire`. Some wait until no other daemon runs."""
@@ -283,7 +292,8 @@ class Components:
             tasks.create_task(self.workers.tickets.run())
             await is_sole_daemon.wait()
             tasks.create_task(self.providers.keep_saved())
-            tasks.create_task(self._deployments.keep_saved())
+            tasks.create_task(self._state.keep_saved())
+            tasks.create_task(self._deployments.watch_guards(self._names))
             for part in (self._watch, self._replaced_files, self._certificates, self._automatic):
                 tasks.create_task(part.run())
             if self.coordination is not None:
@@ -304,7 +314,7 @@ class Components:
         log_before, self.config = self.config.log, config
         self._live.configure(config)
         self._rotation.configure(config)
-        self.traces.configure(config.tracing)
+        self.traces.configure(config.tracing, generation.files.get(SYSTEM_AUTHORITIES))
         self.workers.cache.configure(config)
         self.view.serve_generation(generation.generation, config, backends)
         self.operator.removed.configure(backends, wall())

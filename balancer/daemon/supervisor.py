@@ -32,7 +32,7 @@ from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.stop_request import SIGNALS, StopRequest
 from balancer.daemon.handover.successor_member import final_state
 from balancer.daemon.handover.takeover import Predecessor, TakeoverError
-from balancer.daemon.handover.takeover_messages import KnownBackend
+from balancer.daemon.handover.takeover_messages import Hello, KnownBackend
 from balancer.daemon.handover.upgrade import Successor, UpgradeFailedError
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CRASHED, OK, UnableError
@@ -204,7 +204,7 @@ class Supervisor:
         if self._member is not None:
             self._member_task = asyncio.create_task(self._member.run())
         else:
-            (self._runtime.path / runtime_dir.EARLIER_MEMBER).unlink(missing_ok=True)
+            self._state_folder.member_data_dir.save(None)
 
     async def _end_member(self) -> None:
         """End the cluster member. In an ordinary stop, the member works until all workers have ended."""
@@ -232,6 +232,8 @@ class Supervisor:
         self._workers.let_accept()
         self._enter(Phase.TAKING_OVER)
         await starting
+        if not self._runtime.inherited:  # after a kill, the next start would not know the predecessor's folder
+            self._state_folder.begin_saving()
         self._keeper.take_charge()
         with contextlib.suppress(TakeoverError):  # the predecessor has died, so its address and folder are free
             wants_reload = await predecessor.serving(
@@ -251,8 +253,7 @@ class Supervisor:
             raise UpgradeFailedError("this daemon is stopping")
         log.info(events.UPGRADE_BEGAN, version=__version__)
         member = self._components.member_upgrade
-        objection = None if member is None else member.objection
-        successor = Successor(self._keeper, self._workers.cache.offer, objection, self._bindings.http3.adopt)
+        successor = Successor(self._keeper, self._workers.cache.offer, self._objection, self._bindings.http3.adopt)
         addresses, admin = self._bindings.heritage(), self._admin_bindings.heritage()
         report = InFlightReport(self._components.memory, self._view.backends, self._workers.living, successor.counted)
 
@@ -262,7 +263,9 @@ class Supervisor:
 
         try:
             self._components.save_for_successor()
-            await successor.hand_over(addresses, admin, self._runtime, states, self._workers.tickets)
+            await successor.hand_over(
+                addresses, admin, self._runtime, states, self._workers.tickets, state=self._state_folder.path
+            )
         except UpgradeFailedError as error:
             report.stop()
             log.error(events.UPGRADE_FAILED, error=str(error))  # noqa: TRY400 - the text has the reason
@@ -280,6 +283,12 @@ class Supervisor:
                 log.error(events.UPGRADE_INCOMPLETE, error=failure)
                 raise RefusedChangeError(failure)
         return successor.version
+
+    async def _objection(self, hello: Hello) -> str:
+        member = self._components.member_upgrade
+        if member is not None and (reason := await member.objection(hello)):
+            return reason
+        return "" if hello.reads_state else self._components.downgrade_objection()
 
     async def _failure_of_member(self, successor: Successor) -> str:
         tokens = await self._components.tokens.current()

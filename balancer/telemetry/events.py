@@ -226,6 +226,11 @@ FILE_SERVERS_SILENT = _event(
     "The file names other servers for a deployed pool, and they did not answer.",
     "problem",
 )
+FILE_OVERRIDDEN = _event(
+    "live.differs_from_file",
+    "After a start or reload, deployments, drains, weights or added backends still override the file.",
+    "overrides",
+)
 STATE_NOT_SAVED = _event(
     "state.not_saved",
     "The state folder cannot be used. A reboot would end deployments, live changes and the sessions of clients.",

@@ -7,16 +7,18 @@ from pathlib import Path
 import pytest
 
 from balancer.daemon.handover.upgrade import UpgradeFailedError
+from balancer.daemon.saved_state.earlier_files import PredecessorFolders
 from tests.support.virtual.daemon import virtual_daemon
-from tests.support.virtual.deploying import GREEN, RED, Terminal, file
+from tests.support.virtual.deploying import BLUE, GREEN, RED, Terminal, file
 
 
-@pytest.mark.parametrize(("folder", "event"), [("state", "state.not_saved"), ("run", "live.not_saved")])
+@pytest.mark.parametrize(("folder", "event"), [("state", "state.not_saved"), ("written", "live.not_saved")])
 def test_a_deployment_is_saved_when_the_disk_works_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, folder: str, event: str
 ) -> None:
+    text = file() + ("\nruntime_dir: written" if folder == "written" else "")
     with virtual_daemon(tmp_path) as virtual:
-        virtual.start(file())
+        virtual.start(text)
         terminal = Terminal(virtual, monkeypatch)
         assert terminal.deploy(GREEN) == 0
         obstacle = tmp_path / folder / "live-changes.new"
@@ -28,16 +30,16 @@ def test_a_deployment_is_saved_when_the_disk_works_again(
         obstacle.rmdir()
         virtual.advance(10)
         assert "deployments are not saved" not in str(virtual.admin("/api/v1/status")["problems"])
-    shutil.rmtree(tmp_path / "run")
+    shutil.rmtree(tmp_path / "run", ignore_errors=True)
     with virtual_daemon(tmp_path) as virtual:
-        virtual.start(file())
+        virtual.start(text)
         assert Terminal(virtual, monkeypatch).addresses() == [RED]
 
 
 def test_later_changes_keep_a_deployment_safe_from_a_power_loss(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    saved = tmp_path / "run/live-changes.json"
+    saved = tmp_path / "state/live-changes.json"
     synced: list[int] = []
     with virtual_daemon(tmp_path) as virtual:
         virtual.start(file())
@@ -59,15 +61,15 @@ def test_a_deleted_runtime_folder_loses_nothing(
     with virtual_daemon(tmp_path) as virtual:
         virtual.start(text)
         assert Terminal(virtual, monkeypatch).deploy(GREEN, "--move-sessions") == 0
-        secret = (runtime / "session-secret").read_text()
+        secret = (tmp_path / "state/session-secret").read_text()
         shutil.rmtree(runtime)
         virtual.admin(f"/api/v1/pools/app/backends/{GREEN}", "PATCH", {"weight": 3})
         virtual.components.save_for_successor()
     with virtual_daemon(tmp_path) as virtual:
-        virtual.start(text, inherits=runtime if is_upgrade else None)
+        virtual.start(text, inherits=PredecessorFolders(runtime, tmp_path / "state") if is_upgrade else None)
         [backend] = Terminal(virtual, monkeypatch).pool()["backends"]
         assert (backend["address"], backend["weight"]) == (GREEN, 3)
-        assert (runtime / "session-secret").read_text() == secret
+        assert (tmp_path / "state/session-secret").read_text() == secret
 
 
 def test_a_discarded_deployment_does_not_return(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -75,12 +77,14 @@ def test_a_discarded_deployment_does_not_return(tmp_path: Path, monkeypatch: pyt
         virtual.start(file())
         assert Terminal(virtual, monkeypatch).deploy(GREEN) == 0
         virtual.run(virtual.components.reloader.reload(discard_live=True))
-    assert not list(tmp_path.rglob("live-changes.json"))
+    with virtual_daemon(tmp_path) as virtual:
+        virtual.start(file())
+        assert Terminal(virtual, monkeypatch).addresses() == [BLUE]
 
 
 def test_an_upgrade_is_refused_while_it_would_lose_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with virtual_daemon(tmp_path) as virtual:
-        virtual.start(file())
+        virtual.start(file() + "\nruntime_dir: run")
         obstacle = tmp_path / "run/live-changes.new"
         obstacle.mkdir()
         virtual.components.save_for_successor()

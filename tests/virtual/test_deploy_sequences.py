@@ -1,6 +1,6 @@
 """Random days of an operator. The backends that serve are those that "Which backends serve" in the manual names.
 
-An upgrade is a start that inherits the runtime folder of the last daemon, and has another `runtime_dir`.
+An upgrade is a start that inherits the folders of the last daemon, and has another `runtime_dir`.
 """
 
 import shutil
@@ -14,29 +14,50 @@ from tests.support.virtual.daemon import VirtualDaemon, virtual_daemon
 from tests.support.virtual.deploying import BLUE, GREEN, RED, Terminal, file
 
 SERVERS = (BLUE, GREEN, RED)
+EVENTS = {
+    "deploy": 3,
+    "back": 1,
+    "edit": 3,
+    "limit": 1,
+    "servers": 2,
+    "reload": 3,
+    "restart": 1,
+    "reboot": 1,
+    "upgrade": 1,
+}
 
 
 class Manual:
+    """The model. Settings always come from the loaded file."""
+
     def __init__(self) -> None:
-        self.serving = {BLUE}
+        self.loaded = {BLUE}
+        self.former: set[str] = set()  # for `--back`
         self._deployed: set[str] = set()
-        self._file_then = {BLUE}
-        self._follows_file = True
+        self._file_then: set[str] = set()
+        self.is_guarded = False
+
+    @property
+    def serving(self) -> set[str]:
+        return self._deployed or self.loaded
 
     def deploy(self, addresses: set[str], written: set[str]) -> None:
-        self.serving = self._deployed = addresses
+        if addresses != self.serving:
+            self.former = self.serving
+        self._deployed = addresses
         self._file_then = written
-        self._follows_file = False
+        self.is_guarded = False
 
     def load(self, written: set[str], running: set[str]) -> None:
-        if written == self._file_then:
-            return
-        answers = written <= running or bool(written & running and not self._deployed & running)
-        if self._follows_file and self._deployed and not written & running and self._deployed <= running:
-            self.deploy(self._deployed, self._deployed)
-        elif self._follows_file or answers or written == self._deployed:
-            self.serving = self._file_then = written
-            self._follows_file = True
+        self.loaded = written
+        is_other = written not in (self._file_then, self._deployed)
+        self.is_guarded = is_other and bool(self._deployed & running) and not written <= running
+        if written != self._file_then and not self.is_guarded:
+            self._deployed = set()
+
+    def wait(self, running: set[str]) -> None:
+        if self.is_guarded and self.loaded & running:
+            self.load(self.loaded, running)
 
 
 class Site:
@@ -45,13 +66,15 @@ class Site:
     def __init__(self, folder: Path, stack: ExitStack) -> None:
         self.written = {BLUE}
         self.running = {BLUE}
+        self.limit = 1
         self.pool = "app"
         self.runtime = folder / "run"
         self._folder = folder
         self._stack = stack
 
     def text(self) -> str:
-        text = file(", ".join(sorted(self.written))) + "\nroutes: [{name: all, pool: app}]"
+        entries = (f"{{address: {each}, max_connections: {self.limit}}}" for each in sorted(self.written))
+        text = file(", ".join(entries)) + "\nroutes: [{name: all, pool: app}]"
         runtime = "" if self.runtime.name == "run" else f"\nruntime_dir: {self.runtime}"
         return text.replace("app", self.pool) + runtime
 
@@ -60,9 +83,14 @@ class Site:
         for address in SERVERS:
             self.virtual.backend(address).connects = "accept" if address in servers else "refuse"
 
+    def wait(self, servers: set[str], manual: Manual) -> None:
+        self.run_only(servers)
+        self.virtual.advance(3)
+        manual.wait(servers)
+
     def start(self, event: str, rng: Random) -> None:
         self._stack.close()
-        inherits = self.runtime if event == "upgrade" else None
+        inherits = self.virtual.folders if event == "upgrade" else None
         if event == "upgrade":
             self.runtime = self._folder / rng.choice(["run", "first", "second"])
         if event == "reboot":
@@ -83,22 +111,29 @@ def test_the_manual_names_the_backends(tmp_path: Path, monkeypatch: pytest.Monke
     with ExitStack() as stack:
         site = Site(tmp_path, stack)
         site.start("restart", rng)
-        for event in rng.choices(
-            ["deploy", "edit", "reload", "restart", "reboot", "upgrade"], [2, 3, 2, 1, 1, 1], k=25
-        ):
+        limit = site.limit
+        for event in rng.choices(list(EVENTS), list(EVENTS.values()), k=30):
             addresses = set(rng.sample(SERVERS, rng.choice([1, 1, 2])))
             print(event, addresses, site.running)
-            if event == "deploy":
-                site.run_only(site.running | addresses)
+            if event in ("deploy", "back"):
+                words = sorted(addresses)
+                if event == "back" and manual.former:
+                    words, addresses = ["--back"], manual.former
+                site.wait(site.running | addresses, manual)
                 terminal = Terminal(site.virtual, monkeypatch)
                 terminal.rate = 0
-                assert terminal.deploy(*sorted(addresses), "--drain-timeout", "0", pools=site.pool) == 0
+                assert terminal.deploy(*words, "--drain-timeout", "0", pools=site.pool) == 0
                 manual.deploy(addresses, site.written)
                 site.run_only(rng.choice([addresses, site.running]))
+            elif event == "servers":
+                site.wait(addresses, manual)
+            elif event == "limit":
+                site.limit += 1
             elif event == "edit":
                 site.written = addresses
                 site.virtual.write(site.text())
             else:
+                limit = site.limit
                 for is_renamed in (False, True)[: rng.choice([1, 1, 2])]:
                     site.pool += "x" * is_renamed
                     if event == "reload":
@@ -106,5 +141,9 @@ def test_the_manual_names_the_backends(tmp_path: Path, monkeypatch: pytest.Monke
                     else:
                         site.start(event, rng)
                     manual.load(site.written, site.running)
-            [pool] = site.virtual.admin("/api/v1/pools")["pools"]
+            status = site.virtual.admin("/api/v1/pools")
+            [pool] = status["pools"]
             assert {each["address"] for each in pool["backends"] if not each["drained"]} == manual.serving
+            assert {each["max_connections"] for each in pool["backends"]} == {limit}
+            assert ("overrides" in status) == (manual.serving != manual.loaded)
+            assert ("deployment_kept" in str(status["problems"])) == manual.is_guarded

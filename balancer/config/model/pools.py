@@ -121,6 +121,7 @@ class Rollout(Struct, frozen=True, kw_only=True):
     new: tuple[str, ...]
     percent: int
     lenders: tuple[str, ...]  # they may answer a request for which the other version has only 404
+    is_final: bool = False  # the last verdict has passed
 
 
 class Pool(Struct, frozen=True, kw_only=True):

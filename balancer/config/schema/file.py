@@ -150,7 +150,7 @@ class File(Base):
     runtime_dir: FilePath | None = key(
         None,
         description="Folder for the control socket, the lock and saved state. Unset: a private folder, in /run for "
-        "root and in the user's runtime folder for others. What must survive a reboot is then also kept in "
+        "root and in the user's runtime folder for others. What must survive a reboot is then kept in "
         "$STATE_DIRECTORY, /var/lib/balancer-state or ~/.local/state/balancer.",
     )
     via: Annotated[str | None, of("pseudonym, auto or off", _via)] = key(

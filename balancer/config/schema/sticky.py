@@ -117,7 +117,7 @@ class Sticky(Base):
         None,
         description="File with the secret that signs the cookies. Balancers with the same secret accept each other's "
         "cookies. Further lines are earlier secrets, which are still accepted. Unset: the balancer makes a secret and "
-        "keeps it in `runtime_dir`, and a cluster of balancers shares one.",
+        "saves it, and a cluster of balancers shares one.",
     )
     ends_after: Annotated[float, duration("1s", "720h")] = key(
         "30m",

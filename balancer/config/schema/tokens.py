@@ -275,7 +275,7 @@ class Oidc(TokenLogin):
     secret_file: FilePath | None = key(
         None,
         description="File with the secret that seals the cookies. Further lines are earlier secrets, which are still "
-        "accepted. Unset: the balancer makes a secret and keeps it in `runtime_dir`, and a cluster shares one.",
+        "accepted. Unset: the balancer makes a secret and saves it, and a cluster shares one.",
     )
 
     @property

@@ -4,12 +4,14 @@ Invariant: an order makes at most one edit of the live changes, which checks the
 """
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
 
+from balancer import __version__
 from balancer.admin.api import Paths, json_response
 from balancer.admin.change_requests import BadRequestError, decoded_body
 from balancer.admin.changes import NewBackend, RefusedChangeError, UnknownBackendError
@@ -25,14 +27,16 @@ from balancer.daemon.admin.page_checks import page_check
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.privileges.runtime_dir import SESSION_SECRET
+from balancer.daemon.reloading.deployed_pools import end_of_guards
 from balancer.daemon.reloading.reload import Reloader
+from balancer.daemon.saved_state import session_secret
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
 from balancer.daemon.saved_state.deployed import addresses_of
 from balancer.daemon.saved_state.deployment import Deployment, names_of
 from balancer.daemon.saved_state.deployment_plan import former_backends, planned
 from balancer.daemon.saved_state.live_changes import LiveChanges
 from balancer.daemon.saved_state.state_folder import StateFolder
+from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.health.checks import Health
 from balancer.health.known_backend import State
 from balancer.telemetry import events, metrics
@@ -46,7 +50,7 @@ log = get_logger()
 
 ABANDONED_AFTER = 15.0  # seconds without an order; a running command pauses for one probe at most
 _PROBE_TIMEOUT = 5.0
-_SAVE_AGAIN_AFTER = 5.0  # seconds; whoever repairs a disk often reboots next
+_ASK_AGAIN_AFTER = 2.0  # seconds between the probes of a pool whose deployment holds back the file
 _CONNECTS = HealthCheck(type="tcp", timeout=_PROBE_TIMEOUT)
 _FAILED = (State.UNHEALTHY, State.EJECTED, State.HALF_OPEN)
 _ORDER_LIKE = '{"action": "begin", "owner": "job-17", "addresses": ["10.0.0.7:80"]}'
@@ -74,37 +78,56 @@ class Deployments:
         self._state = state
         self._relay = relay
         self._started = monotonic()
-        self._had_secret = state.has(SESSION_SECRET)
+        self._had_secret = state.session_secret.content is not None
         self._ordered_at = dict.fromkeys(live.changes.deployments, monotonic())  # by pool
         self._finished: dict[str, tuple[Order, Progress]] = {}  # the last one, whose answer may have come too late
         self.paths: Paths = {PATH: {"GET": self._other_balancers, "POST": self._answer}}
 
-    async def keep_saved(self) -> None:
-        """Repeat a save that has failed. Otherwise a reboot, even weeks later, would return to stopped servers."""
+    async def watch_guards(self, names: BackendNames) -> None:
+        """Let the file take over as soon as a deployment has no reason to hold it back."""
         while True:
-            await asyncio.sleep(_SAVE_AGAIN_AFTER)
-            if self._live.problem:
-                self._live.save()
-            elif self._state.problem:
-                self._state.sync()
+            await asyncio.sleep(_ASK_AGAIN_AFTER)
+            live = self._live.changes
+            held = [name for name, each in live.deployed.items() if each.holds_back_file and self._reloader.pool(name)]
+            if not held:
+                continue
+            part = replace(self._view.config, pools=tuple(map(self._live.written, held)))
+            if review := await end_of_guards(live, part, names, self._health):
+                with suppress(RefusedChangeError):  # by an upgrade or a worker; the next round tries again
+                    await self._operator.edit(held[0], review)
 
     def save_for_successor(self) -> None:
         """Raises UpgradeFailedError if a successor would read older changes, and so return to stopped servers."""
-        self._live.save()
-        if self._live.problem and not self._state.replaces_runtime_folder():
+        self._state.save_for_successor()
+        saved = self._state.live_changes
+        if not saved.survives_restart:
             raise UpgradeFailedError(
-                f"it would lose deployments, drains or weights that cannot be saved: {self._live.problem}; "
+                f"it would lose deployments, drains or weights that cannot be saved: {saved.problem}; "
                 "make this folder writable, or make room on its disk, and upgrade again"
             )
+
+    def downgrade_objection(self) -> str:
+        """Return what 0.6.0 or an older release would lose, and the step against it, or ""."""
+        live = self._live.changes
+        steps = []
+        if pools := live.replaced_pools():
+            steps.append(f"write the deployed addresses into the file (pools: {', '.join(pools)})")
+        has_state = any(live.words()) or session_secret.is_needed(self._view.config)
+        if has_state and self._view.config.runtime_dir is None:
+            steps.append("set `runtime_dir` to a folder on a disk")
+        if not steps:
+            return ""
+        return (
+            f"the installed version is older, and would lose saved state. First {' and '.join(steps)}, "
+            f"and run `balancer upgrade` with version {__version__} installed"
+        )
 
     def problems(self) -> list[Problem]:
         now = monotonic()
         deployments = self._live.changes.deployments
         self._ordered_at = {pool: self._ordered_at.get(pool, now) for pool in deployments}
         records = (each for each in self._live.changes.deployed.values() if self._reloader.pool(each.pool))
-        kept = [
-            DEPLOYMENT_KEPT.problem(each.warning(), pool=each.pool) for each in records if each.in_use and each.silent
-        ]
+        kept = [DEPLOYMENT_KEPT.problem(each.warning(), pool=each.pool) for each in records if each.holds_back_file]
         abandoned = [
             DEPLOYMENT_ABANDONED.problem(f"{each}, and no command drives it", pool=pool, remedy=ways_to_end(pool))
             for pool, each in deployments.items()
@@ -113,10 +136,13 @@ class Deployments:
         return kept + abandoned + self._unsaved()
 
     def _unsaved(self) -> list[Problem]:
-        reason = self._live.problem or self._state.problem
+        texts = []
+        if self._state.unread:
+            texts.append(f"the daemon has started without the saved state in {self._state.unread}")
+        reason = self._state.live_changes.problem
         if reason and any(each.in_use for each in self._live.changes.deployed.values()):
-            return [NOT_SAVED.problem(f"deployments are not saved, so earlier backends may come back: {reason}")]
-        return []
+            texts.append(f"deployments are not saved, so earlier backends may come back: {reason}")
+        return [NOT_SAVED.problem(text) for text in texts]
 
     async def _other_balancers(self, _request: Request, pool: str) -> Response:
         """A member that is down counts too, because it will come back with its old backends."""
@@ -317,11 +343,11 @@ class Deployments:
 
     def _notes(self, pool: Pool, *, is_finished: bool) -> list[str]:
         notes = []
-        problem = self._live.problem or self._state.problem
+        problem = self._state.live_changes.problem
         if (self._view.config.runtime_dir or "").startswith(("/run/", "/var/run/", "/dev/shm/")):
             problem = "`runtime_dir` is in memory; remove this key or name a disk, and run `balancer upgrade`"
         if problem:
-            event = "a restart or upgrade" if self._live.problem else "a reboot"
+            event = "a reboot" if self._state.live_changes.survives_restart else "a restart"
             notes.append(f"after {event}, earlier backends apply again, even if they are stopped: {problem}")
         if pool.health_check is None and not is_finished:
             notes.append("the pool has no `health_check`, so a backend counts as ready as soon as it answers")

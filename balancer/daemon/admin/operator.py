@@ -16,6 +16,7 @@ from balancer.admin.changes import (
     ReloadResult,
     UnknownBackendError,
 )
+from balancer.admin.overrides import Override
 from balancer.admin.status import Condition
 from balancer.clock import monotonic, wall
 from balancer.config.diff import slow_start_of
@@ -210,6 +211,9 @@ class Operator:
     def _refuse_during_upgrade(self) -> None:
         if self.upgrading:
             raise RefusedChangeError(UPGRADING)
+
+    def overrides(self) -> list[Override]:
+        return self._live.overrides()
 
     async def differs(self) -> list[str]:
         result = await self._reloader.reload(dry_run=True, look_up=False)

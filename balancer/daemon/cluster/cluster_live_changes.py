@@ -1,7 +1,7 @@
 """Cluster-wide weights and drains of backends. This module reads and writes them in the cluster, and applies them.
 
 While the cluster does not answer, the last known changes stay in effect, and new changes are refused. A file in
-`runtime_dir` keeps the known changes. The next daemon uses this file until the cluster answers.
+the state folder keeps the known changes. The next daemon uses this file until the cluster answers.
 
 If another cluster answers, for example an etcd in place of the embedded cluster, the known changes are copied to it.
 Otherwise drained backends would get traffic again.
@@ -11,9 +11,9 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
-from pathlib import Path
 
 from balancer.admin.changes import LiveWeight, OutOfReachError, RefusedChangeError, UncertainChangeError
+from balancer.admin.overrides import Override
 from balancer.client.errors import NotReachedError, OutcomeUnknownError, RefusedError
 from balancer.client.kv import delete, modified_at, put
 from balancer.clock import wall
@@ -36,11 +36,12 @@ from balancer.daemon.cluster.live_change_keys import (
     key_of,
     mirror,
     origin,
+    overrides,
     to_bytes,
     words,
 )
-from balancer.daemon.privileges.runtime_dir import SHARED_CHANGES
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError, replace_file
+from balancer.daemon.saved_state.saved_file import SavedFile
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -71,9 +72,9 @@ class ClusterLiveChanges:
     `run` runs until it is cancelled. Call `close` after that.
     """
 
-    def __init__(self, link: ClusterLink, folder: Path) -> None:
+    def __init__(self, link: ClusterLink, saved: SavedFile) -> None:
         self._link = link
-        self._path = folder / SHARED_CHANGES
+        self._saved = saved
         self._known = mirror(self._take)
         self._cluster_id = 0  # the cluster from which the known changes come, or 0 if that is unknown
         self._load()
@@ -129,6 +130,9 @@ class ClusterLiveChanges:
     def words(self, backends: dict[str, dict[str, model.Backend]]) -> Iterable[str]:
         """Return one line for each backend with a cluster-wide change. `backends` are the backends of this balancer."""
         return words(self._known.values, backends)
+
+    def overrides(self, backends: dict[str, dict[str, model.Backend]]) -> Iterable[Override]:
+        return overrides(self._known.values, backends)
 
     # ---- reading and applying
 
@@ -315,18 +319,15 @@ class ClusterLiveChanges:
 
     def _save(self) -> None:
         self._unsaved.clear()
-        try:
-            replace_file(self._path, to_bytes(self._known.values, self._cluster_id) if self._known.values else None)
-        # The file is not necessary: the next daemon also reads the changes from the cluster.
-        except OSError as error:
-            log.warning(events.LIVE_CHANGES_NOT_SAVED, path=str(self._path), error=error.strerror or str(error))
+        self._saved.save(to_bytes(self._known.values, self._cluster_id) if self._known.values else None)
 
     def _load(self) -> None:
+        content = self._saved.content
+        if content is None:
+            return
         try:
-            saved = self._path.read_bytes()
-            self._known.values.update(from_bytes(saved))
-            self._cluster_id = cluster_in(saved)
-        except FileNotFoundError:
-            pass
-        except (OSError, UnreadableJsonError) as error:
-            log.warning(events.LIVE_CHANGES_UNREADABLE, path=str(self._path), error=str(error))
+            self._known.values.update(from_bytes(content))
+            self._cluster_id = cluster_in(content)
+        except UnreadableJsonError as error:
+            kept_as = str(self._saved.set_aside())
+            log.warning(events.LIVE_CHANGES_UNREADABLE, path=str(self._saved.path), error=str(error), kept_as=kept_as)

@@ -1,11 +1,13 @@
 """Keeps a member from founding an empty cluster in place of the cluster that this balancer had.
 
 A member cannot distinguish its first start from a start with a wrong or unmounted `data_dir`. So when a member serves,
-the supervisor saves the path of its data directory in the runtime folder. A daemon without a member deletes this file.
+the supervisor saves the path of its data directory in the state folder. A daemon without a member deletes this file.
 
 Invariant: while the file exists, a member may use its data, join a cluster or restore a backup, but never begins empty.
 """
 
+import os
+from collections.abc import Sequence
 from pathlib import Path
 
 from balancer.cluster.member.bootstrap import StartRefusedError, load_origin
@@ -14,9 +16,10 @@ from balancer.cluster.storage.errors import IdentityError
 from balancer.config.model import EmbeddedCluster
 
 
-def check_founding(cluster: EmbeddedCluster, record: Path) -> None:
-    """Raise StartRefusedError if the member would begin empty, although the file `record` exists. Blocks."""
-    if cluster.join or not record.exists():
+def check_founding(cluster: EmbeddedCluster, records: Sequence[str]) -> None:
+    """Raise StartRefusedError if the member would begin empty, although one of the files `records` exists. Blocks."""
+    record = next((Path(each) for each in records if os.path.exists(each)), None)
+    if cluster.join or record is None:
         return
     try:
         origin = load_origin(OsDisk(cluster.data_dir))

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from balancer.config.model import Coordination
 from balancer.daemon.cluster.member_process import MemberProcess
+from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.telemetry.aggregate import Aggregate
 
@@ -13,15 +14,22 @@ if TYPE_CHECKING:
 
 
 def join(
-    settings: Coordination | None, member: MemberProcess | None, counted: Aggregate, folder: Path, found: FoundBackends
+    settings: Coordination | None,
+    member: MemberProcess | None,
+    counted: Aggregate,
+    folder: Path,
+    found: FoundBackends,
+    *,
+    changes: SavedFile,
 ) -> "ClusterParts | None":
     """Create the parts of the balancer that use the cluster. Return None if this balancer belongs to no cluster.
 
-    The parts save their knowledge about the cluster in `folder`, for the next start.
+    The parts cache registered backends in `folder`, and save the cluster's drains and weights in `changes`.
     """
     if settings is None:
         return None
     from balancer.daemon.cluster.link import ClusterLink
     from balancer.daemon.cluster.parts import ClusterParts
 
-    return ClusterParts(ClusterLink(settings, None if member is None else member.connections), counted, folder, found)
+    link = ClusterLink(settings, None if member is None else member.connections)
+    return ClusterParts(link, counted, folder, found, changes=changes)

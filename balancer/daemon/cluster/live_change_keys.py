@@ -11,6 +11,7 @@ from urllib.parse import quote, unquote_to_bytes
 import msgspec
 
 from balancer.admin.changes import LiveWeight, Weight
+from balancer.admin.overrides import Override, commands_to_end
 from balancer.config import model
 from balancer.config.schema.scalars import shown
 from balancer.daemon.cluster.key_mirror import KeyMirror
@@ -150,7 +151,11 @@ def _effect_at(place: Place, value: bytes) -> Change | None:
 
 
 def words(changes: Mapping[Place, Change], entries: dict[str, dict[str, model.Backend]]) -> Iterator[str]:
-    """Yield one line of text for each backend that has a change. `entries` are the backends of this balancer."""
+    return (f"pool {each.pool}: {each.text}" for each in overrides(changes, entries))
+
+
+def overrides(changes: Mapping[Place, Change], entries: dict[str, dict[str, model.Backend]]) -> Iterator[Override]:
+    """Describe each change. `entries` are the backends of this balancer."""
     for (pool, name), change in sorted(changes.items(), key=lambda each: each[0]):
         entry = entries.get(pool, {}).get(name)
         weight = [] if change.weight is None else [f"weight {change.weight}"]
@@ -159,7 +164,8 @@ def words(changes: Mapping[Place, Change], entries: dict[str, dict[str, model.Ba
         drained = ["drained, but sessions stay"] if change.keep_sessions else ["drained"] if change.drained else []
         settings = ", ".join([*weight, *drained])
         unknown = ", and there is no such backend here" if entry is None else ""
-        yield f"pool {pool}: backend {name}: {settings} in the whole cluster, {origin(change)}{unknown}"
+        remedy = commands_to_end(pool, name, "--cluster", drained=change.drained, weight=change.weight)
+        yield Override(pool, f"backend {name}: {settings} in the whole cluster, {origin(change)}{unknown}", remedy)
 
 
 def to_bytes(changes: Mapping[Place, Change], cluster: int = 0) -> bytes:

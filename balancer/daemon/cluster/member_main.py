@@ -181,8 +181,7 @@ def main() -> None:
         # The supervisor should try again: the data is fine, and an operator may correct the file.
         sys.exit(EXIT_TRANSIENT)
     try:
-        if orders.record:
-            check_founding(orders.cluster, Path(orders.record))
+        check_founding(orders.cluster, orders.records or [orders.record])
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             code = runner.run(_main(orders, secret))
     except StartRefusedError as error:

@@ -13,7 +13,7 @@ REPORT_EVERY = 1.0
 class MemberStart(msgspec.Struct, frozen=True):
     """The orders for a member. `channel`, `peer`, `client` and `zookeeper` are file descriptors, or -1.
 
-    `hosts` are additional names that clients may use in the Host header. `record` is the file of founding_guard.py.
+    `hosts` are additional names that clients may use in the Host header. `records` are for founding_guard.py.
     """
 
     cluster: EmbeddedCluster
@@ -22,7 +22,8 @@ class MemberStart(msgspec.Struct, frozen=True):
     client: int
     log: Log
     hosts: tuple[str, ...] = ()
-    record: str = ""
+    record: str = ""  # a supervisor of an older release names only one
+    records: tuple[str, ...] = ()
     zookeeper: int = -1
 
     def without_descriptors(self) -> "MemberStart":

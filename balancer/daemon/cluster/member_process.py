@@ -25,7 +25,6 @@ from balancer.daemon.cluster.member_messages import (
     MemberStop,
 )
 from balancer.daemon.privileges.privileges import as_starter
-from balancer.daemon.privileges.runtime_dir import EARLIER_MEMBER
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.workers.restart_backoff import RestartBackoff
 from balancer.daemon.workers.worker_process import describe_end, until_ended
@@ -81,13 +80,13 @@ class MemberProcess:
         after_crash: bool = False,
         bind: bool = True,
         early: EarlyMember | None = None,
-        record: str = "",
+        records: tuple[str, ...] = (),
     ) -> None:
         self._cluster = cluster
         self._log = log_settings
         self._hosts = (*hosts, backend_address(cluster.members[cluster.name])[0].removesuffix("."))
         self._counted = counted
-        self._record = record
+        self._records = records
         self._addresses = cluster.addresses
         if early is not None and not early.fits(self.orders):
             early.close()
@@ -216,7 +215,9 @@ class MemberProcess:
 
     def _spawn(self, channel: socket.socket) -> "subprocess.Popen[bytes]":
         descriptors = {what: sock.fileno() for what, sock in self._sockets.items()}
-        return spawn(msgspec.structs.replace(self.orders, channel=channel.fileno(), record=self._record, **descriptors))
+        return spawn(
+            msgspec.structs.replace(self.orders, channel=channel.fileno(), records=self._records, **descriptors)
+        )
 
     @property
     def orders(self) -> MemberStart:
@@ -302,7 +303,7 @@ def member_of(config: Config, counted: Aggregate, opened: Opened, *, bind: bool 
         after_crash=opened.runtime.after_crash,
         bind=bind,
         early=opened.member,
-        record=str(opened.runtime.path.absolute() / EARLIER_MEMBER),
+        records=tuple(str(path.absolute()) for path in opened.state.member_data_dir.places),
     )
     member.served = partial(_save_for_next_start, config, opened, member.orders)
     return member
@@ -310,8 +311,4 @@ def member_of(config: Config, counted: Aggregate, opened: Opened, *, bind: bool 
 
 def _save_for_next_start(config: Config, opened: Opened, orders: MemberStart) -> None:
     early_member.save(config, opened.source, orders)
-    try:
-        opened.runtime.write(EARLIER_MEMBER, f"{orders.cluster.data_dir}\n")
-    except OSError as error:
-        path = str(opened.runtime.path / EARLIER_MEMBER)
-        log.warning(events.MEMBER_NOT_SAVED, path=path, error=error.strerror or str(error))
+    opened.state.member_data_dir.save(f"{orders.cluster.data_dir}\n".encode())

@@ -18,6 +18,7 @@ from balancer.daemon.cluster.order_relay import OrderRelay
 from balancer.daemon.cluster.shared_limits import SharedLimits
 from balancer.daemon.cluster.shared_session_secret import SharedSessionSecret
 from balancer.daemon.cluster.survey import Survey
+from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.daemon.sources.registered.discovery import Discovery
@@ -35,13 +36,15 @@ class ClusterParts:
     that comes into use. Only `run`, `close` and `survey` wait for the cluster.
     """
 
-    def __init__(self, link: ClusterLink, counted: Aggregate, folder: Path, found: FoundBackends) -> None:
+    def __init__(
+        self, link: ClusterLink, counted: Aggregate, folder: Path, found: FoundBackends, *, changes: SavedFile
+    ) -> None:
         self.link = link
         self.nodes = Nodes(link)
         self.membership = Membership(link, self.nodes)
         self.survey = Survey(link, self.nodes, self.membership)
         self.duties = Duties(link, counted)
-        self.changes = ClusterLiveChanges(link, folder)
+        self.changes = ClusterLiveChanges(link, changes)
         self.discovery = Discovery(link, found, folder)
         self.drained_work = DrainedWork(link, self.nodes, self.changes)
         self.limits = SharedLimits(link, self.nodes)

@@ -9,8 +9,8 @@ Invariant: the check changes no data, and the old member continues if the upgrad
 import os
 import threading
 import time
+from collections.abc import Sequence
 from contextlib import suppress
-from pathlib import Path
 
 from balancer.clock import monotonic
 from balancer.cluster.member.bootstrap import StartRefusedError, check_settings, load_origin, origin_in
@@ -27,10 +27,10 @@ ENDS_WITHIN = 6.0
 _LOOK_EVERY = 0.1
 
 
-def check_member(cluster: EmbeddedCluster, supervisor: int, record: Path) -> None:
+def check_member(cluster: EmbeddedCluster, supervisor: int, records: Sequence[str]) -> None:
     """Raise UnableError if a member with these settings must not replace the member of the process `supervisor`.
 
-    `record` is the file of founding_guard.py. Blocks.
+    `records` are for founding_guard.py. Blocks.
     """
     running = _member_with_data(supervisor)
     until = monotonic() + ENDS_WITHIN
@@ -41,7 +41,7 @@ def check_member(cluster: EmbeddedCluster, supervisor: int, record: Path) -> Non
         if running is not None:
             _check_same_member(cluster, running)
             return
-        check_founding(cluster, record)
+        check_founding(cluster, records)
         # Unreadable data must not prevent the upgrade of a balancer whose member is down already.
         if origin := origin_in(cluster.data_dir):
             check_settings(origin, cluster.name, cluster.engine)

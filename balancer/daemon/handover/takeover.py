@@ -61,6 +61,7 @@ class Inheritance(msgspec.Struct):
     addresses: list[InheritedAddress] = msgspec.field(default_factory=list)
     admin: list[InheritedAddress] = msgspec.field(default_factory=list)
     folder: tuple[str, int] | None = None
+    state: str = ""  # the state folder, if the predecessor names it
 
 
 class Predecessor:
@@ -116,9 +117,10 @@ class Predecessor:
                     self._http3[bind] = len(descriptors)
                     sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
                     inheritance.addresses.append(InheritedAddress(bind, sockets, secret=secret, reserved=reserved))
-                case Folder(path):
+                case Folder(path, state):
                     (lock,) = descriptors
                     inheritance.folder = path, lock
+                    inheritance.state = state
                 case Offered():
                     done.set_result(None)
 
@@ -131,7 +133,7 @@ class Predecessor:
         channel = self._new_channel(self._sock.dup(), received, lost)
         try:
             kinds = tuple(kind.__name__ for kind in (Past, CacheMemory, CacheIndex, UdpAddress, Http3Address))
-            channel.send(Hello(__version__, kinds, int(max(EntryKind)), get_args(EngineName)))
+            channel.send(Hello(__version__, kinds, int(max(EntryKind)), get_args(EngineName), reads_state=True))
             async with asyncio.timeout(OFFER_TIMEOUT):
                 await done
         except (TimeoutError, ChannelError):

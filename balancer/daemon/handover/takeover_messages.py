@@ -37,12 +37,14 @@ class Hello(Struct, frozen=True, tag=True):
     """Successor: the first message, with its version. `kinds` lists the optional messages that it understands.
 
     Its cluster member has these `engines`, and applies log entries up to `newest_kind`. Releases up to 0.4 omit both.
+    `reads_state` says that it understands `Folder.state`, which releases up to 0.6 do not.
     """
 
     version: str
     kinds: tuple[str, ...] = ()
     newest_kind: int = 0
     engines: tuple[str, ...] = ()
+    reads_state: bool = False
 
 
 class Address(Struct, frozen=True, tag=True):
@@ -84,6 +86,7 @@ class Folder(Struct, frozen=True, tag=True):
     """The runtime folder. The descriptor that holds its lock comes with the message."""
 
     path: str
+    state: str = ""  # the state folder
 
 
 class Offered(Struct, frozen=True, tag=True):

@@ -9,6 +9,7 @@ long, the old supervisor continues to serve and reports the reason.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import TypeVar
 
 from balancer.cache.store.messages import FORMAT
@@ -94,6 +95,8 @@ class Successor:
         runtime: RuntimeDir,
         backends: Callable[[], Sequence[KnownBackend]],
         tickets: SharedTicketSecret,
+        *,
+        state: Path,
     ) -> None:
         """Start the successor, and wait until it serves."""
         try:
@@ -110,7 +113,7 @@ class Successor:
             await self._check(hello)
             self._offer(addresses, admin=False)
             self._offer(admin, admin=True)
-            self._channel.send(Folder(str(runtime.path)), [runtime.lock])
+            self._channel.send(Folder(str(runtime.path), str(state)), [runtime.lock])
             self._channel.send(Offered())
             await self._next(Prepared, PREPARE_TIMEOUT, "was not ready")
             await self._check(hello)  # clients have written meanwhile

@@ -31,26 +31,19 @@ RUNNING = "running"
 _TRIES = 5
 FOLLOWS_WITHIN = 2.0  # a supervisor ends within this number of seconds after the death of its keeper
 _LOOK_EVERY = 0.01
-# Files that the next daemon reads:
+# The files of the state folder, which is this folder if the configuration has `runtime_dir`:
 LIVE_CHANGES = "live-changes.json"
-_LIVE_CHANGES_TOMBSTONE = "live-changes.deleted"
 SHARED_CHANGES = "cluster-changes.json"
+SESSION_SECRET = "session-secret"  # the secret for the cookies of sticky sessions
+EARLIER_MEMBER = "member-data-dir"  # the path of the data directory of the last cluster member that served
+_SAVED = (LIVE_CHANGES, SHARED_CHANGES, SESSION_SECRET, EARLIER_MEMBER)
+# Caches, which the next daemon uses until their sources answer:
 REGISTERED_BACKENDS = "registered-backends.json"
 KNOWN_NAMES = "known-names.json"
-SESSION_SECRET = "session-secret"  # the secret for the cookies of sticky sessions
 KNOWN_CONTAINERS = "containers.json"
 KNOWN_PODS = "kubernetes.json"
 KNOWN_PROVIDERS = "providers.json"
-EARLIER_MEMBER = "member-data-dir"  # the path of the data directory of the last cluster member that served
-_KNOWN = (
-    REGISTERED_BACKENDS,
-    KNOWN_NAMES,
-    KNOWN_CONTAINERS,
-    KNOWN_PODS,
-    KNOWN_PROVIDERS,
-    SESSION_SECRET,
-    EARLIER_MEMBER,
-)
+_CACHES = (REGISTERED_BACKENDS, KNOWN_NAMES, KNOWN_CONTAINERS, KNOWN_PODS, KNOWN_PROVIDERS)
 
 
 class RuntimeDirError(BalancerError):
@@ -65,7 +58,7 @@ def default_path(config_path: str, environ: Mapping[str, str], uid: int) -> Path
     has become its owner. For other users, or if /run cannot be used, the folder is in the first of these places that
     can be used: XDG_RUNTIME_DIR, /run/user/UID, and the folder for temporary files.
     """
-    name = folder_name(os.path.realpath(config_path), uid)
+    name = f"balancer-{uid}-{digest_of(os.path.realpath(config_path))}"
     if uid == 0 and is_guarded(SYSTEM, uid) and os.access(SYSTEM, os.W_OK):
         return Path(SYSTEM) / name
     for base in (environ.get("XDG_RUNTIME_DIR", ""), f"/run/user/{uid}"):
@@ -74,9 +67,8 @@ def default_path(config_path: str, environ: Mapping[str, str], uid: int) -> Path
     return Path(temporary_folder()) / name
 
 
-def folder_name(config_path: str, uid: int) -> str:
-    of_file = hashlib.sha256(config_path.encode()).hexdigest()[:12]
-    return f"balancer-{uid}-{of_file}"
+def digest_of(config_path: str) -> str:
+    return hashlib.sha256(config_path.encode()).hexdigest()[:12]
 
 
 def temporary_folder() -> str:
@@ -221,7 +213,9 @@ def folder_problem(path: Path) -> str:
         return "it is not a folder (links are not followed); choose another path"
     if found.st_uid not in (0, os.geteuid()) and not is_guarded(path.parent, os.geteuid()):
         return "it belongs to another user"
-    if found.st_mode & 0o022:
+    # Kubernetes lets a pod's `fsGroup` write to all of its volumes, at each mount.
+    is_own_group = found.st_gid in (os.getegid(), *os.getgroups())
+    if found.st_mode & stat.S_IWOTH or (found.st_mode & stat.S_IWGRP and not is_own_group):
         return f"others may write to it (mode {stat.S_IMODE(found.st_mode):o}); chmod 700 it"
     return ""
 
@@ -299,7 +293,7 @@ def _as_root_in(path: Path) -> Iterator[None]:
 def _make_ours(path: Path) -> None:
     """Make the current user the owner of the folder and of the daemon's files in it. Other files are not changed."""
     with _as_root_in(path):
-        for name in (LOCK, RUNNING, ADMIN_URL, LIVE_CHANGES, _LIVE_CHANGES_TOMBSTONE, SHARED_CHANGES, *_KNOWN):
+        for name in (LOCK, RUNNING, ADMIN_URL, *_SAVED, *_CACHES):
             with suppress(FileNotFoundError):
                 os.chown(path / name, os.getuid(), os.getgid(), follow_symlinks=False)
         os.chown(path, os.getuid(), os.getgid())

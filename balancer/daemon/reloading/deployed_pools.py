@@ -1,7 +1,7 @@
 """Asks the servers of the deployed pools whose addresses a new file changes. `Deployed.reviewed` then decides."""
 
 import asyncio
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from functools import partial
 
 from msgspec.structs import replace
@@ -20,16 +20,35 @@ _CONNECTS = HealthCheck(type="tcp", tls=None, timeout=_TIMEOUT)
 
 async def review_of(live: LiveChanges, file: Config, names: BackendNames, health: HealthChecks) -> Review:
     """`live` is already carried to `file`."""
-    changed = [
+    answering: dict[str, Collection[Address]] = dict.fromkeys(live.deployed, ())
+    answering |= await _ask_contested(live, file, names, health)
+    return partial(LiveChanges.reviewed, answering=answering)
+
+
+async def end_of_guards(live: LiveChanges, part: Config, names: BackendNames, health: HealthChecks) -> Review | None:
+    """Ask again for pools whose deployment holds back the file. Returns None if all guards stay.
+
+    If no server answers at all, the deployed ones may just restart, and the file has nothing better.
+    """
+    answers = await _ask_contested(live, part, names, health)
+    answering = {pool: addresses for pool, addresses in answers.items() if addresses}
+    after = live.reviewed(part, answering)
+    if all(after.deployed[pool].in_use for pool in answering):
+        return None
+    # After a reload or a deployment in between, the answers would be about other servers.
+    return lambda now, file: now.reviewed(file, answering) if now is live else now
+
+
+async def _ask_contested(
+    live: LiveChanges, file: Config, names: BackendNames, health: HealthChecks
+) -> dict[str, set[Address]]:
+    contested = [
         replace(pool, backends=regular(pool.backends) + record.backends)
         for pool in file.pools
-        if (record := live.deployed.get(pool.name)) and not record.is_current(pool)
+        if (record := live.deployed.get(pool.name)) and record.is_contested(pool)
     ]
-    answers = await asyncio.gather(*(_answering(pool, file, names, health) for pool in changed))
-    answering: Mapping[str, Collection[Address]] = {
-        pool.name: each for pool, each in zip(changed, answers, strict=True)
-    }
-    return partial(LiveChanges.reviewed, answering=answering)
+    answers = await asyncio.gather(*(_answering(pool, file, names, health) for pool in contested))
+    return {pool.name: each for pool, each in zip(contested, answers, strict=True)}
 
 
 async def _answering(pool: Pool, file: Config, names: BackendNames, health: HealthChecks) -> set[Address]:

@@ -187,6 +187,7 @@ class Reloader:
             pass
         self._live.use(target.live)
         self._use(target)
+        self._log_overrides()
 
     def check_takeover(self, working: Collection[str]) -> None:
         """Raise NotUsableError if this daemon has failed to find backends for a pool that works at its predecessor."""
@@ -265,7 +266,8 @@ class Reloader:
                 plan = await self._plan(answer, names, discard=discard, keep=False, fetched=fetched)
         except NotUsableError as error:
             return self._refuse(error.problems, quiet=True)
-        return ReloadResult(True, self.in_use.number, plan.words, list(plan.warnings))
+        overrides = self._live.overrides(plan.target.live)
+        return ReloadResult(True, self.in_use.number, plan.words, list(plan.warnings), overrides)
 
     async def _fetch(self, file: Config) -> _Fetched:
         """Names come first, because they may take seconds, in which a list of pods would become stale."""
@@ -437,8 +439,9 @@ class Reloader:
             log.info(events.RELOAD_UNNEEDED, generation=self.in_use.number)
         self._use(plan.target)
         self._settling.settle()
-        result = ReloadResult(True, self.in_use.number, plan.words, list(plan.warnings))
+        result = ReloadResult(True, self.in_use.number, plan.words, list(plan.warnings), self._live.overrides())
         if reread:
+            self._log_overrides()
             self._included = file.included
             self._certificates.retry()
             self._on_result(result)
@@ -529,6 +532,10 @@ class Reloader:
                     await asyncio.sleep(0)
                 self._live.update_pools(target.live, target.config)
                 await self._pool_commits.commit(workers, message, prepared)
+
+    def _log_overrides(self) -> None:
+        if overrides := self._live.overrides():
+            log.warning(events.FILE_OVERRIDDEN, overrides=_shortened([str(each) for each in overrides]))
 
     def _log_change(self, words: list[str], began: float) -> None:
         duration_ms = round((monotonic() - began) * 1000)

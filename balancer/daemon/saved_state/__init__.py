@@ -1,4 +1,5 @@
 """State that survives a restart: the `live_changes` of operators, and the `session_secret` of sticky sessions.
 
-`applied_live_changes` has the changes in use, and `saved_json` writes the files.
+`applied_live_changes` has the changes in use. The `state_folder` has a `saved_file` for each thing that must survive a
+reboot, and takes over `earlier_files` once. `saved_json` also serves the caches in the runtime folder.
 """

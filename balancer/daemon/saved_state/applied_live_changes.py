@@ -1,7 +1,7 @@
 """The live changes in use. These are the weights, drains and added backends that operators set while the daemon runs.
 
-The standings use the live changes, and send them to the workers. The live changes are also saved in a file in
-`runtime_dir`, which the next start reads. If a backend has a setting for the whole cluster and a setting for this
+The standings use the live changes, and send them to the workers. The live changes are also saved in the state
+folder, which the next start reads. If a backend has a setting for the whole cluster and a setting for this
 balancer, the setting for the cluster wins.
 
 Invariant: a successful change is in the standings and in the file. If the file cannot be written, the error is logged,
@@ -9,24 +9,23 @@ and the change still stays in effect until the daemon ends. A refused change is 
 file.
 """
 
-import os
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from pathlib import Path
 from typing import Protocol
 
 import msgspec
 
 from balancer.admin.changes import LiveWeight, UnknownBackendError
+from balancer.admin.overrides import Override
 from balancer.admin.status import address_text
 from balancer.clock import wall
 from balancer.config.model import Backend, Config, Pool
 from balancer.config.renames import NO_RENAMES, Renames, renames_in_file
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.privileges.runtime_dir import LIVE_CHANGES
 from balancer.daemon.reloading.pool_table import PoolTable
 from balancer.daemon.saved_state.live_changes import Everywhere, Layers, LiveChanges
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError, replace_file
+from balancer.daemon.saved_state.saved_file import SavedFile
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.daemon.workers.backend_slots import Address, is_name
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -54,6 +53,9 @@ class ChangesEverywhere(Everywhere, Protocol):
 
     def words(self, backends: Backends) -> Iterable[str]:
         """Return one line for each backend of this balancer that has a setting in the cluster."""
+
+    def overrides(self, backends: Backends) -> Iterable[Override]:
+        """Like `words`, with the way back."""
 
     async def change(
         self, pool: str, name: str, *, weight: LiveWeight | None, drained: bool | None, keep_sessions: bool = False
@@ -99,17 +101,13 @@ class AppliedLiveChanges:
 
     def __init__(
         self,
-        folder: Path,
+        saved: SavedFile,
         standings: Standings,
         *,
         registered: Registered | None = None,
         everywhere: ChangesEverywhere | None = None,
-        on_saved: Callable[[str, bytes | None], None] = lambda *_: None,
     ) -> None:
-        self._on_saved = on_saved
-        self._path = folder / LIVE_CHANGES
-        self.owns_file = True
-        self.problem = ""  # why the last change is not saved
+        self._saved = saved
         self._standings = standings
         self._registrations = registered
         self.everywhere = everywhere
@@ -323,57 +321,31 @@ class AppliedLiveChanges:
         wide = () if self.everywhere is None else self.everywhere.words(self.backends())
         return [*self.changes.words(wall()), *wide]
 
+    def overrides(self, plan: LivePlan | None = None) -> list[Override]:
+        """Return what differs from the file now, or after `plan`."""
+        changes, file = (self.changes, self._file) if plan is None else (plan.kept, PoolTable(plan.file))
+        if file is None:
+            return []
+        wide = () if self.everywhere is None else self.everywhere.overrides(self.backends())
+        return [*changes.overrides(file.pools, wall()), *wide]
+
     # ---- the file
 
-    def save(self) -> None:
-        """Try again after a failure."""
-        self._keep(self.changes)
-
     def _keep(self, changes: LiveChanges) -> None:
-        # Each write replaces the whole file, so after a mere drain a power loss could take the deployments too.
-        durable = any(each.deployed or each.deployments for each in (self.changes, changes))
         self.changes = changes
-        if not self.owns_file:
-            return
-        content = changes.to_bytes() if len(changes) else None
-        try:
-            if not self._file_has(content):
-                replace_file(self._path, content, durable=durable)
-            self.problem = ""
-        except OSError as error:  # if this fails, the changes still stay in effect until the daemon ends
-            problem = f"{self._path}: {error.strerror}"
-            if problem != self.problem:
-                log.warning(events.LIVE_CHANGES_NOT_SAVED, path=str(self._path), error=error.strerror or str(error))
-            self.problem = problem
-        self._on_saved(LIVE_CHANGES, content)
-
-    def _file_has(self, content: bytes | None) -> bool:
-        try:
-            return self._path.read_bytes() == content
-        except FileNotFoundError:
-            return content is None
-        except OSError:
-            return False
+        # The file stays after the last change has ended, so that no earlier file can take its place.
+        if len(changes) or self._saved.content is not None:
+            self._saved.save(changes.to_bytes())
 
     def _read(self) -> LiveChanges:
-        try:
-            return LiveChanges.from_bytes(self._path.read_bytes())
-        except FileNotFoundError:
+        if self._saved.content is None:
             return LiveChanges()
-        except (OSError, UnreadableJsonError) as error:
-            kept_as = self._set_aside()
-            log.warning(events.LIVE_CHANGES_UNREADABLE, path=str(self._path), error=str(error), kept_as=kept_as)
-            return LiveChanges()
-
-    def _set_aside(self) -> str | None:
-        """Return the new path of the file. The operator may repair it, or a newer release may read it."""
-        aside = self._path.with_suffix(".unreadable")
         try:
-            self._path.replace(aside)
-            self._on_saved(aside.name, aside.read_bytes())
-        except OSError as error:
-            log.warning(events.LIVE_CHANGES_NOT_SAVED, path=str(aside), error=error.strerror or str(error))
-        return None if os.path.exists(self._path) else str(aside)
+            return LiveChanges.from_bytes(self._saved.content)
+        except UnreadableJsonError as error:
+            kept_as = str(self._saved.set_aside())
+            log.warning(events.LIVE_CHANGES_UNREADABLE, path=str(self._saved.path), error=str(error), kept_as=kept_as)
+            return LiveChanges()
 
 
 def _further(file: Config, extended: Config) -> frozenset[tuple[str, str]]:

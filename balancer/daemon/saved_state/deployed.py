@@ -1,8 +1,9 @@
 """The result of a pool's last deployment. No I/O.
 
-A pool uses the addresses of its last deployment, until the file names other addresses than it did then, and all of
-them answer. If no deployed server answers, one is enough. The record stays after that, because a later file may name
-stopped servers.
+A deployment replaces addresses, and nothing else. It ends when the file names other addresses than it did then. One
+guard delays this: a deployed server answers, and one of the file does not.
+
+Invariant: a record that is out of use never comes into use again. It stays for `--back` and for the cache's key.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -10,6 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 import msgspec
 from msgspec.structs import replace
 
+from balancer.admin.overrides import DISCARD_ALL, Override, command
 from balancer.admin.status import address_text
 from balancer.config.model import Backend, Pool
 from balancer.config.renames import Address, address_of
@@ -19,16 +21,21 @@ ABSENT_MAX = 100  # records of pools that have left the file; the newest wait fo
 
 class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     pool: str
-    backends: tuple[Backend, ...]
-    file: tuple[Address, ...]  # what the file named at the deployment, or when it took over
+    backends: tuple[Backend, ...]  # only their names and addresses count
+    file: tuple[Address, ...]  # what the file named at the deployment, or at the last load after its end
     former: tuple[Backend, ...] = ()  # they served before the deployment
     twins: tuple[str, ...] = ()  # other pools had the same addresses, so they are not this pool under a new name
     version: str = ""
     in_use: bool = True
     silent: tuple[Address, ...] = ()  # the servers of a newer file that did not answer
 
-    def is_current(self, pool: Pool) -> bool:
-        return named_by(pool) == self.file
+    @property
+    def holds_back_file(self) -> bool:
+        return self.in_use and bool(self.silent)
+
+    def is_contested(self, pool: Pool) -> bool:
+        """Whether `reviewed` must know which servers answer."""
+        return self.in_use and named_by(pool) != self.file
 
     def recognises(self, pool: Pool) -> bool:
         named = named_by(pool)
@@ -36,16 +43,14 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def reviewed(self, pool: Pool, answering: Collection[Address]) -> "Deployed":
         """Decide between this deployment and `pool`, which was just read from the file."""
-        if self.is_current(pool):
-            return replace(self, silent=())
         named = named_by(pool)
+        if not self.is_contested(pool):
+            return replace(self, file=named, silent=())
         deployed = addresses_of(self.backends)
         silent = tuple(address for address in named if address not in answering)
-        only_file_answers = silent != named and not any(address in answering for address in deployed)
-        if self.in_use and silent and named != deployed and not only_file_answers:
+        deployed_answer = any(address in answering for address in deployed)
+        if silent and deployed_answer and named != deployed:
             return replace(self, silent=silent)
-        if silent and silent == named and all(address in answering for address in deployed):
-            return replace(self, in_use=True, file=deployed, silent=silent)
         return replace(self, in_use=False, file=named, silent=silent)
 
     def warning(self) -> str:
@@ -54,6 +59,14 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             f"{silent}, so the pool keeps the deployed {listed(addresses_of(self.backends))}" if self.in_use else silent
         )
 
+    def override_of(self, pool: Pool) -> Override:
+        named = named_by(pool)
+        text = f"deployed to {listed(addresses_of(self.backends))}, but the file names {listed(named) or 'no server'}"
+        if not named:
+            return Override(pool.name, text, DISCARD_ALL)
+        deploy = command("deploy", pool.name, *(address_text(*address) for address in named))
+        return Override(pool.name, text, f"{deploy}, or {DISCARD_ALL}")
+
     def missing_in(self, pool: Pool) -> Iterator[Backend]:
         """Yield the deployed backends that the file lacks."""
         addresses = addresses_of(regular(pool.backends))
@@ -61,7 +74,24 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         for entry in self.backends:
             if address_of(entry) not in addresses:
                 name = f"{entry.name}-deployed" if entry.name in names else entry.name
-                yield replace(entry, name=name, weight=entry.weight or 1)
+                yield with_settings_of(pool, replace(entry, name=name))
+
+
+def without_settings(entry: Backend) -> Backend:
+    return Backend(name=entry.name, host=entry.host, port=entry.port, path=entry.path)
+
+
+def with_settings_of(pool: Pool, entry: Backend) -> Backend:
+    """Give an address that the file lacks the settings of the entries that it replaces."""
+    written = [each for each in regular(pool.backends) if each.weight]
+    # Two versions at one host have different ports, so the old `check_port` would reach the old version.
+    check_ports = {each.check_port for each in written if each.port == entry.port}
+    return replace(
+        without_settings(entry),
+        weight=max((each.weight for each in written), default=1),
+        max_connections=min((each.max_connections for each in written if each.max_connections), default=None),
+        check_port=check_ports.pop() if entry.port and len(check_ports) == 1 else None,
+    )
 
 
 def follow_pools(

@@ -12,7 +12,7 @@ import msgspec
 from balancer.admin.changes import WEIGHT_MAX
 from balancer.config.model import Backend, Pool, StrategyName
 from balancer.config.model.pools import Rollout
-from balancer.daemon.saved_state.deployed import Deployed, named_by
+from balancer.daemon.saved_state.deployed import Deployed, named_by, without_settings
 
 # Shares are weights, so a strategy that ignores weights gives way to its weighted form. The `share` of a standing would
 # not do: workers lift it in an overload, and it is too coarse for 1 %.
@@ -55,17 +55,21 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
         # In the end, the kept backends share the traffic with the new ones.
         new = names_of(self.new + self.kept if self.percent == 100 else self.new)
         lenders = serving if self.lends and self.percent else ()
-        return Rollout(version=self.version, new=tuple(new), percent=self.percent, lenders=lenders)
+        return Rollout(
+            version=self.version, new=tuple(new), percent=self.percent, lenders=lenders, is_final=self.is_final
+        )
 
     def result(self, earlier: Deployed | None, file: Sequence[Pool] = ()) -> Deployed:
         """`file` has the pools that are on disk now."""
         loaded = Pool(name=self.pool, backends=self.written)
         named = named_by(next((pool for pool in file if pool.name == self.pool), loaded))
         twins = tuple(pool.name for pool in file if pool.name != self.pool and named_by(pool) == named)
-        result = Deployed(pool=self.pool, backends=self.kept + self.new, file=named, twins=twins)
+        backends = tuple(map(without_settings, self.kept + self.new))
+        result = Deployed(pool=self.pool, backends=backends, file=named, twins=twins)
         replaced = tuple(entry for entry in self.old if self.weights[entry.name])
         if replaced or self.new:
-            return msgspec.structs.replace(result, former=replaced + self.kept, version=self.version)
+            former = tuple(map(without_settings, replaced + self.kept))
+            return msgspec.structs.replace(result, former=former, version=self.version)
         if earlier is None:
             return result
         return msgspec.structs.replace(result, former=earlier.former, version=earlier.version)

@@ -9,7 +9,7 @@ from balancer.admin.changes import RefusedChangeError
 from balancer.config.model import IGNORE_WEIGHTS, Backend, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import address_of
-from balancer.daemon.saved_state.deployed import addresses_of
+from balancer.daemon.saved_state.deployed import addresses_of, with_settings_of
 from balancer.daemon.saved_state.deployment import Deployment, names_of
 from balancer.daemon.saved_state.live_changes import Layers, LiveChanges, why_unfit
 
@@ -28,13 +28,11 @@ def planned(live: LiveChanges, pool: Pool, wanted: Sequence[Backend], owner: str
         weight, drained = Layers(live).in_use(pool.name, entry)
         if weight and not drained and not entry.backup:
             serving[entry] = weight
-    limit = min((entry.max_connections for entry in serving if entry.max_connections), default=None)
-    usual_weight = max((entry.weight for entry in serving), default=0) or 1
     known = {address_of(entry): entry for entry in (*pool.backends, *present, *serving)}
     taken = set(names_of((*pool.backends, *present)))
     targets = []
     for address, given in {address_of(entry): entry for entry in wanted}.items():
-        entry = known.get(address) or replace(given, weight=usual_weight, max_connections=limit)
+        entry = known.get(address) or with_settings_of(pool, given)
         if entry.backup:
             raise RefusedChangeError(f"{given.name} is a backup of this pool, and backups stay; leave it out")
         if address not in known and entry.name in taken:

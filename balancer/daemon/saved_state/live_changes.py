@@ -8,19 +8,21 @@ until one of these events:
 - The file gets a backend with the same name.
 - Its pool is removed, or gets settings that do not allow this backend.
 
-A finished deployment leaves a record (`deployed`). `carried_to` derives added and replaced backends from it. They are
-saved too, because older releases know only them.
+A finished deployment leaves a record (`deployed`). `carried_to` derives added and replaced backends from it and from
+the file. Only the record is saved.
 
 This module only decides: `applied_live_changes` applies the changes and saves them.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Annotated, Literal, Protocol
+from urllib.parse import quote
 
 import msgspec
 
 from balancer.admin.changes import WEIGHT_MAX, LiveWeight, RefusedChangeError, UnknownBackendError
 from balancer.admin.deployments import ways_to_end
+from balancer.admin.overrides import Override, command, commands_to_end
 from balancer.admin.status import address_text, time_text
 from balancer.config import model
 from balancer.config.model.containers import SUFFIX
@@ -49,8 +51,12 @@ class LiveChange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     drained_addresses: frozenset[tuple[str, int, str]] = frozenset()  # single addresses of its host name
     written: bool = False  # the backend does not come from the `backends_from` that its pool has
     expires: float | None = None  # a Unix time, while the backend is absent
-    replaced: bool = False  # by a deployment; it is also `drained`, which older releases understand
+    replaced: bool = False  # by a deployment
     deployed: bool = False  # it has a weight only because it was deployed
+
+    @property
+    def is_derived(self) -> bool:
+        return self.replaced or self.deployed
 
     def has_expired(self, now: float) -> bool:
         return self.expires is not None and now >= self.expires
@@ -263,11 +269,11 @@ class LiveChanges:
         return LiveChanges(changes, added, self.deployments.values(), records).with_deployment(pool, None)
 
     def reviewed(self, file: model.Config, answering: Mapping[str, Collection[Address]]) -> "LiveChanges":
-        """Let a file that was just read take over from deployments. Call `carried_to` before and afterwards."""
+        """Let the file take over the pools in `answering`. Call `carried_to` before and afterwards."""
         records = dict(self.deployed)
         for pool in file.pools:
-            if pool.name in records and pool.name not in self.deployments:
-                records[pool.name] = records[pool.name].reviewed(pool, answering.get(pool.name, ()))
+            if pool.name in answering and pool.name in records and pool.name not in self.deployments:
+                records[pool.name] = records[pool.name].reviewed(pool, answering[pool.name])
         return LiveChanges(self._changes.values(), self._added.values(), self.deployments.values(), records.values())
 
     def _records_of_older_releases(self, pools: Mapping[str, model.Pool]) -> Iterator[Deployed]:
@@ -309,8 +315,9 @@ class LiveChanges:
 
     def _carried(self, pools: dict[str, model.Pool], renames: Renames, now: float) -> "tuple[LiveChanges, list[str]]":
         entries = {(pool.name, backend.name): backend for pool in pools.values() for backend in pool.backends}
-        records = follow_pools(self.deployed, pools, renames.pools)
-        in_use = [(each, pools[each.pool]) for each in records if _applies(each, pools.get(each.pool))]
+        followed = follow_pools(self.deployed, pools, renames.pools)
+        records = [_ended_if_unfit(each, pools.get(each.pool)) for each in followed]
+        in_use = [(each, pools[each.pool]) for each in records if each.in_use and each.pool in pools]
         added = {
             (pool.name, entry.name): AddedBackend(pool=pool.name, entry=entry, deployed=True)
             for record, pool in in_use
@@ -336,7 +343,8 @@ class LiveChanges:
             else:
                 added[name, one.entry.name] = msgspec.structs.replace(one, pool=name)
         entries |= {key: one.entry for key, one in added.items()}
-        changes, changes_ended = self._changes_for(pools, entries, renames, now)
+        unwritten = {key for key, one in added.items() if one.deployed}
+        changes, changes_ended = self._changes_for(pools, entries, renames, now, unwritten=unwritten)
         derived = [change for record, pool in in_use for change in _overruled(record, pool)]
         # Later changes win: an operator can drain a deployed backend, but a replaced one stays out.
         changes = [*derived, *changes, *(change for change in derived if change.replaced)]
@@ -366,15 +374,23 @@ class LiveChanges:
         ), ended
 
     def _changes_for(
-        self, pools: dict[str, model.Pool], entries: dict[_Key, model.Backend], renames: Renames, now: float
+        self,
+        pools: dict[str, model.Pool],
+        entries: dict[_Key, model.Backend],
+        renames: Renames,
+        now: float,
+        *,
+        unwritten: Collection[_Key],
     ) -> tuple[list[LiveChange], list[str]]:
         """If a server has lost its name, its change goes to its new name and to every added backend with its address.
         So a drain also holds in all parts of a split pool.
+
+        The deployed backends in `unwritten` have no entry in the file, so other settings do not end their changes.
         """
         added: dict[Address, list[_Key]] = {}
         for key in sorted(renames.added & entries.keys()):
             added.setdefault(address_of(entries[key]), []).append(key)
-        changes = {key: change for key, change in self._changes.items() if not (change.replaced or change.deployed)}
+        changes = {key: change for key, change in self._changes.items() if not change.is_derived}
         present = {key: change for key, change in changes.items() if change.expires is None}
         kept = {key: change for key, change in present.items() if entries.get(key) == change.entry}
         lost = [(key, change) for key, change in changes.items() if key not in kept]
@@ -390,6 +406,7 @@ class LiveChanges:
                 heirs += added.get(address, ())
             heirs = [heir for heir in heirs if heir in entries]
             alike = [heir for heir in heirs if entries[heir].differs_only_in_name(change.entry)]
+            alike += [heir for heir in heirs if heir in unwritten and address_of(entries[heir]) == address]
             for heir in alike:
                 kept.setdefault(heir, msgspec.structs.replace(change, pool=heir[0], entry=entries[heir], expires=None))
             is_absent = not alike and (pool, key[1]) not in entries
@@ -487,13 +504,35 @@ class LiveChanges:
             elif not change.has_expired(now):
                 yield f"{_named(key)}: {_described(change)}, if it returns before {time_text(change.expires)}"
 
+    def replaced_pools(self) -> list[str]:
+        """Return the pools in which a finished deployment overrides the file."""
+        pools = {one.pool for one in self._added.values() if one.deployed}
+        return sorted(pools | {change.pool for change in self._changes.values() if change.is_derived})
+
+    def overrides(self, file: Mapping[str, model.Pool], now: float) -> Iterator[Override]:
+        """Yield all that differs from the pools of the file. O(changes)."""
+        for pool, deployment in self.deployments.items():
+            yield Override(pool, str(deployment), command("deploy", pool, "--undo"))
+        for pool in self.replaced_pools():
+            yield self.deployed[pool].override_of(file[pool])
+        for (pool, name), one in self._added.items():
+            if not one.deployed:
+                yield Override(
+                    pool, f"backend {name}: added", f"`DELETE /api/v1/pools/{pool}/backends/{quote(name, ':')}`"
+                )
+        for (pool, name), change in self._changes.items():
+            if not change.is_derived and not change.has_expired(now):
+                drained = change.drained or bool(change.drained_addresses)
+                way_back = commands_to_end(pool, name, drained=drained, weight=change.weight)
+                yield Override(pool, f"backend {name}: {_described(change)}", way_back)
+
     # ---- the saved form
 
     def to_bytes(self) -> bytes:
         saved = _Saved(
             version=VERSION,
-            changes=tuple(self._changes.values()),
-            added=tuple(self._added.values()),
+            changes=tuple(change for change in self._changes.values() if not change.is_derived),
+            added=tuple(one for one in self._added.values() if not one.deployed),
             deployments=tuple(self.deployments.values()),
             deployed=tuple(self.deployed.values()),
         )
@@ -602,10 +641,10 @@ def _pool_of(file: model.Config, name: str) -> model.Pool:
     raise UnknownBackendError(name, None, [pool.name for pool in file.pools])
 
 
-def _applies(record: Deployed, pool: model.Pool | None) -> bool:
-    if pool is None or pool.backends_from is not None:
-        return False
-    return record.in_use and not any(why_unfit(entry, pool) for entry in record.backends)
+def _ended_if_unfit(record: Deployed, pool: model.Pool | None) -> Deployed:
+    if pool is None or (pool.backends_from is None and not any(why_unfit(entry, pool) for entry in record.backends)):
+        return record
+    return msgspec.structs.replace(record, in_use=False)
 
 
 def _overruled(record: Deployed, pool: model.Pool) -> Iterator[LiveChange]:

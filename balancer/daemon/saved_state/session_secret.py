@@ -1,18 +1,17 @@
 """The secret for the cookies of sticky sessions and of `oidc`. All pools and logins without a `secret_file` use it.
-It is stored in a file of the runtime folder, so the cookies of clients stay valid after an upgrade or a restart.
+It is stored in the state folder, so the cookies of clients stay valid after an upgrade or a reboot.
 
 Workers get the secret together with the contents of the TLS files. Invariant: all workers use the same secret.
 """
 
 import re
 import secrets
-from collections.abc import Callable
 from typing import Final
 
 from balancer.config.model import Config
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.model.tokens import Oidc, all_logins
-from balancer.daemon.privileges.runtime_dir import SESSION_SECRET, RuntimeDir
+from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -24,9 +23,8 @@ SECRET: Final = re.compile(r"[0-9a-zA-Z]{32,200}", re.ASCII)
 class SessionSecret:
     """The secret as lines of text. The first line signs new cookies. The other lines still verify old cookies."""
 
-    def __init__(self, folder: RuntimeDir, on_saved: Callable[[str, bytes], None] = lambda *_: None) -> None:
-        self._on_saved = on_saved
-        self._folder = folder
+    def __init__(self, file: SavedFile) -> None:
+        self._file = file
         self._text = ""
 
     def files(self, config: Config) -> dict[str, bytes]:
@@ -37,13 +35,8 @@ class SessionSecret:
     def text(self) -> str:
         """Return the secret. The first call creates it."""
         if not self._text:
-            path = self._folder.path / SESSION_SECRET
-            try:
-                self._text = path.read_text("ascii").strip()
-            except FileNotFoundError:
-                pass
-            except (OSError, UnicodeDecodeError) as error:
-                log.warning(events.SESSION_SECRET_NOT_SAVED, path=str(path), error=str(error))
+            path = self._file.path
+            self._text = (self._file.content or b"").decode("ascii", "replace").strip()
             if not all(map(SECRET.fullmatch, self._text.splitlines())):  # a power loss can leave zero bytes
                 log.warning(events.SESSION_SECRET_NOT_SAVED, path=str(path), error="it is damaged, and gets replaced")
                 self._text = ""
@@ -53,12 +46,7 @@ class SessionSecret:
 
     def use(self, text: str) -> None:
         self._text = text
-        try:
-            self._folder.write(SESSION_SECRET, f"{text}\n")
-        except OSError as error:  # if this fails, the secret still stays in use until the daemon ends
-            path = self._folder.path / SESSION_SECRET
-            log.warning(events.SESSION_SECRET_NOT_SAVED, path=str(path), error=error.strerror or str(error))
-        self._on_saved(SESSION_SECRET, f"{text}\n".encode())
+        self._file.save(f"{text}\n".encode())
 
 
 def is_needed(config: Config) -> bool:

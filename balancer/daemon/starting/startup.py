@@ -32,6 +32,7 @@ from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.privileges.runtime_dir import RuntimeDir, RuntimeDirError
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CANNOT_BIND, CRASHED, UnableError
 from balancer.daemon.saved_state import state_folder
+from balancer.daemon.saved_state.earlier_files import PredecessorFolders
 from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.starting.change_user import change_user
 from balancer.daemon.starting.opened import Opened
@@ -106,7 +107,8 @@ def _supervise(
         raise UnableError(f"listeners: at most {CONNECTION_COLUMNS - 1} can be counted", BAD_CONFIGURATION)
     default_place = runtime_dir.default_path(config_path, os.environ, os.geteuid())
     place = config.runtime_dir or default_place
-    state = StateFolder(state_folder.default_path(config_path, os.environ, os.geteuid()), Path(place), default_place)
+    default_state = state_folder.default_path(config_path, os.environ, os.geteuid())
+    state = StateFolder(Path(config.runtime_dir or default_state), Path(place))
     if config.runtime_dir is None:
         state_folder.warn_of_hidden_link(config_path, os.environ)
     try:
@@ -117,11 +119,12 @@ def _supervise(
         change_user(config, privileges.find_account(config.user, config.group))
     except (FilesError, PrivilegeError, OSError, EncodingError, TakeoverError) as error:
         raise UnableError(error, BAD_CONFIGURATION) from error
+    inherited = _predecessor_folders(inheritance)
     if predecessor is not None and config.coordination is not None and config.coordination.embedded is not None:
         from balancer.daemon.cluster.upgrade_check import check_member  # other starts do not load the member's code
 
-        before = place if inheritance.folder is None else inheritance.folder[0]
-        check_member(config.coordination.embedded, predecessor.pid, Path(before, runtime_dir.EARLIER_MEMBER))
+        records = [str(folder / runtime_dir.EARLIER_MEMBER) for folder in inherited or () if folder]
+        check_member(config.coordination.embedded, predecessor.pid, records)
     try:
         runtime = _runtime_folder(str(place), inheritance, keeper.pid)
         runtime.temporary = config.runtime_dir is None
@@ -130,7 +133,8 @@ def _supervise(
     try:
         with contextlib.ExitStack() as opened:
             opened.callback(runtime.close)
-            state.restore(None if inheritance.folder is None else Path(inheritance.folder[0]))
+            others = [default_place, state_folder.path_of_target(config_path, default_state)]
+            state.restore(default_state, others, inherited)
             patience = PATIENCE_AFTER_CRASH if runtime.after_crash else 0.0
             bindings = ListeningSockets.open(config, patience=patience, inherited=inheritance.addresses)
             opened.callback(bindings.remove_files)
@@ -166,11 +170,17 @@ def _read(config_path: str) -> tuple[Config, Included, Lines]:
     return loaded.config, included_in(loaded), missing_lines(loaded)
 
 
+def _predecessor_folders(inheritance: Inheritance) -> PredecessorFolders | None:
+    if inheritance.folder is None:
+        return None
+    return PredecessorFolders(Path(inheritance.folder[0]), Path(inheritance.state) if inheritance.state else None)
+
+
 def _runtime_folder(path: str, inheritance: Inheritance, pid: int) -> RuntimeDir:
     """Return the locked runtime folder. A successor that uses the same folder inherits the lock."""
     if inheritance.folder is not None:
         inherited, lock = inheritance.folder
-        is_deleted = not os.path.isdir(inherited)  # as by a logout of the daemon's user
+        is_deleted = not os.path.exists(Path(inherited, runtime_dir.LOCK))  # as by a logout of the daemon's user
         if not is_deleted and os.path.realpath(inherited) == os.path.realpath(path):
             return RuntimeDir.inherit(Path(path), lock)
         os.close(lock)

@@ -9,6 +9,7 @@ from typing import Any
 
 from balancer.admin.changes import LiveWeight, NewBackend, ReloadResult
 from balancer.admin.http3_listeners import Http3Status
+from balancer.admin.overrides import Override
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.problems import current
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolFacts, PoolStatus, pool_statuses
@@ -156,6 +157,9 @@ class Supervisor:
         if self.fault is not None:
             raise self.fault
         return self.upgraded_to
+
+    def overrides(self) -> list[Override]:
+        return []
 
     async def differs(self) -> list[str]:
         return list(self.live.words())

@@ -22,6 +22,7 @@ from balancer.daemon.components import Components
 from balancer.daemon.loading import loader_main
 from balancer.daemon.loading.loader_messages import GoodConfig
 from balancer.daemon.privileges.runtime_dir import RuntimeDir
+from balancer.daemon.saved_state.earlier_files import PredecessorFolders
 from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.starting.opened import Opened
 from balancer.telemetry import logs
@@ -88,6 +89,7 @@ class VirtualDaemon:
     """Each address has a backend that answers 200 at once, until the test changes it."""
 
     components: Components
+    folders: PredecessorFolders  # for `inherits` of the next daemon
 
     def __init__(self, folder: Path, stack: ExitStack, seed: int) -> None:
         self.names: dict[str, list[str]] = {}  # the addresses of each host name that exists
@@ -105,11 +107,11 @@ class VirtualDaemon:
 
     # ---- the configuration
 
-    def start(self, text: str, *, has_predecessor: bool = False, inherits: Path | None = None) -> None:
+    def start(self, text: str, *, has_predecessor: bool = False, inherits: PredecessorFolders | None = None) -> None:
         """Serve the YAML `text`. It may leave out the keys of `_DEFAULTS`.
 
         With `has_predecessor`, the workers wait for `let_accept`, and the daemon never becomes the only one. `inherits`
-        is the runtime folder from which an upgrade takes the saved state.
+        has the folders from which an upgrade takes the saved state.
         """
         self.write(text)
         loaded = loader_main.read(str(self._path))
@@ -119,8 +121,10 @@ class VirtualDaemon:
         logs.configure(config.log.level, "json", self._events)
         default = self._path.with_name("run")
         runtime = RuntimeDir.take(Path(config.runtime_dir or default))
-        state = StateFolder(self._path.with_name("state"), runtime.path, default)
-        state.restore(inherits)
+        default_state = self._path.with_name("state")
+        state = StateFolder(Path(config.runtime_dir or default_state), runtime.path)
+        state.restore(default_state, [default], inherits)
+        self.folders = PredecessorFolders(runtime.path, state.path)
         self._stack.callback(runtime.close)
         opened = Opened(NoSockets(), NoSockets(), runtime, state, loaded.files, Tokens(None, None))
         self.run(self._start(loaded, opened, has_predecessor))

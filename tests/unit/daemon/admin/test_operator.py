@@ -21,6 +21,7 @@ from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges,
 from balancer.daemon.workers.messages import BackendStates
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.daemons.admin_address import backend, file_of
+from tests.support.daemons.saved_files import loaded
 
 
 def file_with(**weights: int) -> model.Config:
@@ -94,7 +95,9 @@ class Balancer:
         self.everywhere = Everywhere()
         self.starting = asyncio.Event()  # set while a successor starts, which lasts until `started` is set
         self.started = asyncio.Event()
-        self.live = AppliedLiveChanges(folder, self.states, everywhere=None if alone else self.everywhere)
+        self.live = AppliedLiveChanges(
+            loaded(folder / "live-changes.json"), self.states, everywhere=None if alone else self.everywhere
+        )
         self.operator = Operator(
             self.live,
             self.states,

@@ -18,6 +18,7 @@ from balancer.daemon.cluster.live_change_keys import Change, Place, change_of, k
 from balancer.daemon.privileges.runtime_dir import SHARED_CHANGES
 from balancer.telemetry import events
 from balancer.transport.api.http_client import Response
+from tests.support.daemons.saved_files import loaded
 from tests.support.etcd import etcd_memory_service
 from tests.support.running.virtual_loop import loop_time
 from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, Wire, run, until
@@ -33,7 +34,7 @@ class Balancer:
         self.link: VirtualLink = store.link(name)
         self.folder = folder / name
         self.folder.mkdir(exist_ok=True)
-        self.changes = ClusterLiveChanges(self.link, self.folder)
+        self.changes = ClusterLiveChanges(self.link, loaded(self.folder / SHARED_CHANGES))
         self.used: list[tuple[Place, int | None, bool]] = []
         self.changes.on_change(self._use)
         self._running: asyncio.Task[None] | None = None

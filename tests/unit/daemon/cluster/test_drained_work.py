@@ -11,6 +11,7 @@ from balancer.daemon.cluster import drained_work
 from balancer.daemon.cluster.cluster_live_changes import ClusterLiveChanges
 from balancer.daemon.cluster.drained_work import LOOK_EVERY, SETTLED, DrainedWork
 from balancer.daemon.cluster.nodes import Nodes
+from tests.support.daemons.saved_files import loaded
 from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, run, until
 
 SOON = SETTLED + 2 * LOOK_EVERY
@@ -23,7 +24,7 @@ class Balancer:
         self.link: VirtualLink = store.link(name)
         self.nodes = Nodes(self.link)
         (folder / name).mkdir()
-        self.changes = ClusterLiveChanges(self.link, folder / name)
+        self.changes = ClusterLiveChanges(self.link, loaded(folder / name / "changes"))
         self.drained = DrainedWork(self.link, self.nodes, self.changes)
         self.work: dict[tuple[str, str], int] = {}
         self.drained.connect(lambda pool, backend: self.work.get((pool, backend), 0))

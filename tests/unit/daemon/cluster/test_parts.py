@@ -12,6 +12,7 @@ from balancer.daemon.cluster.parts import ClusterParts
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.telemetry import events
 from balancer.telemetry.aggregate import Aggregate
+from tests.support.daemons.saved_files import loaded
 from tests.unit.daemon.cluster.virtual_store import Store, run, until
 
 
@@ -21,7 +22,9 @@ def _fault(_pool: str, _name: str) -> None:
 
 def test_an_internal_error_ends_only_the_cluster_features_of_the_daemon(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        parts = ClusterParts(store.link("n1"), Aggregate(), tmp_path, FoundBackends(Aggregate()))
+        parts = ClusterParts(
+            store.link("n1"), Aggregate(), tmp_path, FoundBackends(Aggregate()), changes=loaded(tmp_path / "changes")
+        )
         parts.changes.on_change(_fault)
         running = asyncio.create_task(parts.run())
         await until(lambda: parts.nodes.lease is not None)
@@ -39,7 +42,11 @@ def test_an_internal_error_ends_only_the_cluster_features_of_the_daemon(tmp_path
 def test_automatic_compaction_can_be_switched_off(tmp_path: Path, wanted: bool) -> None:
     async def scenario(store: Store) -> None:
         parts = ClusterParts(
-            store.link("n1", auto_compaction=wanted), Aggregate(), tmp_path, FoundBackends(Aggregate())
+            store.link("n1", auto_compaction=wanted),
+            Aggregate(),
+            tmp_path,
+            FoundBackends(Aggregate()),
+            changes=loaded(tmp_path / "changes"),
         )
         running = asyncio.create_task(parts.run())
         client = store.client()[0]

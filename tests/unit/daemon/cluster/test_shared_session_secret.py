@@ -12,9 +12,9 @@ from balancer.admin.changes import ReloadResult
 from balancer.config import model
 from balancer.config.model.sticky import SHARED_SECRET, Sticky
 from balancer.daemon.cluster.shared_session_secret import EVERY, KEY, SharedSessionSecret
-from balancer.daemon.privileges.runtime_dir import RuntimeDir
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.telemetry import events
+from tests.support.daemons.saved_files import loaded
 from tests.unit.daemon.cluster.virtual_store import Store, run
 
 STICKY = model.Config(listeners=(), routes=(), pools=(model.Pool(name="p", sticky=Sticky()),))
@@ -26,7 +26,7 @@ class Balancer:
     def __init__(self, store: Store, name: str, folder: Path) -> None:
         place = folder / name
         place.mkdir(exist_ok=True)
-        self.secret = SessionSecret(RuntimeDir(place, -1, after_crash=False))
+        self.secret = SessionSecret(loaded(place / "session-secret"))
         self.given: list[str] = []
         self.refusals = 0  # the workers refuse this many more attempts
         self.shared = SharedSessionSecret(store.link(name))
@@ -60,7 +60,7 @@ def test_balancers_use_the_first_published_secret_and_also_accept_their_own_secr
         assert first.secret.text == of_first
         assert second.secret.text == f"{of_first}\n{of_second}"
         assert (first.given, second.given) == ([], [second.secret.text])
-        again = SessionSecret(RuntimeDir(tmp_path / "n2", -1, after_crash=False))
+        again = SessionSecret(loaded(tmp_path / "n2" / "session-secret"))
         assert again.text == second.secret.text, "it is saved for the next start"
         await first.end()
         await second.end()
@@ -103,7 +103,7 @@ def test_a_value_that_cannot_be_read_is_reported_once_and_ignored(tmp_path: Path
 def test_a_secret_that_cannot_be_saved_is_used_and_reported(tmp_path: Path) -> None:
     (tmp_path / "session-secret").mkdir()
     with capture_logs() as logs:
-        secret = SessionSecret(RuntimeDir(tmp_path, -1, after_crash=False))
+        secret = SessionSecret(loaded(tmp_path / "session-secret"))
         files = secret.files(STICKY)
     assert len(files[SHARED_SECRET]) == 64
     assert {line["event"] for line in logs} == {events.SESSION_SECRET_NOT_SAVED}
@@ -111,7 +111,7 @@ def test_a_secret_that_cannot_be_saved_is_used_and_reported(tmp_path: Path) -> N
 
 
 def test_only_the_user_of_the_daemon_can_read_the_secret(tmp_path: Path) -> None:
-    text = SessionSecret(RuntimeDir(tmp_path, -1, after_crash=False)).text
+    text = SessionSecret(loaded(tmp_path / "session-secret")).text
     path = tmp_path / "session-secret"
     assert (path.read_text().strip(), os.stat(path).st_mode & 0o777) == (text, 0o600)
 
@@ -121,6 +121,6 @@ def test_a_damaged_secret_is_replaced(tmp_path: Path) -> None:
     for damaged in ("\0" * 65, "abc", "a" * 64 + "\n" + "\0" * 65):
         path.write_text(damaged)
         with capture_logs() as logs:
-            text = SessionSecret(RuntimeDir(tmp_path, -1, after_crash=False)).text
+            text = SessionSecret(loaded(tmp_path / "session-secret")).text
         assert (len(bytes.fromhex(text)), path.read_text()) == (32, f"{text}\n")
         assert "damaged" in logs[0]["error"]

@@ -20,7 +20,9 @@ def test_an_upgrade_without_free_descriptors_fails_with_the_reason(
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
     async def attempt() -> None:
-        await upgrade.Successor(KeeperLink(None)).hand_over((), (), runtime, tuple, SharedTicketSecret(tuple))
+        await upgrade.Successor(KeeperLink(None)).hand_over(
+            (), (), runtime, tuple, SharedTicketSecret(tuple), state=runtime.path
+        )
 
     monkeypatch.setattr(upgrade, "pair", no_pair)
     runtime = RuntimeDir.take(tmp_path / "run")

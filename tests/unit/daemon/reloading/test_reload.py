@@ -52,6 +52,7 @@ from balancer.daemon.workers.worker_process import RefusedError
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.sockets.listening import BindError
+from tests.support.daemons.saved_files import loaded
 from tests.support.network.name_server import Resolver
 
 BIND = Bind(host="127.0.0.1", port=0)
@@ -197,6 +198,9 @@ class FakeLive:
     def plan_pools(self, part: Config, edit: Edit | None) -> LivePlan:
         return self.plan(part, edit=edit)
 
+    def overrides(self, plan: LivePlan | None = None) -> list[object]:
+        return []
+
     def use(self, plan: LivePlan) -> None:
         self.used.append(plan)
 
@@ -225,7 +229,7 @@ class Scene:
             live=cast(AppliedLiveChanges, self.live),
             certificates=AutomaticCertificates(cast(Workers, self.workers), Aggregate(), Random(1)),
             containers=containers,
-            session_secret=SessionSecret(folder),
+            session_secret=SessionSecret(loaded(folder.path / "session-secret")),
             functions=Functions(folder.path, lambda: 0),
             included=Included(),
             sources=[containers],

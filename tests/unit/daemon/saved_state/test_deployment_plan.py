@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from msgspec.structs import asdict, replace
 
 from balancer.admin.changes import RefusedChangeError
 from balancer.config.model import Backend, Config, HealthCheck, Pool
@@ -32,16 +33,32 @@ def test_a_pool_that_follows_something_else_is_refused(pool: Pool, reason: str) 
         planned(LiveChanges(), pool, [GREEN], "me")
 
 
-def test_older_releases_read_the_result_as_a_drain_and_an_added_backend() -> None:
-    saved = json.loads(LiveChanges().with_result_of(DEPLOYMENT).carried_to(FILE)[0].to_bytes())
-    assert saved["version"] == 1
-    assert [(each["entry"]["name"], each["drained"]) for each in saved["changes"]] == [("blue", True)]
-    assert [each["entry"]["name"] for each in saved["added"]] == ["green"]
+def test_only_addresses_are_saved_and_only_once() -> None:
+    pool = Pool(name="app", backends=(replace(BLUE, weight=3, max_connections=7),))
+    finished = LiveChanges().with_result_of(planned(LiveChanges(), pool, [GREEN], "me"))
+    saved = json.loads(finished.carried_to(replace(FILE, pools=(pool,)))[0].to_bytes())
+    assert saved["changes"] == saved["added"] == []
+    assert saved["deployed"][0]["backends"] == [{"name": "green", "host": "green", "port": 80}]
+
+
+@pytest.mark.parametrize(("new", "check_port"), [(GREEN, 9000), (replace(BLUE, name="next", port=81), None)])
+def test_the_check_port_follows_to_another_host_but_not_to_another_port(new: Backend, check_port: int | None) -> None:
+    pool = Pool(name="app", backends=(replace(BLUE, check_port=9000),))
+    assert planned(LiveChanges(), pool, [new], "me").new == (replace(new, check_port=check_port),)
+
+
+def test_a_deployment_does_not_return_when_a_pool_loses_its_source() -> None:
+    registered = replace(FILE, pools=(replace(FILE.pools[0], backends_from=BackendsFrom(prefix="app/")),))
+    live, _ = LiveChanges().with_result_of(DEPLOYMENT).carried_to(registered)
+    assert live.carried_to(FILE)[0].backends_of(FILE.pools[0]) == (BLUE,)
 
 
 def test_the_result_of_an_older_release_gets_a_record() -> None:
-    saved = json.loads(LiveChanges().with_result_of(DEPLOYMENT).carried_to(FILE)[0].to_bytes())
-    del saved["deployed"]
+    saved = {
+        "version": 1,
+        "changes": [{"pool": "app", "entry": asdict(BLUE), "drained": True, "replaced": True}],
+        "added": [{"pool": "app", "entry": asdict(GREEN), "deployed": True}],
+    }
     live, ended = LiveChanges.from_bytes(json.dumps(saved).encode()).carried_to(FILE)
     assert (live.backends_of(FILE.pools[0]), live.deployed["app"].former, ended) == ((GREEN,), (BLUE,), [])
 

@@ -2,29 +2,64 @@
 
 import os
 import shutil
+from collections.abc import Callable
+from itertools import count
 from pathlib import Path
+from typing import Any
 
 import pytest
 from structlog.testing import capture_logs
 
-from balancer.daemon.privileges.runtime_dir import ADMIN_URL, LIVE_CHANGES, SESSION_SECRET
+from balancer.daemon.privileges.runtime_dir import (
+    ADMIN_URL,
+    EARLIER_MEMBER,
+    LIVE_CHANGES,
+    SESSION_SECRET,
+    SHARED_CHANGES,
+)
 from balancer.daemon.saved_state import given_path, state_folder
+from balancer.daemon.saved_state.earlier_files import PredecessorFolders
+from balancer.daemon.saved_state.live_changes import LiveChanges
 from balancer.daemon.saved_state.state_folder import StateFolder, default_path
 
+HOME, COPY = "disk/balancer-abc", "disk/balancer-1234-abc"  # 0.6.0 kept the copy, under another uid
+NO_CHANGES = LiveChanges().to_bytes()
+ALL = {LIVE_CHANGES: b"deployed", SHARED_CHANGES: b"drained", SESSION_SECRET: b"secret", EARLIER_MEMBER: b"/data"}
 
-def started(root: Path, runtime: str = "run", predecessor: Path | None = None) -> StateFolder:
+
+class KilledError(Exception):
+    pass
+
+
+def restored(root: Path, runtime: str = "run", predecessor: PredecessorFolders | None = None) -> StateFolder:
+    """The runtime folder "written" stands for a `runtime_dir`."""
     (root / runtime).mkdir(0o700, exist_ok=True)
-    state = StateFolder(root / "disk/state", root / runtime, root / "run")
-    state.restore(predecessor)
+    state = StateFolder(root / (runtime if runtime == "written" else HOME), root / runtime)
+    state.restore(root / HOME, [root / "run"] if runtime == "written" else [], predecessor)
+    return state
+
+
+def started(root: Path, runtime: str = "run", predecessor: PredecessorFolders | None = None) -> StateFolder:
+    state = restored(root, runtime, predecessor)
     state.own()
     return state
 
 
 def with_secret(root: Path) -> StateFolder:
     state = started(root)
-    (root / "run" / SESSION_SECRET).write_text("secret")
-    state.keep(SESSION_SECRET, b"secret")
+    state.session_secret.save(b"secret")
     return state
+
+
+def put(folder: Path, files: dict[str, bytes], time: int = 1) -> None:
+    folder.mkdir(0o700, parents=True, exist_ok=True)
+    for name, content in files.items():
+        (folder / name).write_bytes(content)
+        os.utime(folder / name, (time, time))
+
+
+def files_below(root: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in root.rglob("*") if path.is_file()}
 
 
 @pytest.mark.parametrize(
@@ -40,6 +75,7 @@ def with_secret(root: Path) -> StateFolder:
 def test_each_file_has_its_folder_in_the_usual_place(environ: dict[str, str], uid: int, base: str) -> None:
     first, second = (default_path(name, environ, uid) for name in ("/a.yaml", "/b.yaml"))
     assert first != second
+    assert first.name == default_path("/a.yaml", environ, uid + 1).name
     assert first.parent == second.parent == Path(base)
 
 
@@ -68,74 +104,112 @@ def test_a_relative_path_keeps_the_links_of_the_current_folder(tmp_path: Path, m
 
 
 def test_ended_changes_do_not_return_with_the_earlier_target_of_a_link(tmp_path: Path) -> None:
-    def start(runtime: Path) -> StateFolder:
-        runtime.mkdir(0o700, exist_ok=True)
-        state = StateFolder(tmp_path / "state", runtime, runtime)
-        state.restore()
-        state.own()
-        return state
-
-    first, second = tmp_path / "first", tmp_path / "second"
-    state = start(first)
-    (first / LIVE_CHANGES).write_text("drained")
-    os.utime(first / LIVE_CHANGES, (1, 1))
-    state.keep(LIVE_CHANGES, b"drained")
-    state = start(second)
-    (second / LIVE_CHANGES).unlink()
-    state.keep(LIVE_CHANGES, None)
-    state = start(first)
-    assert not (first / LIVE_CHANGES).exists()
-    (first / LIVE_CHANGES).write_text("deployed")
-    state.keep(LIVE_CHANGES, b"deployed")
-    start(second)
-    assert (second / LIVE_CHANGES).read_text() == "deployed"
+    put(tmp_path / "first", {LIVE_CHANGES: b"drained"})
+    put(tmp_path / COPY, {"live-changes.deleted": b""}, time=2)
+    for runtime in ("second", "first"):
+        assert started(tmp_path, runtime).live_changes.content == NO_CHANGES
 
 
 def test_a_daemon_without_state_creates_nothing(tmp_path: Path) -> None:
     assert not started(tmp_path).path.parent.exists()
 
 
-def test_a_secret_survives_a_reboot_and_stays_private(tmp_path: Path) -> None:
-    assert (with_secret(tmp_path).path / SESSION_SECRET).stat().st_mode & 0o777 == 0o600
+@pytest.mark.parametrize("mode", [0o700, 0o2770], ids=["private", "fsGroup"])
+def test_a_secret_has_one_private_file_that_survives_a_reboot(tmp_path: Path, mode: int) -> None:
+    with_secret(tmp_path).path.chmod(mode)
+    assert [path.stat().st_mode & 0o777 for path in files_below(tmp_path)] == [0o600]
     shutil.rmtree(tmp_path / "run")
-    started(tmp_path)
-    assert (tmp_path / "run" / SESSION_SECRET).read_text() == "secret"
+    assert started(tmp_path).session_secret.content == b"secret"
 
 
 @pytest.mark.parametrize("is_upgrade", [False, True])
 def test_a_new_runtime_dir_becomes_the_only_home(tmp_path: Path, is_upgrade: bool) -> None:
     with_secret(tmp_path)
-    started(tmp_path, "written", tmp_path / "run" if is_upgrade else None)
-    assert list(tmp_path.rglob(SESSION_SECRET)) == [tmp_path / "written" / SESSION_SECRET]
+    started(tmp_path, "written", PredecessorFolders(tmp_path / "run", tmp_path / HOME) if is_upgrade else None)
+    assert files_below(tmp_path) == {tmp_path / "written" / SESSION_SECRET: b"secret"}
 
 
-def test_a_folder_that_cannot_be_created_gives_one_warning(tmp_path: Path) -> None:
+def test_the_runtime_folder_stands_in_until_the_state_folder_can_be_created(tmp_path: Path) -> None:
     (tmp_path / "disk").touch()
     with capture_logs() as lines:
-        with_secret(tmp_path).sync()
+        with_secret(tmp_path).own()
     assert ["STATE_DIRECTORY" in line["remedy"] for line in lines] == [True]
+    started(tmp_path)
+    state = started(tmp_path, predecessor=PredecessorFolders(tmp_path / "run", tmp_path / HOME))
+    (tmp_path / "disk").unlink()
+    state.own()
+    assert files_below(tmp_path) == {tmp_path / HOME / SESSION_SECRET: b"secret"}
 
 
-def test_a_folder_that_others_can_change_is_neither_trusted_nor_emptied(tmp_path: Path) -> None:
-    with_secret(tmp_path).path.chmod(0o777)
-    shutil.rmtree(tmp_path / "run")
-    assert "chmod 700" in started(tmp_path).problem
-    assert list(tmp_path.rglob(SESSION_SECRET)) == [tmp_path / "disk/state" / SESSION_SECRET]
+@pytest.mark.parametrize("folder", [HOME, COPY])
+@pytest.mark.parametrize("mode", [0o777, 0o770])
+def test_a_folder_that_others_can_change_is_neither_trusted_nor_emptied(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, folder: str, mode: int
+) -> None:
+    put(tmp_path / folder, ALL)
+    (tmp_path / folder).chmod(mode)
+    monkeypatch.setattr(os, "getegid", lambda: (tmp_path / folder).stat().st_gid + 1)
+    monkeypatch.setattr(os, "getgroups", list)
+    state = started(tmp_path)
+    assert "chmod 700" in state.unread
+    assert state.live_changes.content is None
+    (tmp_path / folder).chmod(0o700)
+    state.own()
+    started(tmp_path, predecessor=PredecessorFolders(tmp_path / "run", tmp_path / HOME))
+    assert files_below(tmp_path) == {tmp_path / HOME / name: content for name, content in ALL.items()}
 
 
 @pytest.mark.parametrize("way", ["restart", "upgrade", "upgrade after a reboot"])
 def test_changes_that_an_older_release_has_ended_do_not_return(tmp_path: Path, way: str) -> None:
-    state = started(tmp_path)
-    runtime = tmp_path / "run"
-    (runtime / LIVE_CHANGES).write_text("drained")
-    state.keep(LIVE_CHANGES, b"drained")
-    (runtime / LIVE_CHANGES).unlink()
-    if way == "upgrade after a reboot":
-        shutil.rmtree(runtime)
-        runtime.mkdir(0o700)
-    (runtime / ADMIN_URL).touch()
-    started(tmp_path, predecessor=None if way == "restart" else runtime)
-    assert not list(tmp_path.rglob(LIVE_CHANGES))
+    put(tmp_path / COPY, {LIVE_CHANGES: b"drained"})
+    put(tmp_path / "run", {ADMIN_URL: b""})
+    if way != "upgrade after a reboot":
+        put(tmp_path / "run", {"live-changes.deleted": b""})
+    started(tmp_path, predecessor=None if way == "restart" else PredecessorFolders(tmp_path / "run"))
+    assert [path.read_bytes() for path in tmp_path.rglob("live-changes.*")] == [NO_CHANGES]
+
+
+def is_killed(work: Callable[[], object], step: int) -> bool:
+    """Let all calls that change the disk fail from this step on."""
+    steps = count()
+
+    def mortal(call: Callable[..., Any]) -> Callable[..., Any]:
+        def counted(*arguments: Any, **options: Any) -> Any:
+            if next(steps) >= step:
+                raise KilledError
+            return call(*arguments, **options)
+
+        return counted
+
+    with pytest.MonkeyPatch.context() as patch:
+        for name in ("mkdir", "open", "fsync", "replace", "unlink", "rmdir"):
+            patch.setattr(os, name, mortal(getattr(os, name)))
+        try:
+            work()
+        except KilledError:
+            return True
+    return False
+
+
+@pytest.mark.parametrize("runtime", ["run", "written"])
+@pytest.mark.parametrize("is_upgrade", [False, True])
+def test_a_kill_at_any_step_of_the_takeover_loses_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, runtime: str, is_upgrade: bool
+) -> None:
+    monkeypatch.setattr(os, "fsync", lambda descriptor: None)  # a kill loses no page cache
+    for step in count():
+        root = tmp_path / str(step)
+        put(root / COPY, {LIVE_CHANGES: b"outdated", SESSION_SECRET: b"secret"})
+        put(root / "run", ALL | {"live-changes.deleted": b"", "not-restored": b""}, time=2)
+        before = files_below(root)
+        state = restored(root, runtime, PredecessorFolders(root / "run") if is_upgrade else None)
+        assert files_below(root) == before, "the upgrade may still fail"
+        was_killed = is_killed(state.own, step)
+        started(root, runtime)
+        assert files_below(root) == {state.path / name: content for name, content in ALL.items()}, step
+        if not was_killed:
+            break
+    assert step > 4 * len(ALL)
 
 
 def test_a_start_behind_a_hidden_link_names_the_path_to_use(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -151,11 +225,6 @@ def test_a_start_behind_a_hidden_link_names_the_path_to_use(tmp_path: Path, monk
 
 
 def test_an_upgrade_reads_a_copy_that_the_start_could_not_use(tmp_path: Path) -> None:
-    state = started(tmp_path)
-    state.keep(LIVE_CHANGES, b"deployed")
-    state.path.chmod(0o777)
-    assert started(tmp_path).problem
-    (tmp_path / "run" / ADMIN_URL).touch()
-    state.path.chmod(0o700)
-    started(tmp_path, predecessor=tmp_path / "run")
-    assert (tmp_path / "run" / LIVE_CHANGES).read_text() == "deployed"
+    put(tmp_path / COPY, {LIVE_CHANGES: b"deployed"})
+    put(tmp_path / "run", {ADMIN_URL: b"", "not-restored": b""})
+    assert started(tmp_path, predecessor=PredecessorFolders(tmp_path / "run")).live_changes.content == b"deployed"

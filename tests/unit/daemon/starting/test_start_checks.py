@@ -76,7 +76,7 @@ def test_a_path_that_cannot_be_the_runtime_dir_is_found(folder: Path, kind: str)
     (folder / "dangling").symlink_to("nothing")
     (folder / "file").touch()
     (folder / "open").mkdir()
-    (folder / "open").chmod(0o775)
+    (folder / "open").chmod(0o777)
     status, text = check(folder, user=getpass.getuser(), runtime_dir=kind)
     reason = "others may write to it" if kind == "open" else "it is not a folder (links are not followed)"
     assert status == 1

@@ -1,0 +1,114 @@
+"""A file that must survive a reboot. `SavedFile` loads it, saves it, and knows whether the disk has its content.
+
+A failed save raises nothing: the content stays in use, and `flush` tries again. Meanwhile the `fallback` has it, so
+that an account without a writable home still keeps its state until the next reboot.
+
+Invariant: a file that cannot be read is never overwritten, but gets the suffix `.unreadable`.
+"""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from balancer.daemon.privileges import runtime_dir
+from balancer.daemon.saved_state.saved_json import replace_file
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
+
+log = get_logger()
+
+REMEDY = "let the daemon's user write to this folder, or name another one in the environment variable STATE_DIRECTORY"
+_UNREADABLE = ".unreadable"
+
+
+class SavedFile:
+    def __init__(self, path: Path, fallback: Path | None = None) -> None:
+        self.path = path
+        self.content: bytes | None = None  # None means that there is no file
+        self.may_write = True  # False while another daemon is in charge
+        self.survives_reboot = True  # `path` has the content
+        self.survives_restart = True  # `path` or the fallback has it
+        self.problem = ""  # why the last write has failed
+        self._fallback = fallback
+        self._damaged: bytes | None = None
+
+    @property
+    def places(self) -> list[Path]:
+        """Where the file can be. If both exist, the first is right."""
+        return [self.path] if self._fallback is None else [self._fallback, self.path]
+
+    def load(self, source: Path) -> None:
+        """Raises OSError. If `source` lies elsewhere, the next `flush` copies it."""
+        self.content = source.read_bytes()
+        self.survives_reboot = source == self.path
+        self.survives_restart = source in self.places
+
+    def save(self, content: bytes | None) -> None:
+        """Waits for the disk, but only if the content has changed."""
+        if content != self.content:
+            self.overwrite(content)
+
+    def overwrite(self, content: bytes | None) -> None:
+        self.content = content
+        self.survives_reboot = self.survives_restart = False
+        self.flush()
+
+    def set_aside(self) -> Path:
+        """Let the next save keep the present content for a repair, or for a newer release. Returns its path."""
+        self._damaged = self.content
+        return self.path.with_suffix(_UNREADABLE)
+
+    def repair(self) -> None:
+        """Write the file again if it was deleted or changed from outside."""
+        if self.content is not None and not any(map(self._is_at, self.places)):
+            self.overwrite(self.content)
+
+    def _is_at(self, path: Path) -> bool:
+        try:
+            return not runtime_dir.folder_problem(path.parent) and path.read_bytes() == self.content
+        except OSError:
+            return False
+
+    def flush(self) -> None:
+        if self.survives_reboot or not self.may_write:
+            return
+        try:
+            runtime_dir.claim(self.path.parent)
+            self._write(self.path)
+            if self._fallback is not None:
+                self._fallback.unlink(missing_ok=True)
+        except OSError as error:
+            self._write_fallback()
+            self._report(error.strerror or str(error))
+        else:
+            self.survives_reboot = self.survives_restart = True
+            self.problem = ""
+            self._damaged = None
+
+    def _write_fallback(self) -> None:
+        if self._fallback is not None and not self.survives_restart:
+            with suppress(OSError):  # `_report` names the consequence
+                self._write(self._fallback)
+                self.survives_restart = True
+
+    def _write(self, path: Path) -> None:
+        if self._damaged is not None:
+            replace_file(path.with_suffix(_UNREADABLE), self._damaged, 0o600, durable=True)
+        elif path.exists() and not os.access(path, os.R_OK):
+            path.replace(path.with_suffix(_UNREADABLE))
+        replace_file(path, self.content, 0o600, durable=True)
+
+    def _report(self, error: str) -> None:
+        folder = str(self.path.parent)
+        problem = f"{folder}: {error}; {REMEDY}" if self.survives_restart else f"{folder}: {error}"
+        if problem == self.problem:
+            return
+        self.problem = problem
+        if self.survives_restart:
+            log.warning(events.STATE_NOT_SAVED, path=folder, error=error, remedy=REMEDY)
+        elif self.path.name == runtime_dir.SESSION_SECRET:
+            log.warning(events.SESSION_SECRET_NOT_SAVED, path=str(self.path), error=error)
+        elif self.path.name == runtime_dir.EARLIER_MEMBER:
+            log.warning(events.MEMBER_NOT_SAVED, path=str(self.path), error=error)
+        else:
+            log.warning(events.LIVE_CHANGES_NOT_SAVED, path=str(self.path), error=error)
