@@ -44,6 +44,15 @@ def private_unless_public(lines: bytes) -> bytes:
     return without_fields(lines, _REPLACED) + b"\r\nCache-Control: " + value
 
 
+def always_private(lines: bytes) -> bytes:
+    """Also overrule `public`. The response may be a 304, in which a lone `private` would end a stored `no-cache`."""
+    if not has_field(lines, _CACHE_CONTROL):
+        return private_unless_public(lines + b"\r\nCache-Control: private, no-cache")
+    if b"private" in _directives(lines):
+        return private_unless_public(lines)
+    return private_unless_public(lines + b"\r\nCache-Control: private")
+
+
 def _directives(lines: bytes) -> list[bytes]:
     directives = _DIRECTIVE.findall(b",".join(field_values(lines, b"cache-control")).lower())
     return [each.strip() for each in directives if not each.isspace()]

@@ -9,6 +9,7 @@ from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.deploying import BLUE, GREEN, file
 
 CACHED = "\nroutes: [{name: all, pool: app, cache: 1h}]"
+EDITED = "\nroutes: [{name: all, pool: app, cache: 1h, headers: {response: {set: {Cache-Control: public}}}}]"
 
 
 def order(virtual: VirtualDaemon, action: str, **details: Any) -> None:
@@ -81,3 +82,34 @@ def test_the_cache_keeps_no_retry_at_the_other_version(virtual: VirtualDaemon) -
     virtual.backend(BLUE).reply = Reply(body=b"old")
     order(virtual, "undo")
     assert virtual.ask().body == b"old"
+
+
+@pytest.mark.parametrize("routes", ["", CACHED, EDITED], ids=["plain", "cache", "edited"])
+def test_a_cache_in_front_stores_nothing_of_a_version_on_trial(virtual: VirtualDaemon, routes: str) -> None:
+    def is_shared(path: str, ticket: int) -> bool:
+        response = virtual.ask(path, f"Cookie: balancer-version={ticket}")
+        text = str(response.fields)
+        return "public" in text or "max-age=77" in text or "private" not in text
+
+    fields = ("Cache-Control: public, s-maxage=600", "CDN-Cache-Control: max-age=77")
+    begin(virtual, file() + routes)
+    old = {"/new.js": 404, "/busy": 503, "/gone": 404}
+    virtual.backend(BLUE).reply = lambda asked: Reply(old.get(asked.target, 200), fields=fields)
+    virtual.backend(GREEN).reply = lambda asked: Reply(410 if asked.target == "/gone" else 200, fields=fields)
+    order(virtual, "shift", percent=5)
+    assert is_shared("/", 99)
+    for path, ticket in (("/", 0), ("/", 0), ("/gone", 0), ("/gone", 0), ("/new.js", 99), ("/busy", 99)):
+        assert not is_shared(path, ticket), path
+    order(virtual, "shift", percent=100)
+    assert not is_shared("/", 99)
+    order(virtual, "commit")
+    assert is_shared("/", 99)
+
+
+def test_a_ticket_expires_unless_the_new_version_renews_it(virtual: VirtualDaemon) -> None:
+    begin(virtual, file())
+    order(virtual, "shift", percent=5)
+    assert "; Max-Age=3600" in virtual.ask().field("set-cookie")
+    assert virtual.ask("/", "Cookie: balancer-version=3").field("set-cookie").startswith("balancer-version=3;")
+    order(virtual, "commit")
+    assert not virtual.ask("/", "Cookie: balancer-version=3").field("set-cookie")

@@ -45,7 +45,7 @@ from balancer.proxy.exchange.route_plan import SAFE, RoutePlan
 from balancer.proxy.exchange.special_responses import try_replace
 from balancer.proxy.exchange.tunnel import Tunnel
 from balancer.proxy.exchange.upload import Upload
-from balancer.proxy.exchange.visitor_version import choose_version
+from balancer.proxy.exchange.visitor_version import choose_version, hidden_from_caches
 from balancer.proxy.upstream.accounting import TUNNEL
 from balancer.proxy.upstream.dispatch import QUEUED, Dispatch
 from balancer.proxy.upstream.mirror import MirrorCopy, MirrorPlan, can_be_copied
@@ -266,8 +266,8 @@ class Exchange(Requester):
         if pool.versions is None or destination.side is not None:
             return destination
         secure = self.downstream.view(self.head).scheme == b"https"
-        side, change = choose_version(self, pool.versions, pool.affinity, secure=secure)
-        if change is not None:
+        side, changes = choose_version(self, pool.versions, pool.affinity, secure=secure)
+        for change in changes:
             self.change_fields(change)  # for edits that only the response selects
             self.edits = change(self.edits)
         return destination.at(side)
@@ -540,6 +540,10 @@ class Exchange(Requester):
         self.status = head.status
         if self.upload is not None:
             self.upload.release()
+        side = None if self.destination is None else self.destination.side
+        if side is not None and side.is_on_trial(self.attempt.backend):  # also if it stands in for the old version
+            self.change_fields(hidden_from_caches)
+            self.edits = hidden_from_caches(self.edits)
         if route.filter is not None and route.filter.intercept(self, head, content, last, trailers):
             return  # the filter sends the response, for example compressed
         if last:

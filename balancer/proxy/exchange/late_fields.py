@@ -6,6 +6,7 @@ from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.exchange.local_replies import fill_edits
 from balancer.proxy.exchange.route_plan import ResponseFilter
 from balancer.proxy.exchange.special_responses import keep_stored_directives
+from balancer.proxy.exchange.visitor_version import hidden_from_caches
 from balancer.routing.edits import RouteEdits, with_own_cache_fields
 from balancer.routing.late_edits import LateEdits
 from balancer.routing.private_responses import for_private_errors
@@ -31,6 +32,8 @@ class UncachedErrors(ResponseFilter):
         if head.status >= 400 and edits.edit_response is not None:
             edit = self._for_errors(edits.edit_response)
             exchange.replace_edits(RouteEdits(edits.edit_request, edit, edits.edit_error))
+            if hidden_from_caches in exchange.admission.changes:  # the backend's own fields are back
+                exchange.replace_edits(hidden_from_caches(exchange.edits))
         return super().intercept(exchange, head, content, last, trailers)
 
 

@@ -38,6 +38,10 @@ class Side:
     def has(self, backend: BackendState | None) -> bool:
         return backend is not None and self._versions.side_of(backend).is_new == self.is_new
 
+    def is_on_trial(self, backend: BackendState | None) -> bool:
+        """Whether `backend`, of either side, has a version that may still be rolled back."""
+        return backend is not None and not self._versions.is_final and self._versions.side_of(backend).is_new
+
     def others(self) -> frozenset[BackendState]:
         members = self._versions.state.backends
         if members is not self._members:
@@ -86,6 +90,7 @@ class Versions:
     def __init__(self, rollout: Rollout, old_key: bytes, state: PoolState) -> None:
         self.state = state
         self.percent = rollout.percent
+        self.is_final = rollout.is_final
         self.lenders = frozenset(rollout.lenders)
         self._new_names = frozenset(rollout.new)
         self.old = Side(self, old_key, is_new=False)
