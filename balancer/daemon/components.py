@@ -21,6 +21,7 @@ from balancer.daemon.admin.admin_view import AdminView
 from balancer.daemon.admin.deployments import Deployments
 from balancer.daemon.admin.explanations import Explanations
 from balancer.daemon.admin.operator import Operator
+from balancer.daemon.admin.process import process_paths
 from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.admin.request_view import RequestView
 from balancer.daemon.admin.token_files import TokenFiles
@@ -251,6 +252,7 @@ class Components:
         if relay is not None:
             relay.connect(self._deployments.obey, self.tokens.current)
         further |= self.former_defaults.paths | self._deployments.paths
+        further |= process_paths(lambda: self.config, lambda: self.view.draining)
         further[successor_member.PATH] = reading(self._member_state)
         self.admin_api = AdminApi(self.view, self.tokens, frozenset(self.config.admin.hosts), self.operator, further)
 

@@ -140,7 +140,7 @@ def _supervise(
             opened.callback(bindings.remove_files)
             opened.callback(bindings.close)
             opened.callback(bindings.http3.close)
-            admin = ListeningSockets.open(_only_admin(config), patience=patience, inherited=inheritance.admin)
+            admin = _open_admin(config, patience, inheritance)
             opened.callback(admin.remove_files)
             new = partial(
                 Supervisor,
@@ -154,6 +154,14 @@ def _supervise(
                 return runner.run(_serve(new))
     except BindError as error:
         raise UnableError(error, CANNOT_BIND) from error
+
+
+def _open_admin(config: Config, patience: float, inheritance: Inheritance) -> ListeningSockets:
+    try:
+        return ListeningSockets.open(_only_admin(config), patience=patience, inherited=inheritance.admin)
+    except BindError as error:  # most files do not name this address, so their authors do not know it
+        advice = 'this is the admin API; set another `admin.bind`, such as admin: {bind: "127.0.0.1:9902"}'
+        raise UnableError(f"{error}; {advice}", CANNOT_BIND) from error
 
 
 async def _serve(new: Callable[[], Supervisor]) -> int:
