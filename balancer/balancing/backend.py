@@ -3,6 +3,8 @@
 from collections.abc import Callable, MutableSequence, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from balancer.health.outage import Outage
+
 if TYPE_CHECKING:
     from random import Random
 
@@ -43,9 +45,12 @@ class LoadTable:
 
     `streams` counts those of the requests in flight that are tunnels or long responses. Only `adaptive` reads it,
     but all pools count, because a reload can change their strategy. Tables of other numbers have none.
+
+    `abandoned` counts requests that are no longer in flight, but are still load for `least_connections`. Its `others`
+    change together with those of this table.
     """
 
-    __slots__ = ("others", "own", "publish", "streams")
+    __slots__ = ("abandoned", "others", "own", "publish", "streams")
 
     def __init__(
         self,
@@ -53,11 +58,13 @@ class LoadTable:
         others: Sequence[Sequence[int]] = (),
         publish: Callable[[], None] = _publish_nothing,
         streams: "LoadTable | None" = None,
+        abandoned: "LoadTable | None" = None,
     ) -> None:
         self.own = own
         self.others = others
         self.publish = publish
         self.streams = streams
+        self.abandoned = abandoned
 
     def total(self, slot: int) -> int:
         """Return the number of requests in flight from this machine at the backend in `slot`. O(workers)."""
@@ -116,10 +123,11 @@ class BackendState:
         "log_name",
         "max_connections",
         "name",
+        "outage",
         "overflow",
+        "pins_sessions",
         "pool",
         "portion",
-        "releases_sessions",
         "reserve",
         "share",
         "silent",
@@ -153,7 +161,8 @@ class BackendState:
         self.backup = False
         self.reserve = False  # a usable backup or terminating backend that is not needed while other backends serve
         self.keeps_sessions = False  # not eligible, but existing sessions may continue
-        self.releases_sessions = False  # a backend that answers in its place takes over the session
+        self.pins_sessions = False
+        self.outage = Outage()  # only requests with a session at this backend begin it
         # The backend has stopped answering this worker (see health.silence), so it gets only trials.
         self.silent = False
         self.backoff_until = 0.0  # from Retry-After; 0 means none
@@ -196,7 +205,7 @@ class BackendState:
         if self.fails_checks and not standing.fails_checks:
             self.note_heard()
         self.keeps_sessions, self.backup = standing.keeps_sessions, standing.backup
-        self.releases_sessions = standing.releases_sessions
+        self.pins_sessions = standing.pins_sessions
         self.eligible, self.weight, self.share = standing.eligible, standing.weight, standing.share
         self.doubtful, self.reserve, self.fails_checks = standing.doubtful, standing.reserve, standing.fails_checks
         self.overflow, self.starting = standing.overflow, standing.starting
@@ -216,7 +225,7 @@ class BackendState:
         )
 
     def is_in_grace(self) -> bool:
-        """Whether the backend is ejected, but still serves its sessions."""
+        """Whether the backend is ejected or unhealthy, but still serves its sessions."""
         return self.keeps_sessions and self.doubtful
 
     def is_terminating(self) -> bool:
@@ -228,9 +237,6 @@ class BackendState:
         other = BackendState(pool=self.pool, name=self.name, address=self.address, slot=self.slot, host=self.host)
         other.eligible = False
         return other
-
-    def release_sessions(self) -> None:
-        self.releases_sessions = True
 
     def note_asked(self, number: int) -> None:
         if not self.unanswered:

@@ -5,12 +5,15 @@ backend that needs a trial. Otherwise the strategy picks. A retry goes to a back
 fallback pool, a failing backend, in this order. If none accepts a connection, the request may wait out their restart.
 Work that a backend has already had is repeated only if the retry budget allows it (`_can_afford`).
 
+Another backend would end a session's login. So a session gets the errors of its own backend, its *home*, and waits out
+a restart of it.
+
 Invariant: a method that returns a backend has reserved room there (`PoolState.claim`), so an attempt must follow. The
 strategy is asked only after all other checks, because each pick advances it.
 """
 
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from enum import Enum
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -32,7 +35,7 @@ from balancer.errors import (
     Outcome,
     Retryable,
 )
-from balancer.health import outage
+from balancer.health.outage import LONG, Outage
 from balancer.health.pages import page_of
 from balancer.health.retry import RetryRule
 from balancer.health.retry_budget import Permit, RetryBudget
@@ -58,7 +61,7 @@ class GiveUp(Enum):
     NOT_KEPT = "not repeated: the body was too large to keep it for another attempt"
     OVERLOADED = "not repeated: the request timed out, and the other backends were overloaded"
     DROPPED = "not repeated: several backends dropped this request, and may have crashed because of it"
-    SESSION = "not repeated: no other backend knows the session in the field of `sticky.header`"
+    SESSION = "not repeated: no other backend knows the client's sticky session"
     ATTEMPTS = "not repeated: the request has had all attempts that `retry.attempts` allows"
     BUDGET = "not repeated: the retry budget of the pool was used up"
     NO_BACKEND = "not repeated: no other backend could take the request"
@@ -113,13 +116,13 @@ class Queue(Protocol):
 class PoolPolicy:
     """A pool with the settings that decide about its attempts. `budget` and `queue` survive a reload."""
 
-    __slots__ = ("budget", "has_affinity", "has_header_sessions", "queue", "restart_wait", "retry", "state")
+    __slots__ = ("budget", "has_affinity", "queue", "restart_wait", "retry", "state", "sticky")
 
     def __init__(self, pool: model.Pool, state: PoolState) -> None:
         self.state = state
         self.retry = None if pool.retry is None else RetryRule(pool.retry)
         self.has_affinity = pool.sticky is not None or pool.strategy == "consistent_hash"
-        self.has_header_sessions = pool.sticky is not None and pool.sticky.header is not None
+        self.sticky = pool.sticky
         has_roles = pool.health_check is not None and pool.health_check.role is not None
         self.restart_wait = 0.0 if self.retry is None or has_roles else self.retry.wait
         self.budget: RetryBudget | None = None
@@ -146,15 +149,15 @@ class Request:
     - `uploading`: a part of its body has not arrived, so it may become too large to keep.
     - `key`: the key for a strategy that hashes.
     - `homes`: the backends that its session cookies name.
-    - `client`: returns the client's address, which selects the substitute for a failing home.
+    - `is_http`: it is no TCP connection or datagram, so another backend could overwrite its cookies.
     - `login`: the backend at which its connection is logged in, if that backend may get the request.
     - `avoid`: backends that get it only if no other can, because they run another version than its client has.
     """
 
     __slots__ = (
         "avoid",
-        "client",
         "homes",
+        "is_http",
         "key",
         "login",
         "may_overlap",
@@ -174,7 +177,7 @@ class Request:
         uploading: bool = False,
         key: bytes | None = None,
         homes: Sequence[BackendState] = (),
-        client: Callable[[], bytes] | None = None,
+        is_http: bool = False,
         login: BackendState | None = None,
         avoid: frozenset[BackendState] = NONE,
     ) -> None:
@@ -185,7 +188,7 @@ class Request:
         self.uploading = uploading
         self.key = key
         self.homes = homes
-        self.client = client
+        self.is_http = is_http
         self.login = login
         self.avoid = avoid
 
@@ -226,6 +229,7 @@ class Failover:
         "_waits_since",
         "_was_trial",
         "_wasted",
+        "outage",
         "tried",
     )
 
@@ -236,6 +240,7 @@ class Failover:
         self._fallback = fallback
         self._rng = rng
         self.tried: set[BackendState] = set()
+        self.outage = pool.state.outage  # the one that the request has joined last
         self._last: BackendState | None = None
         self._attempts = 0
         self._unsent = 0
@@ -309,6 +314,8 @@ class Failover:
             if self._trial or (not awaited and self._state.claim(home, self._rng)):
                 return home
             return WaitFor(home)
+        if self._state.absent and self._awaited_absent_home() is not None:
+            return POOL_DOWN
         return POOL_FULL if queue is not None and queue.is_awaited() else self._first_choice(now)
 
     def from_queue(self, now: float) -> BackendState | None:
@@ -353,9 +360,7 @@ class Failover:
         """Return the backend of the client's session, if it may still be used. Room is reserved only for a trial."""
         state, request = self._state, self._request
         for home in request.homes:
-            # A silent backend keeps its sessions, because silence is usual with long polling. A session that began at a
-            # backup stays there, so that it does not move twice.
-            if home.reserve or home.keeps_sessions or (home.weight > 0 and state.is_in_use(home)):
+            if state.serves_sessions(home):
                 return home
         strategy = state.strategy
         if request.key is None or not isinstance(strategy, ConsistentHash) or not strategy.pins(request.key):
@@ -438,7 +443,7 @@ class Failover:
             return GiveUp.UNSAFE
         if not kept:
             return GiveUp.NOT_KEPT
-        if not unsent and self.is_bound_to(self._last):
+        if (not unsent or backend in self._dropped_by) and self._stays_at_home():
             return GiveUp.SESSION
         if timed_out and self._state.overloaded:  # the backend may still work on it, and no other has room for that
             return GiveUp.OVERLOADED
@@ -456,6 +461,11 @@ class Failover:
         if outcome is CONNECT_FAILED:
             self._refused_since = self._refused_since if self._refusals else now
             self._refusals += 1
+        home = self._failed_home() if unsent else None
+        if home is not None and self._may_wait_out(home.outage, now):
+            return GiveUp.SESSION  # unless `join_outage` lets it wait
+        if home is not None and home.pins_sessions:
+            return Next.FALL_BACK
         why = "nothing was sent to the backend" if unsent else "`retry.when` of the pool lists this failure"
         return self._next(rule, outcome.reason, why, now)
 
@@ -475,7 +485,7 @@ class Failover:
             return GiveUp.UNSAFE
         if not kept:
             return GiveUp.NOT_KEPT
-        if self.is_bound_to(self._last):
+        if self._stays_at_home():
             return GiveUp.SESSION
         why = (
             "the backend asked for a rest with Retry-After"
@@ -489,10 +499,6 @@ class Failover:
             return Retry(None, reason, why)
         return decision if self._may_fall_back(now) else GiveUp.NO_BACKEND
 
-    def is_bound_to(self, backend: BackendState | None) -> bool:
-        """Whether another backend would deny the session. After its 404, an MCP client must begin a new one."""
-        return self._pool.has_header_sessions and backend in self._request.homes and len(self._state.backends) > 1
-
     def for_rescue(self, now: float, asked: float, *, is_victim: bool) -> BackendState | None:
         """Return the backend for a copy of a request whose own backend answers no health checks. That backend may only
         be busy with this request, so the running attempt goes on. A request that is a retry already gets no copy.
@@ -503,6 +509,8 @@ class Failover:
         if rule is None or not rule.after_failure(BACKEND_UNHEALTHY, repeatable=self._request.may_overlap):
             return None
         if self._permit is not None or not self._has_attempts_left() or not self._has_room_for_copy(now):
+            return None
+        if self._stays_at_home():
             return None
         if self._state.overloaded:  # checks also time out in an overload, which copies would spread
             return None
@@ -532,9 +540,6 @@ class Failover:
 
     def _pick_for_copy(self, now: float) -> BackendState | None:
         left_out = self._unreliable(now)
-        client = self._displaced_client()
-        if client is not None:
-            return self._state.pick_at_random(exclude=left_out, rng=self._rng, client=client)
         return self._state.pick_for_copy(now=now, key=self._request.key, exclude=left_out, rng=self._rng)
 
     def _next(self, rule: RetryRule, reason: str, why: str, now: float) -> Decision:
@@ -564,7 +569,7 @@ class Failover:
 
     def _beyond_budget(self, reason: str, why: str, now: float) -> Decision:
         """A backup or a fallback pool that works still gets the request, because no other client needs its time."""
-        backup = self._state.pick_reserve(exclude=self._unreliable(now), rng=self._rng, client=self._displaced_client())
+        backup = self._state.pick_reserve(exclude=self._unreliable(now), rng=self._rng)
         if backup is not None:
             return Retry(backup, reason, why)
         return Next.FALL_BACK if self._fallback_works(now) else GiveUp.BUDGET
@@ -576,7 +581,7 @@ class Failover:
 
     def _pick_for_retry(self, left_out: Collection[BackendState], now: float) -> BackendState | None:
         """Neighbours in the list often fail together. So after two failures, the choice is random."""
-        is_random = self._attempts > 1 and self._request.key is None and not self._request.homes
+        is_random = self._attempts > 1 and self._request.key is None
         backend = self._state.pick_at_random(exclude=left_out, rng=self._rng) if is_random else None
         return backend or self._pick(left_out, now)
 
@@ -624,29 +629,72 @@ class Failover:
             self._permit = budget.permit(reason, self._page(), self._wasted, now)
         return self._permit is not None
 
-    # A restart of all backends.
+    # Sticky sessions.
+
+    def is_bound_to(self, backend: BackendState | None) -> bool:
+        """Whether the session cannot move away from `backend`. After a 404, an MCP client must begin a new one."""
+        sticky = self._pool.sticky
+        is_by_header = sticky is not None and sticky.header is not None
+        return is_by_header and backend in self._request.homes and len(self._state.backends) > 1
+
+    def _failed_home(self) -> BackendState | None:
+        """Return the backend of the last attempt if it has the client's session, and another could take that over."""
+        sticky = self._pool.sticky
+        backend = self._last
+        if sticky is None or backend is None or self._attempts != 1 or len(self._state.backends) < 2:
+            return None
+        is_home = backend in self._request.homes if sticky.has_codes else self._request.is_http
+        return backend if is_home and self._state.holds_sessions(backend) else None
+
+    def _stays_at_home(self) -> bool:
+        """Whether no other backend may get a request that the last one has received."""
+        sticky = self._pool.sticky
+        if sticky is None or self._failed_home() is None:
+            return False
+        return sticky.header is not None or not sticky.retries_elsewhere
+
+    def _awaited_absent_home(self) -> BackendState | None:
+        """Return the session's backend if it has just left the pool, and the request may still wait for its return."""
+        if self._attempts or self._waited >= self._pool.restart_wait:
+            return None
+        return next((home for home in self._request.homes if home in self._state.absent), None)
+
+    # A restart of all backends, or of the session's.
 
     def join_outage(self, reason: Outcome, now: float) -> bool:
         """Decide when no backend is left. If the request waits, ask `may_start_over` every `outage.POLL` seconds, and
-        call `Outage.leave` at the end. Time for connecting does not count as waiting.
+        call `self.outage.leave` at the end. Time for connecting does not count as waiting.
         """
-        state = self._state
-        wait = self._pool.restart_wait
-        is_unreachable = reason in _NO_CONNECTION or (reason is POOL_EMPTY and state.was_emptied)
-        if not wait or self._attempts > self._unsent or not is_unreachable:
-            return False
-        age = state.outage.note(now, was_down=state.down or state.was_emptied)
-        if self._waited >= wait or age - self._waited >= max(outage.LONG, wait):
-            return False
-        if self._fallback is not None and reason is not CONNECT_FAILED and self._fallback.state.eligible:
-            return False  # only a refusal suggests a restart, which should not show a maintenance page
+        home = self._failed_home() or self._awaited_absent_home()
+        if home is None:
+            self.outage = self._state.outage
+            waits = self._may_await_pool(reason, now)
+        else:
+            self.outage = home.outage
+            waits = self._may_wait_out(home.outage, now)
         self._waits_since = now
-        return state.outage.join(again=self._waited > 0)
+        return waits and self.outage.join(again=self._waited > 0)
+
+    def _may_await_pool(self, reason: Outcome, now: float) -> bool:
+        state = self._state
+        is_unreachable = reason in _NO_CONNECTION or (reason is POOL_EMPTY and state.was_emptied)
+        if not is_unreachable or not self._may_wait_out(state.outage, now, was_down=state.down or state.was_emptied):
+            return False
+        # Only a refusal suggests a restart, which should not show a maintenance page.
+        return self._fallback is None or reason is CONNECT_FAILED or not self._fallback.state.eligible
+
+    def _may_wait_out(self, ongoing: Outage, now: float, *, was_down: bool = False) -> bool:
+        """Note that the outage goes on, unless a backend has received the request."""
+        if self._attempts > self._unsent:
+            return False
+        wait = self._pool.restart_wait
+        age = ongoing.note(now, was_down=was_down)
+        return self._waited < wait and age - self._waited < max(LONG, wait)
 
     def may_start_over(self, now: float) -> bool:
         """Whether the waiting request should call `first` again. All backends then count as untried."""
         waited = self._waited + now - self._waits_since
-        if waited < self._pool.restart_wait and not self._state.outage.take_probe(now):
+        if waited < self._pool.restart_wait and not self.outage.take_probe(now):
             return False
         self._waited = waited
         self._attempts = self._refusals = self._unsent = 0
@@ -674,23 +722,10 @@ class Failover:
         avoid = self._request.avoid
         if avoid and self._state.has_free(exclude=avoid.union(left_out)):
             left_out = avoid.union(left_out)
-        client = self._displaced_client()
-        if client is None:
-            backend = self._state.pick(now=now, key=self._request.key, exclude=left_out, rng=self._rng)
-        else:
-            backend = self._state.pick_at_random(exclude=left_out, rng=self._rng, client=client)
+        backend = self._state.pick(now=now, key=self._request.key, exclude=left_out, rng=self._rng)
         if backend is None and not self._is_any_left(left_out):
-            return self._state.pick_reserve(exclude=left_out, rng=self._rng, client=client)
+            return self._state.pick_reserve(exclude=left_out, rng=self._rng)
         return backend
-
-    def _displaced_client(self) -> bytes | None:
-        """Return the client's address if it needs a substitute for the backend of its session. Sessions that may move
-        are placed by the strategy, because many clients may share one address.
-        """
-        request = self._request
-        if not request.homes or request.client is None or self._state.sessions_may_move(request.homes[0]):
-            return None
-        return request.client()
 
     def _has_free(self, left_out: Collection[BackendState]) -> bool:
         """Whether `_pick` would return a backend."""

@@ -1,5 +1,5 @@
 """The strategy `least_connections`: picks the backend with the lowest load. The load is the number of requests in
-flight from all workers, divided by the weight.
+flight from all workers, divided by the weight. Requests that were abandoned at a hung backend count too (`abandoned`).
 
 Among backends with the same weight and the same load, the least recently picked one is picked.
 
@@ -45,7 +45,7 @@ class LeastConnections:
     `exclude` it costs O(n).
     """
 
-    __slots__ = ("_draw", "_loads", "_offset", "_ranked", "_scan", "_weight_of")
+    __slots__ = ("_draw", "_in_flight", "_loads", "_offset", "_other_workers", "_ranked", "_scan", "_weight_of")
 
     name: ClassVar[str] = "least_connections"
     description: ClassVar[str] = "the shares apply while the backends answer equally fast"
@@ -62,7 +62,9 @@ class LeastConnections:
 
         Each worker passes a random value, so that the first requests of the workers go to different backends.
         """
-        self._loads = loads
+        self._in_flight = loads
+        self._loads = LoadTable(loads.own)  # with the abandoned requests as further rows
+        self._follow_workers()
         self._offset = offset
         self._ranked: list[tuple[BackendState, int]] = []  # backends and their slots, the least recently picked first
         # Used instead of `_ranked` if weights differ, or if there are more than PLAIN_MAX backends.
@@ -70,6 +72,12 @@ class LeastConnections:
         # Used instead of `_ranked` and `_scan` if there are more than EXACT_MAX backends.
         self._draw: WeightedRandom | None = None
         self._weight_of: dict[BackendState, int] = {}  # the weights of the backends in _draw
+
+    def _follow_workers(self) -> None:
+        self._other_workers = self._in_flight.others
+        abandoned = self._in_flight.abandoned
+        further = [] if abandoned is None else [abandoned.own, *abandoned.others]
+        self._loads.others = [*self._other_workers, *further]
 
     def rebuild(self, eligible: Sequence[BackendState], weights: Sequence[int]) -> None:
         """Use a new list of backends. O(n log n).
@@ -111,6 +119,8 @@ class LeastConnections:
     def pick(
         self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
     ) -> BackendState | None:
+        if self._other_workers is not self._in_flight.others:
+            self._follow_workers()
         if self._scan is not None:
             return self._scan.pick(exclude)
         if self._draw is not None:

@@ -2,11 +2,10 @@
 
 import math
 from collections.abc import Callable, Collection, Sequence
-from functools import partial
-from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, Protocol
 
 from balancer import errors
+from balancer.balancing.abandoned import AbandonedRequests
 from balancer.balancing.adaptive import Adaptive
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.consistent_hash import ConsistentHash
@@ -88,12 +87,6 @@ def _by_address(pool: model.Pool) -> bool:
     return pool.sticky is not None and pool.sticky.by == "address"
 
 
-def _rank(client: bytes, backend: BackendState) -> float:
-    """Weighted rendezvous hashing: the lowest rank wins."""
-    drawn = int.from_bytes(blake2b(client + b" " + backend.identity, digest_size=6).digest(), "big")
-    return -math.log((drawn + 1) / 2**48) / max(backend.weight, 1)
-
-
 class Pick(Protocol):
     """The signature of `PoolState.pick` and `Strategy.pick`."""
 
@@ -115,7 +108,7 @@ class PoolState:
 
     - `limiter`: finds a limit while the pool is overloaded. `is_limited` says whether this limit is on. Backends are
       then full when their places are taken, and the caller takes the place.
-    - `absent`: placeholders for backends that have just left, and whose cookies stay valid in case they return.
+    - `absent`: placeholders for backends that have just left, and whose sessions wait in case they return.
     - `counts_attempts`: whether the strategy needs calls of `strategy.started` and `strategy.finished`.
     - `trials`: backends that wait for a trial request, each with the time from which any request may be the trial.
     - `overloaded`: the backends have no room for further traffic, so no protection moves traffic (see `headroom`).
@@ -135,6 +128,7 @@ class PoolState:
         "_pick",
         "_room",
         "_silent",
+        "abandoned",
         "absent",
         "backends",
         "backoff_until",
@@ -146,6 +140,7 @@ class PoolState:
         "is_awake",
         "is_limited",
         "is_pair",
+        "is_sticky",
         "limiter",
         "loads",
         "name",
@@ -170,6 +165,8 @@ class PoolState:
         self.backends = tuple(backends)
         self.absent: list[BackendState] = []
         self.loads = loads
+        self.abandoned = None if loads.abandoned is None else AbandonedRequests(loads.abandoned.own)
+        self.is_sticky = False
         self.counts_attempts = strategy.counts_attempts
         self.down = False
         self.was_emptied = False  # a source such as Docker also removes a server that only restarts
@@ -213,12 +210,13 @@ class PoolState:
 
     def end_absence(self, placeholder: BackendState) -> None:
         self.absent.remove(placeholder)
-        placeholder.release_sessions()
 
     def rebuild(self) -> None:
         """Determine the eligible backends and their weights. Call this when the standing, weight, limit, silence or
         backoff of a backend changed. O(n log n).
         """
+        if self.abandoned is not None:
+            self.abandoned.keep(self.backends)
         usable = tuple(each for each in self.backends if self.is_in_use(each) and each.weight > 0)
         self.eligible = self._in_use(usable)
         self._silent = {backend for backend in usable if backend.silent}.difference(self.eligible)
@@ -318,13 +316,11 @@ class PoolState:
             self._room = Room(counts, [(backend, self._limit(backend)) for backend in self._limited])
         return self._room.free()
 
-    def pick_reserve(
-        self, *, exclude: Collection[BackendState], rng: "Random", client: bytes | None = None
-    ) -> BackendState | None:
+    def pick_reserve(self, *, exclude: Collection[BackendState], rng: "Random") -> BackendState | None:
         """Choose a backup by weight, for a request that has failed at all other backends. The backup must be usable and
         have room. Returns None if there is no such backup. O(n).
         """
-        return self._draw([each for each in self.backends if each.reserve and each not in exclude], rng, client)
+        return self._draw([each for each in self.backends if each.reserve and each not in exclude], rng)
 
     def pick_for_copy(
         self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
@@ -345,33 +341,40 @@ class PoolState:
         resting = [each for each in self.eligible if each.backoff_until]
         return self._pick(now=now, key=key, exclude={*exclude, *resting}, rng=rng)
 
+    def serves_sessions(self, backend: BackendState) -> bool:
+        """A silent backend does, because silence is usual with long polling. So does a backup that is no longer needed,
+        so that its sessions do not move twice.
+        """
+        return backend.reserve or backend.keeps_sessions or (backend.weight > 0 and self.is_in_use(backend))
+
+    def holds_sessions(self, backend: BackendState) -> bool:
+        """Whether its sessions also stay if it fails their requests."""
+        return backend.keeps_sessions if backend.doubtful else self.serves_sessions(backend)
+
     def takes_session(self, backend: BackendState, home: BackendState | None) -> bool:
-        """Whether a client whose cookie names `home` stays at `backend`, which has answered it. A backup that
-        only helps out takes no session, because it would keep it for good.
-        """
-        if backend.is_terminating():
-            return home is backend
-        return not backend.reserve and (home is None or home is backend or self.sessions_may_move(home))
+        """Whether a client whose cookie names `home` stays at `backend`, which has answered it."""
+        if home is None:  # a backup that only helps out would keep the session for good
+            return not backend.reserve
+        if home is backend or home.outage.is_on() or not self.holds_sessions(home):
+            return True
+        return not home.backoff_until and self.is_full(home)
 
-    def sessions_may_move(self, home: BackendState) -> bool:
-        """Whether the sessions of `home` may move: it is drained, has failed beyond the grace period, or is full."""
-        return home.releases_sessions or (not home.backoff_until and self.is_full(home))
+    def note_abandoned(self, backend: BackendState, waited: float, now: float) -> None:
+        """A request has ended after `waited` seconds, in which its backend has answered nothing."""
+        if self.abandoned is not None and isinstance(self.strategy, LeastConnections) and backend in self.eligible:
+            self.abandoned.add(backend, waited, now)
 
-    def pick_at_random(
-        self, *, exclude: Collection[BackendState], rng: "Random", client: bytes | None = None
-    ) -> BackendState | None:
-        return self._draw([each for each in self.eligible if each not in exclude], rng, client)
+    def set_sticky(self, is_sticky: bool) -> None:
+        self.is_sticky = is_sticky
 
-    def _draw(self, backends: list[BackendState], rng: "Random", client: bytes | None) -> BackendState | None:
-        """Choose one of the `backends` that has room, at random and by weight. A `client` always draws the same one, in
-        all workers.
-        """
+    def pick_at_random(self, *, exclude: Collection[BackendState], rng: "Random") -> BackendState | None:
+        return self._draw([each for each in self.eligible if each not in exclude], rng)
+
+    def _draw(self, backends: list[BackendState], rng: "Random") -> BackendState | None:
+        """Choose one of the `backends` that has room, at random and by weight."""
         free = [each for each in backends if not self.is_full(each)]
         while free:
-            if client is None:
-                backend = rng.choices(free, [each.weight for each in free])[0]
-            else:
-                backend = min(free, key=partial(_rank, client))
+            backend = rng.choices(free, [each.weight for each in free])[0]
             if self.claim(backend, rng):
                 return backend
             free.remove(backend)

@@ -74,12 +74,14 @@ class PoolWatch:
     def is_idle(self) -> bool:
         """Whether further looks change nothing until a request begins."""
         state = self._state
+        if self._has_abandoned():
+            return False
         return not self._silences and not state.overloaded and state.limiter.is_idle and not any(state.loads.own)
 
     def may_sleep(self, now: float) -> bool:
         """Whether the looks may pause after the one at `now`, until an attempt begins or ends."""
         state = self._state
-        if now != self._sampled_at or now < self._busy_at + SLEEP_AFTER:
+        if now != self._sampled_at or now < self._busy_at + SLEEP_AFTER or self._has_abandoned():
             return False
         if self._silences or self._headroom.is_overloaded(now) or not state.limiter.is_idle:
             return False
@@ -96,6 +98,8 @@ class PoolWatch:
         `Sample` and `Limiter.look`.
         """
         state = self._state
+        if state.abandoned is not None:
+            state.abandoned.expire(now)
         self.suspects = {}
         for backend in state.backends:
             if backend.eligible and backend.weight > 0:
@@ -118,6 +122,9 @@ class PoolWatch:
             state.apply_limits()
             return True
         return changed
+
+    def _has_abandoned(self) -> bool:
+        return self._state.abandoned is not None and not self._state.abandoned.is_idle
 
     def _has_protections(self) -> bool:
         return self._protects and len(self._state.backends) > 1

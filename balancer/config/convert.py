@@ -175,6 +175,13 @@ def _backends_from(section: BackendsFrom | None, base: str) -> model.BackendsFro
     return None if section is None else same(section, model.BackendsFrom, base, prefix=section.prefix or "")
 
 
+def _sticky(pool: Pool, base: str) -> model.Sticky | None:
+    if pool.sticky is None:
+        return None
+    has_written_rule = pool.retry is not None and "when" in pool.retry.model_fields_set
+    return same(pool.sticky, model.Sticky, base, retries_elsewhere=has_written_rule)
+
+
 def _pool(name: str, pool: Pool, base: str) -> model.Pool:
     panic_is_auto = pool.panic_threshold == "auto"
     made = same(
@@ -187,6 +194,7 @@ def _pool(name: str, pool: Pool, base: str) -> model.Pool:
         health_check=_health_check(pool, base),
         panic_threshold=model.Pool(name=name).panic_threshold if panic_is_auto else pool.panic_threshold,
         panic_is_auto=panic_is_auto,
+        sticky=_sticky(pool, base),
     )
     if made.protocol == "http2" and made.tls is not None:
         return msgspec.structs.replace(made, tls=msgspec.structs.replace(made.tls, http2=True))

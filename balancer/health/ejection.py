@@ -1,7 +1,7 @@
 """Ejection of failing backends: how many backends of a pool are ejected, for how long, and how they return. This is the
 circuit breaker.
 
-CLOSED (in use) -> OPEN (ejected for some time) -> HALF_OPEN (one real request or a health check decides) -> CLOSED, or
+CLOSED (in use) -> OPEN (ejected for some time) -> HALF_OPEN (one real request decides) -> CLOSED, or
 OPEN again for a longer time. In the mode `observe`, a backend becomes OBSERVED instead of OPEN: it stays in use, and is
 CLOSED again after some time. An OPEN backend that answers requests is CLOSED early.
 """
@@ -29,7 +29,7 @@ class Verdict(StrEnum):
     # The mode is `observe`. In the mode `enforce`, the backend would have been ejected, or its share reduced.
     OBSERVED = "observed"
     SPARED = "spared"  # not ejected, because max_ejected forbids it or no other backend can serve
-    # the ejection is over; one real request or a health check decides whether the backend returns
+    # the ejection is over; one real request decides whether the backend returns
     HALF_OPEN = "half_open"
     RETURNED = "returned"
     SLOWED = "slowed"  # its share was reduced
@@ -142,6 +142,11 @@ class Ejections:
     def trial_failed(self, slot: int, reason: str, now: float) -> Decision:
         """Eject a backend again, for a longer time, because its trial request failed."""
         return self._open(slot, Circuit.OPEN, "trial", f"the trial request failed: {reason}", now)
+
+    def prolong(self, slot: int, now: float) -> None:
+        """Let a running ejection last at least as long as a first one that begins now."""
+        breaker = self._breakers[slot]
+        breaker.until = max(breaker.until, now + self._settings.base_ejection * (1.0 - JITTER))
 
     def give_back(self, slot: int, cause: str, evidence: str, now: float) -> Decision:
         """Use an ejected backend again. From now on, its earlier ejections are forgotten step by step."""

@@ -125,11 +125,8 @@ class KnownBackend:
         "answered_at",
         "busy",
         "evidence",
-        "failed_at",
-        "failing_since",
         "kept",
         "name",
-        "past_grace",
         "proven",
         "question",
         "since",
@@ -154,10 +151,6 @@ class KnownBackend:
         self.unanswered = False  # its last health check got neither an answer nor a refusal
         self.busy = False  # it answers requests nevertheless
         self.answered_at = -inf  # the last report of a successful request
-        # For sticky pools: its first failure since it last worked, and whether it still failed after the grace period.
-        self.failing_since: float | None = None
-        self.failed_at = -inf
-        self.past_grace = False
         self.proven = False  # whether it was ever healthy, or its pool ever had no health checks
         self.up = False  # it is not ejected, and its health checks pass if it has any
         self.use = Use.BARRED

@@ -1,4 +1,4 @@
-"""The time in which a pool has no backend that accepts connections, as one worker sees it.
+"""The time in which a whole pool, or the backend of a session, accepts no connections, as one worker sees it.
 
 At its beginning, an outage may be only a restart, so requests that were never sent wait. When it is LONG, they fail at
 once. Only one waiting request at a time tries the backends, because thousands may wait.
@@ -24,11 +24,14 @@ class Outage:
     def note(self, now: float, *, was_down: bool = False) -> float:
         """No backend is available. Return for how long. `was_down`: health checks know that none has returned."""
         may_have_ended = now >= self._seen_at + LONG and not was_down
-        if self._seen_at == -math.inf or may_have_ended:
+        if not self.is_on() or may_have_ended:
             self._began = now
             self._probe_at = now + PROBE
         self._seen_at = now
         return now - self._began
+
+    def is_on(self) -> bool:
+        return self._seen_at > -math.inf
 
     def end(self) -> None:
         self._seen_at = -math.inf
@@ -45,7 +48,7 @@ class Outage:
 
     def take_probe(self, now: float) -> bool:
         """Whether a waiting request should try the backends now."""
-        if self._seen_at == -math.inf:
+        if not self.is_on():
             return True
         if now < self._probe_at:
             return False

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 FAILING = 2  # a backend with this many failures in a row is no better than one that would be ejected
 PROOF = 5  # after all backends have failed, a backend does better only with this many answers in a row
 CERTAIN = 4  # times `consecutive_failures` need no comparison, for which idle backups have no requests
+SESSION_PROOF = 20  # answers in a row; a backend that fails half of its requests has them once in a million
 RECHECK = 0.1  # seconds between two searches for a better backend while all fail; a search is O(backends)
 
 
@@ -45,6 +46,7 @@ class OutlierDetector:
         "_reasons",
         "_recheck_at",
         "_releasing",
+        "_session_answers",
         "_settings",
         "_streaks",
         "_unproven",
@@ -70,6 +72,7 @@ class OutlierDetector:
         # failures in a row, by slot; a backend whose last attempt succeeded has no entry
         self._streaks: dict[int, int] = {}
         self._unproven: dict[int, int] = {}  # by slot: the answers in a row since all backends failed, below PROOF
+        self._session_answers: dict[int, int] = {}  # by slot: the answers in a row of an ejected backend
         self._recheck_at = 0.0
         self._bucket_end: float | None = None
         self._releasing = ""  # the reason why the next tick restores all reduced shares
@@ -151,14 +154,19 @@ class OutlierDetector:
             return []
         return [self._ejections.give_back(slot, "trial", "it answers requests again", now)]
 
-    def checked_healthy(self, slot: int, now: float, *, decides: bool = False) -> list[Decision]:
-        """Report a passed check.
+    def session_failed(self, slot: int, now: float) -> None:
+        """Report that an ejected backend has failed a request of a session. Its trial must wait."""
+        self._session_answers.pop(slot, None)
+        self._ejections.prolong(slot, now)
 
-        Checks often pass while requests fail. So a check ends an ejection early only if the backend was unreachable,
-        or if it `decides`: the check before it has failed.
-        """
-        ends_early = decides or self.reason(slot) in UNREACHABLE
-        if not self.is_half_open(slot) and not (self.is_ejected(slot) and ends_early):
+    def sessions_answered(self, slot: int, count: int, now: float) -> list[Decision]:
+        """Report that an ejected backend has answered `count` requests of its sessions."""
+        answers = self._session_answers[slot] = self._session_answers.get(slot, 0) + count
+        return self.answered(slot, now) if answers >= SESSION_PROOF else []
+
+    def checked_healthy(self, slot: int, now: float) -> list[Decision]:
+        """Report a passed check that would have seen the fault. This ends the ejection."""
+        if not self.is_ejected(slot):
             return []
         return [self._ejections.give_back(slot, "health_check", "a health check passed", now)]
 
@@ -204,7 +212,7 @@ class OutlierDetector:
         return self._ejections.circuit(slot) in (Circuit.OPEN, Circuit.HALF_OPEN)
 
     def is_half_open(self, slot: int) -> bool:
-        """Whether the ejection has ended, and one real request or a health check will decide if the backend returns."""
+        """Whether the ejection has ended, and one real request will decide if the backend returns."""
         return self._ejections.circuit(slot) is Circuit.HALF_OPEN
 
     def reason(self, slot: int) -> str:
@@ -265,5 +273,6 @@ class OutlierDetector:
     def _forget(self, slot: int) -> None:
         self._streaks.pop(slot, None)
         self._unproven.pop(slot, None)
+        self._session_answers.pop(slot, None)
         self._rates.forget(slot)
         self._latencies.forget(slot)

@@ -28,8 +28,9 @@ from balancer.health.known_backend import (
 from balancer.health.latency_outliers import AnswerTimes
 from balancer.health.outliers import OutlierDetector
 from balancer.health.retry import UNREACHABLE, RetryRule
+from balancer.health.session_grace import SessionGrace
 from balancer.health.slow_start import SlowStart
-from balancer.health.standing import SESSION_GRACE, TRIAL_PATIENCE, Standing
+from balancer.health.standing import TRIAL_PATIENCE, Standing
 from balancer.health.trials import TrialKind
 
 if TYPE_CHECKING:
@@ -41,7 +42,6 @@ _MARGIN = 1.0  # ticks continue for this many seconds after the last change is e
 # A backend is busy if it has answered a request within the timeout of a check plus these seconds. Workers report their
 # successes only once per second.
 _ANSWERED_WITHIN = 3.0
-_FAULTS_APART = 120.0  # seconds between two separate faults; an idle backend cannot show that it worked in between
 
 # One tick raises the shares of at most this many backends. So no tick takes long, and 10,000 backends in slow start
 # still get their next share within four ticks.
@@ -71,6 +71,7 @@ class PoolStandings:
         self._trials: set[int] = set()
         self._retry: RetryRule | None = None
         self._sticky: model.Sticky | None = None
+        self._grace: SessionGrace | None = None  # only in sticky pools
         self._uses_weights = False
         self._quiet_from = 0.0
 
@@ -133,7 +134,7 @@ class PoolStandings:
 
     def awake(self, now: float) -> bool:
         """Whether `tick` is needed, because some state may change just as time passes."""
-        return bool(self._watched) or not self._slow.idle or now < self._quiet_from
+        return bool(self._watched) or self._pins_sessions or not self._slow.idle or now < self._quiet_from
 
     def is_all_up(self) -> bool:
         """Whether operators leave some backends in use, and all of these are up without being spared. O(backends)."""
@@ -190,6 +191,7 @@ class PoolStandings:
             detection = replace(detection, latency=False)  # each change of a share would move sessions
         self._configure_detector(detection, kept)
         self._configure_checks(pool.health_check)
+        self._configure_grace(kept)
         for known in new:
             if known.added and known.tracker is None:
                 self._slow.begin(known.slot, now)
@@ -247,6 +249,14 @@ class PoolStandings:
             else:
                 known.tracker.reconfigure(check)
 
+    def _configure_grace(self, kept: Set[int]) -> None:
+        if self._sticky is None:
+            self._grace = None
+            return
+        self._grace = self._grace or SessionGrace(self._slots_in_use)
+        wait = 0.0 if self._retry is None else self._retry.wait
+        self._grace.configure(kept, restart_wait=wait, has_checks=self._check is not None)
+
     def _recount(self, now: float) -> None:
         self._tally = Tally()
         self._changes = {slot: change for slot, change in self._changes.items() if slot in self._known}
@@ -264,15 +274,18 @@ class PoolStandings:
         known = self._known.get(slot)
         if known is None:
             return []
-        if succeeded:
-            self._note_result(known, now, works=True)
-        self._note_result(known, now, works=False)
+        if self._grace is not None:
+            if succeeded:
+                self._grace.request_succeeded(slot, now)
+            self._grace.request_failed(slot, reason, now)
         if self._detector is None:
             return self._settle(now)
         decisions = self._catch_up(self._detector, now)
         self._stir(now)
         before = self._detector.reason(slot)
         decisions += self._detector.failed(slot, reason, succeeded, now)
+        if self._is_tested_by_sessions(slot):
+            self._detector.session_failed(slot, now)
         if reason != before and slot in self._watched:  # the reason decides about trials
             self._judge(known, now)
         return self._apply(decisions, now) + self._settle(now)
@@ -281,19 +294,24 @@ class PoolStandings:
         if slot not in self._known:
             return []
         self._known[slot].answered_at = now
-        self._note_result(self._known[slot], now, works=True)
+        if self._grace is not None:
+            self._grace.request_succeeded(slot, now)
         if self._detector is None:
             return self._settle(now)
         decisions = self._catch_up(self._detector, now)
         if self._settings is not None and self._settings.latency:  # otherwise, successes alone lead to no decision
             self._stir(now)
+        if self._is_tested_by_sessions(slot):
+            decisions += self._detector.sessions_answered(slot, count, now)
         return self._decided(decisions + self._detector.succeeded(slot, count, times, now), now)
 
     def answered(self, slot: int, now: float) -> list[HealthEvent]:
         if self._detector is None or slot not in self._known:
             return []
-        self._note_result(self._known[slot], now, works=True)
-        return self._decided(self._detector.answered(slot, now), now)
+        may_be_luck = self._is_tested_by_sessions(slot) and not self._detector.is_half_open(slot)
+        if self._grace is not None:
+            self._grace.request_succeeded(slot, now)
+        return self._decided([] if may_be_luck else self._detector.answered(slot, now), now)
 
     def checked(
         self, slot: int, passed: bool, evidence: str, now: float, *, unanswered: bool = False
@@ -308,10 +326,9 @@ class PoolStandings:
         is_needed = not self._tally.usable and self._role is None
         became = known.tracker.result(passed, is_needed=is_needed)
         stays_healthy = passed and became is None and known.tracker.in_a_row > 1
+        self._note_check(known, now, passed=passed)
         if stays_healthy and known.up:  # nearly all checks end here
-            return []
-        if not passed or known.tracker.in_a_row == 1:  # checks that pass all the time do not see the trouble
-            self._note_result(known, now, works=passed)
+            return self._settle(now)
         busy = unanswered and self._role is None and now < known.answered_at + known.tracker.timeout + _ANSWERED_WITHIN
         if not passed:
             known.unanswered, known.busy = unanswered, busy
@@ -331,8 +348,9 @@ class PoolStandings:
             self._judge(known, now)
         if passed and self._detector is not None and known.tracker.state is Health.HEALTHY:
             failed_before = before is Health.UNHEALTHY or (before is Health.HEALTHY and known.tracker.in_a_row == 1)
-            decisions = self._detector.checked_healthy(slot, now, decides=failed_before)
-            health_events += self._apply(decisions, now)
+            # A check that has passed all along evidently misses the fault.
+            if failed_before or (self._is_unreachable(slot) and self._checks_own_port(known)):
+                health_events += self._apply(self._detector.checked_healthy(slot, now), now)
         return health_events + self._settle(now)
 
     def histories(self) -> Iterator[History]:
@@ -346,6 +364,8 @@ class PoolStandings:
         known = self._known[slot]
         if known.tracker is not None and history.healthy is not None:
             known.tracker.resume(healthy=history.healthy)
+        if self._grace is not None and known.health is Health.UNHEALTHY:
+            self._grace.resume_unhealthy(slot)
         if self._detector is not None and history.ejected_until is not None:
             self._detector.resume(slot, history.ejected_until, history.ejections)
         self._judge(known, now)
@@ -425,25 +445,62 @@ class PoolStandings:
         if self._sticky is None:
             self._slow.begin(slot, now)
 
-    def _note_result(self, known: KnownBackend, now: float, *, works: bool) -> None:
-        """Only a failure ends the grace period, not time alone: a backend may be back long before its next check."""
-        is_new = not known.past_grace and now > known.failed_at + _FAULTS_APART
-        since = now if known.failing_since is None or is_new else known.failing_since
-        known.failing_since = None if works else since
-        known.failed_at = known.failed_at if works else now
-        past_grace = not works and now >= since + SESSION_GRACE
-        if past_grace != known.past_grace:
-            known.past_grace = past_grace
-            self._touched[known.slot] = known
+    def _checks_own_port(self, known: KnownBackend) -> bool:
+        assert self._check is not None
+        _, own_port, _ = known.address
+        port = known.wanted.entry.check_port or self._check.port
+        return not port or port == own_port
 
-    def _serves_sessions_while_ejected(self, known: KnownBackend) -> bool:
-        """A backend that answers with errors still knows its sessions. A refusal costs nothing if a retry follows."""
-        if self._sticky is None or self._detector is None or known.past_grace:
+    def _note_check(self, known: KnownBackend, now: float, *, passed: bool) -> None:
+        if self._grace is None:
+            return
+        is_healthy = known.health is Health.HEALTHY
+        if passed:
+            self._grace.check_passed(known.slot, now, is_healthy=is_healthy, is_usable=self._is_usable(known.slot))
+        else:
+            self._grace.check_failed(known.slot, now, is_unhealthy=not is_healthy)
+
+    def _slots_in_use(self) -> Iterator[int]:
+        return (slot for slot, known in self._known.items() if known.use is not Use.BARRED)
+
+    @property
+    def _pins_sessions(self) -> bool:
+        return self._grace is not None and self._grace.in_outage
+
+    def _is_in_grace(self, known: KnownBackend) -> bool:
+        """Whether the backend's sessions stay, although it is not up."""
+        if self._sticky is None or self._grace is None or known.up or self._grace.has_expired(known.slot):
             return False
-        if self._sticky.by == "address" and known.backup:  # it would attract the clients of the regular backends
+        if self._role is not None and known.health is not Health.HEALTHY:
             return False
-        reason = self._detector.reason(known.slot)
-        return reason.startswith("status_") or (reason == "connect_failed" and self._gets_early_trials(known.slot))
+        if self._sticky.has_codes:
+            return True
+        # An address does not show whether its client has a session, so new clients would come too.
+        if known.backup or not known.proven or (self._check is not None and self._check.is_udp):
+            return False
+        reason = "" if self._detector is None else self._detector.reason(known.slot)
+        return self._pins_sessions or reason.startswith("status_") or reason == "connect_failed"
+
+    def _keeps_sessions(self, known: KnownBackend) -> bool:
+        """Whether clients with a session may use the backend even if it is not eligible."""
+        if known.use is Use.TERMINATING:
+            return self._sticky is not None
+        in_grace = self._is_in_grace(known) and not self.down
+        if known.use is not Use.BARRED:
+            return in_grace
+        wanted = known.wanted
+        is_allowed = wanted.has_sessions and wanted.weight > 0 and known.address not in wanted.drained_addresses
+        return is_allowed and (known.up or in_grace)
+
+    def _fails_in_use(self, known: KnownBackend) -> bool:
+        """Whether the grace has expired in a pool that ejects nothing. Only retries can move its sessions."""
+        ejects = self._settings is not None and self._settings.mode == "enforce"
+        return self._grace is not None and known.up and not ejects and self._grace.has_expired(known.slot)
+
+    def _is_tested_by_sessions(self, slot: int) -> bool:
+        """Whether an ejected backend gets so many requests that a single answer may be luck."""
+        known = self._known[slot]
+        return known.use is Use.EJECTED and self._is_in_grace(known) and not self._is_unreachable(slot)
 
     def _is_backup(self, slot: int) -> bool:
         known = self._known[slot]
@@ -457,6 +514,8 @@ class PoolStandings:
 
     def _gets_early_trials(self, slot: int) -> bool:
         """Trials cost the clients nothing if a retry hides their failure."""
+        if self._is_tested_by_sessions(slot):  # a trial would begin a new session there
+            return False
         return self._detector is not None and self._retry is not None and self._retry.hides(self._detector.reason(slot))
 
     def _trial_patience(self, slot: int) -> float | None:
@@ -508,6 +567,8 @@ class PoolStandings:
         """Decide again which backends are eligible, and update the standings that change. Returns the events of the
         pool.
         """
+        for slot in () if self._grace is None else self._grace.take_changes(now):
+            self._judge(self._known[slot], now)
         if not self._touched and self._known:
             return []
         before = self._ruling
@@ -521,23 +582,19 @@ class PoolStandings:
             share = self._slow.share(slot) * (1.0 if self._detector is None else self._detector.share(slot))
             eligible = ruling.admits(known.use, backup=known.backup)
             overflow = not eligible and self._takes_overflow(known)
-            doubtful = known.use is Use.EJECTED or (eligible and known.use in (Use.UNHEALTHY, Use.BUSY))
-            is_leaving = known.use is Use.TERMINATING and not eligible
-            reserve = is_leaving or (known.backup and not eligible and known.use is Use.USABLE)
-            keeps = known.wanted.has_sessions and known.wanted.weight > 0 and known.up
-            keeps = keeps and known.address not in known.wanted.drained_addresses
-            keeps = keeps or (known.use is Use.EJECTED and self._serves_sessions_while_ejected(known))
-            keeps = keeps or (is_leaving and self._sticky is not None)
-            releases = known.past_grace or ((known.use is Use.BARRED or is_leaving) and not keeps)
+            keeps = self._keeps_sessions(known)
+            fails_checks = known.use in (Use.UNHEALTHY, Use.BUSY, Use.FAILING)
+            doubtful = known.use is Use.EJECTED or (fails_checks and (eligible or keeps)) or self._fails_in_use(known)
+            is_spare = known.use is Use.TERMINATING or (known.backup and known.use is Use.USABLE)
             standing = Standing(
                 slot,
                 eligible,
                 known.wanted.weight,
                 share,
                 doubtful=doubtful,
-                reserve=reserve,
+                reserve=is_spare and not eligible,
                 keeps_sessions=keeps,
-                releases_sessions=releases and self._sticky is not None,
+                pins_sessions=self._pins_sessions and known.use is not Use.BARRED,
                 ends_connections=self._role is not None and known.health is Health.UNHEALTHY,
                 unhealthy=not eligible and known.health is Health.UNHEALTHY and known.unanswered,
                 fails_checks=not eligible and known.health is Health.UNHEALTHY,

@@ -34,11 +34,12 @@ class RecentFailures(Generic[B]):
     while it is empty.
     """
 
-    __slots__ = ("_answers", "_last", "broken_urls")
+    __slots__ = ("_answers", "_last", "_last_pages", "broken_urls")
 
     def __init__(self, answers: Callable[[B], int]) -> None:
         self._answers = answers
         self._last: dict[B, _Failure] = {}
+        self._last_pages: dict[B, tuple[int, bytes]] = {}  # the answers until a failure, and its page
         self.broken_urls: dict[int, tuple[float, set[int]]] = {}
 
     def add(self, backend: B, now: float, *, counted: bool = False) -> None:
@@ -55,6 +56,15 @@ class RecentFailures(Generic[B]):
     def keep(self, backends: set[B]) -> None:
         for backend in self._last.keys() - backends:
             del self._last[backend]
+        for backend in self._last_pages.keys() - backends:
+            del self._last_pages[backend]
+
+    def page_failed(self, backend: B, page: bytes) -> bytes | None:
+        """Return the page of the backend's previous failure, or None if it has answered since."""
+        answers = self._answers(backend)
+        answers_then, previous = self._last_pages.get(backend, (0, None))
+        self._last_pages[backend] = answers, page
+        return previous if answers == answers_then else None
 
     def url_failed(self, url: int, slot: int, now: float) -> bool:
         """Return whether the failure counts against the backend in `slot`."""

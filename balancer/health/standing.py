@@ -3,9 +3,7 @@
 import msgspec
 
 TRIAL_PATIENCE = 1.0
-# Seconds for which a failing or absent backend keeps its sessions. Many troubles are shorter, and a session that moves
-# loses its login and crowds another backend for good.
-SESSION_GRACE = 5.0
+SESSION_GRACE = 5.0  # seconds for which a failing or absent backend keeps its sessions; many troubles are shorter
 
 
 class Standing(msgspec.Struct, frozen=True, array_like=True):
@@ -19,13 +17,11 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     - `trial_patience`: the seconds for which a trial waits for a request that can be repeated. None means no limit.
     - `overflow`: the backend is ejected or busy, but may still answer. It serves while the others are overloaded.
     - `starting`: the backend is in slow start.
-    - `doubtful`: the backend is ejected, or eligible only because too few backends are usable. Retries prefer other
-      backends.
+    - `doubtful`: the backend is ejected, or serves although it fails. Retries prefer other backends.
     - `reserve`: the backend is a usable backup or is terminating, and other backends serve. It gets only requests that
       have failed at all of these backends.
-    - `keeps_sessions`: the backend is drained or was just ejected, but clients with a session there may still use it.
-    - `releases_sessions`: the backend is drained, or has failed for longer than the grace period. Another backend that
-      answers one of its clients takes over the session.
+    - `keeps_sessions`: clients with a session use the backend even if it is not eligible.
+    - `pins_sessions`: the whole pool has an outage, or just had one. Sessions stay, also if their wait ends.
     - `unhealthy`: the health checks of the backend get no answer, and it is not eligible. Requests that wait there
       for a response move to other backends.
     - `ends_connections`: the backend has lost the role that its pool requires (`health_check.role`). All connections to
@@ -49,5 +45,5 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     backup: bool = False
     trial_patience: float | None = TRIAL_PATIENCE
     fails_checks: bool = False
-    releases_sessions: bool = False
+    pins_sessions: bool = False
     stays_out: bool = False

@@ -375,7 +375,7 @@ EJECTION_DETECTED = _event(
 )
 BACKEND_HALF_OPEN = _event(
     "backend.half_opened",
-    "The time of the ejection is over. One request or health check decides whether the backend returns.",
+    "The time of the ejection is over. One request decides whether the backend returns.",
     "pool",
     "backend",
     "address",

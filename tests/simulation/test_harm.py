@@ -5,12 +5,12 @@ from contextlib import ExitStack
 import pytest
 from msgspec.structs import replace
 
-from balancer.config.model import OutlierDetection, Pool
+from balancer.config.model import OutlierDetection, Pool, Sticky
 from balancer.diagnosis.simulation.described_load import read_load
 from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_of
 from balancer.diagnosis.simulation.engine import simulate
 from loadtest.balancing.ablation import WORKLOADS
-from loadtest.resilience.harm.campaign import HARM, compare, guessing
+from loadtest.resilience.harm.campaign import HARM, compare, guessing, score
 from loadtest.resilience.harm.draws import described, draw, ordinary_site
 from loadtest.resilience.harm.rules import RULES
 from loadtest.resilience.harm.site import Site
@@ -51,6 +51,15 @@ def test_retries_and_checks_do_as_well_as_the_better_peer(trouble: str, seed: in
 def test_a_canary_does_not_hide_the_overload_after_an_ejection() -> None:
     result = compare(200_299)
     assert (result.trouble, result.is_behind_better) == ("outage, one", False)
+
+
+def test_a_lost_login_costs_more_than_the_error_that_a_retry_hides() -> None:
+    site = draw(300_214)  # all backends often answer 503
+    visits = site.visits(0)
+    stays = site.run(site.pool, visits)
+    retries = site.run(replace(site.pool, sticky=Sticky(retries_elsewhere=True)), visits)
+    assert stays.logouts < retries.logouts
+    assert score(retries) < min(score(stays), 100 * retries.in_time) - HARM
 
 
 def gain_on_plain(site: Site, pool: Pool, seed: int) -> float:

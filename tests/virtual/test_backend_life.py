@@ -161,8 +161,9 @@ def test_the_life_of_a_backend(virtual: VirtualDaemon, monkeypatch: pytest.Monke
 
     cookie = source.session()
     source.set(present=False)
-    assert bool(virtual.ask("/", cookie).all("set-cookie")) == (kind is File)
+    meanwhile = virtual.begin("/", cookie)
     source.set(present=True)
+    assert bool(meanwhile.wait().all("set-cookie")) == (kind is File)
     assert source.share(cookie) == 1
 
     ours = virtual.backend(f"{OURS}:80")

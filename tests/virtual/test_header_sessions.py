@@ -76,7 +76,7 @@ def test_a_missing_or_forged_code_chooses_no_backend(virtual: VirtualDaemon, pre
     assert site.answers(4, "/", f"{FIELD}: {prefix}of~a", worker=0) == {"a": 2, "404": 2}
 
 
-def test_a_substitute_and_a_fallback_get_the_bare_value_and_take_no_session(virtual: VirtualDaemon) -> None:
+def test_another_backend_and_a_fallback_get_the_bare_value_and_take_no_session(virtual: VirtualDaemon) -> None:
     site, sessions = start(virtual, route="fallback: sorry")
     first, second = site.backends
     first.crash()

@@ -239,8 +239,8 @@ def test_a_session_waits_for_its_full_backend_until_the_queue_timeout(virtual: V
 
 
 @pytest.mark.parametrize("failure", [RESET, Reply(503)], ids=["reset", "503"])
-def test_a_retry_at_another_backend_does_not_move_the_session(virtual: VirtualDaemon, failure: Reply) -> None:
-    site = start(virtual)
+def test_a_written_retry_does_not_move_the_session(virtual: VirtualDaemon, failure: Reply) -> None:
+    site = start(virtual, "sticky: cookie, retry: {when: [reset, 503]}")
     cookie = session_at(virtual, "a")
     site.backends[0].reply = failure
     answer = virtual.ask("/brief", cookie)
@@ -263,26 +263,17 @@ def test_an_ejected_backend_keeps_its_sessions_for_five_seconds(virtual: Virtual
     assert_moves(site, cookie, "a")
 
 
-def test_one_other_backend_serves_a_session_whose_backend_has_crashed(virtual: VirtualDaemon) -> None:
-    site = start(virtual)
-    cookie = session_at(virtual, "a")
-    site.backends[0].crash()
-    answers = [call.wait() for call in virtual.traffic(2, GRACE, "/", cookie)]
-    assert {(each.status, each.body, each.field("set-cookie")) for each in answers} == {(200, answers[0].body, "")}
-    virtual.traffic(2, 1, "/", cookie)
-    assert_moves(site, cookie, "a")
-
-
-def test_sessions_return_from_the_backup_after_a_short_outage(virtual: VirtualDaemon) -> None:
+def test_a_session_waits_out_a_restart_while_the_backup_serves_others(virtual: VirtualDaemon) -> None:
     site = start(virtual, backup=True)
     cookie = session_at(virtual, "a")
     for backend in site.backends[:3]:
         backend.crash()
-    assert {call.wait().body for call in virtual.traffic(8, GRACE - 0.5)} == {b"d"}
-    during = virtual.ask("/", cookie)
-    assert (site.up(), during.body, during.all("set-cookie")) == ("d", b"d", [])
+    assert {call.wait().body for call in virtual.traffic(8, 3)} == {b"d"}
+    during = virtual.begin("/", cookie)
+    virtual.advance(1)
+    assert (site.up(), during.done) == ("d", False)
     site.repair(*site.backends)
-    assert site.ask("/", cookie) == "a"
+    assert (during.wait().body, during.wait().all("set-cookie")) == (b"a", [])
 
 
 @pytest.mark.parametrize("sticky", ["cookie", "{application_cookie: SID}"])

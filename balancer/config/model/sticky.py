@@ -22,6 +22,8 @@ class Sticky(Struct, frozen=True, kw_only=True):
 
     If `application_cookie` is set, only clients with this cookie of the application have a session. `max_age` and
     `ends_after` are in seconds. If `max_age` is None, browsers forget the cookie when they are closed.
+
+    `retries_elsewhere`: the pool has a written `retry.when`, which then also applies to requests with a session.
     """
 
     by: Literal["cookie", "address", "header"] = "cookie"
@@ -34,6 +36,7 @@ class Sticky(Struct, frozen=True, kw_only=True):
     max_age: float | None = None
     secret_file: str | None = None
     ends_after: float = 1800.0
+    retries_elsewhere: bool = False
 
     @property
     def has_codes(self) -> bool:

@@ -366,7 +366,8 @@ class Retry(Base):
         "timeout: `first_byte` or `attempt` was exceeded, or the health checks of the backend get no "
         "answer. Statuses from 400 to 599 are possible as well. If a part of the request was sent, only idempotent "
         "methods are repeated, unless the route allows more. These: all of them are failures of the backend. A 500 is "
-        "not in the list, because it is usually the application's answer to this request.",
+        "not in the list, because it is usually the application's answer to this request. A request that the "
+        "backend of its sticky session has received is repeated only if you write this key.",
     )
     budget: Annotated[float | None, share_or_off("0.1%", "100%")] = key(
         "15%",

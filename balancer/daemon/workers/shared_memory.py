@@ -40,6 +40,7 @@ class Area(IntEnum):
     TAKEN = 5  # how many connections the row's worker has received from the column's worker
     OLDEST = 6  # the oldest generation that the worker still uses; 0 if it does not use any generation yet
     STREAMS = 7  # the part of IN_FLIGHT that `LoadTable.streams` describes
+    ABANDONED = 8
 
 
 _lock = Lock()  # used only by `publish`, which the main thread of a worker calls
@@ -83,7 +84,7 @@ class SharedMemory:
         self._strides: dict[Area, int] = {}
         at = 0
         for area in Area:
-            if area is Area.STREAMS and at == len(self._cells):
+            if area >= Area.STREAMS and at == len(self._cells):
                 break
             self._starts[area] = at
             self._strides[area] = _stride(area, rows, backend_columns)
@@ -107,7 +108,7 @@ class SharedMemory:
         return memory
 
     def has(self, area: Area) -> bool:
-        """After the package was replaced, the supervisor may be older than STREAMS."""
+        """After the package was replaced, the supervisor may be older than STREAMS or ABANDONED."""
         return area in self._starts
 
     def row(self, area: Area, row: int) -> memoryview:
@@ -117,12 +118,18 @@ class SharedMemory:
         return self._cells[start : start + self._columns(area)]
 
     def table(
-        self, area: Area, own: int, rows: Iterable[int] | None = None, streams: LoadTable | None = None
+        self,
+        area: Area,
+        own: int,
+        rows: Iterable[int] | None = None,
+        *,
+        streams: LoadTable | None = None,
+        abandoned: LoadTable | None = None,
     ) -> LoadTable:
         """Return one worker's view of the table `area`. The worker writes to the row `own`, and reads `rows` (None
         means all rows).
         """
-        return LoadTable(self.writable(area, own), self.others(area, own, rows), publish, streams)
+        return LoadTable(self.writable(area, own), self.others(area, own, rows), publish, streams, abandoned)
 
     def others(self, area: Area, own: int, rows: Iterable[int] | None = None) -> list[memoryview]:
         """Return `rows` of the table `area` (None = all), but without the row `own`."""

@@ -293,9 +293,11 @@ class Worker:
         return await server.prepare_in_slices(config, backends, files, generation=generation, columns=columns)
 
     def _new_server(self) -> ProxyServer:
+        own = self._start.worker
+        abandoned = self._memory.table(Area.ABANDONED, own, ()) if self._memory.has(Area.ABANDONED) else None
         server = ProxyServer(
-            loads=self._memory.table(Area.IN_FLIGHT, self._start.worker, (), self._streams),
-            connections=self._memory.table(Area.CONNECTIONS, self._start.worker, ()),
+            loads=self._memory.table(Area.IN_FLIGHT, own, (), streams=self._streams, abandoned=abandoned),
+            connections=self._memory.table(Area.CONNECTIONS, own, ()),
             registry=self._registry,
             access_log=None,
             connection_budget=connection_budget(),
@@ -401,6 +403,8 @@ class Worker:
                 row[slot] = count
             rows.append(row)
         server.loads.others = rows
+        if server.loads.abandoned is not None:
+            server.loads.abandoned.others = self._memory.others(Area.ABANDONED, self._start.worker, self._rows)
 
     def _report_oldest(self, generation: int) -> None:
         self._memory.row(Area.OLDEST, self._start.worker)[0] = generation

@@ -144,9 +144,7 @@ class PoolBackends:
         if codes is None:
             return None
         homes = (home for _, home in codes.find(request.head))
-        return next(
-            (home for home in homes if home in self._state.eligible or home.reserve or home.keeps_sessions), None
-        )
+        return next(filter(self._state.serves_sessions, homes), None)
 
 
 def _as_in_file(pool: model.Pool) -> list[tuple[model.ResolvedBackend, Standing]]:

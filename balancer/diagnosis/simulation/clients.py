@@ -35,10 +35,11 @@ class Clients:
         """Count an exchange that has ended. `seconds` is as in `Result.add`."""
         self.waiting -= 1
         name, client = None if backend is None else backend.name, exchange.request.client
+        arrived = exchange.request.time - self._scenario.start
         if self._scenario.local_sessions and name is not None and seconds is not None and seconds < math.inf:
             if self._sessions.get(client, name) != name:
                 seconds = None
+                self.result.logouts += arrived >= 0.0
             self._sessions[client] = name
-        arrived = exchange.request.time - self._scenario.start
         if arrived >= 0.0:
             self.result.add(arrived, seconds, name, exchange.attempts)

@@ -89,13 +89,18 @@ class Machine:
             self.overload = overload
 
     def start(self, strategy: MakeStrategy | None) -> list[Worker]:
-        tables = zip(_tables(self._workers, len(self.pool.backends)), _tables(self._workers, 1), strict=True)
+        tables = zip(_load_tables(self._workers, len(self.pool.backends)), _tables(self._workers, 1), strict=True)
         for number, (loads, tokens) in enumerate(tables):
             rng = Random(f"worker {number} {self._seed}")
             chosen = strategy_of(self.pool, loads, rng) if strategy is None else strategy(loads, rng)
             self.supervisor.workers.append(Worker(self, chosen, loads, tokens, rng))
         self.supervisor.publish()
         return self.supervisor.workers
+
+
+def _load_tables(workers: int, columns: int) -> list[LoadTable]:
+    views = zip(_tables(workers, columns), _tables(workers, columns), strict=True)
+    return [LoadTable(loads.own, loads.others, abandoned=abandoned) for loads, abandoned in views]
 
 
 def _tables(workers: int, columns: int) -> list[LoadTable]:

@@ -112,7 +112,7 @@ class Exchange:
             may_overlap=request.method in SAFE,
             key=key,
             homes=homes,
-            client=lambda: request.client,
+            is_http=True,
         )
 
     def _start(self, backend: BackendState, now: float) -> None:
@@ -201,9 +201,9 @@ class Exchange:
     def _start_over(self) -> None:
         timeline = self.worker.machine.timeline
         if self.over:
-            self.worker.state.outage.leave()
+            self._decisions().outage.leave()
         elif self._decisions().may_start_over(timeline.now):
-            self.worker.state.outage.leave()
+            self._decisions().outage.leave()
             self._enter_pool()
         else:
             timeline.at(timeline.now + POLL, Exchange._start_over, self)
@@ -334,6 +334,7 @@ class Attempt:
             self._first_byte = now - self.started
             self.account.head_arrived()
             self._worker.state.outage.end()
+            self.backend.outage.end()
         self.exchange.replied(self, outcome, status, now)
 
     def expire(self) -> None:

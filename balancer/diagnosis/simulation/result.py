@@ -13,12 +13,13 @@ class Result:
     - `arrived` and `seconds` have the time of arrival and the duration of each request that has not failed. The
       duration is math.inf if the client left.
     - `failed_at` has the time of arrival of each request that got a status of 500 or above, or no whole response.
+    - `logouts` counts those of them that have reached a backend without their session.
     - `served` counts the requests by the name of the backend that got their last attempt.
     - `attempts` is the number of all attempts, including retries and copies.
     - `limited_s` is the time for which the pool limited its concurrency, and `overload` the worst moment of this time.
     """
 
-    __slots__ = ("_sorted", "arrived", "attempts", "failed_at", "limited_s", "overload", "seconds", "served")
+    __slots__ = ("_sorted", "arrived", "attempts", "failed_at", "limited_s", "logouts", "overload", "seconds", "served")
 
     def __init__(self) -> None:
         self.arrived = array("d")
@@ -26,6 +27,7 @@ class Result:
         self.failed_at = array("d")
         self.served: Counter[str] = Counter()
         self.attempts = 0
+        self.logouts = 0
         self.limited_s = 0.0
         self.overload: Overload | None = None
         self._sorted: list[float] = []

@@ -38,6 +38,7 @@ class Worker:
         self.rng = rng
         self.times = times_of(strategy)
         self.state = PoolState(pool.name, strategy, _backends(pool), loads)
+        self.state.set_sticky(pool.sticky is not None)
         share, reserve = (None, 0.0) if pool.retry is None else (pool.retry.budget, pool.retry.budget_min)
         self.budget = RetryBudget(tokens, 0, share=share, reserve=reserve / (len(tokens.others) + 1), now=0.0)
         self.policy = PoolPolicy(pool, self.state)

@@ -248,7 +248,7 @@ class RetiredGenerations:
         for key in gone:
             state = self._leaving.pop(key)
             # The session cookie of a request that still waits may name this backend.
-            state.apply(Standing(state.slot, eligible=False, weight=0, releases_sessions=True))
+            state.apply(Standing(state.slot, eligible=False, weight=0))
             state.connections = None  # this reference cycle would keep both in memory
         names = {key[:2] for key in gone} - {key[:2] for key in (*self.backends(), *self._expected)}
         for pool in {key[0] for key in gone} & server.snapshot.pools.keys():

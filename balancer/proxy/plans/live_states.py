@@ -109,14 +109,15 @@ class LiveStates:
     def _hold_sessions(self, removed: BackendState) -> None:
         """A source also removes a backend that only restarts. One that was drained or terminating has left for good."""
         sticky = self.settings[removed.pool].sticky
-        was_leaving = removed.releases_sessions or (removed.keeps_sessions and not removed.is_in_grace())
-        if sticky is not None and sticky.has_codes and not was_leaving:
+        had_sessions = removed.eligible or removed.is_in_grace() or removed.pins_sessions
+        if sticky is not None and sticky.has_codes and had_sessions:
             state = self._plans[removed.pool].state
             placeholder = state.begin_absence(removed)
             self._deadlines.at(monotonic() + SESSION_GRACE, state.end_absence, placeholder)
 
     def _attach(self, pool: model.Pool, workers: int) -> None:
         plan = self._plans[pool.name]
+        plan.state.set_sticky(pool.sticky is not None)
         plan.state.limiter.configure(self._tables if pool.finds_limit else None, plan.state.backends, monotonic())
         if plan.state.is_limited:
             plan.state.apply_limits()

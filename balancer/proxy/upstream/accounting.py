@@ -223,8 +223,11 @@ class Account(Waiter):
         """The attempt ends as in WASTED, after the backend had it for `seconds`. Call this before `settle`."""
         if self.is_listed:
             self._state.waiters.lose(self, now)
+        is_silent = self._backend.heard == self.heard
+        if is_silent and not self.is_long_poll(self._state.limiter, now):
+            self._state.note_abandoned(self._backend, seconds, now)
         request = self.method, self.target, client
-        self._state.limiter.wasted(self, request, seconds, now, is_silent=self._backend.heard == self.heard)
+        self._state.limiter.wasted(self, request, seconds, now, is_silent=is_silent)
 
     def settle(self, outcome: Outcome, status: int, seconds: float, first_byte: float, now: float) -> None:
         """Count the attempt, which took `seconds`, and judge its backend. `status` is that of the response, or 0."""

@@ -233,6 +233,7 @@ class Attempt(ResponseReceiver):
             return
         self._connecting = None
         self._pool.state.outage.end()
+        backend.outage.end()
         requester = self.requester
         now = monotonic()
         self.connect_s = now - self.started

@@ -12,6 +12,7 @@ from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
 from balancer.errors import Outcome, Phase
 from balancer.health.latency_outliers import INSTANT
+from balancer.health.pages import page_of
 from balancer.health.recent_failures import ANY_URL, url_id
 from balancer.health.retry import failure_reason
 from balancer.proxy.upstream.backend_counters import UNTIMED, BackendCounters
@@ -61,7 +62,8 @@ def judge(
             if 100 <= status < 500:
                 counters.spoiled += 1  # the status of this attempt was already counted as a success
             url = ANY_URL if outcome.phase is Phase.CONNECT else url_id(target)
-            _blame(reports, state, backend, reason, now, url=url)
+            if url == ANY_URL or _is_fault_of_backend(state, backend, target, now):
+                _blame(reports, state, backend, reason, now, url=url)
     elif status:
         backend.answered_target = target
         if status < 300 and first_byte == UNTIMED:
@@ -79,11 +81,24 @@ def judge(
         reports.succeeded((backend,))
 
 
+def _is_fault_of_backend(state: PoolState, backend: BackendState, target: bytes, now: float) -> bool:
+    """Whether a failed request counts against its backend, and does not just repeat a fault of its URL or page."""
+    if not state.has_other_than(backend):  # it cannot be ejected, and its failures end the ejections of the others
+        return True
+    is_new_url = state.recent_failures.url_failed(url_id(target), backend.slot, now)
+    if not state.is_sticky:
+        return is_new_url
+    # No retry shows whether a session's page works elsewhere. So tell one broken page from a broken backend here.
+    page = page_of(b"", target)
+    previous = state.recent_failures.page_failed(backend, page)
+    if previous is None:
+        return is_new_url
+    if page != previous:
+        return True
+    return is_new_url and any(page == page_of(b"", each.answered_target) for each in state.backends)
+
+
 def _blame(reports: Reports, state: PoolState, backend: BackendState, reason: str, now: float, *, url: int) -> None:
-    # The last backend cannot be ejected, and its failures end the ejections of the others.
-    may_be_url = url != ANY_URL and state.has_other_than(backend)
-    if may_be_url and not state.recent_failures.url_failed(url, backend.slot, now):
-        return
     if backend in state.backends:  # the slot of a removed backend may have a new owner
         state.recent_failures.add(backend, now)
         reports.failing(backend, url)

@@ -5,8 +5,6 @@ A usual request needs only the strategy of its pool. Any other gets a `Failover`
 Invariant: `history` is None, or it knows all attempts of the present request.
 """
 
-from functools import partial
-
 from balancer.balancing.adaptive import OPENS_STREAM
 from balancer.balancing.backend import BackendState
 from balancer.balancing.failover import NONE, Failover, Request, WaitFor, takes_any_backend
@@ -17,7 +15,6 @@ from balancer.errors import (
     Outcome,
 )
 from balancer.health.retry import SAFE
-from balancer.proxy.upstream.affinity import client_key
 from balancer.proxy.upstream.attempt import Attempt
 from balancer.proxy.upstream.context import UpstreamContext
 from balancer.proxy.upstream.pool_plan import PoolPlan
@@ -150,7 +147,7 @@ class Picker:
             uploading=requester.uploading,
             key=key,
             homes=homes,
-            client=partial(client_key, requester.values) if homes else None,
+            is_http=self._replay.request is not None and not self._replay.request.is_tcp,
             login=self._login_backend(pool),
             avoid=NONE if destination is None or destination.side is None else destination.side.others(),
         )

@@ -22,6 +22,7 @@ from balancer.telemetry.registry import Registry
 _SAME_SITE: Final = {"lax": "; SameSite=Lax", "strict": "; SameSite=Strict", "none": "; SameSite=None", "off": ""}
 _PUBLIC: Final = re.compile(rb"\r\ncache-control:[^\r]*\b(?:public|s-maxage|max-age=0*[1-9])", re.IGNORECASE)
 _SETS_COOKIE: Final = re.compile(rb"\r\nset-cookie:", re.IGNORECASE)
+_COOKIE_SET: Final = re.compile(rb"\r\nset-cookie:[ \t]*([^=;\r]+=)([^;\r]*)", re.IGNORECASE)
 
 
 def cookie_name(pool: str) -> str:
@@ -58,7 +59,7 @@ class SessionCookies(SessionCodes):
         if code is None:  # a reload has removed the backend since the request began
             return False
         if not self._state.takes_session(backend, self._homes.get(sent)):
-            return self._application is not None and not backend.backup  # it may begin a new session
+            return bool(sent)  # the response may replace the session
         if sent:
             self._count(backend, "kept" if self._homes.get(sent) is backend else "moved")
         return self._application is not None or sent != code
@@ -69,30 +70,28 @@ class SessionCookies(SessionCodes):
         """
         code = self._codes[backend]
         usual = self._attributes + (b"; Secure" if secure else b"")
-        is_substitute = not self._state.takes_session(backend, self._homes.get(sent))
-        return partial(
-            self._set_cookie, request, sent, backend, code=code, usual=usual, is_substitute=is_substitute, status=status
-        )
+        set_cookie = partial(self._set_cookie, request, sent, code=code, usual=usual, status=status)
+        if self._state.takes_session(backend, self._homes.get(sent)):
+            return set_cookie
+        return partial(self._follow_new_session, request, backend, set_cookie)
+
+    def _follow_new_session(self, request: RequestHead, backend: BackendState, set_cookie: Edit, lines: bytes) -> bytes:
+        """The file has asked for a retry or copy at `backend`. If that overwrites the session ID, the login is lost,
+        and only this backend knows the new session.
+        """
+        replaced = _replaced_cookies(request, lines)
+        if self._application is not None:
+            replaced &= {self._application.name}
+        if not replaced:
+            return lines
+        self._count(backend, "moved")
+        return set_cookie(lines)
 
     def _set_cookie(
-        self,
-        request: RequestHead,
-        sent: bytes,
-        backend: BackendState,
-        lines: bytes,
-        *,
-        code: bytes,
-        usual: bytes,
-        is_substitute: bool,
-        status: int,
+        self, request: RequestHead, sent: bytes, lines: bytes, *, code: bytes, usual: bytes, status: int
     ) -> bytes:
         cookies = [usual]
         if self._application is not None:
-            if is_substitute:
-                # The client is about to lose its old session ID, and only this backend knows the new one.
-                if not self._application.is_replaced(request, lines):
-                    return lines
-                self._count(backend, "moved")
             own = self._application.attributes(lines)
             if not own and (sent == code or not self._application.is_in(request)):
                 return lines
@@ -112,10 +111,10 @@ class SessionCookies(SessionCodes):
 class _ApplicationCookie:
     """The cookie with which an application recognises its sessions."""
 
-    __slots__ = ("_name", "_set")
+    __slots__ = ("_set", "name")
 
     def __init__(self, name: bytes) -> None:
-        self._name = name + b"="
+        self.name = name + b"="
         self._set = re.compile(rb"\r\nset-cookie:[ \t]*" + re.escape(name) + rb"=([^;\r]*)([^\r]*)", re.IGNORECASE)
 
     def attributes(self, lines: bytes) -> list[bytes]:
@@ -127,13 +126,18 @@ class _ApplicationCookie:
         found = [attributes.rstrip(b" \t;") for _, attributes in self._set.findall(lines)]
         return [each if b"httponly" in each.lower() else each + b"; HttpOnly" for each in found]
 
-    def is_replaced(self, head: RequestHead, lines: bytes) -> bool:
-        """Whether a response gives the cookie a value that the request did not have."""
-        found = self._set.findall(lines)
-        return bool(found) and found[-1][0].strip() not in cookie_values(head, self._name)
-
     def is_in(self, head: RequestHead) -> bool:
-        return bool(cookie_values(head, self._name))
+        return bool(cookie_values(head, self.name))
+
+
+def _replaced_cookies(request: RequestHead, lines: bytes) -> set[bytes]:
+    """Return the names, with their `=`, of the request's cookies to which a response gives another value."""
+    replaced = set()
+    for name, value in dict(_COOKIE_SET.findall(lines)).items():
+        sent = cookie_values(request, name)
+        if sent and value.strip() not in sent:
+            replaced.add(name)
+    return replaced
 
 
 def is_for_shared_caches(lines: bytes) -> bool:

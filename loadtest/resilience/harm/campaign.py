@@ -14,10 +14,17 @@ from loadtest.resilience.harm.site import Site, Visits
 
 FAST = 4.0
 HARM = 2.0  # the defaults do harm if they serve this many points fewer requests in time
+LOGIN_COST = 3  # requests for a lost login: the page that fails, the login, and the page again
+
+
+def score(result: Result) -> float:
+    """Return the percentage of requests that were served in time, less the cost of lost logins."""
+    further_requests = (LOGIN_COST - 1) * result.logouts
+    return 100 * (result.in_time - further_requests / max(result.requests, 1))
 
 
 class Comparison(NamedTuple):
-    """The percentages of requests that were served in time."""
+    """The `score` of each proxy."""
 
     seed: int
     trouble: str
@@ -69,7 +76,7 @@ def gains(seed: int) -> dict[str, Gain]:
 def _shares(site: Site, pool: model.Pool, visits: Visits) -> tuple[float, float]:
     result = site.run(pool, visits)
     fast = sum(seconds < FAST * site.mean_time for seconds in result.seconds)
-    return 100 * result.in_time, 100 * fast / result.requests
+    return score(result), 100 * fast / result.requests
 
 
 def run_all(seed: int, site: Site) -> dict[str, Result]:
@@ -83,5 +90,5 @@ def run_all(seed: int, site: Site) -> dict[str, Result]:
 
 def compare(seed: int, site: Site | None = None) -> Comparison:
     site = site or draw(seed)
-    shares = {name: 100 * result.in_time for name, result in run_all(seed, site).items()}
+    shares = {name: score(result) for name, result in run_all(seed, site).items()}
     return Comparison(seed, site.trouble, **shares)

@@ -1,4 +1,5 @@
 """Searches for simulated sites at which the defaults serve fewer requests in time than models of nginx and HAProxy.
+A lost login counts as three failed requests.
 
 The exit status is 1 if they are over 2 points worse than both at more than 1 % of the sites. The default seeds are not
 for tuning: use others while you change a rule. `--rules` switches each rule off in turn, and prints what it wins. That
@@ -44,7 +45,7 @@ def _list_sites(heading: str, results: Sequence[Comparison]) -> None:
     if results:
         print(f"\n{heading}:")
     for each in results:
-        figures = f"{each.defaults:.1f} % in time, nginx {each.nginx:.1f}, HAProxy {each.haproxy:.1f}"
+        figures = f"{each.defaults:.1f} points, nginx {each.nginx:.1f}, HAProxy {each.haproxy:.1f}"
         print(f"seed {each.seed}: {each.trouble}: {figures}; {described(draw(each.seed))}")
 
 
@@ -57,6 +58,7 @@ def report_site(seed: int) -> None:
     columns = range(int(START), int(END), _STEP)
     for name, result in run_all(seed, site).items():
         print(f"{name}: {result.in_time:.1%} of {result.requests} in time, {result.attempts} attempts")
+        print(f"  lost logins: {result.logouts}")
         print(f"  last attempts: {dict(result.served.most_common(8))}")
         print(f"  {'from second':12}{''.join(f'{second:6}' for second in columns)}")
         late = [at for at, seconds in zip(result.arrived, result.seconds, strict=True) if seconds == math.inf]

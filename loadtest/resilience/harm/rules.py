@@ -12,11 +12,12 @@ from msgspec.structs import replace
 from balancer.balancing import pool as pools
 from balancer.balancing.failover import Failover
 from balancer.config import model
-from balancer.health import headroom, latency_outliers, pool_standings
+from balancer.health import headroom, latency_outliers
 from balancer.health.checks import HealthTracker
 from balancer.health.outliers import OutlierDetector
 from balancer.health.pool_standings import PoolStandings
 from balancer.health.recent_failures import RecentFailures
+from balancer.health.session_grace import SessionGrace
 
 
 class Switch(NamedTuple):
@@ -61,7 +62,7 @@ RULES: dict[str, Switch] = {
     "others do better": _returns(OutlierDetector, "_has_better", True),
     "headroom": _patched(headroom, "GAP", math.inf),
     "ramp lift": _patched(pools, "lifted", list),
-    "session grace": _patched(pool_standings, "SESSION_GRACE", 0.0),
+    "session grace": _returns(SessionGrace, "has_expired", True),
 }
 GUESSES = frozenset({"latency", "latency in a pair", "slow start", "ramp lift", "adaptive concurrency"})
 """These rules are off by default."""

@@ -177,16 +177,9 @@ def test_a_session_stays_until_its_ejected_backend_loses_its_sessions(by: Any) -
     assert home.name not in site.firsts(b"POST", **session)
 
 
-def test_a_client_has_one_substitute_until_its_session_may_move() -> None:
+def test_the_strategy_places_the_sessions_that_move() -> None:
     site = Site(4, sticky=model.Sticky(by="cookie"))
-    home = site.take_out(0, doubtful=True)
-
-    def substitutes(client: bytes) -> frozenset[str]:
-        return frozenset(site.firsts(homes=(home,), client=lambda: client))
-
-    assert {substitutes(b"10.0.0.%d" % number) for number in range(30)} == set(map(frozenset, "bcd"))
-    site.take_out(0, doubtful=True, releases_sessions=True)
-    assert substitutes(b"10.0.0.1") == set("bcd")
+    assert set(site.firsts(homes=(site.take_out(0, doubtful=True),))) == set("bcd")
 
 
 # ---- retries

@@ -144,11 +144,11 @@ def test_the_failures_of_a_returned_backend_are_counted_from_zero() -> None:
     assert brief(fail(made, 0, 1, now=11.0)) == EJECTED_IN_A_ROW
 
 
-def test_a_passed_check_ends_an_ejection_only_if_the_backend_is_on_trial() -> None:
+def test_a_passed_check_ends_an_ejection_and_changes_nothing_else() -> None:
     made = detector()
     fail(made, 1, 4)
     fail(made, 0, 5)
-    assert made.checked_healthy(0, 1.0) == made.checked_healthy(1, 1.0) == made.checked_healthy(99, 1.0) == []
+    assert made.checked_healthy(1, 1.0) == made.checked_healthy(99, 1.0) == []
     assert made.is_ejected(0)
     assert brief(fail(made, 1, 1)) == [(1, Verdict.EJECTED, "consecutive_failures")]  # checks do not reset the count
     until(made, 11.0, 1.0)
@@ -459,19 +459,6 @@ def test_one_answer_also_ends_an_ejection_that_follows_soon_after_the_last_one()
     for now in (0.0, 2.0):
         assert brief(fail(made, 0, 5, now=now)) == EJECTED_IN_A_ROW
         assert brief(made.answered(0, now + 1.0)) == [(0, Verdict.RETURNED, "trial")]
-
-
-@pytest.mark.parametrize(
-    ("reason", "failed_before", "returns"),
-    [("status_500", False, False), ("status_500", True, True), ("connect_failed", False, True)],
-)
-def test_a_check_ends_an_ejection_early_only_if_it_can_see_the_trouble(
-    reason: str, failed_before: bool, returns: bool
-) -> None:
-    made = detector()
-    for _ in range(5):
-        made.failed(0, reason, 0, 0.0)
-    assert bool(made.checked_healthy(0, 1.0, decides=failed_before)) == returns
 
 
 def test_all_ejections_end_when_the_other_backends_fail_too() -> None:

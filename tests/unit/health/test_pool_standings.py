@@ -8,8 +8,8 @@ import pytest
 from balancer.config.model import Backend, HealthCheck, OutlierDetection, Pool, ResolvedBackend, Retry, Sticky
 from balancer.health.known_backend import EventKind, HealthEvent, State
 from balancer.health.latency_outliers import AnswerTimes
-from balancer.health.pool_standings import SESSION_GRACE, PoolStandings
-from balancer.health.standing import Standing
+from balancer.health.pool_standings import PoolStandings
+from balancer.health.standing import SESSION_GRACE, Standing
 
 CHECK = HealthCheck(healthy_after=2, unhealthy_after=3)
 EJECT = OutlierDetection(consecutive_failures=3, failure_rate=False, latency=False, base_ejection=10.0)
@@ -301,15 +301,24 @@ def test_a_failed_trial_ejects_the_backend_again() -> None:
     assert state(standings, "a") is State.EJECTED
 
 
-def test_a_passing_check_ends_a_trial() -> None:
-    standings = standings_of(pool_of(outlier_detection=EJECT, health_check=CHECK))
+@pytest.mark.parametrize("now", [5.0, 21.0], ids=["ejected", "half-open"])
+@pytest.mark.parametrize(
+    ("reason", "port", "results", "returns"),
+    [
+        ("status_500", None, [True, True], False),
+        ("status_500", None, [False, True], True),
+        ("connect_failed", None, [True], True),
+        ("connect_failed", 8008, [True], False),
+    ],
+)
+def test_a_check_ends_an_ejection_only_if_it_can_see_the_fault(now, reason, port, results, returns) -> None:
+    standings = standings_of(pool_of(outlier_detection=EJECT, health_check=HealthCheck(port=port)))
     for name in "abc":
         check(standings, name, True)
-    fail(standings, "a")
-    assert check(standings, "a", True, now=5.0) == []
-    standings.tick(20.0)
-    assert check(standings, "a", True, now=21.0) == [EventKind.RETURNED]
-    assert eligible(standings) == "abc"
+    fail(standings, "a", reason=reason)
+    standings.tick(now)
+    check(standings, "a", *results, now=now)
+    assert eligible(standings) == ("abc" if returns else "bc")
 
 
 def test_a_half_open_backend_that_is_unhealthy_or_drained_gets_no_trial() -> None:
@@ -1043,25 +1052,21 @@ def test_an_ejected_backend_keeps_its_sessions_for_five_seconds(by: str, reason:
 
 
 @pytest.mark.parametrize("reason", ["upstream_reset", "first_byte_timeout", "connect_timeout"])
-def test_a_backend_that_drops_requests_or_hangs_gets_no_requests_of_its_sessions(reason: str) -> None:
-    standings = sticky_pool()
+def test_a_backend_that_drops_requests_or_hangs_attracts_no_addresses(reason: str) -> None:
+    standings = sticky_pool("address")
     assert (fail(standings, "a", reason=reason), with_sessions(standings)) == ([EventKind.EJECTED], "")
-
-
-def test_a_refusing_backend_gets_no_requests_of_its_sessions_if_no_retry_hides_the_refusal() -> None:
-    standings = sticky_pool(retry=None)
-    assert (fail(standings, "a", reason="connect_failed"), with_sessions(standings)) == ([EventKind.EJECTED], "")
 
 
 def test_each_ejection_of_a_backend_that_was_back_has_its_grace() -> None:
     standings = sticky_pool()
     fail(standings, "a", reason="status_500")
-    standings.answered(ord("a"), 2.0)
+    standings.succeeded(ord("a"), 20, AnswerTimes.alike(20, 0.1), 2.0)
     assert (fail(standings, "a", now=3.0, reason="status_500"), with_sessions(standings)) == ([EventKind.EJECTED], "a")
 
 
 def releasing(standings: PoolStandings) -> str:
-    return "".join(chr(one.slot) for one in standings.standings() if one.releases_sessions)
+    out_of_use = [one for one in standings.standings() if one.doubtful or not one.eligible]
+    return "".join(chr(one.slot) for one in out_of_use if not one.keeps_sessions)
 
 
 @pytest.mark.parametrize("reason", ["status_503", "connect_failed", "upstream_reset", "first_byte_timeout"])
@@ -1079,7 +1084,7 @@ def test_sessions_move_only_if_their_backend_still_fails_after_the_grace(reason:
 
 
 def test_a_success_between_two_failures_begins_the_grace_again() -> None:
-    standings = sticky_pool()
+    standings = sticky_pool(outlier_detection=None)
     standings.failed(ord("a"), "upstream_reset", 0, 1.0)
     standings.failed(ord("a"), "upstream_reset", 1, 100.0)
     assert releasing(standings) == ""
@@ -1095,11 +1100,15 @@ def test_an_unhealthy_backend_keeps_its_sessions_if_its_next_check_passes() -> N
     assert releasing(standings) == ""
     check(standings, "a", True, now=8.0)
     check(standings, "b", False, now=8.0)
+    assert releasing(standings) == "", "the last backend may be about to fail too"
+    check(standings, "c", True, now=8.0)
     assert releasing(standings) == "b"
 
 
 def test_checks_that_always_pass_do_not_extend_the_grace() -> None:
     standings = sticky_pool(health_check=HealthCheck(), outlier_detection=None)
+    for name in "bc":
+        check(standings, name, True, now=0.0)
     for second in range(7):
         check(standings, "a", True, now=second)
         standings.failed(ord("a"), "status_503", 0, second)

@@ -127,6 +127,8 @@ class ProxyModel(ABC):
         upstream = exchange.tried[-1]
         home = self._sessions.get(exchange.request.client, upstream)
         self._sessions[exchange.request.client] = upstream
+        if home is not upstream and exchange.request.time >= START:
+            self._result.logouts += 1
         return home is upstream
 
     def _leave(self, exchange: Exchange) -> None:

@@ -149,7 +149,7 @@ def test_the_session_cookie_has_the_attributes_of_the_application_cookie() -> No
     assert begun.endswith(b"\r\nSet-Cookie: " + code + b"; Path=/app; Secure; HttpOnly")
     client = request(b"Cookie: SID=new; " + code)
     assert pool.lines(0, head=client) == b""
-    pool.backends[0].releases_sessions = True
+    pool.backends[0].eligible = False
     assert b"; Path=/; HttpOnly" in pool.lines(1, head=client), "another backend has taken over"
     ended = pool.lines(0, b"\r\nSet-Cookie: SID=; Max-Age=0; HttpOnly", head=client)
     assert ended.endswith(code + b"; Max-Age=0; HttpOnly")
@@ -157,7 +157,7 @@ def test_the_session_cookie_has_the_attributes_of_the_application_cookie() -> No
     assert renewed.endswith(code + b"; Path=/; HttpOnly"), "the last one counts"
 
 
-def test_a_substitute_takes_a_session_only_from_a_backend_that_releases_it_or_is_full() -> None:
+def test_a_session_leaves_only_a_backend_that_is_out_of_use_or_full() -> None:
     pool = Cookies()
     home, client = pool.backends[0], request(b"Cookie: " + NAME + b"=" + pool.code(0))
     assert pool.lines(1, head=client) == b""
@@ -165,22 +165,22 @@ def test_a_substitute_takes_a_session_only_from_a_backend_that_releases_it_or_is
     assert pool.code(1) in pool.lines(1, head=client)
     home.set_backoff(1.0)
     assert pool.lines(1, head=client) == b"", "Retry-After announces a short fault"
-    home.releases_sessions = True
+    home.eligible = False
     assert pool.code(1) in pool.lines(1, head=client)
 
 
 @pytest.mark.parametrize(
-    ("lines", "backup", "moves"),
+    ("lines", "moves"),
     [
-        (b"", False, False),
-        (b"\r\nSet-Cookie: SID=old; Max-Age=60", False, False),
-        (b"\r\nSet-Cookie: SID=new", False, True),
-        (b"\r\nSet-Cookie: SID=new", True, False),
+        (b"", False),
+        (b"\r\nSet-Cookie: SID=old; Max-Age=60", False),
+        (b"\r\nSet-Cookie: other=new", False),
+        (b"\r\nSet-Cookie: SID=new", True),
     ],
 )
-def test_a_session_follows_a_substitute_that_replaces_the_session_id(lines: bytes, backup: bool, moves: bool) -> None:
-    pool = Cookies(application_cookie="SID")
-    pool.backends[1].backup = backup
+@pytest.mark.parametrize("name", ["SID", None])
+def test_a_session_follows_a_retry_that_replaces_the_session_id(lines: bytes, name: str | None, moves: bool) -> None:
+    pool = Cookies(application_cookie=name)
     client = request(b"Cookie: SID=old; " + NAME + b"=" + Cookies().code(0))
     assert (Cookies().code(1) in pool.lines(1, lines, head=client)) == moves
 
@@ -189,8 +189,8 @@ def test_kept_and_moved_sessions_are_counted() -> None:
     pool = Cookies()
     client = request(b"Cookie: " + NAME + b"=" + pool.code(0))
     pool.lines(0, head=client)
-    pool.lines(1, head=client)  # a substitute
-    pool.backends[0].releases_sessions = True
+    pool.lines(1, head=client)  # a retry
+    pool.backends[0].eligible = False
     pool.lines(1, head=client)
     pool.lines(1)
     counted = {result: pool.registry.cells(metrics.SESSION_REQUESTS, "p", name, result)[0] for name, result in RESULTS}
