@@ -21,10 +21,11 @@ _SMALL = {
 }
 _LARGE = {"get1m": "the CPU time of the better peer with default buffers", "get1m buffers": "if the peers are tuned"}
 _LARGE_SITE = {"memory": "the memory", "reload": "the CPU time for a reload", "status": "for the status"}
+_HANGS = "one of three backends hangs, with round robin and no HTTP health checks"
 _FRONT = (
     ("usual", rows.USUAL, "http1", "CPU time of a request at a usual site, HTTP/1.1"),
     ("large", rows.LARGE, "one pool memory", "Memory with one pool and one worker"),
-    ("capacity", rows.CAPACITY, "one_hangs", "Failed requests if one of three backends hangs"),
+    ("capacity", rows.CAPACITY, "one_hangs", f"Failed requests if {_HANGS}"),
     ("uneven", rows.UNEVEN, "w1 failed", "Failed requests if a backend turns slow, with `strategy: adaptive`"),
     ("cluster", rows.CLUSTER, "fail-over", "Pause of the cluster's writes if its leader is killed"),
 )
@@ -74,7 +75,9 @@ def statements(records: Mapping[str, Record]) -> dict[str, str]:
     faults += compared(records["capacity"], rows.CAPACITY).values()
     uneven = [*rows.compared_workloads(records).values()]
     fail_over = compared(cluster, rows.CLUSTER)["fail-over"]
-    hangs = _example(records["capacity"], rows.CAPACITY, "one_hangs", "one of three backends hangs")
+    hangs = _example(records["capacity"], rows.CAPACITY, "one_hangs", _HANGS)
+    if hangs:
+        hangs += " A peer with least connections or HTTP checks does far better."
     slow = _example(records["uneven"], rows.UNEVEN, "w1 failed", "a backend turns slow")
     large_site = _ratios(records["large"], rows.LARGE, _LARGE_SITE)
     return _usual(records) | {
