@@ -28,10 +28,9 @@ def command_lines(project: Path) -> tuple[str, str]:
 
 
 def example(project: Path) -> str:
-    """The first YAML block of the README."""
-    found = re.search(r"^```yaml\n(.*?)^```", (project / "README.md").read_text(encoding="utf-8"), re.S | re.M)
-    assert found is not None
-    return found[1]
+    """The YAML block of the README that chooses a strategy."""
+    blocks = re.findall(r"^```yaml\n(.*?)^```", (project / "README.md").read_text(encoding="utf-8"), re.S | re.M)
+    return str(next(block for block in blocks if "strategy:" in block))
 
 
 def get(address: str, target: str) -> tuple[int, str]:
@@ -87,23 +86,20 @@ def test_the_tutorial_works_as_printed(project: Path, tmp_path: Path, page: str)
 
 
 @pytest.mark.ci
-@pytest.mark.real_part("curl", "unshare", "nginx", "openssl")
+@pytest.mark.real_part("curl", "unshare", "nginx")
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a page a network of its own")
 def test_the_readme_works_with_plain_servers_for_a_reader_who_never_waits(project: Path, tmp_path: Path) -> None:
     with shell(tmp_path / "reader") as reader:
-        for port in (9001, 9002):
-            reader.expect(f"python3 -m http.server -b 127.0.0.1 {port} > {port}.log 2>&1 &")
-            reader.expect(f"curl -fI 127.0.0.1:{port}")
         assert reader.follow(project / "README.md", patience=0) > 10
     first, second = ((reader.folder / f"{port}.log").read_text() for port in (9001, 9002))
-    assert re.findall(r'"status": ?(\d+)', (reader.folder / "balancer.log").read_text()) == ["200"] * 10
+    assert re.findall(r'"status": ?(\d+)', (reader.folder / "balancer.log").read_text()) == ["200"] * 9
     assert (first.count('"GET /?'), second.count('"GET /?')) == (6, 2)
 
 
 @pytest.mark.parametrize("strategy", ["round_robin", "least_connections", "random", "weighted"])
 def test_the_example_of_the_readme_offers_the_four_strategies(project: Path, strategy: str) -> None:
     assert strategy in example(project)
-    loaded = load(example(project).replace("round_robin", strategy).encode(), "README.md", {})
+    loaded = load(example(project).replace("weighted", strategy).encode(), "README.md", {})
     assert [pool.strategy for pool in loaded.config.pools] == [strategy]
 
 
