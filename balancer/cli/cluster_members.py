@@ -10,7 +10,7 @@ from rich.table import Table
 from balancer.cli.cluster_access import access_options, endpoints_option
 from balancer.cli.cluster_client import with_client
 from balancer.cli.member_health import named
-from balancer.cli.terminal import table_console
+from balancer.cli.terminal import print_table, table_console
 from balancer.client.coordination import Coordination
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Member
@@ -52,11 +52,11 @@ async def show(client: Coordination, as_json: bool) -> None:
     console = table_console()
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0))
     for heading in ("id", "name", "role", "peer addresses", "client addresses"):
-        table.add_column(heading, overflow="fold")
+        table.add_column(heading)
     for member in found:
         name = escape(member.name) or "[dim](not started)[/]"
         table.add_row(f"{member.ID:x}", name, _role(member), ", ".join(member.peerURLs), ", ".join(member.clientURLs))
-    console.print(table)
+    print_table(console, table)
 
 
 @members.command("add")
