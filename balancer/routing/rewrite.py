@@ -14,12 +14,12 @@ from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.target import (
     find_dot_segment,
     normalise_path,
-    other_readings,
     readable_otherwise,
     split_query,
     without_parameters,
 )
 from balancer.routing.match import normal_pattern
+from balancer.routing.readings import Reader, readings
 
 # This many pairs of prefixes are remembered. If a configuration has more, some are computed again for each request.
 PREFIXES_REMEMBERED: Final = 1024
@@ -203,10 +203,10 @@ def rewrite_target(rewrite: Rewrite, target: bytes, *, strict: bool = False) -> 
 
 
 def _check_stays_below(prefix: bytes, path: bytes) -> None:
-    readings = other_readings(path)
-    if readings:
-        prefixes = (prefix, *other_readings(prefix))
-        for reading in readings:
+    others = readings(path, Reader.REWRITE)
+    if others:
+        prefixes = [prefix] + [each.path for each in readings(prefix, Reader.REWRITE)]
+        for _, reading in others:
             if all(rest_after(each, reading) is None for each in prefixes):
                 raise ProtocolError(
                     BAD_REQUEST, f"read as {ascii(reading)[1:]} the rewritten path leaves {ascii(prefix)[1:]}"

@@ -2,14 +2,8 @@
 
 from balancer.errors import BAD_REQUEST, ProtocolError
 from balancer.protocols.http1.message import RequestHead
-from balancer.protocols.http1.target import (
-    decoded_readings,
-    find_dot_segment,
-    literal_readings,
-    other_readings,
-    url_readings,
-    without_parameters,
-)
+from balancer.protocols.http1.target import without_parameters
+from balancer.routing.readings import Reader, readings, refuse_hidden_dot_segment
 
 READINGS_MAX = 4  # each costs a call; an honest path with both %2F and %40 has three
 
@@ -27,10 +21,8 @@ def _other_paths(head: RequestHead) -> list[bytes]:
     received = head.unusual_path
     if not received:
         return []
-    if find_dot_segment(head.path_with_parameters):
-        raise ProtocolError(BAD_REQUEST, "its path hides a segment . or .. from the route's function")
-    kinds = other_readings, decoded_readings, literal_readings, url_readings
-    paths = {without_parameters(path) for readings in kinds for path in readings(received)} - {normal}
+    refuse_hidden_dot_segment(head.path_with_parameters, "the route's function")
+    paths = {without_parameters(each.path) for each in readings(received, Reader.FUNCTION)} - {normal}
     if len(paths) > READINGS_MAX:
         raise ProtocolError(BAD_REQUEST, f"backends may read its path in more than {READINGS_MAX} other ways")
     return sorted(paths)
