@@ -10,7 +10,7 @@ from balancer.admin.causes import LIMITED
 from balancer.admin.kept_requests import RequestList
 from balancer.cli.running_daemon import RunningDaemon, with_daemon
 from balancer.cli.terminal import printable
-from balancer.errors import COMPLETED, OUTCOMES, POOL_FULL
+from balancer.errors import BAD_REQUEST, COMPLETED, OUTCOMES, POOL_FULL
 from balancer.telemetry.request_record import (
     CACHE,
     FUNCTION,
@@ -140,6 +140,8 @@ def _ending(record: RequestRecord, meanings: Mapping[str, str]) -> list[str]:
         if record.function_error:
             lines = record.function_error.splitlines()
             return [f"{got}: {record.reason}", *lines, "" if "`balancer why`" in remedy else remedy]
+        if record.refusal and record.reason == BAD_REQUEST.reason:
+            return [f"{got}: {record.reason}", record.refusal]
         if record.login:  # the exact cause replaces the general one, and the advice to run this command
             return [f"{got}: {record.reason}", f"because {record.login}", "" if "`balancer why`" in remedy else remedy]
         return [f"{got}: {record.reason}", meanings.get(record.reason, ""), remedy]

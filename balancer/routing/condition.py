@@ -1,6 +1,6 @@
 """The form of conditions, and the parts of a request that they can test."""
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 
@@ -26,10 +26,6 @@ class Request(Protocol):
     @property
     def unusual_path(self) -> bytes:
         """The path as received, if a route has tested it and backends may read it in several ways. Otherwise b""."""
-
-    @property
-    def other_readings(self) -> "Collection[Request]":
-        """A copy of the request for each other way in which a backend may read its path."""
 
     @property
     def query(self) -> bytes:

@@ -1,21 +1,21 @@
 """What a route demands of its clients, and whether a request would get past the demands of another route.
 
 A backend can see another path or host than the one by which the route was chosen. Invariant: the request then passes
-the guards of the route for that path or host too, or it is refused. `file_guards` does the same for files.
+the guards of the route for that path or host too, or it is refused. Hosts are decided here, paths in
+`path_guards`, and files in `file_guards`.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from functools import cached_property
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from balancer.config.model import LookupTable, Match
+from balancer.config.model import LookupTable, Match, Rewrite
 from balancer.config.model.value_names import needed_values
 from balancer.errors import BAD_REQUEST, ProtocolError
-from balancer.protocols.http1.target import decoded_readings, literal_readings, url_readings
-from balancer.routing.condition import Condition, Request
+from balancer.routing.condition import Condition
 from balancer.routing.host_edits import name_for
 from balancer.routing.match import compile_match, parts_of
 from balancer.routing.spellings import usual_spelling
@@ -29,8 +29,12 @@ _PATH_AND_HOST: Final = frozenset(("path", "host", "header.host"))
 class Guards(Struct, frozen=True, kw_only=True, dict=True):
     """The guards of one route at one listener."""
 
+    name: str = ""
     match: Match = Match()
+    action: object = None
+    rewrite: Rewrite | None = None
     checks: tuple[object, ...] = ()  # the settings of its networks, rate limits, logins and function
+    has_files: bool = False  # the decoded path names a file that is sent or run
     is_personal: bool = False  # a login or a function lets the response depend on the user
     answers: bool = False  # it has a fixed response or a redirect, so no backend gets its requests
     refuses: bool = False  # that answer keeps clients out
@@ -53,39 +57,6 @@ class Guards(Struct, frozen=True, kw_only=True, dict=True):
         return compile_match(self.match)
 
 
-FindGuards = Callable[[Request, str], Guards | None]
-"""Returns the guards of the route for a request and its client, or None if there is no route."""
-
-
-def check_readings(request: Request, client: str, own: Guards, find: FindGuards) -> None:
-    """Raise ProtocolError if a backend may read the path as one with more guards than `own`."""
-    if own.answers:
-        return
-    path = request.unusual_path
-    # A route for all other paths does not count where `own` is a deliberate exception to it. So a route that asks for
-    # escapes gets them, and `//api/x` is not taken for the page `/x`.
-    kinds = (literal_readings, False), (decoded_readings, _names_escapes(own.match)), (url_readings, True)
-    for readings, is_exception in kinds:
-        for reading in readings(path):
-            other = find(request.with_path(reading), client)
-            if is_exception and (other is None or other.covers(request, client)):
-                continue
-            # Many sites redirect their start page. That hides nothing, and `//health` is a common slip.
-            if other is None or other.exceeds(own) or (other.answers and reading != b"/"):
-                raise ProtocolError(BAD_REQUEST, f"read as {ascii(reading)[1:]} its path has other guards")
-
-
-def refuse_dot_segments(path: bytes) -> None:
-    """Raise ProtocolError for a received path that a login service and a backend may resolve differently."""
-    if literal_readings(path):
-        raise ProtocolError(BAD_REQUEST, "its path has a segment . or .., which could mislead the login service")
-
-
-def _names_escapes(match: Match) -> bool:
-    texts = match.path, match.path_prefix, match.path_regex
-    return any("%" in text for text in texts if text) or any(_names_escapes(one) for each in match.any for one in each)
-
-
 def follows_reported_host(host: bytes, own: Guards, other: Guards | None, sites: Collection[str]) -> bool:
     """Whether a request needs the route of the `host` that a proxy reports, in place of the route of its Host.
 
@@ -100,7 +71,8 @@ def follows_reported_host(host: bytes, own: Guards, other: Guards | None, sites:
     if not other.checks_more(own):
         return False
     if own.checks_more(other):
-        raise ProtocolError(BAD_REQUEST, f"Host and the reported host {ascii(host)[1:]} have different guards")
+        problem = f"Host has route {own.name}, and the reported host {ascii(host)[1:]} route {other.name}"
+        raise ProtocolError(BAD_REQUEST, f"{problem}; give one of these routes the guards of both")
     return True
 
 

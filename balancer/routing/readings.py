@@ -9,16 +9,20 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from balancer.errors import BAD_REQUEST, ProtocolError
+from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.target import (
     decoded_readings,
     find_dot_segment,
     literal_readings,
+    normalise_path,
     other_readings,
+    split_query,
     url_readings,
 )
 
 
 class Kind(Enum):
+    AS_SENT = auto()  # `/admin%2Fx` as one segment, which is how routes see it at first
     SEPARATORS = auto()  # `/admin%2Fx` and `/a/..;/admin/x` as `/admin/x`
     SIGNS = auto()  # `/%40admin` as `/@admin`
     UNRESOLVED = auto()  # `/admin/../x` as a path below `/admin`
@@ -42,13 +46,14 @@ COUNTED: Final[dict[Reader, tuple[Kind, ...]]] = {
     Reader.ROUTES: tuple(Kind),
     # The function is called for each reading.
     Reader.FUNCTION: tuple(Kind),
-    # The service sees escapes as they were sent. Dot segments are removed for both service and backend.
-    Reader.LOGIN_SERVICE: (Kind.URL,),
+    # The service is asked about each reading that has another route, and about that as a URL.
+    Reader.LOGIN_SERVICE: (Kind.AS_SENT, Kind.SEPARATORS, Kind.URL),
     # No reading of the new path may leave its prefix.
     Reader.REWRITE: (Kind.SEPARATORS,),
 }
 
 _FORMS: Final[dict[Kind, Callable[[bytes], Collection[bytes]]]] = {
+    Kind.AS_SENT: lambda received: (normalise_path(received),),
     Kind.SEPARATORS: other_readings,
     Kind.SIGNS: decoded_readings,
     Kind.UNRESOLVED: literal_readings,
@@ -57,7 +62,7 @@ _FORMS: Final[dict[Kind, Callable[[bytes], Collection[bytes]]]] = {
 
 
 def readings(received: bytes, reader: Reader) -> list[Reading]:
-    """Return the further readings of a path, in the same order in each process. Raises ProtocolError."""
+    """Return the readings of a path, in the same order in each process. Raises ProtocolError."""
     return [Reading(kind, path) for kind in COUNTED[reader] for path in sorted(_FORMS[kind](received))]
 
 
@@ -70,3 +75,14 @@ def refuse_hidden_dot_segment(normal: bytes, guard: str) -> None:
     """Raise ProtocolError for a normalised path such as `/public/..%2Fadmin`."""
     if find_dot_segment(normal):
         raise ProtocolError(BAD_REQUEST, f"its path hides a segment . or .. from {guard}")
+
+
+def remove_dot_segments(head: RequestHead) -> None:
+    """A login service has rules for paths that we do not know, so its backend must see the same segments. Raises
+    ProtocolError.
+    """
+    received, _ = split_query(head.target)
+    if has_dot_segment(received):
+        normal = normalise_path(received)
+        refuse_hidden_dot_segment(normal, "the login service")
+        head.send_as(normal)

@@ -5,12 +5,12 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, Generic, TypeVar
 
 from balancer.config.model import Match
-from balancer.errors import BAD_REQUEST, ProtocolError
 from balancer.protocols.http1.message import ALLOW
 from balancer.routing.condition import Condition, Request
-from balancer.routing.guards import Guards, check_readings
+from balancer.routing.guards import Guards
 from balancer.routing.match import compile_beside_paths, compile_methods, compile_paths, needs_values, parts_of
 from balancer.routing.path_beginnings import ANY, ByBeginning, beginnings
+from balancer.routing.path_guards import check_readings
 
 T = TypeVar("T")
 
@@ -132,7 +132,6 @@ class RoutingTable(Generic[T]):
         "_merged_below",
         "_merged_size",
         "_parts",
-        "_strict",
         "_wild",
         "needs_values",
     )
@@ -141,11 +140,9 @@ class RoutingTable(Generic[T]):
         self,
         routes: Iterable[tuple[Match, T]] = (),
         *,
-        strict: bool = True,
         guards_of: Callable[[T], Guards] | None = None,
     ) -> None:
         self._guards_of = guards_of
-        self._strict = strict
         self._all: _Entry[T] | None = None  # the first route, if it takes all requests
         self._exact: dict[bytes, list[_Entry[T]]] = {}
         self._wild: dict[bytes, list[_Entry[T]]] = {}  # by the part after "*."
@@ -189,9 +186,8 @@ class RoutingTable(Generic[T]):
     def find(self, request: Request, client: str) -> T | None:
         """Return the target of the first matching route, or None. `client` is the client's address as text.
 
-        Raises ProtocolError if a route needs the path and the path cannot be normalised. With `strict`, it also raises
-        ProtocolError for an ambiguous path: a path that some backends read differently, so that another route would
-        match. With `guards_of`, further readings count if their route has more guards (see `check_readings`).
+        Raises ProtocolError if a route needs the path and the path cannot be normalised. With `guards_of`, it also
+        does so if another reading of the path adds a guard (see `path_guards`).
         """
         if self._all is not None:
             return self._all.target
@@ -199,25 +195,15 @@ class RoutingTable(Generic[T]):
         if candidates is None:
             candidates = self._candidates(request.host)
         found = candidates.find(request, client)
-        target = None if found is None else found.target
-        if self._strict and request.unusual_path:
-            self._check_readings(request, client, target)
-        return target
-
-    def _check_readings(self, request: Request, client: str, target: T | None) -> None:
-        for reading in request.other_readings:
-            if self._target_for(reading, client) is not target:
-                raise ProtocolError(BAD_REQUEST, f"read as {ascii(reading.path)[1:]} its path has another route")
-        if target is not None and self._guards_of is not None:
-            check_readings(request, client, self._guards_of(target), self._guards_for)
-
-    def _target_for(self, request: Request, client: str) -> T | None:
-        found = self._candidates(request.host).find(request, client)
-        return None if found is None else found.target
+        if found is None:
+            return None
+        if self._guards_of is not None and request.unusual_path:
+            check_readings(request, client, self._guards_of(found.target), self._guards_for)
+        return found.target
 
     def _guards_for(self, request: Request, client: str) -> Guards | None:
-        target = self._target_for(request, client)
-        return None if target is None or self._guards_of is None else self._guards_of(target)
+        found = self._candidates(request.host).find(request, client)
+        return None if found is None or self._guards_of is None else self._guards_of(found.target)
 
     def allowed_methods(self, request: Request, client: str) -> tuple[bytes, ...]:
         """Return the sorted methods that would make this request match a route. Used for the Allow field of a 405."""

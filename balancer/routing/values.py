@@ -9,7 +9,7 @@ docs/how-to/routing.md lists all values.
 
 import binascii
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -155,10 +155,6 @@ class RequestValues:
     @property
     def unusual_path(self) -> bytes:
         return self.head.unusual_path
-
-    @property
-    def other_readings(self) -> "Collection[RequestValues]":
-        return [self.of_head(head) for head in self.head.other_readings]
 
     @property
     def query(self) -> bytes:

@@ -95,7 +95,7 @@ class _Skip:
         self._statuses = frozenset(status for first, last in skipped.statuses for status in range(first, last + 1))
         self._faster_than = skipped.faster_than
         # The routing table tests all other conditions, such as hosts and methods, as it does for routes.
-        self._matches = None if skipped.match == model.Match() else RoutingTable([(skipped.match, True)], strict=False)
+        self._matches = None if skipped.match == model.Match() else RoutingTable([(skipped.match, True)])
 
     def holds(self, logged: LoggedRequest) -> bool:
         """Whether a request meets all conditions.

@@ -84,6 +84,7 @@ class RequestRecord(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     concurrency_limit: int = 0  # the adaptive limit because of which the request waited or was refused, or 0
     login: str = ""  # why `jwt` or `oidc` refused the request, as a clause
     function_error: str = ""  # why the Python function failed, such as a traceback
+    refusal: str = ""  # what is wrong with an invalid or ambiguous request
     removed_upgrade: str = ""  # the value of an Upgrade field that was not passed on
     waits: tuple[Wait, ...] = ()
     attempts: tuple[AttemptRecord, ...] = ()

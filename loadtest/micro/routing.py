@@ -24,7 +24,6 @@ class Request:
 
     method = b"GET"
     query = b""
-    other_readings = ()
 
     def __init__(self, host: bytes, path: bytes = b"/v1/items/7") -> None:
         self.host = host

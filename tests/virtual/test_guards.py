@@ -48,14 +48,11 @@ def files(tmp_path: Path) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("routes", "expected"),
     [
-        ([at(OFFICE, path="/a/@b"), APP], {"/a/%40b": 400, "/a%2F%40b": 400, "/a/@b%3Bx": 400, "/a/%40c%2Fd": 200}),
-        ([at(REFUSAL, path="/%40a:b"), APP], {"/@a:b": 403, "/%40a:b": 403, "/@a%3Ab": 400}),
-        ([at(OFFICE, path_regex=r"^/é %24[%40]\d$"), APP], {"/%C3%A9%20$41": 403, "/%C3%A9%20%2441": 400}),
-        ([at(OFFICE, path_prefix="/a"), APP], {"/a/../b": 400, "//b/a": 400, "/c/../b": 200, "//b/c": 200}),
-        ([at({"redirect": "/home"}, path=["/", "/a"]), APP], {"//health": 200, "//b/a": 400}),
-        ([at(REFUSAL, path="/"), APP], {"//health": 400}),
+        ([at(OFFICE, path="/a/@b"), APP], {"/a/%40b": 403, "/a%2F%40b": 403, "/a/@b%3Bx": 403, "/a/%40c%2Fd": 200}),
+        ([at(REFUSAL, path="/%40a:b"), APP], {"/@a:b": 403, "/%40a:b": 403, "/@a%3Ab": 403}),
+        ([at(OFFICE, path_regex=r"^/é %24[%40]\d$"), APP], {"/%C3%A9%20$41": 403, "/%C3%A9%20%2441": 403}),
         ([at(APP, path="/@a"), APP], {"/%40a": 200}),
-        ([at(APP, path_regex="/[^@].*"), OFFICE], {"/%40a": 400, "/a%40": 200}),
+        ([at(APP, path_regex="/[^@].*"), OFFICE], {"/%40a": 403, "/a%40": 200}),
         ([at(APP, path_regex=r"/a/[\w%]+"), OFFICE], {"/a/b%40c": 200, "//a/b": 200}),
     ],
 )
@@ -64,6 +61,79 @@ def test_a_path_has_the_guards_of_each_reading(
 ) -> None:
     virtual.start(text_of(*routes))
     assert {target: virtual.ask(target).status for target in expected} == expected
+
+
+def arrival(virtual: VirtualDaemon, target: str, *fields: str, **options: Any) -> str | int:
+    """Return the target that the application gets, or the status of a refusal."""
+    status = virtual.ask(target, *fields, **options).status
+    return virtual.backend("10.0.0.1:80").targets[-1] if status == 200 else status
+
+
+@pytest.mark.parametrize(
+    ("guard", "changed", "unchanged"),
+    [
+        (at(OFFICE, path_prefix="/a"), {"/a/../b?c": "/b?c", "//b/a": "/b/a", "//b/a?": "/b/a?"}, ["/c/../b", "//b/c"]),
+        (at({"redirect": "/home"}, path=["/", "/a"]), {"//b/a": "/b/a"}, ["//health"]),
+        (at(REFUSAL, path="/"), {"//health": "/health"}, ["//a/b"]),
+        (at(REFUSAL, path_regex=r".*/\..*"), {"/d/./P": "/d/P", "/d/%2e": "/d/", "/d/./.env": 403}, ["/d//P"]),
+        (at(APP, path_regex="/iiif/[^/]+/info"), {}, ["/iiif/a%2Fb/info", "/iiif%2Fa/info"]),
+        (at({"rate_limits": "few", **APP}, path_regex="/p/[^/]+/x"), {}, ["/p/a%2Fb/x"]),
+    ],
+)
+def test_a_path_is_normalised_only_if_a_reading_adds_a_guard(virtual, guard, changed, unchanged) -> None:
+    virtual.start(text_of(guard, APP))
+    expected = changed | {target: target for target in unchanged}
+    assert {target: arrival(virtual, target) for target in expected} == expected
+    assert [line["target"] for line in virtual.log()] == list(expected)
+
+
+@pytest.mark.parametrize(("more", "sent"), [({}, "/@acme%2flib"), ({"rewrite": {"strip_prefix": "/@acme"}}, "/lib")])
+def test_the_route_with_all_guards_serves_an_escaped_path(virtual, more, sent) -> None:
+    headers = {"request": {"set": {"X-Package": "{1}"}}}
+    virtual.start(text_of(at({**OFFICE, "headers": headers, **more}, path_regex="/@acme/(.*)"), APP))
+    assert arrival(virtual, "/@acme%2flib") == 403
+    assert arrival(virtual, "/@acme%2flib", source="10.1.1.1") == sent
+    assert virtual.backend("10.0.0.1:80").requests[-1].field("x-package") == "lib"
+
+
+def test_a_conflict_names_both_routes_and_a_remedy_that_keeps_the_guards(virtual) -> None:
+    virtual.start(text_of(at(OFFICE, path_prefix="/a"), LOGIN))
+    assert arrival(virtual, "/a%2Fb", source="10.1.1.1") == 400
+    virtual.advance(2)
+    [record] = virtual.admin("/api/v1/requests")["requests"]
+    assert "route r1, and route r0 in another reading; give one of these routes the guards of all" in record["refusal"]
+    virtual.reload(text_of(at(OFFICE | LOGIN, path_prefix="/a"), LOGIN))
+    assert [arrival(virtual, "/a%2Fb", source=source) for source in ("10.1.1.1", CLIENT)] == ["/a%2Fb", 403]
+
+
+def test_no_spelling_leaves_the_part_of_a_backend_that_a_route_exposes(virtual) -> None:
+    virtual.start(text_of(at({"rate_limits": "few", **APP}, path_prefix="/shop"), {"pool": "login"}))
+    assert statuses(virtual, "/shop/..;/manager", "/shop/..%2Fmanager", "/manager/..%2Fshop") == [400] * 3
+
+
+def test_an_escaped_slash_neither_runs_an_upload_nor_shows_a_script(virtual, files) -> None:
+    Path(files["files"]["root"], "x/a.php").write_text("source")
+
+    def with_php(*routes):
+        return text_of(*routes).replace("pools: {", 'pools: {"php": {"backends": [], "fastcgi": "/srv"}, ')
+
+    virtual.start(with_php(at(APP, path_prefix="/x"), {"pool": "php"}))
+    assert arrival(virtual, "/x%2Fa.php") == "/x%2Fa.php"
+    virtual.reload(with_php(at({"pool": "php"}, path_prefix="/x"), files))
+    assert statuses(virtual, "/x%2Fa.php") == [503]  # it reaches the empty pool
+
+
+def test_the_guards_of_a_reported_host_apply_to_each_reading(virtual) -> None:
+    virtual.start(text_of(at(OFFICE, hosts="office", path_prefix="/a"), APP, trusted_proxies=CLIENT))
+    assert [arrival(virtual, each, "X-Forwarded-Host: office") for each in ("//b/a", "/a%2Fb")] == ["/b/a", 403]
+
+
+@pytest.mark.parametrize("others", [APP, LOGIN])
+def test_a_login_service_is_asked_about_the_reading_of_each_route(virtual, others) -> None:
+    virtual.start(text_of(at(LOGIN, path_prefix="/a"), others))
+    assert statuses(virtual, "/a%2Fb", "/a/b%2Fc") == [200, 200]
+    asked = [each.field("x-forwarded-uri") for each in virtual.backend("10.0.0.2:80").requests]
+    assert sorted(asked) == ["/a%2Fb", "/a/b", "/a/b%2Fc"]
 
 
 def test_a_guard_that_a_reload_adds_holds_for_cached_files(virtual: VirtualDaemon, files: dict[str, Any]) -> None:
@@ -145,11 +215,12 @@ def test_a_login_sees_the_index_and_keeps_it_private(virtual: VirtualDaemon, fil
     assert virtual.logged(target="/x/?a")["route"] == "r0"
 
 
-@pytest.mark.parametrize(("mode", "status"), [("reject", 400), ("keep", 200)])
-def test_no_dot_segment_passes_a_login_service(virtual: VirtualDaemon, mode: str, status: int) -> None:
+@pytest.mark.parametrize("mode", ["reject", "keep"])
+def test_no_dot_segment_passes_a_login_service(virtual: VirtualDaemon, mode: str) -> None:
     virtual.start(text_of(LOGIN, ambiguous_path=mode))
     targets = "/admin/../public", "/admin/%2e%2E/public", "/public/..%2fadmin", "/public/..;/admin"
-    assert statuses(virtual, *targets) == [status] * 4
+    expected = list(targets) if mode == "keep" else ["/public", "/public", 400, 400]
+    assert [arrival(virtual, target) for target in targets] == expected
     assert statuses(virtual, "/a%2Fb%40c", "/.well-known/a..b//c?to=/../") == [200, 200]
 
 
@@ -160,7 +231,8 @@ def test_a_login_service_sees_both_readings_of_two_slashes(virtual: VirtualDaemo
     assert [each.field("x-forwarded-uri") for each in login.requests] == ["/admin?a", "/public/admin?a", "/a/b"]
     login.reply = Reply(401)
     assert statuses(virtual, "//public/admin") == [401]
-    assert login.requests[-1].field("x-forwarded-uri") == "/admin"
+    login.reply = lambda asked: Reply(200 if asked.field("x-forwarded-uri").startswith("/public") else 401)
+    assert arrival(virtual, "//public/admin") == "/public/admin"
 
 
 def test_a_reported_host_has_its_guards(virtual: VirtualDaemon) -> None:
@@ -183,7 +255,7 @@ def test_an_original_url_reaches_the_backend_unless_it_has_further_guards(virtua
 
     for host in ("office", "OFFICE.:80", "b, office"):
         assert not arrives(f"X-Original-Host: {host}")
-    for url in ("/admin?a", "/admin%2Fx", "http://a/admin", "admin", "/admin#a", "/%zz"):
+    for url in ("/admin?a", "/admin%2Fx", "//x/admin", "/admin/../x", "http://a/admin", "admin", "/admin#a", "/%zz"):
         assert not arrives(f"X-Original-URL: {url}")
         assert not arrives(f"X-Rewrite-URL: {url}")
     assert not arrives("X-Original-URL: /admin", "X-Original-URL: /")

@@ -353,13 +353,10 @@ class Listener(Base):
     )
     ambiguous_path: Annotated[str, choice("reject", "keep")] = key(
         "reject",
-        description="What to do with a path that backends may read in another way, so that another route would "
-        "apply. Most backends read %40 as @, which counts if that route has further guards. "
-        "Some backends treat an escaped slash (%2F, %5C) as a slash. Some remove parameters as "
-        "in /..;x/, and some let the .. in a//../b remove only the empty segment. reject: such requests "
-        "get 400, because /admin%2Fx would otherwise pass a route that denies /admin. The same applies "
-        "to a path that leaves the prefix set by a rewrite, and to an ambiguous path with more than 256 "
-        "slashes. keep: only the path as it was sent counts. In both cases /login;jsessionid=1 uses the "
+        description="What to do with a path that backends may read in several ways, such as /admin%2Fx. "
+        "reject: the request must pass the guards of each reading, and gets 400 if no route has them all. "
+        "keep: only the path as it was sent counts, so other spellings get past the guards of a path. "
+        "In both cases /login;jsessionid=1 uses the "
         "route of /login. Parameters count only for a route whose own path contains a semicolon.",
     )
     http10_keepalive: Boolean = key(

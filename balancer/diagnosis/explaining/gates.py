@@ -16,11 +16,10 @@ from balancer.diagnosis.explaining.limits import rate_text, size_text
 from balancer.diagnosis.explaining.secrecy import HIDDEN
 from balancer.diagnosis.explaining.tokens import kind_of, token_gate
 from balancer.errors import BODY_TOO_LARGE, CLIENT_DENIED, LOGIN_REQUIRED, TOKEN_REQUIRED
-from balancer.protocols.http1.target import split_query
 from balancer.proxy.gates.password_gate import credentials_of
 from balancer.proxy.gates.rate_limit_gate import key_getter
 from balancer.proxy.gates.route_gates import GateSettings, Networks, gate_order
-from balancer.routing.guards import refuse_dot_segments
+from balancer.routing.readings import remove_dot_segments
 from balancer.routing.values import RequestValues, Text, unescaped
 
 NETWORKS_MAX: Final = 4  # the text lists at most this number of networks for `allow`, and as many for `deny`
@@ -81,7 +80,7 @@ class RouteGates:
 
     def _login_services(self, first: model.ForwardAuth, request: RequestValues) -> list[Gate]:
         if self._strict:
-            refuse_dot_segments(split_query(request.head.target)[0])
+            remove_dot_segments(request.head)
         names_user = any(service.user is not None or service.copy_headers for service in first.chain)
         request.user = (self._case.asked.user or "").encode("utf-8") if names_user else b""
         gates = []

@@ -52,6 +52,7 @@ from balancer.routing.cors import AllowedOrigins, requested_method
 from balancer.routing.destinations import destination_paths
 from balancer.routing.file_guards import FileGuards
 from balancer.routing.guards import follows_reported_host, named_hosts
+from balancer.routing.path_guards import follow_reroutes
 from balancer.routing.preflight_routes import PreflightRoutes
 from balancer.routing.rewrite import Rewriter
 from balancer.routing.route_answer import RouteAnswer
@@ -101,14 +102,18 @@ class HttpWay:
         )
         self._request = self._case.values(head, view)
         try:
-            found.action = self._choose_route() or self._serve()
+            found.action = follow_reroutes(head, self._choose_route) or self._serve()
         except ProtocolError as error:
             where = "" if self._route is None else f"route {self._route.name}: "
             if error.outcome is BAD_REQUEST:  # as in `Exchange.refuse`
                 self._route = found.route = None
-            self._refuse(RefusalError(error.outcome, f"{where}{error}; see `ambiguous_path` of the listener"))
+            self._refuse(RefusalError(error.outcome, f"{where}{error}"))
         except RefusalError as refusal:
             self._refuse(refusal)
+        if head.received_target:
+            found.notes[:] = dict.fromkeys(found.notes)  # each search for the route has added its notes
+            path = head.path.decode("latin-1")
+            found.notes.append(f"The readings of this path have different guards, so it counts as {path}.")
 
     def _read_head(self) -> RequestHead:
         raw, limits = self._case.asked.head, self._listener.limits
@@ -153,7 +158,7 @@ class HttpWay:
             self._lacks_login = token_gate(self._case, logins, request).verdict == "refuses"
             found.notes.append("Conditions test the user or claims, so a real token may lead to another route.")
         added = [] if to_https is None else [to_https_route(to_https)]
-        self._search = RouteSearch(listener, [*served, *added], strict=self._strict)
+        self._search = self._search_in([*served, *added])
         route, tested = None, request
         if method := requested_method(request.head):
             later = request.with_method(method)
@@ -163,7 +168,7 @@ class HttpWay:
             if route is not None and route is not self._search.find(later):
                 found.notes.append("The route is chosen by the names of the fields that the preflight announces.")
                 rest = [each for each in served if each is route or not meets(each.match, later)]
-                self._search = RouteSearch(listener, rest, strict=self._strict)
+                self._search = self._search_in(rest)
             tested = later if self._is_preflight else request
         if not self._is_preflight:
             route, tested = self._with_reported_host(self._search.find(request))
@@ -178,6 +183,10 @@ class HttpWay:
         found.route = None if route is None else route.name
         self._request = self._case.values(request.head, request.view, route)
         return None
+
+    def _search_in(self, routes: list[model.Route]) -> RouteSearch:
+        fastcgi_pools = {pool.name for pool in self._case.config.pools if pool.fastcgi is not None}
+        return RouteSearch(self._listener, routes, strict=self._strict, fastcgi_pools=fastcgi_pools)
 
     def _with_reported_host(self, route: model.Route | None) -> tuple[model.Route | None, RequestValues]:
         """Return the route as `Exchange` finds it behind a proxy, and the request that this route has matched."""

@@ -6,7 +6,7 @@ builds small tables, one after the other. The first table with a result decides,
 
 import heapq
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from balancer.config import model
@@ -15,7 +15,8 @@ from balancer.diagnosis.explaining.reasons import Reasons, distance, failures, f
 from balancer.diagnosis.explaining.secrecy import Secrecy
 from balancer.proxy.gates.route_gates import guards_of
 from balancer.routing.condition import Request
-from balancer.routing.guards import Guards, check_readings
+from balancer.routing.guards import Guards
+from balancer.routing.path_guards import check_readings
 from balancer.routing.table import RoutingTable
 from balancer.routing.values import RequestValues
 
@@ -29,7 +30,15 @@ class RouteSearch:
     O(routes), and needs memory for SLICE routes.
     """
 
-    def __init__(self, listener: model.Listener, routes: Sequence[model.Route], *, strict: bool) -> None:
+    def __init__(
+        self,
+        listener: model.Listener,
+        routes: Sequence[model.Route],
+        *,
+        strict: bool,
+        fastcgi_pools: Collection[str] = (),
+    ) -> None:
+        self._fastcgi_pools = fastcgi_pools
         self._listener = listener
         self._routes = routes
         self._strict = strict
@@ -37,18 +46,22 @@ class RouteSearch:
     def find(self, request: RequestValues) -> model.Route | None:
         """Return the first route that matches. Raises ProtocolError, as RoutingTable does."""
         client = request.view.address
-        route = self._first(request, client, strict=self._strict)
+        route = self._first(request, client)
         if route is not None and self._strict and request.unusual_path:
-            check_readings(request, client, guards_of(self._listener, route), self._guards_for)
+            check_readings(request, client, self._guards_of(route), self._guards_for)
         return route
 
-    def _first(self, request: Request, client: str, *, strict: bool) -> model.Route | None:
-        found = (table.find(request, client) for table in self._tables(strict=strict))
+    def _first(self, request: Request, client: str) -> model.Route | None:
+        found = (table.find(request, client) for table in self._tables())
         return next((route for route in found if route is not None), None)
 
     def _guards_for(self, request: Request, client: str) -> Guards | None:
-        route = self._first(request, client, strict=False)
-        return None if route is None else guards_of(self._listener, route)
+        route = self._first(request, client)
+        return None if route is None else self._guards_of(route)
+
+    def _guards_of(self, route: model.Route) -> Guards:
+        has_scripts = any(name in self._fastcgi_pools for name in route.answering_pools)
+        return guards_of(self._listener, route, has_scripts=has_scripts)
 
     def allowed_methods(self, request: RequestValues) -> list[bytes]:
         """Return the methods with which a route would take this request, sorted."""
@@ -87,10 +100,10 @@ class RouteSearch:
                         listed.append(PassedOver(route=route.name, condition=condition, reason=reason))
         return listed, place + matches
 
-    def _tables(self, *, strict: bool = False) -> Iterator[RoutingTable[model.Route]]:
+    def _tables(self) -> Iterator[RoutingTable[model.Route]]:
         for routes in _slices(self._routes):
             entries = [(match, route) for route in routes for match in guards_of(self._listener, route).spellings()]
-            yield RoutingTable(entries, strict=strict)
+            yield RoutingTable(entries)
 
 
 def _slices(routes: Sequence[model.Route]) -> Iterator[Sequence[model.Route]]:

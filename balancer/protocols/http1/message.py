@@ -12,8 +12,6 @@ from balancer.protocols.http1.field_lines import field_values
 from balancer.protocols.http1.target import (
     has_ambiguous_escape,
     normalise_path,
-    other_readings,
-    readable_otherwise,
     split_query,
     without_parameters,
 )
@@ -146,6 +144,7 @@ class RequestHead:
         "minor",
         "rare",
         "raw",
+        "received_target",
         "request_id",
         "target",
     )
@@ -166,6 +165,7 @@ class RequestHead:
         self.line_end = line_end
         self.method = method
         self.target = target
+        self.received_target = b""  # set by `route_as` and `send_as`
         self.minor = minor
         self.host_field = host_field
         self.host = host
@@ -207,15 +207,15 @@ class RequestHead:
             return b""
         return split_query(target)[0]
 
-    @property
-    def other_readings(self) -> "Collection[RequestHead]":
-        """Return a copy of the request for each other way in which a backend may read its path.
+    def route_as(self, path: bytes) -> None:
+        """Let routes and their values see another reading of the path."""
+        self.received_target = self.received_target or self.target
+        self._path = without_parameters(path)
 
-        The result is empty if there is only one way, or if no route has tested the path.
-        """
-        if self._path is None or not readable_otherwise(self.target):
-            return ()
-        return [self.with_path(path) for path in other_readings(split_query(self.target)[0])]
+    def send_as(self, path: bytes) -> None:
+        """Give backends another spelling of the path."""
+        self.received_target = self.received_target or self.target
+        self.target = path + self.target[len(split_query(self.target)[0]) :]
 
     def with_path(self, path: bytes) -> "RequestHead":
         """Return the same request for `path`, which is not normalised again."""
@@ -229,6 +229,7 @@ class RequestHead:
         head = self.with_path(path)
         if b";" not in self.target:  # otherwise `path_with_parameters` reads the target
             head.target = self.target
+        head.received_target = self.received_target
         return head
 
     def with_target(self, target: bytes) -> "RequestHead":
@@ -276,6 +277,7 @@ class RequestHead:
     def hide_query(self) -> None:
         """Keep a secret query from logs and values. Only `hidden_query` still has it."""
         self.target = split_query(self.target)[0]
+        self.received_target = split_query(self.received_target)[0]
 
     @property
     def hidden_query(self) -> bytes:

@@ -1,8 +1,7 @@
 """Parses request targets and hosts, both for sending them on and for finding a route.
 
-Invariant: the target is sent on exactly as received (RFC 9110 section 7.7). Routes are compared with a copy that
-`normalise_path` made, so `/a/%2e%2e/admin` finds the same route as `/admin`. Targets that implementations read in
-different ways are refused.
+Invariant: the target is sent on as received (RFC 9110 section 7.7), unless it could mislead a guard. Routes are
+compared with a copy that `normalise_path` made, so `/a/%2e%2e/admin` finds the same route as `/admin`.
 
 Sources: RFC 9112 section 3.2 (forms of targets), RFC 3986 sections 3.2, 5.2.4 and 6.2.2 (grammar, dot segments,
 equivalence), RFC 9110 sections 4.2 (http and https URIs) and 7.2 (Host).
@@ -134,7 +133,7 @@ _slashes = re.compile(rb"//+")
 
 
 def normalise_path(path: bytes) -> bytes:
-    """Return the path in the form that routes are compared with. This form is never sent on.
+    """Return the path in the form that routes are compared with.
 
     - Escapes of unreserved characters are decoded. Other escapes get upper-case digits, so `%2F` does not separate
       segments.

@@ -40,7 +40,7 @@ from balancer.proxy.exchange.grpc_adapter import adapt_reply, cancel_call, find_
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.refusals import log_refusal
 from balancer.proxy.exchange.report import count_request, report
-from balancer.proxy.exchange.route_entry import find_route, pass_gates_and_act, try_pass_gates
+from balancer.proxy.exchange.route_entry import find_route, pass_gates_and_act, reroute, try_pass_gates
 from balancer.proxy.exchange.route_plan import SAFE, RoutePlan
 from balancer.proxy.exchange.special_responses import try_replace
 from balancer.proxy.exchange.tunnel import Tunnel
@@ -54,6 +54,7 @@ from balancer.proxy.upstream.request import BackendRequest, ScriptFile, backend_
 from balancer.proxy.upstream.requester import Requester
 from balancer.proxy.upstream.stream import BackendStream, ResponseSink
 from balancer.routing.edits import RouteEdits
+from balancer.routing.path_guards import RerouteError
 from balancer.routing.values import RequestValues
 
 if TYPE_CHECKING:
@@ -140,7 +141,10 @@ class Exchange(Requester):
             self.uploading = True
 
         view = downstream.view(head) if downstream.needs_view else None
-        route = downstream.listener.table.find(head, downstream.peer) if view is None else find_route(self, view)
+        try:
+            route = downstream.listener.table.find(head, downstream.peer) if view is None else find_route(self, view)
+        except RerouteError:
+            route = reroute(self)
         self._set_route(route)
         if view is not None and downstream.trusted and not downstream.may_connect(view.address):
             self.reply_at_once(self.refusal(errors.CLIENT_CONNECTIONS))
@@ -171,7 +175,7 @@ class Exchange(Requester):
 
     def route_again(self) -> None:
         """Go on with a request whose token had to be verified before its route was known."""
-        route = find_route(self, self.downstream.view(self.head))
+        route = reroute(self)
         self._set_route(route)
         if route is None:
             self.reply_at_once(local_replies.without_route(self))
@@ -485,6 +489,7 @@ class Exchange(Requester):
     def refuse(self, error: ProtocolError) -> None:
         """Log an invalid request, answer it, and close the connection."""
         log_refusal(self.server.refusals, self.downstream, self.head, error.outcome, error.detail)
+        self.open_journal().note_refusal(error.detail)
         if self.route is None or error.outcome is errors.BAD_REQUEST:  # a path that cannot be normalised has no route
             self._set_route(None)
             self.destination = None

@@ -16,6 +16,7 @@ from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.route_plan import RoutePlan
 from balancer.routing.guards import Guards, follows_reported_host
 from balancer.routing.original_urls import drop_guarded_urls
+from balancer.routing.path_guards import follow_reroutes
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
@@ -49,6 +50,12 @@ def find_route(exchange: "Exchange", view: ClientView) -> RoutePlan | None:
                 drop_guarded_urls(head, view.host, route.guards, partial(_guards_for, exchange), sites)
                 break
     return route
+
+
+def reroute(exchange: "Exchange") -> RoutePlan | None:
+    """Like `find_route`, but the request may take another reading of its path."""
+    view = exchange.downstream.view(exchange.head)
+    return follow_reroutes(exchange.head, partial(find_route, exchange, view))
 
 
 def route_for(exchange: "Exchange", reading: RequestHead) -> RoutePlan | None:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 from balancer.errors import ProtocolError
 from balancer.proxy.exchange.route_entry import route_for
 from balancer.routing.destinations import destination_paths, with_backend_urls
+from balancer.routing.path_guards import follow_reroutes
 
 if TYPE_CHECKING:
     from balancer.balancing.backend import BackendState
@@ -41,9 +42,9 @@ def _path_for(exchange: "Exchange", target: bytes) -> bytes | None:
     """
     head = exchange.head.as_get(target).with_method(exchange.head.method)
     try:
-        route = route_for(exchange, head)
+        route = follow_reroutes(head, partial(route_for, exchange, head))
         if route is not exchange.route or route is None:
             return None
-        return target if route.rewrite is None else route.rewrite(head, exchange.admission.function_values())
+        return head.target if route.rewrite is None else route.rewrite(head, exchange.admission.function_values())
     except ProtocolError:
         return None

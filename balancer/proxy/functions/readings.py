@@ -2,7 +2,7 @@
 
 from balancer.errors import BAD_REQUEST, ProtocolError
 from balancer.protocols.http1.message import RequestHead
-from balancer.protocols.http1.target import without_parameters
+from balancer.protocols.http1.target import normalise_path, without_parameters
 from balancer.routing.readings import Reader, readings, refuse_hidden_dot_segment
 
 READINGS_MAX = 4  # each costs a call; an honest path with both %2F and %40 has three
@@ -22,7 +22,10 @@ def _other_paths(head: RequestHead) -> list[bytes]:
     if not received:
         return []
     refuse_hidden_dot_segment(head.path_with_parameters, "the route's function")
-    paths = {without_parameters(each.path) for each in readings(received, Reader.FUNCTION)} - {normal}
+    paths = {without_parameters(each.path) for each in readings(received, Reader.FUNCTION)}
+    if not head.received_target:  # the guard of a script sees that file's path in place of the client's
+        paths.discard(without_parameters(normalise_path(received)))
+    paths.discard(normal)
     if len(paths) > READINGS_MAX:
         raise ProtocolError(BAD_REQUEST, f"backends may read its path in more than {READINGS_MAX} other ways")
     return sorted(paths)

@@ -11,21 +11,23 @@ Invariant: a request passes only if a complete head with a status of 2xx has arr
 """
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from balancer.config import model
 from balancer.config.model.identity_fields import USUAL_FIELDS
-from balancer.errors import AUTH_FAILED, AUTH_REFUSED, AUTH_TIMEOUT, AUTH_UNAVAILABLE, LOOP, Outcome
+from balancer.errors import AUTH_FAILED, AUTH_REFUSED, AUTH_TIMEOUT, AUTH_UNAVAILABLE, LOOP, Outcome, ProtocolError
 from balancer.protocols.http1.field_lines import Names, field_names, without_fields
 from balancer.protocols.http1.forwarding import remaining_lines
 from balancer.protocols.http1.message import PLAIN
+from balancer.protocols.http1.target import normalise_path
 from balancer.proxy.exchange.local_replies import passed_on
+from balancer.proxy.exchange.route_entry import route_for
 from balancer.proxy.upstream.own_request import OwnRequest, OwnResponse
 from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination
 from balancer.proxy.upstream.request import backend_request
 from balancer.routing.edits import RouteEdits, as_private, one_after_the_other
-from balancer.routing.guards import refuse_dot_segments
 from balancer.routing.header_editor import HeaderEditor
+from balancer.routing.readings import Kind, Reader, readings, remove_dot_segments
 from balancer.routing.sign_in import LOCATION, SignInUrl
 
 if TYPE_CHECKING:
@@ -132,6 +134,13 @@ class _Service:
         return passed_on(exchange, outcome, status, lines, answer.body)
 
 
+class _Admission(NamedTuple):
+    """The field lines that the services give to the request, and to its response."""
+
+    copied: bytes
+    cookies: bytes
+
+
 class ForwardAuthGate:
     """Asks the services of one route. With `strict`, other readings of a path count too."""
 
@@ -161,12 +170,11 @@ class ForwardAuthGate:
         if head.rare is not PLAIN and exchange.downstream.forwarder.loops(head):
             return exchange.refusal(LOOP)
         path = b"/" if head.target == b"*" else head.path_with_parameters
-        paths = [path]
-        if self._strict and (received := head.unusual_path):
-            refuse_dot_segments(received)
-            if received.startswith(b"//"):  # `new URL` of Node reads //public/admin as /admin
-                paths.insert(0, b"/" + path[1:].partition(b"/")[2])
-        return self._verdict(exchange, [_description(exchange.values(), each) for each in paths])
+        if self._strict and head.unusual_path:
+            remove_dot_segments(head)
+            if head.unusual_path:
+                return self._verdict_on_readings(exchange, path)
+        return self._verdict(exchange, path)
 
     def skip(self, exchange: "Exchange") -> None:
         """Called when the client needs no login. Remove the fields that only the services may set, because a client
@@ -175,30 +183,58 @@ class ForwardAuthGate:
         if self._replaced is not None:
             exchange.change_fields(partial(self._extend, b"", b""))
 
-    async def _verdict(self, exchange: "Exchange", readings: list[bytes]) -> "LocalReply | None":
-        """Return None if the client's request may pass, and otherwise the response for the client.
+    async def _verdict_on_readings(self, exchange: "Exchange", path: bytes) -> "LocalReply | None":
+        head = exchange.head
+        received = head.unusual_path
+        forms = readings(received, Reader.LOGIN_SERVICE)
+        as_url = [each.path for each in forms if each.kind is Kind.URL]
+        others = {each.path for each in forms if each.kind is not Kind.URL}
+        if head.received_target:  # another reading may have chosen the route
+            others.add(head.path)
+        else:
+            others = {each for each in others - {normalise_path(received)} if _has_other_route(exchange, each)}
+        cookies = b""
+        if as_url:
+            answer = await self._ask(exchange, max(as_url, key=len))  # the longest has the client's escapes
+            if isinstance(answer, _Admission):
+                cookies = answer.cookies
+            else:
+                head.send_as(normalise_path(received))
+        for other in sorted(others - {path}):
+            answer = await self._ask(exchange, other, cookies)
+            if not isinstance(answer, _Admission):
+                return answer
+            cookies = answer.cookies
+        return await self._verdict(exchange, path, cookies)
 
-        `readings` has a description for each reading of the path. The last one decides the user and the copied fields.
-        """
-        copied = cookies = b""
-        for described in readings:
-            copied = b""
-            for position, service in enumerate(self._services):
-                answer = await service.ask(exchange, described, self._services[:position], copied)
-                if isinstance(answer, Outcome):
-                    return exchange.refusal(_BY_STATUS.get(answer.status, AUTH_FAILED))
-                head = answer.head
-                lines = remaining_lines(head.raw, head.line_end, head.cuts)
-                fields = _by_name(lines)
-                new_cookies = b"".join([b"\r\nSet-Cookie: " + value for value in fields.get(b"set-cookie", ())])
-                if not 200 <= head.status < 300:
-                    return service.refuse(exchange, answer, lines, new_cookies, cookies)
-                if position == self._user_position:
-                    exchange.log_in(next(iter(fields.get(service.user_field, ())), b""))
-                copied, cookies = service.copy(fields, copied), cookies + new_cookies
-        if self._replaced is not None or cookies:
-            exchange.change_fields(partial(self._extend, copied, cookies))
+    async def _verdict(self, exchange: "Exchange", path: bytes, cookies: bytes = b"") -> "LocalReply | None":
+        """Return None if the client's request may pass, and otherwise the response for the client."""
+        answer = await self._ask(exchange, path, cookies)
+        if not isinstance(answer, _Admission):
+            return answer
+        if self._replaced is not None or answer.cookies:
+            exchange.change_fields(partial(self._extend, answer.copied, answer.cookies))
         return None
+
+    async def _ask(self, exchange: "Exchange", path: bytes, cookies: bytes = b"") -> "LocalReply | _Admission":
+        """Ask each service about `path`. `cookies` has the lines that earlier answers have set."""
+        described = _description(exchange.values(), path)
+        copied = b""
+        for position, service in enumerate(self._services):
+            answer = await service.ask(exchange, described, self._services[:position], copied)
+            if isinstance(answer, Outcome):
+                return exchange.refusal(_BY_STATUS.get(answer.status, AUTH_FAILED))
+            head = answer.head
+            lines = remaining_lines(head.raw, head.line_end, head.cuts)
+            fields = _by_name(lines)
+            new_cookies = b"".join([b"\r\nSet-Cookie: " + value for value in fields.get(b"set-cookie", ())])
+            if not 200 <= head.status < 300:
+                return service.refuse(exchange, answer, lines, new_cookies, cookies)
+            if position == self._user_position:
+                exchange.log_in(next(iter(fields.get(service.user_field, ())), b""))
+            copied = service.copy(fields, copied)
+            cookies += new_cookies
+        return _Admission(copied, cookies)
 
     def _extend(self, copied: bytes, cookies: bytes, edits: RouteEdits) -> RouteEdits:
         """Extend `edits`: add the `copied` fields to the request, and add `cookies` to the response. The route's own
@@ -220,6 +256,14 @@ class ForwardAuthGate:
             one_after_the_other(edits.edit_response, last),
             one_after_the_other(edits.edit_error, last),
         )
+
+
+def _has_other_route(exchange: "Exchange", path: bytes) -> bool:
+    try:
+        route = route_for(exchange, exchange.head.with_path(path))
+    except ProtocolError:
+        return True
+    return route is None or exchange.route is None or route.name != exchange.route.name
 
 
 def _lines_named(names: list[str]) -> Names:

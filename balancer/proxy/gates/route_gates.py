@@ -53,7 +53,7 @@ def gate_order(listener: model.Listener, route: model.Route) -> list[GateSetting
     ]
 
 
-def guards_of(listener: model.Listener, route: model.Route) -> Guards:
+def guards_of(listener: model.Listener, route: model.Route, *, has_scripts: bool = False) -> Guards:
     """Return what a route demands of its clients, in a form that can be compared with that of other routes."""
     part = part_with_networks(listener, route)
     networks = (part.allow, part.deny) if part.allow or part.deny else None
@@ -68,8 +68,12 @@ def guards_of(listener: model.Listener, route: model.Route) -> Guards:
     by_client = answers and depends_on_client(route.match, listener.maps)
     refuses = _refuses(route, by_client)
     return Guards(
+        name=route.name,
         match=route.match,
+        action=route.action,
+        rewrite=route.rewrite,
         checks=tuple(checks),
+        has_files=has_scripts or isinstance(route.action, model.FilesAction),
         is_personal=bool(logins) or route.python is not None,
         answers=answers,
         refuses=refuses,

@@ -34,7 +34,7 @@ class OwnPath:
         self._hosts: dict[CodeFlow, RoutingTable[int]] = {}
 
     def add(self, flow: CodeFlow, hosts: Sequence[str], position: int) -> None:
-        self._hosts.setdefault(flow, RoutingTable(strict=False)).add(Match(hosts=tuple(hosts)), position)
+        self._hosts.setdefault(flow, RoutingTable()).add(Match(hosts=tuple(hosts)), position)
 
     def flows_for(self, head: RequestHead) -> list[CodeFlow]:
         last = self._whole_hosts.find(head, "")
@@ -54,7 +54,7 @@ class Start(OwnPath):
 
     def admit(self, flow: CodeFlow, hosts: Sequence[str], clients: AccessList | None) -> None:
         """None means all clients."""
-        table = self._admitted.setdefault(flow, {}).setdefault(clients, RoutingTable(strict=False))
+        table = self._admitted.setdefault(flow, {}).setdefault(clients, RoutingTable())
         table.add(Match(hosts=tuple(hosts)), True)
 
     def _admits(self, flow: CodeFlow, exchange: "Exchange") -> bool:

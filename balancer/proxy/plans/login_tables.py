@@ -102,7 +102,7 @@ def with_logins(
         table = ClaimTable(table, token_gate, plan(_NO_ROUTE), plan(_NO_ROUTE), exempt=exempt, by_session=by_session)
         routes = [*routes, _NO_ROUTE]
     plans: dict[bytes, tuple[OwnPath, RoutePlan]] = {}
-    whole_hosts: RoutingTable[int] = RoutingTable(strict=False)
+    whole_hosts: RoutingTable[int] = RoutingTable()
     for position, route in enumerate(routes):
         if route.match.takes_whole_hosts:
             whole_hosts.add(route.match, position)
@@ -148,7 +148,7 @@ def _own_path_limits(listener: model.Listener, routes: Sequence[model.Route]) ->
             own = _anonymous_limits(listener, route)
             shared[route.match.hosts] = [limit for limit in shared.get(route.match.hosts, own) if limit in own]
     shared.setdefault((), _anonymous_limits(listener, _NO_ROUTE))
-    by_host = RoutingTable([(model.Match(hosts=hosts), limits) for hosts, limits in shared.items()], strict=False)
+    by_host = RoutingTable([(model.Match(hosts=hosts), limits) for hosts, limits in shared.items()])
     return tuple(_SiteLimit(limit, by_host) for limit in dict.fromkeys(chain(*shared.values())))
 
 

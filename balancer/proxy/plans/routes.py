@@ -108,7 +108,7 @@ class RoutePlanner:
         )
         plan.gates = (*preparations_of(route, pools), *gates)
         plan.timeout, plan.max_body = route.timeout, route.max_body
-        plan.guards = guards_of(listener, route)
+        plan.guards = guards_of(listener, route, has_scripts=any(pool.is_fastcgi for pool in pools))
         plan.carries_calls = any(pool.is_http2 for pool in pools)
         plan.translates = route.rewrite_responses != "off"
         plan.chosen_log = ChosenLog.of(listener, route, groups.names)

@@ -434,7 +434,7 @@ class SnapshotBuilder:
         """Return the routes for TLS connections that are not decrypted, or None."""
         part = for_tcp(listener)
         sources = GateSources(self._files, self._pools)
-        table: RoutingTable[RoutePlan] = RoutingTable(strict=False)
+        table: RoutingTable[RoutePlan] = RoutingTable()
         for route in routes:
             gates = gates_of(part, route, sources)
             table.add(route.match, self._planner(part).plan(route, gates=gates))
@@ -471,7 +471,7 @@ class SnapshotBuilder:
 
 def _empty_table(listener: model.Listener) -> RoutingTable[RoutePlan]:
     strict = listener.ambiguous_path == "reject" and listener.is_http
-    return RoutingTable(strict=strict, guards_of=attrgetter("guards"))
+    return RoutingTable(guards_of=attrgetter("guards") if strict else None)
 
 
 def with_http2(tls: model.ListenerTls, wanted: bool) -> model.ListenerTls:

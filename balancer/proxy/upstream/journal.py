@@ -42,6 +42,7 @@ class Journal:
         "left_pool",
         "login",
         "queued",
+        "refusal",
         "trace",
         "waits",
     )
@@ -52,6 +53,7 @@ class Journal:
         self.left_pool = ""
         self.login = ""  # why `jwt` or `oidc` refused the request
         self.function_error = ""
+        self.refusal = ""
         self.queued = 0.0  # seconds in the queues of pools
         self.concurrency_limit = 0  # the adaptive limit that has held the request back, or 0
         self._started = started
@@ -77,6 +79,9 @@ class Journal:
 
     def note_function_error(self, text: str) -> None:
         self.function_error = text
+
+    def note_refusal(self, detail: str) -> None:
+        self.refusal = detail[:TEXT_MAX]
 
     def begin_wait(self, kind: str, now: float) -> None:
         """Record the start of a wait. It lasts until `end_wait`, the next wait or the next attempt."""

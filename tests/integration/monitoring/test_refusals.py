@@ -15,6 +15,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
             "listeners": {"plain": {"bind": "127.0.0.1:0", "limits": {"max_body": "10B", "uri_bytes": "64B"}}},
             "routes": [
                 {"name": "admin", "match": {"path_prefix": "/admin"}, "respond": {"status": 403}},
+                {"name": "files", "match": {"path_prefix": "/x"}, "files": str(tmp_path_factory.mktemp("files"))},
                 {"name": "all", "respond": {"body": "hello"}},
             ],
         },
@@ -35,7 +36,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         (b"GET /c HTTP/1.1\r\nHost: x\nA: b\r\n", "GET", "/c", "bad_request", "bare LF"),
         (request("/d", "Content-Length: 11", method="PUT"), "PUT", "/d", "body_too_large", "max_body"),
         (request("/e", "Transfer-Encoding: chunked", method="PUT") + b"x\r\n", "PUT", "/e", "bad_body", "chunk"),
-        (request("/admin%2Fx"), "GET", "/admin%2Fx", "bad_request", "another route"),
+        (request("/x/..%2Fadmin"), "GET", "/x/..%2Fadmin", "bad_request", "in another reading"),
         (request("/" + "f" * 100), "GET", "/" + "f" * 100, "uri_too_long", "uri_bytes"),
         (b"\x16\x03\x01 hello\r\n\r\n", "-", "-", "bad_request", "method"),
     ],

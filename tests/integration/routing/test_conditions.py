@@ -147,4 +147,4 @@ def test_a_listener_accepts_extra_methods(scene: Scene, origin: Origin) -> None:
 
 
 def test_an_ambiguous_path_cannot_bypass_a_condition_that_excludes_a_path(scene: Scene) -> None:
-    assert ask(scene, "/x%2F..%2Fold").status == 400
+    assert ask(scene, "/app/..%2Fold").status == 400

@@ -194,6 +194,7 @@ def test_no_spelling_of_a_path_passes_its_guard(site: Site) -> None:
         assert site.ask(host, "/public/%40a%2Fb") == "public"
         for page in () if kind in CLOSED_TO_ALICE else PAGES:
             assert site.ask(host, _usual(page), ALICE) == "SECRET", (host, page)
+            assert site.ask(host, quote(page), ALICE) == "SECRET", (host, page)
 
 
 def test_no_other_way_to_a_file_passes_its_guard(site: Site) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from balancer.protocols.http1.target import normalise_path, other_readings, split_query, without_parameters
+from balancer.protocols.http1.target import normalise_path, split_query, without_parameters
 
 
 class FakeRequest:
@@ -38,16 +38,6 @@ class FakeRequest:
     def unusual_path(self) -> bytes:
         """Each path counts as unusual, once it was asked for."""
         return split_query(self._target)[0] if "path" in self.touched else b""
-
-    @property
-    def other_readings(self) -> "list[FakeRequest]":
-        """The same with other paths, once the path was asked for."""
-        if "path" not in self.touched:
-            return []
-        return [
-            FakeRequest(path, method=self.method, host=self.host, fields=self._fields)
-            for path in other_readings(split_query(self._target)[0])
-        ]
 
     @property
     def query(self) -> bytes:

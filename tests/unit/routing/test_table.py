@@ -5,6 +5,7 @@ import pytest
 from balancer.config.model import Match
 from balancer.errors import ProtocolError
 from balancer.routing import table as table_module
+from balancer.routing.guards import Guards
 from balancer.routing.table import RoutingTable
 from tests.support.samples.requests import FakeRequest
 
@@ -12,6 +13,12 @@ from tests.support.samples.requests import FakeRequest
 def find(routes: list[Match], host: bytes = b"", target: bytes = b"/", method: bytes = b"GET") -> int | None:
     table = RoutingTable((match, index) for index, match in enumerate(routes))
     return table.find(FakeRequest(target, host=host, method=method), "")
+
+
+def guarded(routes: list[tuple[Match, str]]) -> RoutingTable[str]:
+    """Each route has a guard that the others lack."""
+    guards = {name: Guards(name=name, match=match, checks=(name,)) for match, name in routes}
+    return RoutingTable(routes, guards_of=guards.__getitem__)
 
 
 def test_the_first_matching_route_in_the_order_of_the_file_wins() -> None:
@@ -90,15 +97,15 @@ def test_the_path_is_not_read_if_the_host_alone_decides() -> None:
 )
 def test_a_path_is_refused_if_a_backend_could_read_it_as_a_path_of_another_route(target: bytes) -> None:
     routes = [(Match(path_prefix="/admin"), "denied"), (Match(), "all")]
-    with pytest.raises(ProtocolError, match=r"^read as '/[^']*' its path has another route$"):
-        RoutingTable(routes).find(FakeRequest(target), "")
-    assert RoutingTable(routes, strict=False).find(FakeRequest(target), "") == "all"
+    with pytest.raises(ProtocolError, match="its path has route all, and route denied"):
+        guarded(routes).find(FakeRequest(target), "")
+    assert RoutingTable(routes).find(FakeRequest(target), "") == "all"
 
 
 @pytest.mark.parametrize("strict", [True, False])
 def test_parameters_in_a_path_do_not_change_its_route(strict: bool) -> None:
     routes = [(Match(path_prefix="/admin"), "denied"), (Match(path="/login"), "login"), (Match(), "all")]
-    table = RoutingTable(routes, strict=strict)
+    table = guarded(routes) if strict else RoutingTable(routes)
     assert table.find(FakeRequest(b"/login;jsessionid=1A2B?next=/"), "") == "login"
     assert table.find(FakeRequest(b"/admin;a=b"), "") == "denied"
     assert table.find(FakeRequest(b"/admin;a=b/users;c"), "") == "denied"
@@ -106,20 +113,20 @@ def test_parameters_in_a_path_do_not_change_its_route(strict: bool) -> None:
 
 def test_a_condition_for_path_parameters_does_not_bypass_other_routes() -> None:
     routes = [(Match(path="/map;v=1"), "old"), (Match(path_prefix="/map"), "map"), (Match(), "all")]
-    assert RoutingTable(routes, strict=False).find(FakeRequest(b"/map;v=1"), "") == "old"
+    assert RoutingTable(routes).find(FakeRequest(b"/map;v=1"), "") == "old"
     assert RoutingTable(routes).find(FakeRequest(b"/map;v=2"), "") == "map"
-    with pytest.raises(ProtocolError, match="another route"):
-        RoutingTable(routes).find(FakeRequest(b"/map;v=1"), "")
+    with pytest.raises(ProtocolError, match="route old, and route map"):
+        guarded(routes).find(FakeRequest(b"/map;v=1"), "")
 
 
 def test_an_ambiguous_path_is_accepted_if_all_readings_have_the_same_route() -> None:
-    table = RoutingTable([(Match(path_prefix="/projects"), "projects"), (Match(), "all")])
+    table = guarded([(Match(path_prefix="/projects"), "projects"), (Match(), "all")])
     assert table.find(FakeRequest(b"/projects/group%2Fname;v=1"), "") == "projects"
     assert table.find(FakeRequest(b"/map/@52.5,13.4;z=3"), "") == "all"
 
 
 def test_a_path_with_too_many_readings_is_refused() -> None:
-    table = RoutingTable([(Match(path_prefix="/admin"), "denied"), (Match(), "all")])
+    table = guarded([(Match(path_prefix="/admin"), "denied"), (Match(), "all")])
     assert table.find(FakeRequest(b"/a;b" * 256), "") == "all"
     with pytest.raises(ProtocolError, match="256 slashes"):
         table.find(FakeRequest(b"/a;b" * 257), "")
@@ -217,7 +224,7 @@ def test_the_allow_field_includes_methods_of_alternatives_and_exceptions() -> No
 
 
 def test_a_path_that_a_backend_may_read_as_an_excluded_path_is_refused() -> None:
-    table = RoutingTable([(Match(none=(Match(path_prefix="/admin"),)), "open")])
+    table = guarded([(Match(none=(Match(path_prefix="/admin"),)), "open")])
     assert table.find(FakeRequest(b"/x"), "") == "open"
     for target in (b"/admin%2Fx", b"/x/..;/admin"):
         with pytest.raises(ProtocolError):

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 import yaml
 from click.testing import CliRunner, Result
+from msgspec.structs import replace
 
 from balancer.cli.explain import command
 from balancer.cli.explanation_lines import WIDTH, lines_of
@@ -122,12 +123,16 @@ def test_only_the_nearest_misses_are_listed_if_there_are_many_routes() -> None:
     assert (found.route, len(found.passed_over), found.passed_over_total) == ("r300", MISSES_MAX + MATCHES_MAX, 349)
 
 
-def test_an_ambiguous_path_is_refused_even_if_its_routes_are_far_apart_in_the_file() -> None:
+def test_an_ambiguous_path_has_its_guards_even_if_its_routes_are_far_apart_in_the_file() -> None:
     others = [model.Match(path=f"/other{number}") for number in range(3 * SLICE)]
-    found = explained(many_routes(model.Match(path_prefix="/admin"), *others, model.Match()), f"{URL}/admin%2Fx")
-    assert found.action is not None
-    assert (found.route, found.action.status) == (None, 400)
-    assert "`ambiguous_path`" in found.action.text
+    config = many_routes(model.Match(path_prefix="/admin"), *others, model.Match())
+    routes = [replace(route, action=model.FilesAction(root=f"/{route.name}")) for route in config.routes]
+    config = replace(config, routes=tuple(routes))
+    assert explained(config, f"{URL}/admin%2Fx").route == "r0"
+    conflict = explained(config, f"{URL}/x/..%2Fadmin")
+    assert conflict.action is not None
+    assert (conflict.route, conflict.action.status) == (None, 400)
+    assert f"route {routes[-1].name}, and route r0" in conflict.action.text
 
 
 # Listeners.

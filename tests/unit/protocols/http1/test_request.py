@@ -261,12 +261,12 @@ def test_the_path_is_available_with_and_without_its_parameters() -> None:
 
 def test_alternative_readings_of_a_request_differ_only_in_the_path() -> None:
     head = parse(HOST, b"GET /admin%2Fx?q=1 HTTP/1.1")
-    assert head.other_readings == (), "no route has asked for the path"
+    assert head.unusual_path == b"", "no route has asked for the path"
     assert head.path == b"/admin%2Fx"
-    (other,) = head.other_readings
+    other = head.with_path(b"/admin/x")
     assert (other.path, other.query, other.method, other.host) == (b"/admin/x", b"q=1", b"GET", b"a.example")
     plain = parse(HOST, b"GET /admin/x HTTP/1.1")
-    assert (plain.path, plain.other_readings) == (b"/admin/x", ())
+    assert (plain.path, plain.unusual_path) == (b"/admin/x", b"")
 
 
 @pytest.mark.parametrize("target", [b"/a%00b", b"/a%zz", b"/a%4", b"/a\\b", b"http://a.example/a%00"])
