@@ -222,7 +222,12 @@ class Demo:
             click.echo(f"It asks for this token: {self._admin.token}")
 
     def _print_state(self, backend: Backend) -> None:
-        for pool in json.loads(self._admin.ask("/api/v1/pools").body)["pools"]:
+        try:
+            answer = self._admin.ask("/api/v1/pools")
+        except (NoDaemonError, RefusedError) as error:  # as during `balancer stop`; the daemon's exit status decides
+            click.echo(f"`balancer status` fails: {error}")
+            return
+        for pool in json.loads(answer.body)["pools"]:
             for shown in pool["backends"]:
                 if shown["name"] == backend.name:
                     click.echo(f"`balancer status` shows: {backend.name}: {shown['state']}: {shown['evidence']}")
@@ -303,5 +308,3 @@ def command(port: int | None, admin_port: int | None, host: str) -> None:
                 demo.play_round(with_table=False)
         except KeyboardInterrupt:
             click.echo("ending")
-        except (NoDaemonError, RefusedError) as error:
-            raise ChildError(str(error)) from None

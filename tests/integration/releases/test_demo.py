@@ -145,6 +145,8 @@ def test_the_printed_commands_work() -> None:
         assert result.returncode == 0, result.stderr
         assert "red" in result.stdout
         assert find_admin({}, os.geteuid(), [demo.folder.name]) == f"http://{demo.admin}", "--admin is optional"
+        subprocess.run([sys.executable, "-m", "balancer", "stop", "--admin", demo.admin], check=True, timeout=60)
+        assert demo.process.wait(END_SECONDS) == 0
 
 
 @pytest.mark.ci
