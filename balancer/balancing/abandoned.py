@@ -1,8 +1,8 @@
 """Counts abandoned requests as load, for `least_connections`. No I/O.
 
 A request leaves a hung backend when its client gives up, so that backend would look idle and get the next one. So the
-request goes on counting if the backend has answered nothing since it began. It counts for twice the time that it has
-waited, and each further one doubles that time.
+request goes on counting if the backend has answered nothing since it began. It counts for a multiple of the time that
+it has waited, and each further one doubles that time.
 
 Invariant: the count ends when this worker hears the backend, and otherwise after HOLD_MAX at the latest.
 """
@@ -12,8 +12,9 @@ from dataclasses import dataclass
 
 from balancer.balancing.backend import BackendState
 
-WAITED_MAX = 3.0  # seconds; a longer wait is no better evidence, because the request may have been a long poll
-HOLD_MAX = 60.0  # seconds, as between the trials of a silent backend
+HOLD_RATIO = 4  # to the wait, so a request that is cancelled at once hardly counts
+FIRST_HOLD_MAX = 10.0  # seconds, as a first ejection; a longer wait may have been a long poll
+HOLD_MAX = 30.0  # seconds for which a quiet site may leave a recovered backend unused
 
 
 @dataclass(slots=True)
@@ -52,7 +53,8 @@ class AbandonedRequests:
             hang = self._hangs[backend] = _Hang(backend.heard)
         hang.requests += 1
         if now >= hang.until:  # requests that end together, as when a tab closes, double the time only once
-            hang.hold = min(2 * max(hang.hold, min(waited, WAITED_MAX)), HOLD_MAX)
+            first_hold = min(HOLD_RATIO * waited, FIRST_HOLD_MAX)
+            hang.hold = min(max(2 * hang.hold, first_hold), HOLD_MAX)
             hang.until = now + hang.hold
         self._row[backend.slot] = hang.requests
         self._counting.add(backend)

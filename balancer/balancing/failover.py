@@ -62,6 +62,7 @@ class GiveUp(Enum):
     OVERLOADED = "not repeated: the request timed out, and the other backends were overloaded"
     DROPPED = "not repeated: several backends dropped this request, and may have crashed because of it"
     SESSION = "not repeated: no other backend knows the client's sticky session"
+    PINNED = "not repeated: all backends were down just now, so the sticky session awaits the return of its own"
     ATTEMPTS = "not repeated: the request has had all attempts that `retry.attempts` allows"
     BUDGET = "not repeated: the retry budget of the pool was used up"
     NO_BACKEND = "not repeated: no other backend could take the request"
@@ -443,7 +444,8 @@ class Failover:
             return GiveUp.UNSAFE
         if not kept:
             return GiveUp.NOT_KEPT
-        if (not unsent or backend in self._dropped_by) and self._stays_at_home():
+        stays = self._stays_at_home()
+        if stays and not unsent and not self._may_have_met_restart(outcome, now):
             return GiveUp.SESSION
         if timed_out and self._state.overloaded:  # the backend may still work on it, and no other has room for that
             return GiveUp.OVERLOADED
@@ -454,18 +456,19 @@ class Failover:
             self._gone |= {backend}
             if self._may_crash_backends():
                 return GiveUp.DROPPED
-        if unsent and backend not in self._dropped_by:  # otherwise the backend had the request before the resend
+        never_arrived = unsent and backend not in self._dropped_by  # also before a resend
+        if never_arrived or stays:
             self._unsent += 1
         elif backend is not None and rule.again == 1:
             self._unanswered_by |= {backend}
         if outcome is CONNECT_FAILED:
             self._refused_since = self._refused_since if self._refusals else now
             self._refusals += 1
-        home = self._failed_home() if unsent else None
+        home = self._failed_home() if unsent or stays else None
         if home is not None and self._may_wait_out(home.outage, now):
             return GiveUp.SESSION  # unless `join_outage` lets it wait
         if home is not None and home.pins_sessions:
-            return Next.FALL_BACK
+            return GiveUp.PINNED if self._fallback is None else Next.FALL_BACK
         why = "nothing was sent to the backend" if unsent else "`retry.when` of the pool lists this failure"
         return self._next(rule, outcome.reason, why, now)
 
@@ -608,6 +611,8 @@ class Failover:
     def answered(self) -> None:
         """The last attempt has brought a response that is no failure."""
         self._state.outage.end()
+        if self._last is not None:
+            self._last.outage.end()
         budget = self._pool.budget
         if budget is not None and self._permit is not None:
             budget.succeeded(self._permit)
@@ -652,6 +657,11 @@ class Failover:
         if sticky is None or self._failed_home() is None:
             return False
         return sticky.header is not None or not sticky.retries_elsewhere
+
+    def _may_have_met_restart(self, outcome: Outcome, now: float) -> bool:
+        """A restart also resets the requests in flight. So after its first reset, a request waits as if unsent."""
+        is_first_reset = outcome is UPSTREAM_RESET and not self._waited and not self._is_resend
+        return is_first_reset and self._pool.restart_wait > 0 and self._can_afford(outcome.reason, now)
 
     def _awaited_absent_home(self) -> BackendState | None:
         """Return the session's backend if it has just left the pool, and the request may still wait for its return."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from balancer.balancing.abandoned import HOLD_MAX, WAITED_MAX
+from balancer.balancing.abandoned import FIRST_HOLD_MAX, HOLD_MAX
 from tests.support.daemons.scripted import request
 from tests.support.virtual.backends import SILENT
 from tests.support.virtual.site import Site
@@ -23,13 +23,13 @@ def test_a_hung_backend_does_not_look_idle_when_its_clients_leave(virtual, size,
     for _ in range(200):
         ask_and_leave(virtual, "/", patience=3)
         virtual.advance(0.1)
-    assert len(hung.requests) <= 3
+    assert len(hung.requests) <= 2
     site.repair(hung)
     virtual.advance(HOLD_MAX)
     assert site.answers(2 * size, worker=0)["a"] == 2
 
 
-@pytest.mark.parametrize(("accept", "pause"), [("text/event-stream", 0), ("*/*", 2 * WAITED_MAX)])
+@pytest.mark.parametrize(("accept", "pause"), [("text/event-stream", 0), ("*/*", FIRST_HOLD_MAX)])
 def test_a_cancelled_long_poll_does_not_starve_its_backend(virtual, accept, pause):
     site = Site(virtual, 3, STRATEGY)
     site.answer_with(SILENT, "/poll")
@@ -46,5 +46,5 @@ def test_an_abandoned_request_takes_no_place_and_stops_counting_with_the_next_an
     [avoided] = set("ab") - set(site.answers(4))
     ask_and_leave(virtual, "/poll", patience=0.1)
     assert site.ask() == avoided
-    virtual.advance(0.5)
+    virtual.advance(0.6)
     assert site.answers(4) == dict.fromkeys("ab", 2)

@@ -119,6 +119,7 @@ def test_a_user_gets_the_error_of_the_own_backend_and_stays_logged_in(virtual, s
     shop = Shop(virtual, sticky=sticky)
     shop.first.fail(failure)
     assert shop.own[0].ask("/quote").status == status
+    assert shop.first.backend.targets.count("/quote") == (2 if failure is RESET else 1)
     shop.first.recover()
     shop.browse(2)
     shop.assert_nobody_moved()
@@ -152,6 +153,20 @@ def test_a_short_restart_costs_neither_a_login_nor_a_request(virtual, sticky, ch
     shop.browse(4)
     shop.assert_nobody_moved()
     assert shop.errors() == 0
+
+
+@pytest.mark.parametrize("running", [0.1, 2])
+@pytest.mark.parametrize(("method", "status"), [("GET", 200), ("POST", 502)])
+def test_a_request_in_flight_survives_a_restart_if_it_is_safe_to_repeat(virtual, running, method, status):
+    shop = Shop(virtual)
+    shop.first.fail(SILENT)
+    shop.own[0].begin("/", method=method)
+    virtual.advance(running)
+    shop.first.backend.crash()
+    virtual.advance(1.5)
+    shop.first.recover()
+    assert shop.own[0].finish().status == status
+    shop.assert_nobody_moved()
 
 
 def test_a_longer_wait_covers_a_longer_restart(virtual):
