@@ -16,7 +16,7 @@ from unittest.mock import patch
 import click
 import structlog
 
-from balancer.client import acquire, grant, http
+from balancer.client import contender, http, shutdown
 from balancer.cluster.api.json import json, long_answers, methods, streams
 from balancer.cluster.engine.log_entry import EntryKind, Membership
 from balancer.cluster.engine.ready import Ready
@@ -64,8 +64,8 @@ def connected(world: "World") -> Iterator[None]:
         (bootstrap, "Random", random),
         (peers, "Random", random),
         (os, "urandom", random().randbytes),
-        (acquire, "own_identity", lambda _: b'{"host":"client","pid":1}'),  # its length moves the ends of batches
-        (grant, "_unreleased", {}),  # the exit of this process must not release simulated locks
+        (contender, "own_identity", lambda _: b'{"host":"client","pid":1}'),  # its length moves the ends of batches
+        (shutdown, "_unreleased", {}),  # the exit of this process must not release simulated locks
         (backups, "wall", world.timeline.time),
         (writer, "threading", SimpleNamespace(**vars(threading) | {"Thread": Thread})),
         (writer, "queue", SimpleNamespace(SimpleQueue=Queue, Empty=queue.Empty)),
