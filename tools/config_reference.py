@@ -8,7 +8,7 @@ from typing import Any, get_args
 from pydantic.fields import FieldInfo
 from pydantic_core import PydanticUndefined
 
-from balancer.config.reading.key_aliases import ALIASES
+from balancer.config.reading.key_aliases import ALIASES, NESTED, WRAPPERS
 from balancer.config.schema.base import DERIVED, Base, OrOff, element
 from balancer.config.schema.fields import Kind
 from balancer.config.schema.file import File
@@ -69,17 +69,26 @@ spellings of one key in one section are an error. Names that you choose, such as
 |---|---|---|
 | each section | `healthCheck`, `health-check`, `healthcheck` | `health_check`, and likewise for each key |
 | sections by name, such as `pools` | a list: `[{name: app, ...}]` | `{app: {...}}` |
-| `listeners` | a listener without a name | one that is named by its address |
+| the file | `version` with a number | nothing |
+| `listeners` | a listener without a name, or only its address | one that is named by its address |
 | `listeners.NAME` | `port: 8080`, `bind: 8080`, `bind: ":8080"` | `bind: 0.0.0.0:8080` |
+| `listeners.NAME` | `bind: localhost:8080` | `bind: 127.0.0.1:8080` |
 | a listener or a backend | `port` beside `host`, `hostname`, `ip` or the address | one address |
 | `listeners.NAME` | `protocol`, `mode` or `type`: `http`, or `https` beside `tls` | nothing |
 | `listeners.NAME` | the same keys with `tcp` or `udp`, beside `pool: db` | `tcp: db` or `udp: db` |
 | `listeners.NAME.routes` | whole routes, if the file has no `routes` | routes that only this listener serves |
 | `listeners.NAME.tls` | `cert` and `key` | the only entry of `certificates` |
 | `routes[]` | `respond: 204` | `respond: {status: 204}` |
+| `routes[].match` | `prefix`, if it ends in `/` | `path_prefix` |
 | `pools.NAME` | only a list | its `backends` |
 | `pools.NAME` | `protocol: http` | `protocol: http1` |
+| `pools.NAME.sticky` | `client_ip`, `source_ip` | `address` |
+| `pools.NAME.sticky` | `cookie: {name: lb}` | `cookie: lb` |
+| `pools.NAME.timeouts` | `server` | both `first_byte` and `body_idle` |
+| `pools.NAME.backends[]` | `check: true` at each, beside `health_check` | nothing |
 | `pools.NAME.backends[]` | `http://host:port` | `host:port` |
+| `pools.NAME.health_check` | a list with one check | this check |
+| `pools.NAME.health_check` | `httpchk: GET /up`, `inter: 2000` | `method: GET`, `path: /up`, `interval: 2000ms` |
 | `pools.NAME.health_check` | `protocol` with `http`, `tcp` or `grpc` | `type` |
 | `pools.NAME.health_check` | a time of up to 60 without a unit | seconds |
 | `pools.NAME.health_check` | `interval_seconds: 90`, `timeout_ms: 500` | `interval: 90s`, `timeout: 500ms` |
@@ -206,6 +215,10 @@ def _aliases(described_at: dict[type[Base], str]) -> Iterator[str]:
         for name, aliases in keys.items():
             words = ", ".join(f"`{alias}`" for alias in aliases)
             yield f"| {place} | {words} | `{name}` |"
+        for word, (outer, inner) in NESTED.get(model, {}).items():
+            yield f"| {place} | `{word}` | `{outer}.{inner}` |"
+        for word in WRAPPERS.get(model, ()):
+            yield f"| {place} | `{word}: {{...}}` | the keys inside it |"
 
 
 def reference() -> str:

@@ -10,11 +10,12 @@ _DEFAULT = "balancer.yaml"
 def _or_default(context: click.Context, _parameter: click.Parameter, path: str | None) -> str:
     if path is not None:
         return path
-    if not os.path.lexists(_DEFAULT) and not context.resilient_parsing:
-        raise click.UsageError(
-            f"this folder has no {_DEFAULT}; name a file, or begin with: balancer example minimal > {_DEFAULT}"
-        )
-    return _DEFAULT
+    if os.path.lexists(_DEFAULT) or context.resilient_parsing:
+        return _DEFAULT
+    advice = f"name a file, or begin with: balancer example minimal > {_DEFAULT}"
+    if os.path.exists("balancer.yml"):
+        advice = f"rename balancer.yml, or write: balancer {context.info_name} balancer.yml"
+    raise click.UsageError(f"this folder has no {_DEFAULT}; {advice}")
 
 
 config_argument = click.argument("config", required=False, callback=_or_default)

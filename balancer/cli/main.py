@@ -50,6 +50,9 @@ _INSTEAD = {
     "start": "Use `balancer run`, which stays in the foreground. For a service, see `balancer systemd-unit`.",
     "restart": "Use `balancer reload` for a changed file, or `balancer upgrade` to replace all processes. Neither "
     "drops a connection. For a full restart, use `balancer stop` and then `balancer run`.",
+    "init": "Use `balancer example minimal > balancer.yaml`.",
+    "version": "Use `balancer --version`.",
+    "logs": "The daemon logs to its standard output and error. `balancer why` shows the requests that failed.",
     "validate": "Use `balancer check`.",
 }
 

@@ -15,7 +15,7 @@ from balancer.config.checks.validate import check
 from balancer.config.convert import convert
 from balancer.config.hints.file_names import is_file_name
 from balancer.config.hints.look_alikes import in_value
-from balancer.config.hints.nginx_haproxy_hints import key_here, key_in_section
+from balancer.config.hints.nginx_haproxy_hints import LOCAL_CERTIFICATE, key_here, key_in_section
 from balancer.config.reading.files import Reader, nothing_found
 from balancer.config.reading.include import include
 from balancer.config.reading.listener_routes import assign_routes, collect_routes
@@ -174,6 +174,8 @@ def _explained(detail: ErrorDetails, source: Source) -> Problem:
         return source.problem((*path, KEY), _unknown_key(path))
     if kind == "missing":
         return source.problem(path[:-1], _missing(path), missing=str(path[-1]))
+    if value == "internal" and path[0] == "listeners" and path[2:3] == ("tls",):  # as in Caddy
+        return source.problem(path, LOCAL_CERTIFICATE)
     if kind in ("model_type", "dict_type"):
         hint = with_space(str(value)) or _switch(path, str(value)) or _example(path, str(value))
         return source.problem(path, f"{described(value)} is here instead of a mapping of keys; {hint}".rstrip("; "))

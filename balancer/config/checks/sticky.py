@@ -91,7 +91,7 @@ def _hash_by(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:
         yield from values(pool.hash_by, spot, source)
         return
     ours, _ = translated(source.written(spot))
-    write = ours if any(named(ours)) else "a value of the request, such as {path} or {header.X-User}"
+    write = ours if any(named(ours)) else 'a value of the request, such as "{client}" or "{path}", in quotes'
     yield source.problem(
         spot, f"{shown(pool.hash_by)} is the same for all requests, so one backend would get all of them; write {write}"
     )

@@ -290,6 +290,10 @@ _GRPC = "write protocol: http2 in the pool; gRPC needs no other key"
 _NEEDLESS = "not needed"
 _TABLES = (("nginx", NGINX), ("HAProxy", HAPROXY), ("Traefik", TRAEFIK), ("Caddy", CADDY))
 
+LOCAL_CERTIFICATE = (
+    "the balancer issues no certificates; for a test, run `mkcert localhost`, and write "
+    "tls: {cert: localhost.pem, key: localhost-key.pem}"
+)
 _NAMED = {"name": "the key above it is the name"}
 _ACCESS = {
     **dict.fromkeys(
@@ -352,6 +356,7 @@ IN_SECTION = {
             "write http2: on or http2: off; it is on by default with tls",
         ),
         **dict.fromkeys(("sni", "ssl_passthrough"), "write tls.passthrough, or tcp.server_names"),
+        "client_max_body_size": "write such as limits: {max_body: 10MiB}",
         "default_server": "the first route that matches wins, and one without match.hosts takes every name",
         **dict.fromkeys(("hsts", "strict_transport_security"), "write headers.response.set"),
         "websocket": _WEBSOCKET,
@@ -362,9 +367,15 @@ IN_SECTION = {
         "upgrade": "WebSocket works without a key; upgrades lists further protocols",
         **dict.fromkeys(("domain", "domains", "hostname", "hostnames", "host"), "write match.hosts of a route"),
         **dict.fromkeys(
-            ("path", "paths", "prefix"), "write match.path_prefix of a route, or match.path for only this path"
+            ("path", "paths", "prefix"),
+            "write match.path_prefix of a route, such as match: {path_prefix: /api}, for a path and all below it; "
+            "match.path takes no path below it",
         ),
         **dict.fromkeys(("regex", "pattern"), "write match.path_regex of a route"),
+        "rule": "write the conditions as keys, such as match: {hosts: shop.example, path_prefix: /api}",
+        "proxy_pass": "write pool: NAME, without http://; if the URL ends in /, nginx removes the prefix, so add such "
+        "as rewrite: {strip_prefix: /api}",
+        "proxy_set_header": 'write such as headers: {request: {set: {X-Real-IP: "{client}"}}}',
         "method": "write match.methods of a route",
         **dict.fromkeys(("static", "static_files", "serve", "directory", "folder"), "write files: FOLDER"),
         "pools": "a route has one pool; for shares, put all backends into it, each with a weight, and write "
@@ -385,7 +396,7 @@ IN_SECTION = {
         ),
         "rate_limits": f"write {_RATES}",
         **dict.fromkeys(
-            ("affinity", "session_affinity", "sticky_sessions", "persistence", "stick_on"),
+            ("persistence", "stick_on"),
             "write sticky: cookie or address",
         ),
     },
@@ -441,6 +452,7 @@ IN_SECTION = {
         "queue": "write queue_timeout of a pool",
     },
     "backends": {
+        "check": "remove it, because health_check of a pool checks all its backends",
         **dict.fromkeys(("host", "hostname", "ip", "port"), "write address: host:port"),
         **dict.fromkeys(("enabled", "disabled", "state"), "write weight: 0, or run `balancer drain`"),
     },
@@ -451,7 +463,7 @@ IN_SECTION = {
         **dict.fromkeys(("sni", "check_sni", "server_name"), "write tls: {server_name: NAME}"),
         **dict.fromkeys(("codes", "match"), "write expect_status"),
         **dict.fromkeys(("expect", "string", "expect_body"), "write expect_text"),
-        "retries": "write unhealthy_after",
+        "httpchk": "write method and path, such as method: GET, path: /health",
         **dict.fromkeys(("inter", "frequency", "delay"), "write interval"),
     },
     "http2": {
@@ -585,7 +597,12 @@ IN_SECTION = {
 
 def key_in_section(word: str, section: str) -> str:
     """Return the hint for a `word` that has a special meaning in `section`, or "". `section` is the parent key."""
-    return IN_SECTION.get(section, {}).get(word.lower().replace("-", "_"), "")
+    hints = IN_SECTION.get(section, {})
+    return hints.get(word.lower()) or hints.get(snake_case(word), "")
+
+
+def snake_case(word: str) -> str:
+    return re.sub(r"[- ]|(?<=[a-z])(?=[A-Z])", "_", word).lower()
 
 
 def key_here(word: str) -> str:
@@ -608,6 +625,7 @@ def key_here(word: str) -> str:
 _STRATEGIES = {
     **dict.fromkeys(("random two", "random(2)", "p2c"), "write least_connections"),
     **dict.fromkeys(("least_time", "leasttime", "ewma", "peak_ewma"), "write adaptive"),
+    **dict.fromkeys(("first", "failover"), "remove it, and give the other backends backup: true, beside their address"),
     "power_of_two": "write adaptive, or least_connections to ignore response times",
 }
 _PROTOCOLS = {

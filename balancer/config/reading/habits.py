@@ -13,18 +13,21 @@ from msgspec.structs import replace
 from balancer.config.reading.key_aliases import folded, our_key
 from balancer.config.reading.yaml_nodes import Entries, Mapping, Node, Scalar, Sequence
 from balancer.config.schema.base import Base
+from balancer.config.schema.file import File
 from balancer.config.schema.listeners import Certificate, Listener, ListenerTls
+from balancer.config.schema.match import Match
 from balancer.config.schema.pool_tls import PoolTls
-from balancer.config.schema.pools import Backend, Pool
+from balancer.config.schema.pools import Backend, Pool, PoolTimeouts
 from balancer.config.schema.resilience import HealthCheck, Retry
 from balancer.config.schema.routes import Route
-from balancer.config.schema.scalars import NULLS, shown
+from balancer.config.schema.scalars import NULLS, is_off, shown
 from balancer.config.schema.sticky import Sticky
 
 Report = Callable[[Scalar, str], None]
 """Takes a key of the mapping, and what is wrong with it."""
 
 PROTOCOL_KEYS: Final = ("protocol", "mode", "type")
+_TRUE: Final = ("true", "yes", "on")
 _HOST_KEYS: Final = ("host", "hostname", "ip")
 _ONLY_PORT: Final = re.compile(r"(?:\*?:)?([0-9]{1,5})|\*?:(\$\{[^}]+\})")
 _IPV6: Final = re.compile(r"[0-9a-fA-F]*:[0-9a-fA-F]*:[0-9a-fA-F:.]*")
@@ -49,14 +52,16 @@ def _listener_address(entries: Entries, report: Report) -> None:
     _join_address(entries, "bind", report)
     if "bind" in entries:
         key, value = entries["bind"]
-        entries["bind"] = key, _on_all_addresses(value)
+        entries["bind"] = key, _with_ip_address(value)
 
 
-def _on_all_addresses(node: Node) -> Node:
+def _with_ip_address(node: Node) -> Node:
     if isinstance(node, Sequence):
-        return replace(node, items=[_on_all_addresses(item) for item in node.items])
+        return replace(node, items=[_with_ip_address(item) for item in node.items])
     if isinstance(node, Scalar) and (port := _ONLY_PORT.fullmatch(node.text)):
         return replace(node, text=f"0.0.0.0:{port[1] or port[2]}")
+    if isinstance(node, Scalar) and node.text.startswith("localhost:"):
+        return replace(node, text=node.text.replace("localhost", "127.0.0.1", 1))
     return node
 
 
@@ -122,6 +127,71 @@ def _pool_protocol(entries: Entries, _report: Report) -> None:
         _set_text(entries, "protocol", "http1")
 
 
+def _locations(entries: Entries, report: Report) -> None:
+    """Never valid, because their order means something else. They are read for the problems inside them."""
+    if "locations" in entries and "routes" not in entries:
+        entries["routes"] = entries.pop("locations")
+        advice = "write routes, with the longest prefix first: unlike in nginx, the first match wins"
+        report(entries["routes"][0], f"unknown key `locations`; {advice}")
+
+
+def _version(entries: Entries, _report: Report) -> None:
+    if _NUMBER.fullmatch(_text(entries, "version")):
+        del entries["version"]
+
+
+def _prefix(entries: Entries, _report: Report) -> None:
+    """Products agree on `/api/`, but not on whether `/api` matches `/api-docs`."""
+    if _text(entries, "prefix").endswith("/") and "path_prefix" not in entries:
+        entries["path_prefix"] = entries.pop("prefix")
+
+
+def _affinity(entries: Entries, _report: Report) -> None:
+    if folded(_text(entries, "sticky")) in ("clientip", "sourceip"):
+        _set_text(entries, "sticky", "address")
+
+
+def _cookie_name(entries: Entries, _report: Report) -> None:
+    _, cookie = entries.get("cookie", (None, None))
+    if isinstance(cookie, Mapping) and list(cookie.entries) == ["name"]:
+        entries["cookie"] = cookie.entries["name"]
+
+
+def _server_timeout(entries: Entries, _report: Report) -> None:
+    """HAProxy's `timeout server` limits each silence of a backend."""
+    if _text(entries, "server")[-1:].isalpha() and entries.keys().isdisjoint(("first_byte", "body_idle")):
+        entries["first_byte"] = entries["body_idle"] = entries.pop("server")
+
+
+def _checked_backends(entries: Entries, _report: Report) -> None:
+    """`check: true` at all backends only repeats what `health_check` says."""
+    if "backends" not in entries or "health_check" not in entries or is_off(_text(entries, "health_check")):
+        return
+    key, backends = entries["backends"]
+    if not isinstance(backends, Sequence):
+        return
+    items: list[Node] = []
+    for backend in backends.items:
+        if not isinstance(backend, Mapping) or _text(backend.entries, "check").lower() not in _TRUE:
+            return
+        rest = {name: entry for name, entry in backend.entries.items() if name != "check"}
+        items.append(replace(backend, entries=rest))
+    entries["backends"] = key, replace(backends, items=items)
+
+
+def _haproxy_check(entries: Entries, _report: Report) -> None:
+    """Read `httpchk: GET /health`, and `inter`, whose default unit is milliseconds."""
+    request = _text(entries, "httpchk").split()
+    if len(request) == 2 and entries.keys().isdisjoint(("method", "path")):
+        entries["method"] = entries["path"] = entries.pop("httpchk")
+        _set_text(entries, "method", request[0])
+        _set_text(entries, "path", request[1])
+    if "inter" in entries and "interval" not in entries:
+        entries["interval"] = entries.pop("inter")
+        if _NUMBER.fullmatch(number := _text(entries, "interval")):
+            _set_text(entries, "interval", f"{number}ms")
+
+
 def _check_type(entries: Entries, _report: Report) -> None:
     if "type" not in entries and _text(entries, "protocol").lower() in ("http", "tcp", "grpc"):
         entries["type"] = entries.pop("protocol")
@@ -150,7 +220,7 @@ def _check_times(entries: Entries, report: Report) -> None:
 def _enabled(entries: Entries, _report: Report) -> None:
     """These sections are on as soon as they are written."""
     name = _find(entries, "enabled")
-    if _text(entries, name).lower() in ("true", "yes", "on"):
+    if _text(entries, name).lower() in _TRUE:
         del entries[name]
 
 
@@ -171,13 +241,16 @@ def _set_text(entries: Entries, name: str, text: str) -> None:
 
 
 HABITS: Final[dict[type[Base], tuple[Callable[[Entries, Report], None], ...]]] = {
-    Listener: (_listener_address, _listener_protocol),
+    File: (_version,),
+    Listener: (_listener_address, _listener_protocol, _locations),
     ListenerTls: (_enabled, _only_certificate),
     Route: (_only_status,),
-    Pool: (_pool_protocol,),
+    Match: (_prefix,),
+    Pool: (_pool_protocol, _affinity, _checked_backends),
+    PoolTimeouts: (_server_timeout,),
     Backend: (_backend_address,),
-    HealthCheck: (_enabled, _check_type, _check_times),
+    HealthCheck: (_enabled, _haproxy_check, _check_type, _check_times),
     PoolTls: (_enabled,),
-    Sticky: (_enabled,),
+    Sticky: (_enabled, _cookie_name),
     Retry: (_enabled,),
 }

@@ -22,7 +22,7 @@ from balancer.config.schema.sticky import Sticky
 from balancer.config.schema.tokens import Jwt, Oidc
 
 _BIND: Final = ("address", "addr", "listen")
-_POOL: Final = ("backend", "upstream", "service")
+_POOL: Final = ("backend", "upstream", "service", "cluster")
 _STATUS: Final = ("code", "status_code")
 _MATCH: Final[dict[str, tuple[str, ...]]] = {
     "hosts": ("host", "hostname", "domain", "domains"),
@@ -30,9 +30,13 @@ _MATCH: Final[dict[str, tuple[str, ...]]] = {
 }
 
 ALIASES: Final[dict[type[Base], dict[str, tuple[str, ...]]]] = {
-    File: {"listeners": ("frontends",), "pools": ("upstreams",)},
+    File: {"listeners": ("frontends",), "routes": ("rules",), "pools": ("upstreams", "clusters")},
     Admin: {"bind": _BIND},
-    Listener: {"bind": _BIND, "pool": ("default_pool", "default_backend", *_POOL)},
+    Listener: {
+        "bind": _BIND,
+        "pool": ("default_pool", "default_backend", "reverse_proxy", *_POOL),
+        "routes": ("rules",),
+    },
     Certificate: {"cert": ("certificate", "cert_file"), "key": ("private_key", "key_file")},
     Acme: {"hosts": ("domain", "domains"), "email": ("mail",)},
     Http2: {"max_streams": ("max_concurrent_streams",)},
@@ -50,6 +54,7 @@ ALIASES: Final[dict[type[Base], dict[str, tuple[str, ...]]]] = {
         "backends": ("servers", "targets", "members", "nodes", "endpoints", "upstreams", "hosts", "urls"),
         "strategy": ("algorithm", "balance", "balancing", "load_balancing", "lb_policy", "policy", "method"),
         "health_check": ("health", "health_checks"),
+        "sticky": ("session_affinity", "sticky_sessions", "affinity"),
     },
     Sticky: {"cookie": ("cookie_name",)},
     PoolTls: {"server_name": ("sni",), "ca": ("ca_file",), "cert": ("cert_file",), "key": ("key_file",)},
@@ -59,10 +64,29 @@ ALIASES: Final[dict[type[Base], dict[str, tuple[str, ...]]]] = {
         "interval": ("period", "every"),
         "expect_status": ("expected_status", "expected_statuses", "expected_codes", "status", "status_code"),
         "healthy_after": ("rise", "passes", "healthy_threshold", "success_threshold"),
-        "unhealthy_after": ("fall", "fails", "unhealthy_threshold", "failure_threshold"),
+        "unhealthy_after": ("fall", "fails", "retries", "unhealthy_threshold", "failure_threshold"),
     },
     Retry: {"attempts": ("max_attempts", "tries")},
 }
+
+WRAPPERS: Final[dict[type[Base], tuple[str, ...]]] = {
+    Route: ("route",),
+    Pool: ("load_balancer",),
+    HealthCheck: ("http", "http_get", "http_health_check"),
+}
+"""Further levels in other products. Their keys belong directly to our section."""
+
+NESTED: Final[dict[type[Base], dict[str, tuple[str, str]]]] = {
+    Route: {"path_prefix": ("match", "path_prefix")},
+    Pool: {
+        "connect_timeout": ("timeouts", "connect"),
+        "health_check_path": ("health_check", "path"),
+        "health_check_interval": ("health_check", "interval"),
+        "health_uri": ("health_check", "path"),
+        "health_interval": ("health_check", "interval"),
+    },
+}
+"""Keys that are one level deeper here."""
 
 
 def folded(word: str) -> str:

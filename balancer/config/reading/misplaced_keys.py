@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from functools import cache
 
+from balancer.config.hints.nginx_haproxy_hints import snake_case
 from balancer.config.reading.source import Path
 from balancer.config.schema.base import Base, element, model_at
 from balancer.config.schema.file import File
@@ -21,7 +22,7 @@ _PLACES_MAX = 2  # if more places than this are possible for a key, none is sugg
 
 def right_place(path: Path) -> str:
     """Return the right place for the unknown key at `path`, or "" if no place or too many places fit."""
-    key = str(path[-1])
+    key = snake_case(str(path[-1]))
     own = _owner(path[:-1])
     found = _places(own).get(key, ()) or [one for owner in _OWNERS for one in _places(owner).get(key, ())]
     return f"it belongs elsewhere: write {' or '.join(found)}" if 0 < len(found) <= _PLACES_MAX else ""

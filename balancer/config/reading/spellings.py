@@ -7,6 +7,7 @@ Nodes keep their positions. They are copied and not changed, because an alias ma
 """
 
 import re
+from collections.abc import Iterator
 from difflib import get_close_matches
 from functools import cache
 from itertools import pairwise
@@ -16,7 +17,7 @@ from msgspec.structs import replace
 
 from balancer.config.hints.nginx_haproxy_hints import key_in_section
 from balancer.config.reading.habits import HABITS, spelled_twice
-from balancer.config.reading.key_aliases import our_key
+from balancer.config.reading.key_aliases import NESTED, WRAPPERS, folded, our_key
 from balancer.config.reading.listener_routes import inline_routes
 from balancer.config.reading.misplaced_keys import section_of
 from balancer.config.reading.shorthands import UniqueNames, child, text_at
@@ -36,6 +37,7 @@ from balancer.config.schema.fields import TYPO_LIKENESS
 from balancer.config.schema.file import File
 from balancer.config.schema.listeners import Listener
 from balancer.config.schema.pools import Pool
+from balancer.config.schema.resilience import HealthCheck
 from balancer.config.schema.routes import Route
 from balancer.config.schema.scalars import shown
 from balancer.errors import Problem
@@ -80,11 +82,13 @@ class _Walk:
 
     def section(self, node: Node, section: type[Base], path: Path) -> Node:
         if isinstance(node, Sequence) and (joined := _without_dashes(node, section)):
-            self._report(node, path, "a list is here instead of a mapping of keys; write the keys without - or [ ]")
+            if section is not HealthCheck or len(node.items) > 1:  # Envoy has a list of checks
+                self._report(node, path, "a list is here instead of a mapping of keys; write the keys without - or [ ]")
             node = joined
         if not isinstance(node, Mapping):
             return node
         entries = self._with_our_keys(node, section, path)
+        self._nest(entries, section, path)
         self._correct_typos(entries, section, path)
         for habit in HABITS.get(section, ()):
             habit(entries, lambda key, message: self._report(key, (*path, key.text), message))
@@ -98,13 +102,29 @@ class _Walk:
 
     def _with_our_keys(self, node: Mapping, section: type[Base], path: Path) -> Entries:
         entries: Entries = {}
-        for word, (key, value) in node.entries.items():
+        for word, (key, value) in _unwrapped(node, section):
             name = our_key(section, word) or word
             if name in entries:
                 self._report(key, (*path, word), spelled_twice(key, entries[name][0]))
             else:
                 entries[name] = key, value
         return entries
+
+    def _nest(self, entries: Entries, section: type[Base], path: Path) -> None:
+        words = {folded(word): word for word in entries} if section in NESTED else {}
+        for alias, (outer, inner) in NESTED.get(section, {}).items():
+            word = words.get(folded(alias))
+            if word is None:
+                continue
+            key, _ = entries[word]
+            outer_key, parent = entries.get(outer, (key, Mapping(key.line, key.column)))
+            if not isinstance(parent, Mapping):
+                continue
+            entry = entries.pop(word)
+            if inner in parent.entries:
+                self._report(key, (*path, word), spelled_twice(key, parent.entries[inner][0]))
+            else:
+                entries[outer] = outer_key, replace(parent, entries={**parent.entries, inner: entry})
 
     def _correct_typos(self, entries: Entries, section: type[Base], path: Path) -> None:
         known = section.model_fields
@@ -171,7 +191,7 @@ class _Walk:
 
     def _named_items(self, node: Sequence, section: type[Base], path: Path) -> Node:
         items = [_split_name(item, section) for item in node.items]
-        if not any(isinstance(item, Mapping) for item in node.items):
+        if section is not Listener and not any(isinstance(item, Mapping) for item in node.items):
             return node
         names = UniqueNames(key.text for key, _ in items if key is not None)
         entries: Entries = {}
@@ -192,6 +212,14 @@ class _Walk:
     def _report(self, node: Node, path: Path, message: str) -> None:
         if len(self._problems) < PROBLEMS_MAX:
             self._problems.append(Problem(self._file, node.line, node.column, path_text(path), message))
+
+
+def _unwrapped(node: Mapping, section: type[Base]) -> Iterator[tuple[str, tuple[Scalar, Node]]]:
+    for word, (key, value) in node.entries.items():
+        if isinstance(value, Mapping) and folded(word) in map(folded, WRAPPERS.get(section, ())):
+            yield from value.entries.items()
+        else:
+            yield word, (key, value)
 
 
 def _without_dashes(node: Sequence, section: type[Base]) -> Mapping | None:
@@ -229,7 +257,9 @@ def _has_backends(node: Node) -> bool:
 
 
 def _split_name(item: Node, section: type[Base]) -> tuple[Scalar | None, Node]:
-    """Return the name and the rest of `- {name: web, ...}` or `- web: {...}`."""
+    """Return the name and the rest of `- {name: web, ...}` or `- web: {...}`. `- 8080` is only an address."""
+    if section is Listener and isinstance(item, Scalar):
+        return None, Mapping(item.line, item.column, {"bind": (item, item)})
     if not isinstance(item, Mapping):
         return None, item
     for word, (key, value) in item.entries.items():

@@ -9,6 +9,7 @@ import re
 import unicodedata
 
 from balancer.config.hints.near_networks import network_advice
+from balancer.config.hints.server_lines import server_line_advice
 from balancer.config.schema.scalars import shown
 
 UNIX_PATH_MAX = 107  # sun_path has 108 bytes, and the last one is a NUL
@@ -130,10 +131,7 @@ def backend_address(text: str) -> tuple[str, int]:
         raise ValueError(f"{shown(text)} is a URL; write host:port, such as {rest if ':' in rest else rest + ':80'}")
     words = text.split()
     if len(words) > 1 and (address := next(filter(_HOST_PORT.fullmatch, words), "")):
-        raise ValueError(
-            f"{shown(text)} has more than an address; write a mapping, such as "
-            f'{{address: "{address}", weight: 1, max_connections: 100, backup: true}}, with the keys that you need'
-        )
+        raise ValueError(f"{shown(text)} has more than an address; {server_line_advice(address, text)}")
     host, port = split_port(text, "127.0.0.1:9001", zero=False)
     if _IPV4.fullmatch(host):
         return host, port

@@ -253,6 +253,7 @@ class File(Base):
     pools: dict[Name, Pool] = key(
         dict,
         description="Groups of backends, by name. Empty: enough if all routes only redirect or respond.",
+        example='{app: {backends: ["127.0.0.1:9001", "127.0.0.1:9002"]}}',
     )
 
     @cached_property

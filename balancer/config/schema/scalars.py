@@ -97,7 +97,8 @@ def integer(text: str) -> int:
 def duration(text: str) -> float:
     """Parse a duration such as `250ms`, `2s`, `1.5m`, `1h` or `1h30m`. Returns seconds. The unit is required."""
     if _NUMBER.fullmatch(text):
-        raise ValueError(f"{shown(text)} has no unit; write {text.lstrip('+-')}s for seconds, or use ms, m or h")
+        digits = text.lstrip("+-")
+        raise ValueError(f"{shown(text)} has no unit; write {digits}s for seconds, or {digits}ms for milliseconds")
     found = _DURATION.fullmatch(text)
     if found is None:
         parts = _DURATIONS.fullmatch(text)

@@ -12,6 +12,8 @@ def test_the_file_of_the_current_folder_is_the_default(tmp_path: Path, monkeypat
     monkeypatch.chdir(tmp_path)
     missing = CliRunner().invoke(main, ["check"])
     assert (missing.exit_code, "example minimal > balancer.yaml" in missing.output) == (2, True)
+    Path("balancer.yml").touch()
+    assert "balancer check balancer.yml" in CliRunner().invoke(main, ["check"]).output
     Path("balancer.yaml").write_text("listeners: [{bind: '127.0.0.1:0', pool: app}]\npools: {app: [127.0.0.1:1]}")
     assert "balancer.yaml: good" in CliRunner().invoke(main, ["check"]).output
 

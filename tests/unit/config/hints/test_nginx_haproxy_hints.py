@@ -123,7 +123,7 @@ def test_the_error_for_a_key_at_the_wrong_place_shows_the_correct_place() -> Non
         ("pool", "http2", "write protocol: http2"),
         ("pool", "grpc", "write protocol: http2 in the pool"),
         ("route", "grpc_pass", "as protocol: http2"),
-        ("pool", "session_affinity", "write sticky"),
+        ("pool", "persistence", "write sticky"),
         ("listener", "default_server", "one without match.hosts takes every name"),
         ("route", "websocket", "WebSocket works without a key"),
         ("pool", "max_body", "write limits.max_body of a listener or max_body of a route"),

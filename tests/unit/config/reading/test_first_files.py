@@ -82,6 +82,20 @@ def test_listeners_that_share_an_anchor_or_an_address_stay_apart() -> None:
             "{w: {port: 1, pool: app, protocol: https, tls: {enabled: true, certFile: a, keyFile: b}}}",
             "{w: {bind: 1, pool: app, tls: {certificates: [{cert: a, key: b}]}}}",
         ),
+        ("listeners", "{w: {bind: localhost:1, pool: app}}", "{w: {bind: 127.0.0.1:1, pool: app}}"),
+        ("routes", "[{match: {prefix: /a/}, route: {cluster: app}}]", "[{match: {path_prefix: /a/}, pool: app}]"),
+        ("routes", "[{pathPrefix: /a, pool: app}]", "[{match: {path_prefix: /a}, pool: app}]"),
+        ("pools", "{app: {loadBalancer: {servers: [a:1]}}}", ""),
+        ("pools", "{app: {sessionAffinity: ClientIP}}", "{app: {sticky: address}}"),
+        ("pools", "{app: {sticky: {cookie: {name: lb}}}}", "{app: {sticky: {cookie: lb}}}"),
+        (
+            "pools",
+            "{app: {connect_timeout: 1s, timeouts: {server: 9s}}}",
+            "{app: {timeouts: {connect: 1s, first_byte: 9s, body_idle: 9s}}}",
+        ),
+        ("pools", "{app: {servers: [{url: a:1, check: true}], health_checks: [{path: /a}]}}", checked("path: /a")),
+        ("pools", checked("httpchk: HEAD /a, inter: 3000"), checked("method: HEAD, path: /a, interval: 3s")),
+        ("pools", checked("httpGet: {path: /a}, retries: 5"), checked("path: /a, unhealthy_after: 5")),
         ("pools", "{app: [a:1]}", ""),
         ("pools", "[{name: app, protocol: http, servers: [{host: a, port: 1}]}]", ""),
         ("pools", "{app: {algorithm: round robin, targets: [{url: 'http://a:1'}]}}", ""),
@@ -92,6 +106,10 @@ def test_listeners_that_share_an_anchor_or_an_address_stay_apart() -> None:
 )
 def test_a_shape_with_one_meaning_is_read(section: str, habit: str, ours: str) -> None:
     assert loaded(**{section: habit}).config == loaded(**{section: ours or SECTIONS[section]}).config
+
+
+def test_a_version_number_means_nothing() -> None:
+    assert loaded(version="3.8").config == loaded().config
 
 
 def test_names_that_the_user_chose_stay() -> None:
@@ -132,7 +150,17 @@ def test_no_alias_has_two_meanings() -> None:
         ("listeners", "[{name: a, port: 1, pool: app}, {name: a, port: 2, pool: app}]", "rename one"),
         ("pools", "{app: {backends: [a:1], servers: [b:1]}}", "`servers` and `backends` in line 2 are the same key"),
         ("pools", "[{backends: [a:1]}]", "has no name"),
-        ("pools", "[a:1]", "a list is here"),
+        ("pools", "[a:1]", "for example pools: {app: {backends:"),
+        ("pools", "{app: [a:1 weight=3]}", '{address: "a:1", weight: 3}, and give the pool strategy: weighted'),
+        ("pools", "{app: [a:1 backup down]}", '{address: "a:1", backup: true, weight: 0};'),
+        ("pools", "{app: [{address: a:1, check: true}]}", "health_check of a pool"),
+        ("pools", "{app: {servers: [a:1], connect_timeout: 1s, timeouts: {connect: 2s}}}", "are the same key"),
+        ("pools", checked("path: /a, http: {path: /b}"), "are the same key"),
+        ("listeners", "[80]", "write for example pool: app"),
+        ("listeners", "[{port: 80, locations: [{pool: app}]}]", "longest prefix first"),
+        ("listeners", "[{port: 80, pool: app, tls: internal}]", "mkcert"),
+        ("routes", "[{match: {prefix: /a}, pool: app}]", "path_prefix"),
+        ("healthCheck", "/", "health_check of a pool"),
         ("pools", "{app: [db:5432]}", "write tcp: app"),
         ("pools", checked("enabled: false"), "write health_check: off"),
         ("pools", checked("interval: 2000"), "has no unit"),

@@ -86,7 +86,7 @@ def test_the_error_for_an_address_in_the_syntax_of_another_product_shows_ours(te
         ("app", "has no port"),
         ("a+b:80", "not a host name"),
         ("app:80 weight=5 backup", 'mapping, such as {address: "app:80", weight'),
-        ("server a 10.0.0.1:80 check", 'mapping, such as {address: "10.0.0.1:80", weight'),
+        ("server a 10.0.0.1:80 check", 'mapping, such as {address: "10.0.0.1:80"};'),
         ("-a:80", "not a host name"),
         ("10.0.0.256:80", "4 parts"),
         ("straße.de:80", "xn--"),
