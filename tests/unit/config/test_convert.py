@@ -258,6 +258,7 @@ def test_pools_are_converted(config: model.Config) -> None:
             max_age=3600.0,
             secret_file="/etc/balancer/secret",
             ends_after=300.0,
+            retries_elsewhere=True,
         ),
         slow_start=None,
         panic_threshold=0.0,
