@@ -3,6 +3,7 @@
 The admin API only names the process. The command sends a signal, so the kernel decides who may stop the daemon.
 """
 
+import math
 import os
 import signal
 import time
@@ -14,6 +15,7 @@ import click
 import msgspec
 
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon
+from balancer.cli.socket_owners import owners_with_parents
 from balancer.python_process import pid_namespace
 
 _MARGIN = 30.0  # seconds beyond the daemon's own limit, for a busy machine
@@ -50,7 +52,7 @@ def command(daemon: RunningDaemon) -> None:
 def _local_process(daemon: RunningDaemon) -> _Process:
     answer = daemon.ask("/api/v1/process", good=(HTTPStatus.OK, HTTPStatus.NOT_FOUND))
     if answer.status == HTTPStatus.NOT_FOUND:
-        raise RefusedError(f"{daemon.url} does not name its process; if it is an older version, send it SIGTERM")
+        return _older_process(daemon)
     process = daemon.decoded(answer, _Process)
     if not process.namespace or process.namespace != pid_namespace():
         raise RefusedError(f"the daemon at {daemon.url} runs on another machine or in a container; stop it there")
@@ -58,6 +60,17 @@ def _local_process(daemon: RunningDaemon) -> _Process:
     if not _is_daemon(process.pid):
         raise RefusedError(f"{daemon.url} names process {process.pid}, but this user sees no `balancer run` there")
     return process
+
+
+def _older_process(daemon: RunningDaemon) -> _Process:
+    """Releases up to 0.6.0 name neither their process nor their grace times. Their supervisor has the admin socket."""
+    owners = owners_with_parents(daemon.url)
+    keepers = {parent for parent in owners.values() if parent not in owners and _is_daemon(parent)}
+    if len(keepers) != 1:
+        raise RefusedError(f"this user sees no process of {daemon.url} here; send SIGTERM to its `balancer run`")
+    readiness = daemon.ask("/readyz", good=(HTTPStatus.OK, HTTPStatus.SERVICE_UNAVAILABLE))
+    is_stopping = readiness.status != HTTPStatus.OK and b"draining" in readiness.body
+    return _Process(keepers.pop(), pid_namespace(), is_stopping, stop_seconds=math.inf)
 
 
 def _terminate(pid: int) -> None:
