@@ -1,9 +1,8 @@
 """Compares the balancer with the best peer in one row of results."""
 
-from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
-from statistics import median
+from statistics import fmean, geometric_mean
 
 from loadtest.benchmarks.records import Row
 from loadtest.harness.statistics import Estimate, mean, ratio
@@ -35,12 +34,15 @@ class Comparison:
 
     @property
     def best_peer(self) -> str:
-        """The peer with the best median."""
-        return (max if self.measure.more_is_better else min)(self.peers, key=self.median)
+        """The peer with the best average."""
+        return (max if self.measure.more_is_better else min)(self.peers, key=self.average)
 
-    def median(self, contestant: str) -> float:
-        """A single stall of the machine would dominate a mean of percentiles."""
-        return median(self.row[contestant])
+    def average(self, contestant: str) -> float:
+        """The mean that `ratio` and `verdict` use, so that a reader can check them against the values."""
+        values = self.row[contestant]
+        if self.measure.margin is None and min(values) > 0:
+            return geometric_mean(values)
+        return fmean(values)
 
     def ratio(self) -> Estimate:
         """The balancer divided by the best peer."""
@@ -69,16 +71,8 @@ class Comparison:
         return EQUAL if lowest <= found.low and found.high <= highest else UNDECIDED
 
 
-def tally(comparisons: Sequence[Comparison]) -> str:
-    """For example "better in 4, equal in 8 and worse in 1"."""
-    counts = Counter(one.verdict() for one in comparisons)
-    shown = [BETTER, EQUAL, WORSE, *([UNDECIDED] if counts[UNDECIDED] else [])]
-    *first, last = (f"{verdict} in {counts[verdict]}" for verdict in shown)
-    return f"{', '.join(first)} and {last}"
-
-
 def number(value: float) -> str:
-    """Three significant digits, but at most two decimals, and all digits before the point."""
-    decimals = 0 if abs(value) >= 100 else 1 if abs(value) >= 10 else 2
+    """Three significant digits, but at most three decimals, and all digits before the point."""
+    decimals = sum(abs(value) < limit for limit in (100, 10, 1))
     text = f"{value:,.{decimals}f}"
     return text.rstrip("0").rstrip(".") if decimals else text

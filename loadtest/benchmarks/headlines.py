@@ -1,119 +1,70 @@
-"""The statements at the top of the page, and the table of the README. Their numbers come from the rows of the page."""
+"""The tables at the top of the page, and that of the README. Their numbers come from the rows of the page."""
 
 import math
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from loadtest.benchmarks import rows
-from loadtest.benchmarks.comparisons import WORSE, Comparison, Measure, number, tally
+from loadtest.benchmarks.comparisons import BETTER, EQUAL, UNDECIDED, WORSE, Comparison, Measure, number
 from loadtest.benchmarks.records import Record
 from loadtest.benchmarks.rows import PRODUCTS, compared, product_of
 from loadtest.daemon.large_site import RATIO_LIMITS
-from loadtest.harness.bursts import NEW_CLIENTS
 
-_SMALL = {
-    "get64": "as much with keep-alive",
-    "tls": "with TLS",
-    "connect": "on a new connection",
-    "handshake": "with a full TLS handshake",
-    "http2_single": "with one stream of HTTP/2",
-}
-_LARGE = {"get1m": "the CPU time of the better peer with default buffers", "get1m buffers": "if the peers are tuned"}
-_LARGE_SITE = {"memory": "the memory", "reload": "the CPU time for a reload", "status": "for the status"}
-_HANGS = "one of three backends hangs, with round robin and no HTTP health checks"
-_FRONT = (
-    ("usual", rows.USUAL, "http1", "CPU time of a request at a usual site, HTTP/1.1"),
+VERDICTS = (BETTER, EQUAL, WORSE, UNDECIDED)
+_RATES = (
+    ("usual", rows.USUAL, "http1", "Requests per second and core: a usual site, HTTP/1.1, peers tuned"),
+    ("cpu", rows.CPU, "get64", "Requests per second and core: one bare route, 64 B, keep-alive"),
+)
+_COSTS = (
     ("large", rows.LARGE, "one pool memory", "Memory with one pool and one worker"),
-    ("capacity", rows.CAPACITY, "one_hangs", f"Failed requests if {_HANGS}"),
-    ("uneven", rows.UNEVEN, "w1 failed", "Failed requests if a backend turns slow, with `strategy: adaptive`"),
-    ("cluster", rows.CLUSTER, "fail-over", "Pause of the cluster's writes if its leader is killed"),
+    *(("settings", rows.SETTINGS, key, one.title) for key, one in rows.SETTINGS.items() if key.startswith("hangs ")),
+    ("cluster", rows.CLUSTER, "fail-over", "Pause of writes if the leader's process is killed: default timeouts"),
 )
 _MEMORY = ("memory", "reload memory", "one pool memory")
-_CLUSTER = {"puts 1": "as fast with one connection", "puts 64": "with 64 connections"}
+_TALLIED = {
+    "[CPU time at a usual site](#a-usual-site)": (("usual",), rows.USUAL),
+    "[CPU time of a bare route](#cpu-time-and-memory)": (("cpu",), rows.CPU),
+    "[CPU time of HTTP/3](#http3)": (("http3",), rows.HTTP3),
+    "[CPU time of UDP](#udp)": (("udp",), rows.UDP),
+    "[Added latency](#latency)": (("latency",), rows.LATENCY),
+    "[Faults, default and tuned](#faults-with-default-and-tuned-settings)": (("settings",), rows.SETTINGS),
+    "[Faults, short timeouts](#faults)": (("faults",), rows.FAULTS),
+    "[Faults, limited capacity](#faults-with-limited-capacity)": (("capacity",), rows.CAPACITY),
+    "[Uneven backends](#uneven-backends)": (("uneven", "retries", "overload"), rows.UNEVEN),
+    "[The cluster](#the-cluster)": (("cluster",), rows.CLUSTER | rows.ZOOKEEPER),
+    "[CPU time at a large site](#a-large-site)": (("large",), {key: rows.LARGE[key] for key in RATIO_LIMITS}),
+}
 
 
-def _listed(texts: list[str]) -> str:
-    return f"{', '.join(texts[:-1])} and {texts[-1]}" if len(texts) > 1 else "".join(texts) or "(not measured)"
+def tallies(records: Mapping[str, Record]) -> Iterator[list[str]]:
+    """For each subject: its link, how many rows have each of VERDICTS, and how many have no result."""
+    for subject, (parts, measures) in _TALLIED.items():
+        counts = Counter(one.verdict() for part in parts for one in _of(records, part, measures).values())
+        missing = len(measures) - counts.total()
+        yield [subject, *(str(counts[verdict]) for verdict in VERDICTS), str(missing)]
 
 
-def _ratios(record: Record, measures: Mapping[str, Measure], cases: Mapping[str, str]) -> str:
-    found = compared(record, measures)
-    return _listed([f"{found[key].ratio().value:.2f} times {case}" for key, case in cases.items() if key in found])
+def front_rows(records: Mapping[str, Record]) -> Iterator[tuple[str, ...]]:
+    """A title, our value, the best peer's, the verdict and our version. `records` has only the reliable parts."""
+    for group, cells in ((_RATES, _rates), (_COSTS, _values)):
+        for part, measures, key, title in group:
+            if one := _of(records, part, measures).get(key):
+                version = records[part].balancer.removesuffix(" (compiled)")
+                verdict = verdict_cell(one) if len(one.row[one.ours]) > 1 else "measured once"
+                yield title, *cells(one), verdict, version
 
 
-def _example(record: Record, measures: Mapping[str, Measure], key: str, case: str) -> str:
-    one = compared(record, measures).get(key)
-    if one is None:
-        return ""
-    ours, best = number(one.median(one.ours)), number(one.median(one.best_peer))
-    return f" If {case}, {ours} % of the requests fail, compared with {best} % behind the best peer."
+def verdict_cell(one: Comparison) -> str:
+    """A loss is bold."""
+    return f"**{WORSE}**" if one.verdict() == WORSE else one.verdict()
 
 
-def _burst(record: Record) -> str:
-    one = compared(record, rows.BURST).get("burst")
-    if one is None:
-        return ""
-    ours, best = number(one.median(one.ours)), number(one.median(one.best_peer))
-    return f" At a busy worker, {NEW_CLIENTS} new clients are served in {ours} ms, and by the better peer in {best} ms."
-
-
-def _usual(records: Mapping[str, Record]) -> dict[str, str]:
-    cases = {key: f"with {measure.title}" for key, measure in rows.USUAL.items() if key != "other python"}
-    cases["http1"] = f"the CPU time {cases['http1']}"
-    costs = _ratios(records["usual"], rows.USUAL, cases)
-    return {
-        "usual": f"**A usual site.** Compared with the better of nginx and HAProxy, a request costs {costs}. "
-        "With gzip, only a peer that compresses about as well counts."
-    }
-
-
-def statements(records: Mapping[str, Record]) -> dict[str, str]:
-    """One line for each subject."""
-    cpu, cluster = records["cpu"], records["cluster"]
-    faults = [*compared(records["faults"], rows.FAULTS).values()]
-    faults += compared(records["capacity"], rows.CAPACITY).values()
-    uneven = [*rows.compared_workloads(records).values()]
-    fail_over = compared(cluster, rows.CLUSTER)["fail-over"]
-    hangs = _example(records["capacity"], rows.CAPACITY, "one_hangs", _HANGS)
-    if hangs:
-        hangs += " A peer with least connections or HTTP checks does far better."
-    slow = _example(records["uneven"], rows.UNEVEN, "w1 failed", "a backend turns slow")
-    large_site = _ratios(records["large"], rows.LARGE, _LARGE_SITE)
-    return _usual(records) | {
-        "faults": f"**Failing backends.** Of {len(faults)} faults, compared with the better of nginx and HAProxy, the "
-        f"balancer is {tally(faults)}.{hangs}",
-        "uneven": f"**Slow backends.** Of {len(uneven)} workloads, compared with the best of nginx, HAProxy and Envoy, "
-        f"the balancer is {tally(uneven)}.{slow}",
-        "small": f"**One bare route.** Compared with the better of nginx {cpu.peers['nginx']} and HAProxy "
-        f"{cpu.peers['haproxy']}, a small request costs {_ratios(cpu, rows.CPU, _SMALL)}.{_burst(cpu)}",
-        "large": f"**Large bodies.** A response of 1 MiB costs {_ratios(cpu, rows.CPU, _LARGE)}.",
-        "large site": f"**A large site.** Compared with HAProxy, it needs {large_site}.",
-        "cluster": f"**The cluster.** Compared with etcd, it writes {_ratios(cluster, rows.CLUSTER, _CLUSTER)}"
-        f". After the leader is killed, writes resume in {number(fail_over.median('raft'))} ms, and with etcd in "
-        f"{number(fail_over.median('etcd'))} ms.",
-    }
-
-
-def front_rows(records: Mapping[str, Record]) -> Iterator[tuple[str, str, str]]:
-    """The README's table: a title, our value and the best peer's. `records` has only the reliable parts."""
-    for part, measures, key, title in _FRONT:
-        if one := _of(records, part, measures).get(key):
-            yield title, *_values(one)
-
-
-def front_note(records: Mapping[str, Record]) -> str:
-    """The README's sentences on the worst of all rows, and on the version that was measured."""
-    worst = _worst_by_subject(records)
-    if not worst:
-        return "No part of the [benchmarks](docs/benchmarks.md) was measured reliably."
-    subject = max(worst, key=lambda subject: _cost(worst[subject]))
-    ours, theirs = _values(worst[subject])
-    versions = _listed(sorted({record.balancer for record in records.values()}))
-    return (
-        f'Of the [worst rows](docs/benchmarks.md#the-worst-rows), the largest ratio is in "{subject}: '
-        f'{worst[subject].measure.title}", with {ours} against {theirs}. The figures describe balancer {versions}.'
-    )
+def _rates(one: Comparison) -> tuple[str, str]:
+    """The requests that fit into a second of CPU time, to the nearest hundred."""
+    ours, best = (number(round(1e6 / one.average(name), -2)) for name in (one.ours, one.best_peer))
+    return ours, f"{best} ({PRODUCTS[product_of(one.best_peer)]})"
 
 
 def worst_rows(records: Mapping[str, Record]) -> Iterator[tuple[str, str, str, str]]:
@@ -125,6 +76,7 @@ def worst_rows(records: Mapping[str, Record]) -> Iterator[tuple[str, str, str, s
 
 def _worst_by_subject(records: Mapping[str, Record]) -> dict[str, Comparison]:
     faults = _of(records, "faults", rows.FAULTS) | _of(records, "capacity", rows.CAPACITY)
+    faults |= _of(records, "settings", rows.SETTINGS)
     for part in ("uneven", "retries", "overload"):
         faults |= _of(records, part, rows.UNEVEN)
     large = _of(records, "large", rows.LARGE)
@@ -163,9 +115,9 @@ def _labelled(label: str, group: Iterable[Comparison]) -> list[Comparison]:
 
 def _values(one: Comparison) -> tuple[str, str]:
     """For example "126 µs" and "96.3 µs (nginx)"."""
-    unit = one.measure.unit.removesuffix(" failed")
+    unit = one.measure.unit
     peer = PRODUCTS[product_of(one.best_peer)]
-    return f"{number(one.median(one.ours))} {unit}", f"{number(one.median(one.best_peer))} {unit} ({peer})"
+    return f"{number(one.average(one.ours))} {unit}", f"{number(one.average(one.best_peer))} {unit} ({peer})"
 
 
 def _cost(one: Comparison) -> float:
@@ -173,7 +125,7 @@ def _cost(one: Comparison) -> float:
     if one.measure.margin is None:
         ratio = one.ratio().value
         return 1 / ratio if one.measure.more_is_better else ratio
-    # A round without failures has no ratio, so the medians are divided.
-    if best := one.median(one.best_peer):
-        return one.median(one.ours) / best
+    # A round without failures has no ratio, so the means are divided.
+    if best := one.average(one.best_peer):
+        return one.average(one.ours) / best
     return math.inf if one.verdict() == WORSE else 1.0

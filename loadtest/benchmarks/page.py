@@ -6,13 +6,13 @@ Invariant: they depend only on the stored records, so no sentence can disagree w
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from statistics import median
+from statistics import fmean, geometric_mean, median
 from string import Template
 
 from loadtest.balancing.uneven.contestants import CONTESTANTS
 from loadtest.benchmarks import rows
-from loadtest.benchmarks.comparisons import WORSE, Comparison, number
-from loadtest.benchmarks.headlines import front_note, front_rows, statements, worst_rows
+from loadtest.benchmarks.comparisons import Comparison, Measure, number
+from loadtest.benchmarks.headlines import VERDICTS, front_rows, tallies, verdict_cell, worst_rows
 from loadtest.benchmarks.parts import PARTS
 from loadtest.benchmarks.plots import plot
 from loadtest.benchmarks.records import Record, read_record
@@ -38,9 +38,9 @@ Records = Mapping[str, Record]
 
 
 def read_records(results: Path) -> Records:
-    """Raises OSError and msgspec.DecodeError."""
+    """The page can do without the part `settings`. Raises OSError and msgspec.DecodeError."""
     paths = {name: results / f"{name}.json" for name in PARTS}
-    return {name: read_record(path) for name, path in paths.items()}
+    return {name: read_record(path) for name, path in paths.items() if name != "settings" or path.exists()}
 
 
 def published_files(results: Path) -> dict[str, str]:
@@ -59,9 +59,14 @@ def with_headlines(readme: str, records: Records) -> str:
     """The README with new lines between its marks. Raises RunError."""
     if not _MARKS.search(readme):
         raise RunError("README.md needs the lines <!-- benchmarks --> and <!-- /benchmarks -->")
-    reliable = _reliable(records)
-    table = _markdown(["Less is better", "balancer", "Best peer"], front_rows(reliable))
-    return _MARKS.sub(lambda _: f"\n{table}\n\n{front_note(reliable)}\n\n", readme)
+    return _MARKS.sub(lambda _: f"\n{_headlines(records)}\n\n", readme)
+
+
+def _headlines(records: Records) -> str:
+    lines = list(front_rows(_reliable(records)))
+    if not lines:
+        return "No part of the benchmarks was measured reliably."
+    return _markdown(["Figure", "balancer", "Best peer", "Result", "Version"], lines)
 
 
 def page(records: Records) -> str:
@@ -69,7 +74,9 @@ def page(records: Records) -> str:
     cpu, uneven = records["cpu"], records["uneven"]
     http3, change = compared(records["http3"], rows.HTTP3), records["changes"].samples.rows["change"]
     values = {
-        "in_short": _bullets(statements(records).values()) + _warning(records),
+        "in_short": _headlines(records) + _warning(records),
+        "tallies": _markdown(["Number of rows", *VERDICTS, "no result"], tallies(records)),
+        "settings": _settings(records.get("settings")),
         "worst": _markdown(["Row", "balancer", "Best peer", "Ratio"], worst_rows(_reliable(records))),
         "machines": _machines(records),
         "usual": _usual(records["usual"]),
@@ -83,14 +90,14 @@ def page(records: Records) -> str:
         "workers": _workers(records["workers"]),
         "faults": _table("% of requests that fail", compared(records["faults"], rows.FAULTS), NAMES),
         "attempts": _attempts(records["faults"]),
-        "capacity": _table("Fault", compared(records["capacity"], rows.CAPACITY), NAMES, units=True),
-        "uneven": _table("Workload", rows.compared_workloads(records), (*NAMES, "envoy"), units=True),
+        "capacity": _fault_table("Fault", compared(records["capacity"], rows.CAPACITY), rows.CAPACITY, NAMES),
+        "uneven": _fault_table("Workload", rows.compared_workloads(records), rows.UNEVEN, (*NAMES, "envoy")),
         "overload": _overload(records["overload"]),
         "predictions": _predictions(uneven),
         "cluster": _cluster(records["cluster"]),
         "zookeeper": _zookeeper(records["cluster"]),
-        "change_few": number(median(change["few"])),
-        "change_many": number(median(change["many"])),
+        "change_few": number(geometric_mean(change["few"])),
+        "change_many": number(geometric_mean(change["many"])),
         "change_ratio": shown(ratio(change["many"], change["few"]), 2),
         "large": _large(records["large"]),
     }
@@ -124,6 +131,7 @@ def _run(name: str, record: Record) -> str:
     """The line that ends a section."""
     facts = record.samples.facts
     said = [f"{record.rounds} round{'s' if record.rounds > 1 else ''}"]
+    said.append(f"balancer {record.balancer}")
     said += [f"{PRODUCTS[peer]} {version}" for peer, version in record.peers.items()]
     if facts.get("disturbed"):
         said.append(f"{facts['disturbed']:.0f} of {facts['runs']:.0f} runs disturbed")
@@ -154,31 +162,48 @@ def _markdown(heads: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
     return "\n".join((head, "|---|" + "--:|" * (len(heads) - 1), *body))
 
 
-def _verdict(one: Comparison) -> str:
-    return f"**{WORSE}**" if one.verdict() == WORSE else one.verdict()
-
-
-def _medians(one: Comparison, products: Sequence[str]) -> list[str]:
+def _averages(one: Comparison, products: Sequence[str]) -> list[str]:
+    """A peer that does not count for the ratio is in parentheses."""
     if one.is_noise:
         return ["noise"] * len(products)
-    medians = {product_of(name): number(one.median(name)) for name in (*one.row, one.ours)}
-    return [medians.get(product, "-") for product in products]
+    cells = {product_of(name): f"({number(one.average(name))})" for name in one.row}
+    cells |= {product_of(name): number(one.average(name)) for name in (*one.peers, one.ours)}
+    return [cells.get(product, "-") for product in products]
 
 
-def _table(
-    head: str, found: Mapping[str, Comparison], products: Sequence[str], *, ratios: bool = False, units: bool = False
+def _fault_table(
+    head: str, found: Mapping[str, Comparison], measures: Mapping[str, Measure], products: Sequence[str]
 ) -> str:
+    """A row that has lost all its rounds to disturbances stays in the table, without values."""
+    lines = []
+    for key, measure in measures.items():
+        title = f"{measure.title} ({measure.unit})"
+        if one := found.get(key):
+            lines.append([title, *_averages(one, products), verdict_cell(one)])
+        else:
+            lines.append([title, *["-"] * len(products), "no result"])
+    return _markdown([head, *(PRODUCTS[one] for one in products), "Result"], lines)
+
+
+def _settings(record: Record | None) -> str:
+    if record is None:
+        return "No results are stored. `python -m loadtest benchmarks --part settings` measures them."
+    table = _fault_table("Fault and settings", compared(record, rows.SETTINGS), rows.SETTINGS, NAMES)
+    return f"{table}\n\n{_run('settings', record)}"
+
+
+def _table(head: str, found: Mapping[str, Comparison], products: Sequence[str], *, ratios: bool = False) -> str:
     lines = []
     for one in found.values():
-        title = f"{one.measure.title} ({one.measure.unit})" if units else one.measure.title
-        lines.append([title, *_medians(one, products), *([shown(one.ratio(), 2)] if ratios else []), _verdict(one)])
+        factor = [shown(one.ratio(), 2)] if ratios else []
+        lines.append([one.measure.title, *_averages(one, products), *factor, verdict_cell(one)])
     return _markdown([head, *(PRODUCTS[one] for one in products), *(["Ratio"] if ratios else []), "Result"], lines)
 
 
 def _usual(record: Record) -> str:
     table = _table("µs per request", compared(record, rows.USUAL), NAMES, ratios=True)
     text = f"{table}\n\nBytes of a page with gzip: {_by_product(record.samples.facts)}."
-    text += " The ratios with gzip leave out a peer whose page is over a tenth larger than the balancer's."
+    text += " A peer in parentheses does not count, because its page is over a tenth larger than the balancer's."
     other = record.samples.other_python
     return f"{text}\n\nThe other Python is {other}." if other else text
 
@@ -193,12 +218,12 @@ def _large(record: Record) -> str:
     lines = []
     for key, one in compared(record, rows.LARGE).items():
         factor = "-" if key in large_site.SHARE_LIMITS else number(one.ratio().value)
-        lines.append([one.measure.title, *_medians(one, (OURS, "haproxy")), factor])
+        lines.append([one.measure.title, *_averages(one, (OURS, "haproxy")), factor])
     return _markdown([f"{number(record.samples.facts['pools'])} pools", "balancer", "HAProxy", "Ratio"], lines)
 
 
 def _idle(record: Record) -> str:
-    lines = [[one.measure.title, *_medians(one, NAMES)] for one in compared(record, rows.IDLE).values()]
+    lines = [[one.measure.title, *_averages(one, NAMES)] for one in compared(record, rows.IDLE).values()]
     return _markdown(["Bytes while idle", *(PRODUCTS[name] for name in NAMES)], lines)
 
 
@@ -225,8 +250,8 @@ def _attempts(record: Record) -> str:
     }
     text = f"POST requests that backends processed twice: {_by_product(repeated)}."
     if attempts := found.get("all_half_500 attempts"):
-        medians = {name: median(attempts[name]) for name in NAMES}
-        text += f" Attempts per request while all backends answer 500 half of the time: {_by_product(medians)}."
+        averages = {name: fmean(attempts[name]) for name in NAMES}
+        text += f" Attempts per request while all backends answer 500 half of the time: {_by_product(averages)}."
     return text
 
 
@@ -237,8 +262,8 @@ def _by_product(values: Mapping[str, float]) -> str:
 def _overload(record: Record) -> str:
     found, lines = record.samples.rows, []
     for name in (name for name in CONTESTANTS if name in found["w7 failed"]):
-        more = [number(median(found[key][name])) if key in found else "-" for key in ("w7 attempts", "w7 busy")]
-        lines.append([f"`{name}`", number(100 - median(found["w7 failed"][name])), *more])
+        more = [number(fmean(found[key][name])) if key in found else "-" for key in ("w7 attempts", "w7 busy")]
+        lines.append([f"`{name}`", number(100 - fmean(found["w7 failed"][name])), *more])
     return _markdown(["w7", "% in time", "Attempts per request", "% busy"], lines)
 
 
@@ -254,9 +279,9 @@ def _predictions(record: Record) -> str:
 def _cluster(record: Record) -> str:
     lines = []
     for one in compared(record, rows.CLUSTER).values():
-        medians = [number(one.median(name)) for name in ("raft", "paxos", "etcd")]
+        averages = [number(one.average(name)) for name in ("raft", "paxos", "etcd")]
         paxos = Comparison(one.measure, one.row, "paxos", ["raft"])
-        lines.append([f"{one.measure.title} ({one.measure.unit})", *medians, _verdict(one), _verdict(paxos)])
+        lines.append([f"{one.measure.title} ({one.measure.unit})", *averages, verdict_cell(one), verdict_cell(paxos)])
     return _markdown(["Figure", "Raft", "Paxos", "etcd", "Raft to etcd", "Paxos to Raft"], lines)
 
 

@@ -38,8 +38,9 @@ from loadtest.proxy.instructions import command as instructions
 from loadtest.proxy.instructions.features import FEATURES
 from loadtest.proxy.usual import rounds as usual_site
 from loadtest.resilience.capacity import side_by_side
-from loadtest.resilience.capacity.conditions import CONDITIONS, Figure
+from loadtest.resilience.capacity.conditions import CONDITIONS, Condition, Figure
 from loadtest.resilience.capacity.proxies import Proxy
+from loadtest.resilience.capacity.settings import BY_SETTINGS
 from loadtest.resilience.faults import AT_ONCE
 from tests.integration.faults.load import Size
 from tests.integration.faults.run import run_row
@@ -216,7 +217,14 @@ def _fault(job: tuple[str, str, int], balancer: tuple[str, ...]) -> Summary | No
 
 
 def _capacity(order: Order) -> Samples:
-    conditions = order.some(sorted(CONDITIONS, key=lambda one: one.seconds))
+    return _side_by_side(order, order.some(sorted(CONDITIONS, key=lambda one: one.seconds)))
+
+
+def _settings(order: Order) -> Samples:
+    return _side_by_side(order, order.some(BY_SETTINGS))
+
+
+def _side_by_side(order: Order, conditions: Sequence[Condition]) -> Samples:
     proxies = [Proxy(OURS, order.balancer), *map(Proxy, PEERS)]
     results = side_by_side.run_all(conditions, proxies, order.rounds, AT_ONCE, lambda line: click.echo(f"  {line}"))
     samples = Samples(facts={"runs": 0, "disturbed": 0})
@@ -405,6 +413,7 @@ PARTS = {
     "udp": Part(_udp, ("nginx",), 10, 10, 9),
     "latency": Part(_latency, PEERS, 7, 5, 9),
     "workers": Part(_workers, (), 5, 5, 18),
+    "settings": Part(_settings, PEERS, 3, 35, 35),
     "faults": Part(_faults, PEERS, 3, 10, 60),
     "capacity": Part(_capacity, PEERS, 3, 25, 65),
     "uneven": Part(_uneven, (*PEERS, "envoy"), 3, 30, _UNEVEN_ROUND_SECONDS),

@@ -34,14 +34,14 @@ def plot(comparisons: Sequence[Comparison]) -> str:
 def _panel(one: Comparison) -> Iterator[str]:
     title, unit = escape(one.measure.title), escape(one.measure.unit)
     yield f'<text y="28"><tspan font-weight="bold">{title}</tspan> ({unit})</text>'
-    longest = max(map(one.median, one.row)) or 1.0
+    longest = max(map(one.average, one.row)) or 1.0
 
     def place(value: float) -> float:
         return round(_BARS * min(max(value / longest, 0.0), 1.08), 1)
 
     products = list(PRODUCTS)
     for index, name in enumerate(sorted(one.row, key=lambda name: (products.index(product_of(name)), name))):
-        value, low, high = one.median(name), min(one.row[name]), max(one.row[name])
+        value, low, high = one.average(name), min(one.row[name]), max(one.row[name])
         colour = _OURS if name == one.ours else _OTHER_OF_OURS if product_of(name) == OURS else _PEER
         end = place(value)
         yield f'<g transform="translate({_NAMES} {_HEAD + index * _ROW})">'

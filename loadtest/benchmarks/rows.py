@@ -11,6 +11,7 @@ from loadtest.harness.proxies import OURS
 from loadtest.harness.statistics import Estimate, ratio
 from loadtest.harness.udp_load import CLIENTS, DATAGRAM, QUERY, SESSION
 from loadtest.resilience.capacity.conditions import CONDITIONS, Figure
+from loadtest.resilience.capacity.settings import BY_SETTINGS
 from loadtest.resilience.capacity.verdicts import TOLERANCE
 
 PRODUCTS = {
@@ -85,9 +86,9 @@ FAULTS = {
         "refused": "One refuses connections for 2 s",
         "silence": "One never answers",
         "stopped": "One is stopped by SIGSTOP",
-        "black_hole": "One always answers 500",
+        "black_hole": "One always answers 500, least connections",
         "half_500": "One answers 500 half of the time",
-        "slow": "One is 30 times slower",
+        "slow": "One is 30 times slower, least connections",
         "all_half_500": "All answer 500 half of the time",
         "idle_closed": "All close idle connections",
         "reset": "All cut 2 % of their responses",
@@ -108,7 +109,7 @@ _CAPACITY_TITLES = {
     "restart_of_two": "Two with checks restart in turn",
     "two_leave": "Two of three leave by their check",
     "bad_posts": "Bad POSTs, and a canary of 5 %",
-    "one_hangs": "One of three hangs",
+    "one_hangs": "One of three hangs, without HTTP checks",
     "one_drips_head": "One sends its head very slowly",
     "one_flaps": "One alternates between 503 and 200",
     "one_drips_body": "One sends its body very slowly",
@@ -131,6 +132,7 @@ CAPACITY = {
     )
     for one in CONDITIONS
 }
+SETTINGS = {one.name: Measure(one.what, "% failed", TOLERANCE[one.figure]) for one in BY_SETTINGS}
 
 UNEVEN = {
     "w1 failed": Measure("w1: One of 11 suddenly needs 2 s", "% failed", margin=0.02),

@@ -62,6 +62,7 @@ class Condition:
 
     fallback: bool = False
     by_load: bool = False  # `adaptive`, and least connections in the peers
+    tuned: bool = False  # least connections in all proxies, and the peers eject a backend early
     peers_retry: bool = False
     checks: bool = False  # by HTTP, in the balancer and HAProxy
     short_timeout: bool = False

@@ -64,6 +64,8 @@ def _balancer(condition: Condition, regular: list[str], fallback: list[str]) -> 
     route, pools = {"name": "all", "pool": "web"}, {"web": web}
     if condition.by_load:
         web["strategy"] = "adaptive"
+    if condition.tuned:
+        web["strategy"] = "least_connections"
     if condition.weights:
         web["strategy"] = "weighted"
     if condition.checks:
@@ -77,7 +79,7 @@ def _balancer(condition: Condition, regular: list[str], fallback: list[str]) -> 
 
 
 def _nginx(condition: Condition, regular: list[str], fallback: list[str]) -> dict[str, object]:
-    fails = " max_fails=5" if condition.peers_retry else ""
+    fails = " max_fails=5" if condition.peers_retry and not condition.tuned else ""
     servers = [f"server {address} weight={weight}{fails};" for address, weight in _weighted(condition, regular)]
     servers += [f"server {address} backup;" for address in fallback]
     more = ["proxy_read_timeout 1s;"] if condition.short_timeout else []
@@ -85,7 +87,7 @@ def _nginx(condition: Condition, regular: list[str], fallback: list[str]) -> dic
         more += ["proxy_next_upstream error timeout http_502 http_503 http_504;", "proxy_next_upstream_tries 3;"]
     return {
         "USER": nginx_user(),
-        "STRATEGY": "least_conn;" if condition.by_load else "",
+        "STRATEGY": "least_conn;" if condition.by_load or condition.tuned else "",
         "SERVERS": "\n    ".join(servers),
         "MORE": "\n      ".join(more),
     }
@@ -93,17 +95,20 @@ def _nginx(condition: Condition, regular: list[str], fallback: list[str]) -> dic
 
 def _haproxy(condition: Condition, regular: list[str], fallback: list[str]) -> dict[str, object]:
     limit = f" maxconn {condition.slots}" if condition.queue else ""
+    observe = " observe layer7 error-limit 3 on-error mark-down" if condition.tuned else ""
     servers = [
-        f"server s{number} {address} weight {weight} check{limit}"
+        f"server s{number} {address} weight {weight} check{limit}{observe}"
         for number, (address, weight) in enumerate(_weighted(condition, regular))
     ]
     servers += [f"server maintenance {address} check backup" for address in fallback]
     more = ["option httpchk GET /healthz"] if condition.checks else []
     if condition.peers_retry:
         more += ["retries 2", "retry-on conn-failure empty-response response-timeout 502 503 504"]
+    if condition.tuned:
+        more.append("option redispatch 1")
     return {
         "SERVERTIMEOUT": 1 if condition.short_timeout else 60,
-        "STRATEGY": "leastconn" if condition.by_load else "roundrobin",
+        "STRATEGY": "leastconn" if condition.by_load or condition.tuned else "roundrobin",
         "SERVERS": "\n  ".join(servers),
         "MORE": "\n  ".join(more),
     }

@@ -10,6 +10,7 @@ Trouble = Callable[[Sequence[Backend]], Coroutine[None, None, None]]
 BAD_PAGE = "/item/666"
 OUTAGE_SECONDS = 13.0
 SLOW_ERROR_SECONDS = 2.0
+SLOWED_SECONDS = 2.0
 EXPORT_SECONDS = 15  # default checks need up to 14 s to find that a backend does not answer
 NOTICE_SECONDS = 9.0  # and up to 8 s to find that it answers 503
 MOST_IN_FLIGHT = 6  # of a backend that rejects requests: enough that its slots are never idle in an overload
@@ -59,6 +60,11 @@ async def _fail_checks(call: Call) -> None:
 async def shared_outage(backends: Sequence[Backend]) -> None:
     """All backends answer 500, and recover together."""
     await _fail_for(backends, 500, OUTAGE_SECONDS)
+
+
+async def first_turns_slow(backends: Sequence[Backend]) -> None:
+    """The first backend needs much longer for each request, but passes its health checks."""
+    backends[0].seconds = SLOWED_SECONDS
 
 
 async def first_flaps(backends: Sequence[Backend]) -> None:

@@ -26,6 +26,7 @@ TIME, RATE, FAILED = Measure("", "ms"), Measure("", "per s", more_is_better=True
 INVENTED = {
     "usual": Samples({key: {"balancer": [90], "nginx": [100], "haproxy": [120]} for key in rows.USUAL}),
     "large": Samples({key: {"balancer": [1] * 3, "haproxy": [0.25] * 3} for key in rows.LARGE}, {"pools": 1000}),
+    "settings": Samples({key: {"balancer": [2] * 3, "nginx": [9] * 3, "haproxy": [8] * 3} for key in rows.SETTINGS}),
     "features": Samples({"bare": {"balancer": [40_000]}, "cors": {"balancer": [50_000]}}),
 }
 
@@ -83,7 +84,7 @@ def test_a_verdict_needs_a_clear_difference_to_the_best_peer(
 
 def test_numbers_have_three_digits() -> None:
     assert [number(value) for value in (0, 0.034, 1.5, 10, 41.66, 100, 2108.4)] == [
-        *("0", "0.03", "1.5", "10", "41.7", "100", "2,108")
+        *("0", "0.034", "1.5", "10", "41.7", "100", "2,108")
     ]
 
 
@@ -93,11 +94,12 @@ def test_a_loss_reaches_the_table_the_summary_and_the_readme() -> None:
     records["retries"].samples.rows.clear()
     records["overload"].samples.rows["w7 failed"] = {"adaptive": [58, 58, 58], "envoy-concurrency": [58, 58, 58]}
     records["uneven"].samples.rows["w1 failed"] = {"adaptive": [4, 4, 4], "haproxy-leastconn": [1, 1, 1]}
+    records["settings"].samples.rows["hangs tuned"] = {"balancer": [4, 4, 4], "haproxy": [1, 1, 1]}
     text, readme = page(records), with_headlines("a\n<!-- benchmarks -->\nold\n<!-- /benchmarks -->\nb", records)
     assert "| 4 | - | 1 | - | **worse** |" in text
-    assert "better in 0, equal in 1 and worse in 1. If a backend turns slow, 4 % of the requests fail" in text
+    assert "(#uneven-backends) | 0 | 1 | 1 | 0 | 7 |" in text
     assert "unreliable" not in text.lower()
-    assert "| Failed requests if a backend turns slow, with `strategy: adaptive` | 4 % | 1 % (HAProxy) |" in readme
+    assert "health checks, retries | 4 % failed | 1 % failed (HAProxy) | **worse** |" in readme
     assert "\nold\n" not in readme
     assert readme.endswith("\n<!-- /benchmarks -->\nb")
 
@@ -112,9 +114,7 @@ def test_each_row_of_the_part_cpu_is_shown_as_it_was_measured(ours: int, factor:
     for measure in (rows.CPU | rows.BURST).values():
         assert f"| {measure.title} | {ours} | 300 | 100 | {factor} [{factor} - {factor}] | {verdict} |" in text
     assert f"| Connection of HTTP/1.1 with TLS | {ours} | 300 | 100 |" in text
-    assert "the better of nginx 1.2.3 and HAProxy 4.5.6" in text
-    assert f"{factor} times with a full TLS handshake" in text
-    assert f"300 new clients are served in {ours} ms, and by the better peer in 100 ms." in text
+    assert "nginx 1.2.3, HAProxy 4.5.6" in text
 
 
 def test_the_worst_row_of_each_subject_has_the_largest_ratio() -> None:
@@ -134,19 +134,35 @@ def test_the_worst_row_of_each_subject_has_the_largest_ratio() -> None:
     assert "cluster: Handovers of a lock among 8 clients | 1 per s | 40 per s (etcd) | 40 |" in text
     assert "Queries, each from a new port (UDP) | 5,000 µs | 100 µs (nginx) | 50 |" in text
     records["faults"].samples.rows["slow"]["nginx"] = [0] * 3
-    assert "Failed requests: One is 30 times slower | 90 % | 0 % (nginx) | - |" in page(records)
+    assert "Failed requests: One is 30 times slower, least connections | 90 % | 0 % (nginx) | - |" in page(records)
 
 
-def test_the_readme_has_five_rows_and_the_worst_one_from_reliable_parts() -> None:
+def test_the_readme_has_only_reliable_rows_and_names_the_version_of_each() -> None:
     records, marks = {name: reliable(name) for name in PARTS}, "<!-- benchmarks -->\n<!-- /benchmarks -->"
-    records["faults"].samples.rows.clear()
-    records["udp"].samples.rows["query"] = {"balancer": [5000] * 3, "nginx": [100] * 3}
+    records["settings"] = replace(records["settings"], balancer="9.9.9 (compiled)")
     readme = with_headlines(marks, records)
-    assert readme.count("\n| ") == 1 + 5
-    assert '(UDP)", with 5,000 µs against 100 µs (nginx).' in readme
-    assert records["udp"].balancer in readme
-    assert "UDP" not in with_headlines(marks, records | {"udp": replace(records["udp"], rounds=1)})
+    assert readme.count("\n| ") == 1 + 7
+    assert readme.count("| 9.9.9 |") == 3
+    assert "hangs" not in with_headlines(marks, records | {"settings": replace(records["settings"], rounds=1)})
     assert "No part" in with_headlines(marks, {})
+
+
+def test_a_ratio_is_the_quotient_of_the_values_beside_it() -> None:
+    records = {name: reliable(name) for name in PARTS}
+    records["large"].samples.rows["scrape"] = {"balancer": [10, 10, 80], "haproxy": [1, 8, 8]}
+    assert "| A scrape (ms) | 20 | 4 | 5 |" in page(records)
+
+
+def test_a_failure_in_one_round_is_not_shown_as_zero() -> None:
+    records = {name: reliable(name) for name in PARTS}
+    records["faults"].samples.rows["killed"] = {"balancer": [0, 0, 0.06], "nginx": [0, 0, 0]}
+    assert "| One backend is killed | 0.02 | 0 | - | undecided |" in page(records)
+
+
+def test_a_row_without_rounds_stays_in_its_table() -> None:
+    records = {name: reliable(name) for name in PARTS}
+    records["capacity"].samples.rows.clear()
+    assert "| A rolling restart (% failed) | - | - | - | no result |" in page(records)
 
 
 def test_noise_is_no_figure() -> None:
@@ -165,10 +181,11 @@ def test_a_peer_that_fell_behind_the_load_is_left_out_but_the_balancer_is_not() 
 def test_the_usual_site_comes_first_and_features_stand_beside_the_bare_route() -> None:
     records = {name: reliable(name) for name in PARTS}
     text, readme = page(records), with_headlines("<!-- benchmarks -->\n<!-- /benchmarks -->", records)
-    assert "## In short\n\n- **A usual site.**" in text
+    assert text.index("a usual site, HTTP/1.1") < text.index("one bare route")
     assert "| HTTP/2 and gzip | 90 | 100 | 120 | 0.90" in text
     assert "| CORS | 50 | 1.25 |" in text
-    assert "--:|\n| CPU time of a request at a usual site, HTTP/1.1 | 90 µs | 100 µs (nginx) |" in readme
+    assert "--:|\n| Requests per second and core: a usual site" in readme
+    assert "peers tuned | 11,100 | 10,000 (nginx) |" in readme
 
 
 def test_the_locks_beside_zookeeper_have_a_table_of_their_own() -> None:
