@@ -96,10 +96,12 @@ def test_the_readme_names_the_last_release() -> None:
 
 
 def test_each_release_in_the_changelog_has_its_sections_in_order() -> None:
-    order = ["Steps to take", "Security", "What an upgrade changes", "Added", "Fixed"]
+    order = ["Highlights", "Steps to take", "Security", "What an upgrade changes", "Fixed"]
     for release in (PROJECT / "CHANGELOG.md").read_text(encoding="utf-8").split("\n## "):
         sections = re.findall(r"^### (.+)", release, re.MULTILINE)
         assert sections == [name for name in order if name in sections]
+        highlights = release.partition("### Highlights")[2].partition("\n### ")[0]
+        assert highlights.count("\n- ") <= 5
 
 
 def test_documented_paths_exist() -> None:
