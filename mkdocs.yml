@@ -66,6 +66,16 @@ nav:
       - reference/unsupported.md
       - reference/guards.md
       - reference/reloads.md
+      - reference/cache.md
+      - reference/discovery.md
+      - reference/files.md
+      - reference/tls.md
+      - reference/functions.md
+      - reference/logins.md
+      - reference/tracing.md
+      - reference/simulation.md
+      - reference/zookeeper.md
+      - reference/tcp-and-udp.md
       - reference/http2-and-http3.md
       - reference/platforms.md
       - reference/conformance.md

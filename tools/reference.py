@@ -15,7 +15,7 @@ from balancer.admin.causes import CAUSES
 from balancer.admin.problem_kinds import KINDS
 from balancer.admin.udp_listeners import DROPS
 from balancer.cli.main import main
-from balancer.errors import OUTCOMES, Retryable, Source
+from balancer.errors import BACKEND_UNHEALTHY, OUTCOMES, Outcome, Retryable, Source
 from balancer.telemetry.events import EVENTS
 from balancer.telemetry.metrics import ERROR_RESPONSE, FAMILIES, SHOWN_BOUNDS, Kind
 from tools.config_reference import reference as configuration
@@ -104,19 +104,21 @@ def events() -> str:
     return f"{_EVENTS}\n{_table(('Event', 'Fields', 'Meaning'), rows)}"
 
 
+def _reason_row(outcome: Outcome) -> tuple[str, str, str, str]:
+    status = str(outcome.status or "-")
+    retry = "-" if outcome.retryable is Retryable.NEVER else outcome.retryable.value
+    meaning = outcome.meaning
+    if outcome is BACKEND_UNHEALTHY:  # it ends attempts, but no request
+        status = "that of the retry"
+        meaning += " This ends a UDP session, or an attempt whose copy another backend has answered."
+        meaning += " A request without any answer ends with its timeout, such as `first_byte_timeout`."
+    return f"`{outcome.reason}`", status, retry, f"{meaning} {outcome.remedy}"
+
+
 def reasons() -> str:
     parts = [_REASONS.format(error_response=ERROR_RESPONSE, words=CAUSES[ERROR_RESPONSE].words)]
     for source, heading in _ENDED_BY.items():
-        rows = (
-            (
-                f"`{each.reason}`",
-                str(each.status or "-"),
-                "-" if each.retryable is Retryable.NEVER else each.retryable.value,
-                f"{each.meaning} {each.remedy}",
-            )
-            for each in OUTCOMES.values()
-            if each.source is source
-        )
+        rows = (_reason_row(each) for each in OUTCOMES.values() if each.source is source)
         parts += [f"## {heading}\n", _table(("Reason", "Status", "Retry", "Cause and remedy"), rows)]
     drops = ((f"`{drop}`", cause.words, cause.remedy) for drop, cause in DROPS.items())
     parts += [_DROPS, _table(("Reason", "Datagrams are dropped because", "Remedy"), drops)]

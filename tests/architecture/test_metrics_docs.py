@@ -18,7 +18,8 @@ def test_the_shown_buckets_are_counted_and_include_the_released_ones() -> None:
 
 
 def test_the_manual_names_only_metrics_that_exist() -> None:
-    pages = (page for folder in ("how-to", "concepts", "tutorial") for page in (PROJECT / "docs" / folder).glob("*.md"))
+    folders = ("how-to", "concepts", "tutorial", "reference")
+    pages = (page for folder in folders for page in (PROJECT / "docs" / folder).glob("*.md"))
     text = "".join(page.read_text(encoding="utf-8") for page in pages)
     named = set(re.findall(r"[`(]\b(balancer_[a-z0-9_]+_(?:total|seconds|bucket|up))\b", text))
     assert named
