@@ -27,14 +27,17 @@ from balancer.telemetry.events import EVENTS
 from balancer.telemetry.metrics import FAMILIES, Kind
 from tests.support.cluster import zookeeper as zk
 from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.installation import LAST_RELEASE
 from tests.support.daemons.queries import PATIENCE, get
 from tests.support.network.ports import free_ports
 
 RELEASED = sorted(path for path in (Path(__file__).parents[2] / "released").iterdir() if path.is_dir())
-LAST = "71e515a"  # each store needs a daemon, so the default tests use only the stores of this release
+# Each store needs a daemon, so the default tests use only the stores of the last release.
 # A store of Raft is in the folder of its release, and a store of Paxos in the subfolder `paxos`.
 STORES = [
-    pytest.param(folder, engine, id=f"{release.name}-{engine}", marks=() if release.name == LAST else pytest.mark.ci)
+    pytest.param(
+        folder, engine, id=f"{release.name}-{engine}", marks=() if release.name == LAST_RELEASE else pytest.mark.ci
+    )
     for release in RELEASED
     for engine, folder in (("raft", release), ("paxos", release / "paxos"))
     if folder.is_dir()

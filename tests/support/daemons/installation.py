@@ -8,9 +8,22 @@ from tempfile import TemporaryDirectory
 import pytest
 
 import balancer
+from tests.support.real_parts.programs import in_ci
 
+LAST_RELEASE = "71e515a"  # 0.6.0
 SOURCES = Path(balancer.__file__).parent
 _BYTE_CODE = Path(__file__).with_name("__pycache__") / "commits"
+
+
+def require_commit(commit: str) -> None:
+    """If this clone lacks the commit, the test is skipped, or fails when CI is set."""
+    lookup = subprocess.run(["git", "cat-file", "-e", commit], cwd=SOURCES.parent, capture_output=True, text=True)
+    if lookup.returncode == 0:
+        return
+    reason = f"this clone lacks {commit} ({lookup.stderr.strip()}): git fetch --unshallow"
+    if in_ci():
+        pytest.fail(reason, pytrace=False)
+    pytest.skip(reason)
 
 
 class Installation:
@@ -33,14 +46,13 @@ class Installation:
             path.write_text(f"{path.read_text()}\n{broken}\n")
 
     def put_commit(self, commit: str) -> None:
-        """Install the code of a commit, without the compiled parts. Skips the test if this clone lacks the commit."""
-        archive = subprocess.run(["git", "archive", commit, "balancer"], cwd=SOURCES.parent, capture_output=True)
-        if archive.returncode:
-            pytest.skip(f"this clone lacks {commit}: {archive.stderr.decode().strip()}")
+        """Install the code of a commit, without the compiled parts."""
+        require_commit(commit)
+        archive = subprocess.check_output(["git", "archive", commit, "balancer"], cwd=SOURCES.parent)
         # A running member may import just now, and so write byte code into the package.
         with TemporaryDirectory(dir=self.folder) as folder:
             staged = Installation(Path(folder))
-            subprocess.run(["tar", "x"], cwd=folder, input=archive.stdout, check=True)
+            subprocess.run(["tar", "x"], cwd=folder, input=archive, check=True)
             staged._share_byte_code(_BYTE_CODE / commit)
             if self.package.exists():
                 self.package.rename(staged.folder / "replaced")
