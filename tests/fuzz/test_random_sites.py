@@ -1,11 +1,43 @@
-"""Checks that the comparison at random sites finds a small difference, and nothing else."""
+"""Checks that random sites answer as in the last release, and that this comparison finds a small difference."""
 
+import sys
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+from loadtest.harness.source_copies import copy_source
 from tests.fuzz.random_sites.comparison import RandomSite
+from tests.fuzz.random_sites.corrections import CORRECTIONS
+from tests.support.daemons.installation import LAST_RELEASE, require_commit
+
+
+@pytest.fixture(scope="module")
+def last_release(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
+    """Its command. HTTP/2 needs the C extensions."""
+    require_commit(LAST_RELEASE)
+    source = tmp_path_factory.mktemp("release") / "source"
+    copy_source(LAST_RELEASE, source, interpreted=True)
+    return ["env", f"--chdir={source}", f"PYTHONPATH={source}", sys.executable, "-m", "balancer"]
+
+
+@pytest.mark.real_part("openssl", "gcc")
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    ("seed", "requests"),
+    [
+        pytest.param(1, 600, marks=pytest.mark.ci),
+        *(pytest.param(seed, 3000, marks=pytest.mark.full) for seed in range(2, 5)),
+    ],
+)
+def test_only_listed_corrections_differ_from_the_last_release(
+    last_release: list[str], tmp_path: Path, seed: int, requests: int
+) -> None:
+    with ExitStack() as stack:
+        result = RandomSite(seed, requests, tmp_path, stack).compare(last_release, (), CORRECTIONS)
+    assert not result.differences, "\n".join(result.differences[:10])
+    expected = ("forwarded", "401", "403", *CORRECTIONS)
+    assert [label for label in expected if not result.counts[label]] == []
 
 
 @pytest.mark.ci

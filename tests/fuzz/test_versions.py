@@ -1,14 +1,12 @@
-"""Checks that clients and backends get the same from the working tree as from an earlier version."""
-
-import subprocess
+"""Checks that clients and backends get the same from the working tree as from the last release."""
 
 import pytest
 
-from tests.fuzz.versions.comparison import WORKING_TREE, running
+from tests.fuzz.versions.comparison import running
 from tests.fuzz.versions.site import ROUTES
+from tests.support.daemons.installation import LAST_RELEASE, require_commit
 from tests.support.running.tiers import scaled
 
-EARLIER = "47aa6f50"  # move it on when clients or backends are meant to get something else
 SEED = 20261226
 # These paths depend on several draws, so a change of the generators can lose them unnoticed.
 RARE_PATHS = (
@@ -23,10 +21,9 @@ RARE_PATHS = (
 
 @pytest.mark.full
 @pytest.mark.timeout(0)
-def test_clients_and_backends_get_the_same_as_from_an_earlier_version() -> None:
-    if subprocess.run(["git", "cat-file", "-e", EARLIER], cwd=WORKING_TREE, capture_output=True).returncode:
-        pytest.skip(f"this clone lacks {EARLIER}")
-    with running(EARLIER) as pair:
+def test_clients_and_backends_get_the_same_as_from_the_last_release() -> None:
+    require_commit(LAST_RELEASE)
+    with running(LAST_RELEASE) as pair:
         result = pair.compare(SEED, scaled(30_000))
     assert not result.differences, "\n\n".join(result.differences)
     assert not [label for label in (*RARE_PATHS, *(f"route: {name}" for name in ROUTES)) if not result.counts[label]]

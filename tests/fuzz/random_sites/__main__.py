@@ -8,6 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.fuzz.random_sites.comparison import RandomSite
+from tests.fuzz.random_sites.corrections import CORRECTIONS
 
 _SHOWN = 4  # of the first differences, and of the last ones, which are those of the log
 
@@ -23,15 +24,16 @@ def main() -> int:
     parser.add_argument(
         "--keep", type=Path, metavar="FOLDER", help="gets the file and the cases of a site that differs"
     )
+    parser.add_argument("--corrections", action="store_true", help="allow what is corrected since the last release")
     arguments = parser.parse_args()
     for seed in range(arguments.seed, arguments.seed + arguments.sites):
         with TemporaryDirectory(prefix="sites-") as folder, ExitStack() as stack:
             site = RandomSite(seed, arguments.requests, Path(folder), stack)
-            old, new = site.play(arguments.old), site.play(arguments.new)
+            result = site.compare(arguments.old, arguments.new, CORRECTIONS if arguments.corrections else {})
             file = Path(folder, "balancer.yaml").read_text()
-        found = list(old.differences(new))
-        counts = ", ".join(f"{label}: {count}" for label, count in sorted(new.transcript.counts.items()))
-        print(f"seed {seed}: {len(found)} differences; {counts}, log lines: {new.log.total()}", flush=True)
+        found = result.differences
+        counts = ", ".join(f"{label}: {count}" for label, count in sorted(result.counts.items()))
+        print(f"seed {seed}: {len(found)} differences; {counts}", flush=True)
         if found:
             print(*found[:_SHOWN], *found[_SHOWN:][-_SHOWN:], sep="\n")
             if arguments.keep:

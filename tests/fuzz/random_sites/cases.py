@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from random import Random
 
+from tests.fuzz.random_sites.applications import AUTHORIZATION, HOSTS, application_target
 from tests.fuzz.random_sites.sites import LISTENERS, ROUTES, some
 from tests.support.daemons.scripted import ok
 
@@ -107,6 +108,10 @@ class Case:
     fields: list[tuple[str, str]]
     reply: bytes
 
+    @property
+    def path(self) -> str:
+        return self.target.partition("?")[0]
+
 
 def _fields(draw: Random, choices: Mapping[str, Sequence[str]]) -> list[tuple[str, str]]:
     """Some messages have few fields, because odd ones can lead around the usual code."""
@@ -137,10 +142,15 @@ def make_case(draw: Random, backend: int) -> Case:
     target = "/" + "/".join([f"r{route}", *segments] if draw.random() < 0.85 else segments)
     if draw.random() < 0.5:
         target += "?" + "&".join(some(draw, _QUERIES, 3))
+    if draw.random() < 0.4:
+        host = draw.choice(HOSTS)
+        target = application_target(draw)
     method = draw.choices(("GET", "HEAD", "POST", "OPTIONS"), (7, 1, 1, 1))[0]
     fields = _fields(draw, _REQUEST_FIELDS)
     if draw.random() < 0.4:
         fields.append(("Accept-Encoding", "gzip"))
+    if draw.random() < 0.7:
+        fields.append(("Authorization", AUTHORIZATION))
     if http2:
         fields = [(name.lower(), value) for name, value in fields if name.lower() != "connection"]
     source = draw.choice(("127.0.0.1", "127.0.1.1", "127.0.1.2", "127.1.0.1"))

@@ -9,7 +9,7 @@ import json
 import re
 import socket
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
@@ -22,7 +22,7 @@ from loadtest.harness.certificate import trusting
 from tests.fuzz.random_sites.cases import STICKY, Case, make_case
 from tests.fuzz.random_sites.sites import LISTENERS, configuration
 from tests.fuzz.twin_http2 import OPENING, literal_field
-from tests.fuzz.versions.transcript import ComparisonError, Transcript, plain
+from tests.fuzz.versions.transcript import ComparisonError, Result, Transcript, plain
 from tests.support.clients.frames import DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, SETTINGS, frame
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.scripted import PATIENCE, CutError, Message, Origin, Talk
@@ -37,8 +37,21 @@ _ENCODING = re.compile(rb"(?i)\r\ncontent-encoding: (\w+)")
 _STICKY_COOKIE = re.compile(rb"(?i)\r\nset-cookie: (stay[\w-]*)=([\w-]{16});")
 
 
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """`forwarded` has the heads that backends got."""
+
+    status: int
+    forwarded: bytes
+
+
+Corrections = Mapping[str, Callable[[Case, Answer, Answer], bool]]
+"""For each wrong result of the old program: whether a case, with its old and its new answer, shows the correction."""
+
+
 @dataclass(slots=True)
 class Outcome:
+    answers: list[Answer] = field(default_factory=list)
     transcript: Transcript = field(default_factory=Transcript)
     log: Counter[bytes] = field(default_factory=Counter)
 
@@ -116,23 +129,45 @@ class RandomSite:
         talk.send(self._reply)
         return True
 
+    def compare(self, old: Sequence[str], new: Sequence[str], corrections: Corrections) -> Result:
+        """Play both programs. `counts` also has the number of cases for each correction.
+
+        A corrected request changes what later ones find: connections, cookies and rate limits. So such cases are
+        removed, and the others are played again. These must then be equal in every respect.
+        """
+        corrected: Counter[str] = Counter()
+        while True:
+            before = self.play(old)
+            after = self.play(new)
+            remaining = []
+            for case, *answers in zip(self.cases, before.answers, after.answers, strict=True):
+                names = [name for name, applies in corrections.items() if applies(case, *answers)]
+                corrected.update(names)
+                if not names:
+                    remaining.append(case)
+            if len(remaining) == len(self.cases):
+                return Result(after.transcript.counts + corrected, list(before.differences(after)))
+            self.cases = remaining
+
     def play(self, program: Sequence[str] = ()) -> Outcome:
         """Without `program`, the checkout runs. Raises ComparisonError if it fails."""
         without_aliases = json.loads(json.dumps(self.settings))
         with Daemon(without_aliases, self._folder, program=program) as daemon:
             try:
-                transcript = self._ask_all()
+                outcome = self._ask_all()
             except ComparisonError as error:
                 raise ComparisonError(f"{error}\n{daemon.stderr[-3000:]}") from error
             daemon.stop()
             if errors := daemon.events(level="error"):
                 raise ComparisonError(f"{len(errors)} errors were logged, first {errors[0]}")
         log = self._folder / "access.log"
-        lines = _masked(log.read_bytes()).splitlines()
+        outcome.log.update(_masked(log.read_bytes()).splitlines())
+        outcome.transcript.counts["log lines"] = outcome.log.total()
         log.unlink()
-        return Outcome(transcript, Counter(lines))
+        return outcome
 
-    def _ask_all(self) -> Transcript:
+    def _ask_all(self) -> Outcome:
+        answers = []
         transcript, cookies = Transcript(), {b"stay": b"none"}
         clients: dict[tuple[str, str, bool], Client] = {}
         with ExitStack() as stack:
@@ -154,6 +189,8 @@ class RandomSite:
                 place = f"request {number:5} ({case.listener}, {case.host}{case.target})"
                 transcript.seen[f"{place}, backend"] = _masked(self._forwarded)
                 transcript.seen[f"{place}, client"] = _masked(head + body)
-                transcript.counts[head.split()[1].decode()] += 1
+                status = int(head.split()[1])
+                answers.append(Answer(status, self._forwarded))
+                transcript.counts[str(status)] += 1
                 transcript.counts.update(forwarded=bool(self._forwarded), compressed=bool(encoding))
-        return transcript
+        return Outcome(answers, transcript)

@@ -6,6 +6,7 @@ from random import Random
 from typing import Any, TypeVar
 
 from loadtest.harness.certificate import make_certificate
+from tests.fuzz.random_sites.applications import USERS, application_routes
 
 T = TypeVar("T")
 Settings = dict[str, Any]
@@ -129,6 +130,7 @@ def _route(draw: Random, number: int) -> Settings:
     match, own = _match(draw, number), f"/r{number}"
     route: Settings = {"name": f"r{number}", "match": match, **_keys(draw, _COMMON, 0.15)}
     route |= _keys(draw, {"rate_limits": ("narrow", "off")}, 0.1)
+    route |= _keys(draw, {"basic_auth": ("users",)}, 0.1)
     route |= _keys(draw, {"compress": ("on", "gzip")}, 0.3)
     names = (*_VALUES, "1", "1", "1") if "path_regex" in match else _VALUES
     rewrites: list[Settings] = [
@@ -155,10 +157,11 @@ def _route(draw: Random, number: int) -> Settings:
 
 
 def configuration(draw: Random, ports: Mapping[str, int], backends: Sequence[int], folder: Path) -> Settings:
-    """A whole file. Its secret is written into `folder`, where the access log will also be."""
+    """A whole file. Its secret and its users are written into `folder`, where the access log will also be."""
     secret = folder / "secret"
     secret.touch(0o600)
     secret.write_text(draw.randbytes(32).hex())
+    (folder / "users").write_text(USERS)
     pools: Settings = {}
     for name, own in _POOLS.items():
         pools[name] = own | {"backends": [f"127.0.0.1:{port}" for port in backends], "keepalive": {"idle": "1h"}}
@@ -179,7 +182,7 @@ def configuration(draw: Random, ports: Mapping[str, int], backends: Sequence[int
         "conditions": {"named": {"not": {"cookies": {"b": "*"}}}},
         "rate_limits": _LIMITS,
         "listeners": listeners,
-        "routes": [*(_route(draw, number) for number in range(ROUTES)), rest],
+        "routes": [*application_routes(draw), *(_route(draw, number) for number in range(ROUTES)), rest],
         "pools": pools,
         **_keys(draw, {"via": ["edge"]}, 0.5),
     }

@@ -1,10 +1,8 @@
 """Builds two versions, plays the same sessions against both, and compares the transcripts."""
 
 import multiprocessing
-from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -12,21 +10,13 @@ from tempfile import TemporaryDirectory
 from loadtest.harness.source_copies import CHECKOUT, copy_source
 from tests.fuzz.versions.side import Setup, Side
 from tests.fuzz.versions.site import BACKENDS, LISTENERS, write_files
-from tests.fuzz.versions.transcript import ComparisonError, Transcript
+from tests.fuzz.versions.transcript import ComparisonError, Result, Transcript
 from tests.support.network.ports import free_ports
 
 BATCH = 200  # sessions; after each batch, the sides wait for their access logs and for each other
 REPETITIONS = 5
 DIFFERENCES_MAX = 5
 WORKING_TREE = str(CHECKOUT)
-
-
-@dataclass(slots=True)
-class Result:
-    """`differences` has a text for each session that differs."""
-
-    counts: Counter[str] = field(default_factory=Counter)
-    differences: list[str] = field(default_factory=list)
 
 
 class Pair:

@@ -45,6 +45,14 @@ class Transcript:
                 yield f"{place}, at byte {at}:\n  old {old[shown]!r}\n  new {new[shown]!r}"
 
 
+@dataclass(slots=True)
+class Result:
+    """What a comparison has covered, and a text for each difference."""
+
+    counts: Counter[str] = field(default_factory=Counter)
+    differences: list[str] = field(default_factory=list)
+
+
 def plain(text: bytes) -> bytes:
     """`text` without ids, ages, today's dates, and lengths that depend on the library for compression."""
     if b"\r\nContent-Encoding: " in text:
