@@ -102,6 +102,10 @@ class ReloadResult(msgspec.Struct, frozen=True):
     overrides: list[Override] = []
 
 
+class TransientRefusal(ReloadResult, frozen=True):
+    """Only a dead or silent worker has prevented the change, so another try may succeed."""
+
+
 class SupervisorChanges(Protocol):
     """What the API can ask the supervisor to do. Actions that are impossible now raise RefusedChangeError."""
 

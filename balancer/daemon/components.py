@@ -42,6 +42,8 @@ from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.replaced_files import ReplacedFiles
 from balancer.daemon.logins.providers import Providers
 from balancer.daemon.privileges import runtime_dir
+from balancer.daemon.reloading.apply import Applier
+from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
 from balancer.daemon.saved_state.session_secret import SessionSecret
@@ -114,6 +116,7 @@ class Components:
         self._automatic = AutomaticCertificates(self.workers, counted, rng, coordination)
         session_secret = SessionSecret(self._state.session_secret)
         self.reloader = self._make_reloader(opened, loader, session_secret)
+        self._automatic.on_change(self.reloader.reapply)
         self.operator = Operator(
             self._live,
             self.standings,
@@ -134,25 +137,28 @@ class Components:
         self._make_admin(opened)
 
     def _make_reloader(self, opened: Opened, loader: Loader, session_secret: SessionSecret) -> Reloader:
-        return Reloader(
+        gatherer = Gatherer(
             loader=loader,
+            functions=self.functions,
+            names=self._names,
+            sources=self._sources,
+            found=self._found,
+            containers=self._containers,
+            live=self._live,
+            health=self.health,
+            certificates=self._automatic,
+            session_secret=session_secret,
+        )
+        applier = Applier(
             workers=self.workers,
             sockets=opened.bindings,
             slots=self._slots,
-            names=self._names,
             health=self.health,
             live=self._live,
-            certificates=self._automatic,
-            containers=self._containers,
-            session_secret=session_secret,
-            functions=self.functions,
-            included=opened.included,
-            sources=self._sources,
-            found=self._found,
             configure=self._configure,
             configure_pools=self._configure_pools,
-            on_result=lambda result: self.view.reload_ended(result),
         )
+        return Reloader(gatherer, applier, opened.included, lambda result: self.view.reload_ended(result))
 
     def _make_sources(self, folder: Path, rng: Random) -> None:
         self._names = BackendNames(saved=SavedNames(folder / runtime_dir.KNOWN_NAMES))

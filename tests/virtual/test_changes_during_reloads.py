@@ -45,7 +45,7 @@ def test_backends_change_while_a_reload_waits(
     site: VirtualDaemon, monkeypatch: pytest.MonkeyPatch, step: str, dry_run: bool
 ) -> None:
     parts = site.components
-    owner = {"load": parts.reloader._loader, "_ask": parts._names, "prepare": parts._kubernetes}[step]
+    owner = {"load": parts.reloader._gatherer.loader, "_ask": parts._names, "prepare": parts._kubernetes}[step]
     prompt = getattr(owner, step)
 
     async def slow(*arguments: Any) -> Any:

@@ -14,7 +14,6 @@ from balancer.admin.changes import ReloadResult
 from balancer.balancing.backend import BackendState
 from balancer.config import convert
 from balancer.config.model import Backend, BackendsFrom, Pool
-from balancer.daemon.loading.loader_messages import GoodConfig
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state import live_changes
 from balancer.daemon.saved_state.applied_live_changes import Edit
@@ -73,8 +72,8 @@ NAMES = ("app", "checked", "adaptive")
 
 async def _by_full_reload(self: Reloader, pools: Sequence[Pool], edit: Edit | None = None) -> ReloadResult:
     if edit is not None:
-        self._live.changes = edit(self._live.changes, self._as_read)
-    return await self._change(GoodConfig(self._as_read, (), self.generation.files), reread=False)
+        self._gatherer.live.changes = edit(self._gatherer.live.changes, self._as_read)
+    return await self._reapply(self.generation.files)
 
 
 def _change_at_random(virtual: VirtualDaemon, rng: Random, added: set[tuple[str, str]]) -> None:

@@ -1,6 +1,6 @@
 """Finds out which automatic certificates a configuration needs, and passes the existing ones to the workers.
 
-`Reloader` calls `expand` for each new configuration. `expand` adds the certificates that exist, and the workers use
+`Gatherer` calls `expand` for each new configuration. `expand` adds the certificates that exist, and the workers use
 them like certificates from files. A listener without any certificate gets a placeholder, so the daemon can start
 without waiting for an order.
 

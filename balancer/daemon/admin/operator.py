@@ -216,7 +216,7 @@ class Operator:
         return self._live.overrides()
 
     async def differs(self) -> list[str]:
-        result = await self._reloader.reload(dry_run=True, look_up=False)
+        result = await self._reloader.compare()
         return [*result.changes, *(result.problems if not result.ok else []), *self._live.words()]
 
     # ---- what the admin API shows

@@ -13,6 +13,7 @@ import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from balancer.admin.changes import TransientRefusal
 from balancer.clock import monotonic, wall
 from balancer.config.model.login_files import login_files
 from balancer.daemon.loading.file_contents import FileContents
@@ -114,7 +115,7 @@ class ReplacedFiles:
             if not result.ok:
                 problems += result.problems
                 self._unused |= replaced.keys()
-                if self._use.worth_another_try:
+                if isinstance(result, TransientRefusal):
                     self._known |= dict.fromkeys(replaced, _ANOTHER)
         self._since = {problem: self._since.get(problem, monotonic()) for problem in problems}
         self._logged &= self._since.keys()

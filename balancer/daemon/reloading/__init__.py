@@ -1,1 +1,1 @@
-"""Hot reload: `plan` computes everything that a new configuration changes, and `reload` applies it."""
+"""Hot reload: `gather` collects `inputs`, `decide` makes a `plan`, and `apply` commits it. `reload` drives them."""

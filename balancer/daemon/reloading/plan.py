@@ -1,6 +1,6 @@
 """Reload plan: everything that a change of the configuration does, computed before anything changes.
 
-A dry run only shows the plan. Any other change applies it. `Reloader` makes the plans.
+A dry run only shows the plan. Any other change applies it. `decide` makes the plans.
 
 Invariant: a plan contains only values and opens nothing, so a plan that is not applied can simply be dropped.
 """
@@ -61,8 +61,8 @@ class ReloadPlan(msgspec.Struct, frozen=True):
     """A change from the configuration in use to `target`."""
 
     target: Target
-    tls_files: dict[str, bytes]
-    """The contents of the TLS files in the configuration, by path."""
+    files: dict[str, bytes]
+    """The contents of the files that workers need, by path."""
     worker_slots: tuple[int, ...]
     """The worker slots that should have a worker after the change."""
     sockets: SocketPlan

@@ -115,7 +115,10 @@ class Balancer:
         await self.started.wait()
         raise UpgradeFailedError("it has no teeth")
 
-    async def reload(self, *, dry_run: bool = False, discard_live: bool = False, look_up: bool = True) -> ReloadResult:
+    async def compare(self) -> ReloadResult:
+        return await self.reload(dry_run=True)
+
+    async def reload(self, *, dry_run: bool = False, discard_live: bool = False) -> ReloadResult:
         return ReloadResult(True, 1)
 
     def pool(self, name: str) -> model.Pool | None:

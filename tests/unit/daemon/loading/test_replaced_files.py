@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 from structlog.testing import capture_logs
 
-from balancer.admin.changes import ReloadResult
+from balancer.admin.changes import ReloadResult, TransientRefusal
 from balancer.config.model import (
     BasicAuth,
     Bind,
@@ -75,7 +75,8 @@ class Scene:
     async def reapply(self, replaced: Mapping[str, bytes]) -> ReloadResult:
         self.taken.append(dict(replaced))
         if self.refusal:
-            return ReloadResult(False, 1, [], [self.refusal])
+            kind = TransientRefusal if self.worth_another_try else ReloadResult
+            return kind(False, 1, [], [self.refusal])
         self.generation.files |= replaced
         return ReloadResult(True, 2, ["changed"], [])
 

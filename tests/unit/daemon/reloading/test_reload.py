@@ -35,6 +35,8 @@ from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Included
 from balancer.daemon.loading.worker_files import read_files
 from balancer.daemon.privileges.runtime_dir import KNOWN_CONTAINERS, RuntimeDir
+from balancer.daemon.reloading.apply import Applier
+from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit, LivePlan
 from balancer.daemon.saved_state.live_changes import LiveChanges
@@ -219,25 +221,28 @@ class Scene:
         self.live = FakeLive()
         self.resolver = Resolver(app=["10.0.0.1"])
         containers = ContainerRoutes(folder.path)
-        self.reloader = Reloader(
+        gatherer = Gatherer(
             loader=cast(Loader, self.loader),
+            functions=Functions(folder.path, lambda: 0),
+            names=BackendNames(self.resolver),
+            sources=[containers],
+            found=FoundBackends(Aggregate()),
+            containers=containers,
+            live=cast(AppliedLiveChanges, self.live),
+            health=cast(HealthChecks, FakeHealth()),
+            certificates=AutomaticCertificates(cast(Workers, self.workers), Aggregate(), Random(1)),
+            session_secret=SessionSecret(loaded(folder.path / "session-secret")),
+        )
+        applier = Applier(
             workers=cast(Workers, self.workers),
             sockets=cast(ListeningSockets, FakeSockets(self.diary)),
             slots=self.columns,
-            names=BackendNames(self.resolver),
             health=cast(HealthChecks, FakeHealth()),
             live=cast(AppliedLiveChanges, self.live),
-            certificates=AutomaticCertificates(cast(Workers, self.workers), Aggregate(), Random(1)),
-            containers=containers,
-            session_secret=SessionSecret(loaded(folder.path / "session-secret")),
-            functions=Functions(folder.path, lambda: 0),
-            included=Included(),
-            sources=[containers],
-            found=FoundBackends(Aggregate()),
             configure=self.configure,
             configure_pools=lambda old, new: self.configure(new),
-            on_result=self.results.append,
         )
+        self.reloader = Reloader(gatherer, applier, Included(), self.results.append)
 
     async def nothing(self) -> None:
         pass
@@ -552,7 +557,7 @@ def test_a_dry_run_and_the_reload_after_it_find_the_same_addresses() -> None:
         assert (await it.reload(APP)).changes == changes
         it.resolver.known["app"] = ["10.0.0.3"]
         asked = len(it.resolver.asked)
-        assert (await it.reload(APP, dry_run=True, look_up=False)).changes == []
+        assert (await it.reloader.compare()).changes == []
         assert len(it.resolver.asked) == asked
 
     run(work, APP)

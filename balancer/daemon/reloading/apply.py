@@ -1,0 +1,178 @@
+"""The last step of a change: brings a plan into use by a two-phase commit, in which all workers switch, or none.
+
+Invariant: a change that fails before the first Commit leaves everything as it was.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+
+from balancer.config.model import Config
+from balancer.daemon.health.health_checks import HealthChecks
+from balancer.daemon.privileges.privileges import PrivilegeError
+from balancer.daemon.reloading.decide import Room
+from balancer.daemon.reloading.generation import Generation
+from balancer.daemon.reloading.plan import (
+    NotUsableError,
+    ReloadPlan,
+    Target,
+)
+from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
+from balancer.daemon.workers import access_log_file, two_phase_commit
+from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding
+from balancer.daemon.workers.messages import Prepare, PreparePools
+from balancer.daemon.workers.shared_memory import SlotsExhaustedError
+from balancer.daemon.workers.shared_memory_slots import SharedMemorySlots
+from balancer.daemon.workers.worker_process import RefusedError
+from balancer.daemon.workers.worker_slots import Workers
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
+from balancer.transport.sockets.listening import BindError, url
+
+log = get_logger()
+
+
+class Applier:
+    """Owns the generation in use.
+
+    `configure` gives a final generation to the rest of the daemon, and yields to let other tasks run. `configure_pools`
+    is like `configure`, and gets the old and the new part.
+    """
+
+    def __init__(
+        self,
+        *,
+        workers: Workers,
+        sockets: ListeningSockets,
+        slots: SharedMemorySlots,
+        health: HealthChecks,
+        live: AppliedLiveChanges,
+        configure: Callable[[Prepare], Iterator[None]],
+        configure_pools: Callable[[Prepare, Prepare], Iterator[None]],
+    ) -> None:
+        self._workers = workers
+        self._sockets = sockets
+        self._slots = slots
+        self._health = health
+        self._live = live
+        self._configure = configure
+        self._configure_pools = configure_pools
+        self._generation: Generation | None = None
+        self._pool_commits = two_phase_commit.PoolCommits()
+
+    @property
+    def in_use(self) -> Generation:
+        assert self._generation is not None, "start comes first"
+        return self._generation
+
+    @property
+    def room(self) -> Room:
+        return Room(self._slots.fitting, self._workers.slots_for, self._sockets.plan)
+
+    async def until_responsive(self) -> None:
+        await self._workers.until_responsive()
+
+    async def until_settled(self) -> None:
+        """Wait for the workers that lag behind a change of backends."""
+        await self._pool_commits.settled()
+
+    async def start(self, target: Target, files: dict[str, bytes], worker_slots: Sequence[int]) -> None:
+        """Make the first generation, which the workers prepare when they start. Raises SlotsExhaustedError."""
+        await self._health.make_ready(target.config, files)
+        backends, columns = self._slots.take(1, target.config, target.resolution)
+        first = Prepare(1, target.config, backends, files, columns, self._workers.rows(worker_slots))
+        self._generation = Generation(first)
+        for _ in self._configure(first):
+            pass
+        self._live.use(target.live)
+
+    async def apply(self, plan: ReloadPlan) -> None:
+        """Raises NotUsableError."""
+        if plan.changes:
+            await self._switch(plan)
+        else:
+            self._live.use(plan.target.live)
+
+    async def apply_pools(self, old: Prepare, target: Target, changes: Sequence[str]) -> None:
+        """Like `apply`. `target` replaces the part `old`."""
+        if changes:
+            await self._switch_pools(old, target)
+        else:
+            self._live.update_pools(target.live, target.config)
+
+    async def _switch(self, plan: ReloadPlan) -> None:
+        """Open what the plan needs. Let all workers prepare the new generation, and then let them use it.
+
+        If this raises NotUsableError, nothing has changed, and everything that this method opened is closed.
+        """
+        target, number = plan.target, self.in_use.number + 1
+        try:
+            await self._health.make_ready(target.config, plan.files)
+        except ValueError as error:
+            raise NotUsableError(str(error)) from error
+        try:
+            with ExitStack() as opened:
+                backends, columns = self._slots.take(number, target.config, target.resolution, plan.renames)
+                opened.callback(self._slots.release, number)
+                await asyncio.sleep(0)
+                sockets = self._sockets.rebind(plan.sockets, plan.worker_slots)
+                opened.callback(self._sockets.undo, sockets)
+                rows = self._workers.rows(plan.worker_slots)
+                generation = Prepare(number, target.config, backends, plan.files, columns, rows)
+                async with self._workers.gate.alone():
+                    workers = self._workers.configured()
+                    access_log_file.make_all_ready(target.config)
+                    problems, passing = await two_phase_commit.prepare(workers, generation)
+                    if problems:
+                        raise NotUsableError(*problems, passing=passing)
+                    # The change cannot be undone from here on. Workers that start later prepare this generation.
+                    opened.pop_all()
+                    self._generation = Generation(generation)
+                    self._slots.rename(plan.renames)
+                    for _ in self._configure(generation):
+                        await asyncio.sleep(0)
+                    self._live.use(target.live)  # before the Commit, so that a drain has no gap
+                    await two_phase_commit.commit(workers, generation)
+                    await self._workers.lending.switch(sockets)
+                    await self._workers.resize(plan.worker_slots)
+        except (SlotsExhaustedError, BindError, PrivilegeError) as error:
+            raise NotUsableError(str(error)) from error
+        _log_listeners(sockets, target.config)
+
+    async def _switch_pools(self, old: Prepare, target: Target) -> None:
+        number = old.generation + 1
+        try:
+            backends = self._slots.take_for_pools(number, target.config, target.resolution)
+        except SlotsExhaustedError as error:
+            raise NotUsableError(str(error)) from error
+        new = Prepare(number, target.config, backends, old.files)
+        message = PreparePools(number, target.config.pools, backends)
+        with ExitStack() as opened:
+            opened.callback(self._slots.release, number)
+            async with self._workers.gate.alone():
+                workers = self._workers.configured()
+                try:
+                    prepared = await self._pool_commits.prepare(workers, message)
+                except RefusedError as error:
+                    raise NotUsableError(*error.problems) from error
+                opened.pop_all()
+                self.in_use.update(new)
+                self._slots.update_pools(old, new)
+                for _ in self._configure_pools(old, new):
+                    await asyncio.sleep(0)
+                self._live.update_pools(target.live, target.config)
+                await self._pool_commits.commit(workers, message, prepared)
+
+
+def _log_listeners(change: Rebinding, config: Config) -> None:
+    tls = {listener.name for listener in config.listeners if listener.tls is not None}
+    tcp = {listener.name for listener in config.listeners if listener.tcp is not None}
+    for event, sockets in ((events.LISTENER_OPENED, change.added), (events.LISTENER_CLOSED, change.closing)):
+        named = {
+            (each.listener, url(each.bind, tls=each.listener in tls, tcp=each.listener in tcp)) for each in sockets
+        }
+        for listener, address in sorted(named):
+            if event == events.LISTENER_OPENED:
+                log.info(events.LISTENER_OPENED, listener=listener, address=address)
+            else:
+                log.info(events.LISTENER_CLOSED, listener=listener, address=address)

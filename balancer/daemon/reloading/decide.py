@@ -1,0 +1,79 @@
+"""The second step of a change: turns its inputs into a plan, or refuses it. A dry run ends here.
+
+Invariant: no I/O, no clock, and no change of any object.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from typing import NamedTuple
+
+from balancer.config.model import Config
+from balancer.config.model.containers import SUFFIX
+from balancer.config.renames import NO_RENAMES
+from balancer.daemon.reloading import emptied_pools
+from balancer.daemon.reloading.inputs import Inputs
+from balancer.daemon.reloading.plan import (
+    NotUsableError,
+    ReloadPlan,
+    Target,
+    changes_in_words,
+    renames_of,
+)
+from balancer.daemon.saved_state.applied_live_changes import LivePlan
+from balancer.daemon.sources.found_backends import Listing
+from balancer.daemon.workers.backend_slots import Resolution
+from balancer.daemon.workers.listening_sockets import SocketPlan
+from balancer.daemon.workers.messages import Prepare
+
+
+class Room(NamedTuple):
+    """Queries for what the daemon has free or open. They reserve nothing."""
+
+    fitting: Callable[[Config, Resolution, Collection[tuple[str, str]]], tuple[Config, Resolution]]
+    worker_slots: Callable[[int], list[int] | None]
+    sockets: Callable[[Config], SocketPlan]
+
+
+def decide(in_use: Prepare, inputs: Inputs, room: Room) -> ReloadPlan:
+    """Raises NotUsableError."""
+    target = target_of(inputs, room)
+    renames = renames_of(in_use, target) if inputs.cause.reads_file else NO_RENAMES
+    changes = changes_in_words(in_use, target, inputs.file, renames)
+    count = target.config.workers
+    slots = room.worker_slots(count)
+    if slots is None:
+        raise NotUsableError(f"workers: there is no room for {count} now; restart, or give a lower number")
+    warnings = list(inputs.file.warnings)
+    if inputs.listings is not None:
+        _refuse_emptied_pools(in_use, target, inputs.listings)
+        warnings += emptied_pools.warnings(inputs.listings) + target.live.kept.warnings()
+    sockets = room.sockets(target.config)
+    return ReloadPlan(target, inputs.file.files, tuple(slots), sockets, renames, changes, tuple(warnings))
+
+
+def target_of(inputs: Inputs, room: Room) -> Target:
+    config, resolution = room.fitting(inputs.wanted, inputs.resolution, _optional(inputs.live))
+    return Target(inputs.file.config, inputs.extended, inputs.live, config, resolution)
+
+
+def _refuse_emptied_pools(in_use: Prepare, target: Target, listings: Mapping[str, Listing]) -> None:
+    causes = emptied_pools.failed_sources(target, listings, in_use.config)
+    if problems := emptied_pools.refusals(causes, emptied_pools.working_pools(in_use, target.config)):
+        raise NotUsableError(*problems)
+
+
+def _optional(live: LivePlan) -> frozenset[tuple[str, str]]:
+    """Return the backends that are left out if no slot is free."""
+    return live.registered | _of_services(live.config) | _of_containers(live.config)
+
+
+def _of_services(config: Config) -> frozenset[tuple[str, str]]:
+    """Return the pool and name of each backend that comes from an SRV record."""
+    return frozenset((pool.name, one.name) for pool in config.pools for one in pool.backends if one.service)
+
+
+def _of_containers(config: Config) -> frozenset[tuple[str, str]]:
+    if config.containers is None:
+        return frozenset()
+    return frozenset(
+        (pool.name, one.name) for pool in config.pools if pool.name.endswith(SUFFIX) for one in pool.backends
+    )

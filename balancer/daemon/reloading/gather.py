@@ -1,0 +1,146 @@
+"""The first step of a change: asks the file, functions, DNS, sources, and the servers of deployed pools.
+
+`read` and `propose` can take seconds, so backends keep changing meanwhile. `gather` runs while nothing else changes.
+
+Invariant: the configuration in use stays as it is. A dry run leaves no answer of DNS and no secret behind.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import msgspec
+
+from balancer.config.model import Config
+from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
+from balancer.daemon.functions.functions import Functions
+from balancer.daemon.health.health_checks import HealthChecks
+from balancer.daemon.loading.loader import Loader
+from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig
+from balancer.daemon.reloading import deployed_pools
+from balancer.daemon.reloading.inputs import Cause, Change, Inputs, Proposal
+from balancer.daemon.reloading.plan import (
+    NotUsableError,
+    Target,
+)
+from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit, LivePlan
+from balancer.daemon.saved_state.session_secret import SessionSecret
+from balancer.daemon.sources.containers.container_routes import ContainerRoutes
+from balancer.daemon.sources.found_backends import FoundBackends, Listing
+from balancer.daemon.sources.names.backend_names import TIMEOUT, BackendNames, Prefetched
+from balancer.daemon.sources.source import Source
+from balancer.daemon.workers.backend_slots import Resolution
+from balancer.daemon.workers.messages import Prepare
+
+# If a change does not come from the file, DNS lookups of its new names get this many seconds. The limit is short,
+# because an operator may be waiting for the change. If a name has no answer in this time, it is looked up again later.
+NEW_NAME_TIMEOUT = 1.0
+
+
+@dataclass(frozen=True, kw_only=True)
+class Gatherer:
+    loader: Loader
+    functions: Functions
+    names: BackendNames
+    sources: Sequence[Source]
+    found: FoundBackends
+    containers: ContainerRoutes
+    live: AppliedLiveChanges
+    health: HealthChecks
+    certificates: AutomaticCertificates
+    session_secret: SessionSecret
+
+    async def read(self) -> GoodConfig:
+        """Raises NotUsableError."""
+        answer = await self.loader.load()
+        if isinstance(answer, BadConfig):
+            raise NotUsableError(*answer.problems)
+        return answer
+
+    async def propose(self, file: GoodConfig) -> Proposal:
+        """Raises NotUsableError. Call `settle` in any case."""
+        file = await self._with_functions(file, may_fail=False)
+        # Names come first, because they may take seconds, in which a list of pods would become stale.
+        names = await self.names.prefetch(file.config, self._with_live_backends)
+        return Proposal(file, names, await self._ask_sources(file.config))
+
+    async def propose_first(self, file: GoodConfig, *, is_upgrade: bool) -> Proposal:
+        """Like `propose`. Nothing serves yet, so `gather` can wait for DNS."""
+        file = await self._with_functions(file, may_fail=not is_upgrade)
+        return Proposal(file, listings=await self._ask_sources(file.config))
+
+    async def settle(self, in_use: Prepare) -> None:
+        """End what a proposal has started in vain."""
+        await self.functions.settle(in_use)
+
+    async def _with_functions(self, file: GoodConfig, *, may_fail: bool) -> GoodConfig:
+        sockets, problems, warnings = await self.functions.propose(file.config, may_fail=may_fail)
+        if problems:
+            raise NotUsableError(*problems)
+        return msgspec.structs.replace(file, files=file.files | sockets, warnings=(*file.warnings, *warnings))
+
+    def _with_live_backends(self, config: Config) -> Config:
+        return self.live.plan(config, finds_renames=False).config
+
+    async def _ask_sources(self, file: Config) -> dict[str, Listing]:
+        listings: dict[str, Listing] = {}
+        for source in self.sources:
+            listings |= await source.prepare(file)
+        self.found.propose(file, listings)
+        return listings
+
+    async def gather(self, change: Change, proposal: Proposal) -> Inputs:
+        """Raises NotUsableError, and the exceptions of the change's `edit`."""
+        extended = await self.containers.extend(proposal.file.config)
+        if change.cause is Cause.COMPARISON:
+            live = self.live.plan(self.names.expanded(extended), discard=change.discard_live)
+            resolution = Resolution({})
+        else:
+            live, resolution = await self._look_up(change, extended, proposal.names)
+        await asyncio.sleep(0)  # with a large configuration, each step takes tens of milliseconds
+        wanted = await self.certificates.expand(live.config)
+        files = proposal.file.files | self.certificates.files(wanted)
+        if not change.cause.is_dry:
+            files |= self.session_secret.files(wanted)
+        return Inputs(
+            cause=change.cause,
+            file=msgspec.structs.replace(proposal.file, files=files),
+            extended=extended,
+            live=live,
+            wanted=wanted,
+            resolution=resolution,
+            listings=proposal.listings,
+        )
+
+    async def _look_up(self, change: Change, config: Config, fetched: Prefetched | None) -> tuple[LivePlan, Resolution]:
+        """The live changes are planned here, because they say which servers and names must be asked."""
+        cause = change.cause
+        again = cause is Cause.START
+        keep = not cause.is_dry
+        timeout = TIMEOUT if again else NEW_NAME_TIMEOUT
+        expanded = await self.names.expand(config, again=again, keep=keep, timeout=timeout, fetched=fetched)
+        live = self.live.plan(expanded, discard=change.discard_live, finds_renames=cause.reads_file, edit=change.edit)
+        if cause.reads_file and live.kept.deployed:
+            review = await deployed_pools.review_of(live.kept, live.file, self.names, self.health)
+            live = self.live.plan(expanded, review=review)
+        return live, await self.names.resolve(live.config, again=again, keep=keep, timeout=timeout, fetched=fetched)
+
+    async def gather_pools(self, part: Config, edit: Edit | None) -> Inputs:
+        """Like `gather`, in O(backends of `part`)."""
+        expanded = await self.names.expand(part, again=False, timeout=NEW_NAME_TIMEOUT)
+        live = self.live.plan_pools(expanded, edit)
+        resolution = await self.names.resolve(live.config, again=False, timeout=NEW_NAME_TIMEOUT)
+        return Inputs(
+            cause=Cause.REAPPLY,
+            file=GoodConfig(part),
+            extended=part,
+            live=live,
+            wanted=live.config,
+            resolution=resolution,
+        )
+
+    def follow(self, target: Target) -> None:
+        """Keep the containers, names and certificates of `target` up to date, because it is in use."""
+        self.containers.use(target.as_read)
+        self.names.use(target.config, target.resolution)
+        self.certificates.use(target.config)
