@@ -14,7 +14,7 @@ from click.testing import CliRunner
 
 from balancer.cli.main import main
 from balancer.daemon.privileges import runtime_dir
-from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.daemon import Daemon, DaemonFailedError, wait_until
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.upgrades import upgrade
 from tests.support.origins.echo_origin import running_origins
@@ -23,6 +23,17 @@ pytestmark = pytest.mark.timeout(300)
 
 RELEASES = {"0.5.0": "de44315", "0.6.0": "e2cc12c"}
 SOON = 60.0
+DIES_WHEN_PREPARED = "Predecessor.prepared = lambda *_: os.kill(os.getpid(), 9)"
+DIES_AFTER_ONE_STEP = """
+steps = []
+def count_step(event, arguments):
+    if event in ("os.rename", "os.remove") and os.path.exists(arguments[0]):
+        if Path(arguments[0]).stem in ("live-changes", "session-secret"):
+            if steps:
+                os.kill(os.getpid(), 9)
+            steps.append(event)
+sys.addaudithook(count_step)
+"""
 
 
 class DefaultFolders(Daemon):
@@ -152,4 +163,28 @@ def test_a_downgrade_names_its_step_and_then_loses_nothing(site: Site, release: 
     site.upgrade()
     site.installation.put_commit(RELEASES[release])
     site.upgrade()
+    site.assert_whole()
+
+
+@pytest.mark.full(small="test_all_is_taken_over")
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_failed_upgrade_and_kills_during_the_takeover_lose_nothing(site: Site, release: str) -> None:
+    site.installation.put_commit(RELEASES[release])
+    site.start()
+    site.change_all()
+    site.installation.put("2.0", broken=DIES_WHEN_PREPARED)
+    assert upgrade(site.daemon)[0] == 409
+    site.daemon.stop()
+    site.installation.put_commit(RELEASES[release])
+    site.start()
+    site.assert_whole()
+    site.daemon.stop()
+    site.installation.put("2.0", broken=DIES_AFTER_ONE_STEP)
+    kills = 0
+    while site.daemon.process.poll() is not None and kills < 20:
+        try:
+            site.start()
+        except DaemonFailedError:
+            kills += 1
+    assert 4 <= kills < 20
     site.assert_whole()
