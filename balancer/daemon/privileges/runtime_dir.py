@@ -153,7 +153,7 @@ class RuntimeDir:
     @classmethod
     def inherit(cls, path: Path, lock: int) -> "RuntimeDir":
         """Use the folder of the supervisor in charge. `lock` is a copy of the descriptor that holds the lock."""
-        if os.geteuid() not in (0, os.fstat(lock).st_uid):
+        if os.geteuid() not in (0, os.fstat(lock).st_uid) and not _is_shared(path):
             os.close(lock)
             raise RuntimeDirError(
                 f"runtime_dir {path}: it belongs to the running daemon's user; to change `user`, restart the daemon"
@@ -211,13 +211,26 @@ def folder_problem(path: Path) -> str:
     found = os.lstat(path)
     if not stat.S_ISDIR(found.st_mode):
         return "it is not a folder (links are not followed); choose another path"
-    if found.st_uid not in (0, os.geteuid()) and not is_guarded(path.parent, os.geteuid()):
+    if found.st_uid not in (0, os.geteuid()) and not _is_shared(path) and not is_guarded(path.parent, os.geteuid()):
         return "it belongs to another user"
-    # Kubernetes lets a pod's `fsGroup` write to all of its volumes, at each mount.
-    is_own_group = found.st_gid in (os.getegid(), *os.getgroups())
-    if found.st_mode & stat.S_IWOTH or (found.st_mode & stat.S_IWGRP and not is_own_group):
+    if found.st_mode & stat.S_IWOTH or (found.st_mode & stat.S_IWGRP and not _has_own_group(found)):
         return f"others may write to it (mode {stat.S_IMODE(found.st_mode):o}); chmod 700 it"
     return ""
+
+
+def _has_own_group(found: os.stat_result) -> bool:
+    """Kubernetes lets a pod's `fsGroup` write to all of its volumes, at each mount."""
+    return found.st_gid in (os.getegid(), *os.getgroups())
+
+
+def _is_shared(path: Path) -> bool:
+    """Whether the folder and its parent are open to one of our groups, and no further. Then any owner will do."""
+    both = (os.lstat(path), os.stat(path.parent))
+    return all(_has_own_group(each) and each.st_mode & 0o022 == stat.S_IWGRP for each in both)
+
+
+def _is_foreign(path: Path) -> bool:
+    return os.geteuid() not in (0, os.lstat(path).st_uid) and not _is_shared(path)
 
 
 def claim(path: Path) -> None:
@@ -225,7 +238,7 @@ def claim(path: Path) -> None:
     make_folder(str(path))
     if problem := folder_problem(path):
         raise PermissionError(errno.EACCES, problem, str(path))
-    if os.geteuid() not in (0, os.lstat(path).st_uid):
+    if _is_foreign(path):
         _make_ours(path)
 
 
@@ -236,7 +249,7 @@ def _open_lock(path: Path) -> tuple[int, bool]:
         problem = folder_problem(path)
         if problem:
             raise RuntimeDirError(f"runtime_dir {path}: {problem}")
-        foreign = os.geteuid() not in (0, os.lstat(path).st_uid)
+        foreign = _is_foreign(path)
         with _as_root_in(path) if foreign else nullcontext():
             return os.open(path / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600), foreign
     except PermissionError:

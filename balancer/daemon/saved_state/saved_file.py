@@ -29,6 +29,7 @@ class SavedFile:
         self.survives_reboot = True  # `path` has the content
         self.survives_restart = True  # `path` or the fallback has it
         self.problem = ""  # why the last write has failed
+        self.was_skipped = False  # the start could not use the folder, so `path` has an unknown content
         self._fallback = fallback
         self._damaged: bytes | None = None
 
@@ -92,10 +93,13 @@ class SavedFile:
                 self.survives_restart = True
 
     def _write(self, path: Path) -> None:
+        is_unknown = self.was_skipped and path == self.path
         if self._damaged is not None:
             replace_file(path.with_suffix(_UNREADABLE), self._damaged, 0o600, durable=True)
-        elif path.exists() and not os.access(path, os.R_OK):
+        elif path.exists() and (is_unknown or not os.access(path, os.R_OK)):
             path.replace(path.with_suffix(_UNREADABLE))
+        if is_unknown:
+            self.was_skipped = False
         replace_file(path, self.content, 0o600, durable=True)
 
     def _report(self, error: str) -> None:

@@ -71,7 +71,7 @@ class StateFolder:
         self.shared_changes = self._file(runtime_dir.SHARED_CHANGES)
         self.session_secret = self._file(runtime_dir.SESSION_SECRET)
         self.member_data_dir = self._file(runtime_dir.EARLIER_MEMBER)
-        self._files = (self.live_changes, self.shared_changes, self.session_secret, self.member_data_dir)
+        self._files = [self.live_changes, self.shared_changes, self.session_secret, self.member_data_dir]
         self._earlier: list[Path] = []  # the folders to clear when all files are saved
         self._copies: list[Path] = []  # those of 0.6.0, which have no other purpose
 
@@ -100,6 +100,15 @@ class StateFolder:
             except OSError as error:
                 self._report_unread(error)
                 self._earlier = []
+        if os.path.isdir(self.path) and self.path not in folders:
+            self._protect_skipped_files()
+
+    def _protect_skipped_files(self) -> None:
+        for file in self._files:
+            file.was_skipped = True
+        if self.session_secret.content is None:
+            # A new secret stays in memory. After a repair, the saved one brings back all sessions.
+            self._files.remove(self.session_secret)
 
     def _claim(self, folder: Path) -> bool:
         """Return whether the folder exists, and this account can trust it."""

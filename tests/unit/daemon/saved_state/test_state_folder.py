@@ -228,3 +228,26 @@ def test_an_upgrade_reads_a_copy_that_the_start_could_not_use(tmp_path: Path) ->
     put(tmp_path / COPY, {LIVE_CHANGES: b"deployed"})
     put(tmp_path / "run", {ADMIN_URL: b"", "not-restored": b""})
     assert started(tmp_path, predecessor=PredecessorFolders(tmp_path / "run")).live_changes.content == b"deployed"
+
+
+def test_a_repair_overwrites_nothing_that_the_start_has_skipped(tmp_path: Path) -> None:
+    put(tmp_path / HOME, ALL)
+    (tmp_path / HOME).chmod(0o777)
+    state = started(tmp_path)
+    state.session_secret.save(b"for now")
+    state.live_changes.save(b"drained")
+    state.path.chmod(0o700)
+    state.save_for_successor()
+    assert started(tmp_path).session_secret.content == b"secret"
+    assert (state.path / "live-changes.unreadable").read_bytes() == b"deployed"
+
+
+@pytest.mark.parametrize(("mode", "is_used"), [(0o2775, True), (0o1777, False)], ids=["volume", "open to all"])
+def test_another_uid_gets_the_state_of_its_group(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: int, is_used: bool
+) -> None:
+    put(tmp_path / HOME, ALL)
+    (tmp_path / HOME).chmod(0o2770)
+    (tmp_path / "disk").chmod(mode)
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+    assert (restored(tmp_path).session_secret.content == b"secret") == is_used
