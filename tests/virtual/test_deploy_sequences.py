@@ -53,6 +53,8 @@ class Manual:
         is_other = written not in (self._file_then, self._deployed)
         self.is_guarded = is_other and bool(self._deployed & running) and not written <= running
         if written != self._file_then and not self.is_guarded:
+            if self._deployed and is_other:
+                self.former = self._deployed
             self._deployed = set()
 
     def wait(self, running: set[str]) -> None:

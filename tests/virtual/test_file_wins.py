@@ -8,6 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from balancer.cli.main import main
+from tests.support.virtual.backends import Reply
 from tests.support.virtual.daemon import VirtualDaemon, virtual_daemon
 from tests.support.virtual.deploying import BLUE, GREEN, RED, SPARE, Terminal, file
 
@@ -85,3 +86,46 @@ def test_the_start_reload_and_status_name_ways_back_that_work(tmp_path: Path, mo
                 assert [line for line in run(*words).splitlines() if "differs" in line] == lines
             run(*shlex.split(re.findall("`balancer (.*?)`", lines.pop())[0]))
         assert "nothing differs" in run("reload")
+
+
+def test_the_guard_waits_for_the_health_check(virtual: VirtualDaemon, deployed: Terminal) -> None:
+    virtual.backend(RED).check_reply = Reply(503)
+    virtual.reload(file(RED, "health_check: /up"))
+    virtual.advance(10)
+    assert deployed.addresses() == [GREEN]
+    virtual.backend(RED).check_reply = Reply()
+    assert {call.status for call in virtual.traffic(10, 3)} == {200}
+    assert deployed.addresses() == [RED]
+    assert deployed.deploy("--back") == 0
+    assert deployed.addresses() == [GREEN]
+
+
+def test_a_later_pool_at_the_old_address_inherits_nothing(virtual: VirtualDaemon, deployed: Terminal) -> None:
+    for pool, written, serving in (("other", RED, RED), ("blog", BLUE, BLUE), ("app", BLUE, GREEN)):
+        virtual.reload(file(written).replace("app", pool) + f"\nroutes: [{{name: {pool}, pool: {pool}}}]")
+        assert deployed.addresses() == [serving]
+
+
+@pytest.mark.parametrize("key", ["weight: 0", "backup: true"])
+def test_the_file_can_rest_a_deployed_address(virtual: VirtualDaemon, deployed: Terminal, key: str) -> None:
+    assert deployed.deploy(GREEN, RED) == 0
+    virtual.reload(file(f"{BLUE}, {{address: {RED}, {key}}}"))
+    virtual.backend(RED).reply = Reply(418)
+    assert {call.status for call in virtual.traffic(6, 1)} == {200}
+
+
+def test_cached_pages_end_with_their_deployment(virtual: VirtualDaemon, deployed: Terminal) -> None:
+    virtual.backend(GREEN).reply = Reply(body=b"deployed")
+    for address in (BLUE, RED):
+        virtual.reload(file(address) + "\nroutes: [{name: all, pool: app, cache: 1h}]")
+        assert (virtual.ask().body == b"deployed") == (address == BLUE)
+
+
+def test_settings_apply_during_a_step(virtual: VirtualDaemon, deployed: Terminal) -> None:
+    def edit() -> None:
+        virtual.reload(file(f"{{address: {BLUE}, max_connections: 9}}"))
+        assert [(each["max_connections"], each["weight"]) for each in deployed.pool()["backends"]] == [(9, 3), (9, 1)]
+
+    deployed.at(25, edit)
+    assert deployed.deploy(RED, "--steps", "25", "--step-time", "1", "--step-timeout", "1") == 0
+    assert [(each["address"], each["max_connections"]) for each in deployed.pool()["backends"]] == [(RED, 9)]

@@ -27,7 +27,7 @@ from balancer.daemon.admin.page_checks import page_check
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.reloading.deployed_pools import end_of_guards
+from balancer.daemon.reloading.deployed_pools import DeployedPools
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state import session_secret
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
@@ -92,7 +92,8 @@ class Deployments:
             if not held:
                 continue
             part = replace(self._view.config, pools=tuple(map(self._live.written, held)))
-            if review := await end_of_guards(live, part, names, self._health):
+            pools = DeployedPools(names, self._health, self._reloader.generation.files)
+            if review := await pools.end_of_guards(live, part):
                 with suppress(RefusedChangeError):  # by an upgrade or a worker; the next round tries again
                     await self._operator.edit(held[0], review)
 

@@ -17,7 +17,7 @@ from balancer.daemon.functions.functions import Functions
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig
-from balancer.daemon.reloading import deployed_pools
+from balancer.daemon.reloading.deployed_pools import DeployedPools
 from balancer.daemon.reloading.inputs import Cause, Change, Inputs, Proposal
 from balancer.daemon.reloading.plan import (
     NotUsableError,
@@ -27,7 +27,7 @@ from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges,
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.found_backends import FoundBackends, Listing
-from balancer.daemon.sources.names.backend_names import TIMEOUT, BackendNames, Prefetched
+from balancer.daemon.sources.names.backend_names import TIMEOUT, BackendNames
 from balancer.daemon.sources.source import Source
 from balancer.daemon.workers.backend_slots import Resolution
 from balancer.daemon.workers.messages import Prepare
@@ -96,7 +96,7 @@ class Gatherer:
             live = self.live.plan(self.names.expanded(extended), discard=change.discard_live)
             resolution = Resolution({})
         else:
-            live, resolution = await self._look_up(change, extended, proposal.names)
+            live, resolution = await self._look_up(change, extended, proposal)
         await asyncio.sleep(0)  # with a large configuration, each step takes tens of milliseconds
         wanted = await self.certificates.expand(live.config)
         files = proposal.file.files | self.certificates.files(wanted)
@@ -112,16 +112,17 @@ class Gatherer:
             listings=proposal.listings,
         )
 
-    async def _look_up(self, change: Change, config: Config, fetched: Prefetched | None) -> tuple[LivePlan, Resolution]:
+    async def _look_up(self, change: Change, config: Config, proposal: Proposal) -> tuple[LivePlan, Resolution]:
         """The live changes are planned here, because they say which servers and names must be asked."""
         cause = change.cause
+        fetched = proposal.names
         again = cause is Cause.START
         keep = not cause.is_dry
         timeout = TIMEOUT if again else NEW_NAME_TIMEOUT
         expanded = await self.names.expand(config, again=again, keep=keep, timeout=timeout, fetched=fetched)
         live = self.live.plan(expanded, discard=change.discard_live, finds_renames=cause.reads_file, edit=change.edit)
         if cause.reads_file and live.kept.deployed:
-            review = await deployed_pools.review_of(live.kept, live.file, self.names, self.health)
+            review = await DeployedPools(self.names, self.health, proposal.file.files).review(live.kept, live.file)
             live = self.live.plan(expanded, review=review)
         return live, await self.names.resolve(live.config, again=again, keep=keep, timeout=timeout, fetched=fetched)
 

@@ -21,12 +21,13 @@ ABSENT_MAX = 100  # records of pools that have left the file; the newest wait fo
 
 class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     pool: str
-    backends: tuple[Backend, ...]  # only their names and addresses count
+    backends: tuple[Backend, ...]  # only names and addresses count, and weight 0 for a standby of the file
     file: tuple[Address, ...]  # what the file named at the deployment, or at the last load after its end
     former: tuple[Backend, ...] = ()  # they served before the deployment
     twins: tuple[str, ...] = ()  # other pools had the same addresses, so they are not this pool under a new name
     version: str = ""
     in_use: bool = True
+    is_absent: bool = False  # its pool has left the file, and so was not renamed
     silent: tuple[Address, ...] = ()  # the servers of a newer file that did not answer
 
     @property
@@ -51,13 +52,27 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         deployed_answer = any(address in answering for address in deployed)
         if silent and deployed_answer and named != deployed:
             return replace(self, silent=silent)
-        return replace(self, in_use=False, file=named, silent=silent)
+        ended = replace(self, in_use=False, file=named, silent=silent)
+        if named == deployed:
+            return ended
+        # The file brings another version, which must not get the cached pages of this one.
+        return replace(ended, former=self.backends, version=f"{self.version}+")
 
     def warning(self) -> str:
         silent = f"the file names {listed(self.silent)}, where no server answered"
-        return (
-            f"{silent}, so the pool keeps the deployed {listed(addresses_of(self.backends))}" if self.in_use else silent
-        )
+        deployed = listed(addresses_of(self.backends))
+        if self.in_use:
+            return f"{silent}, so the pool keeps the deployed {deployed}"
+        if self.former == self.backends:
+            return f"{silent}; {command('deploy', self.pool, '--back')} returns to {deployed}"
+        return silent
+
+    def serving_in(self, pool: Pool) -> set[Address]:
+        """Leave out the deployed addresses that the file has since made backups or given weight 0, unless all are."""
+        deployed = set(addresses_of(self.backends))
+        standbys = addresses_of(entry for entry in self.backends if not entry.weight)
+        resting = set(addresses_of(pool.backends)).difference(named_by(pool), standbys)
+        return deployed - resting or deployed
 
     def override_of(self, pool: Pool) -> Override:
         named = named_by(pool)
@@ -69,10 +84,10 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def missing_in(self, pool: Pool) -> Iterator[Backend]:
         """Yield the deployed backends that the file lacks."""
-        addresses = addresses_of(regular(pool.backends))
+        missing = self.serving_in(pool).difference(addresses_of(regular(pool.backends)))
         names = {entry.name for entry in pool.backends}
         for entry in self.backends:
-            if address_of(entry) not in addresses:
+            if address_of(entry) in missing:
                 name = f"{entry.name}-deployed" if entry.name in names else entry.name
                 yield with_settings_of(pool, replace(entry, name=name))
 
@@ -100,14 +115,18 @@ def follow_pools(
     """Give each record the present name of its pool. After a restart, only its addresses show a renamed pool."""
     moved = {name: record for name, record in records.items() if name not in renamed}
     moved |= {renamed[name]: record for name, record in records.items() if name in renamed}
-    for name in [name for name in moved if name not in pools]:
+    for name in [name for name in moved if name not in pools and not moved[name].is_absent]:
         record = moved[name]
         unknown = (pool for pool in pools.values() if pool.name not in moved and pool.name not in record.twins)
         heirs = [pool.name for pool in unknown if record.recognises(pool)]
         if heirs:
             moved |= dict.fromkeys(heirs, moved.pop(name))
     forgotten = [name for name in moved if name not in pools][:-ABSENT_MAX]
-    return [replace(record, pool=name) for name, record in moved.items() if name not in forgotten]
+    return [
+        replace(record, pool=name, is_absent=name not in pools)
+        for name, record in moved.items()
+        if name not in forgotten
+    ]
 
 
 def regular(entries: Iterable[Backend]) -> tuple[Backend, ...]:

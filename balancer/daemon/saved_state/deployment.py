@@ -4,15 +4,16 @@ Invariant: a deployment overlays the other live changes, and edits none of them 
 record undoes it, and a release that does not know the record serves as before the deployment.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from math import gcd
 
 import msgspec
 
 from balancer.admin.changes import WEIGHT_MAX
-from balancer.config.model import Backend, Pool, StrategyName
+from balancer.config.model import IGNORE_WEIGHTS, Backend, Pool, StrategyName
 from balancer.config.model.pools import Rollout
-from balancer.daemon.saved_state.deployed import Deployed, named_by, without_settings
+from balancer.config.renames import address_of
+from balancer.daemon.saved_state.deployed import Deployed, addresses_of, named_by, with_settings_of, without_settings
 
 # Shares are weights, so a strategy that ignores weights gives way to its weighted form. The `share` of a standing would
 # not do: workers lift it in an overload, and it is too coarse for 1 %.
@@ -22,7 +23,7 @@ _WEIGHTED: dict[StrategyName, StrategyName] = {"round_robin": "weighted", "rando
 class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     pool: str
     owner: str
-    written: tuple[Backend, ...]  # the pool's backends in the file; the deployment ends if the regular ones change
+    written: tuple[Backend, ...]  # the pool's backends in the file; other regular servers end the deployment
     old: tuple[Backend, ...]
     new: tuple[Backend, ...]
     kept: tuple[Backend, ...]  # they served before, and belong to the deployed addresses too
@@ -48,6 +49,20 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
             pool, strategy=strategy, backends=pool.backends + further, rollout=self._rollout()
         )
 
+    def with_settings(self, pool: Pool, added: Collection[Backend]) -> "Deployment":
+        """Follow an edit of the file that keeps the servers. Backends that were `added` have their own settings."""
+        if pool.backends == self.written:
+            return self
+        listed = {entry.name: entry for entry in (*added, *pool.backends) if not entry.backup}
+        every = self.old + self.new + self.kept
+        entries = {entry: listed.get(entry.name) or with_settings_of(pool, entry) for entry in every}
+        weights = dict(self.weights)
+        for before, after in entries.items():
+            if weights[before.name] == before.weight and uses_weights(pool):  # a live weight or drain stays
+                weights[before.name] = after.weight
+        old, new, kept = (tuple(entries[entry] for entry in side) for side in (self.old, self.new, self.kept))
+        return msgspec.structs.replace(self, written=pool.backends, old=old, new=new, kept=kept, weights=weights)
+
     def _rollout(self) -> Rollout | None:
         if not self.new:
             return None
@@ -62,9 +77,14 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     def result(self, earlier: Deployed | None, file: Sequence[Pool] = ()) -> Deployed:
         """`file` has the pools that are on disk now."""
         loaded = Pool(name=self.pool, backends=self.written)
-        named = named_by(next((pool for pool in file if pool.name == self.pool), loaded))
+        on_disk = next((pool for pool in file if pool.name == self.pool), loaded)
+        named = named_by(on_disk)
         twins = tuple(pool.name for pool in file if pool.name != self.pool and named_by(pool) == named)
-        backends = tuple(map(without_settings, self.kept + self.new))
+        standbys = addresses_of(entry for entry in self.written + on_disk.backends if not entry.weight)
+        backends = tuple(
+            msgspec.structs.replace(without_settings(entry), weight=0 if address_of(entry) in standbys else 1)
+            for entry in self.kept + self.new
+        )
         result = Deployed(pool=self.pool, backends=backends, file=named, twins=twins)
         replaced = tuple(entry for entry in self.old if self.weights[entry.name])
         if replaced or self.new:
@@ -96,3 +116,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
 
 def names_of(entries: Sequence[Backend]) -> list[str]:
     return [entry.name for entry in entries]
+
+
+def uses_weights(pool: Pool) -> bool:
+    return pool.strategy not in IGNORE_WEIGHTS or (pool.sticky is not None and pool.sticky.by == "address")

@@ -203,7 +203,7 @@ class LiveChanges:
             drained=self.drained(pool, name) if drained is None else drained,
             keep_sessions=self.keeps_sessions(pool, name) if drained is None else drained and keep_sessions,
         )
-        if self._is_deployed_standby(pool, base.entry):
+        if self._is_deployed_standby(file, pool, base.entry):
             live_weight = weight if isinstance(weight, int) else 1
             is_unchanged = live_weight == 1 and not change.drained and not addresses
             change = msgspec.structs.replace(change, weight=live_weight, deployed=is_unchanged)
@@ -211,12 +211,12 @@ class LiveChanges:
         kept = [change] if change.drained or addresses or change.weight is not None else []
         return LiveChanges([*others, *kept], self._added.values(), self.deployments.values(), self.deployed.values())
 
-    def _is_deployed_standby(self, pool: str, entry: model.Backend) -> bool:
+    def _is_deployed_standby(self, file: model.Config, pool: str, entry: model.Backend) -> bool:
         """Whether a deployment has given the weight 1 to this entry, which has 0 in the file."""
         record = self.deployed.get(pool)
         if entry.weight or entry.backup or record is None or not record.in_use:
             return False
-        return address_of(entry) in addresses_of(record.backends)
+        return address_of(entry) in record.serving_in(_pool_of(file, pool))
 
     def with_backend(self, file: model.Config, pool: str, entry: model.Backend) -> "LiveChanges":
         """Add a backend. O(backends). Raises UnknownBackendError and RefusedChangeError."""
@@ -310,6 +310,9 @@ class LiveChanges:
                 live = (
                     live.with_result_of(deployment) if deployment.percent == 100 else live.with_deployment(name, None)
                 )
+            else:
+                added = [one.entry for one in self._added.values() if one.pool == name and not one.deployed]
+                live = live.with_deployment(name, deployment.with_settings(pools[name], added))
         kept, others_ended = live._carried(pools, renames, now)
         return kept, ended + others_ended
 
@@ -649,16 +652,21 @@ def _ended_if_unfit(record: Deployed, pool: model.Pool | None) -> Deployed:
 
 def _overruled(record: Deployed, pool: model.Pool) -> Iterator[LiveChange]:
     deployed = addresses_of(record.backends)
+    serving = record.serving_in(pool)
     for entry in regular(pool.backends):
         if address_of(entry) not in deployed:
             yield LiveChange(pool=pool.name, entry=entry, drained=True, replaced=True)
-        elif not entry.weight:
+        elif not entry.weight and address_of(entry) in serving:
             yield LiveChange(pool=pool.name, entry=entry, weight=1, deployed=True)
 
 
 def _may_continue(deployment: Deployment, pool: model.Pool) -> bool:
     is_unfit = any(why_unfit(entry, pool) for entry in deployment.new + deployment.old + deployment.kept)
-    return regular(pool.backends) == regular(deployment.written) and pool.backends_from is None and not is_unfit
+    return _servers(pool.backends) == _servers(deployment.written) and pool.backends_from is None and not is_unfit
+
+
+def _servers(entries: Iterable[model.Backend]) -> set[tuple[str, Address, bool]]:
+    return {(entry.name, address_of(entry), entry.weight > 0) for entry in regular(entries)}
 
 
 def _may_return(change: LiveChange, pool: model.Pool | None) -> bool:
