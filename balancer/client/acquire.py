@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import sys
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import wraps
@@ -20,6 +21,8 @@ from balancer.client.holder import SHARED, Holder, printable
 from balancer.client.holdings import Holdings, Task
 from balancer.client.kv import RANGE, get_prefix
 from balancer.client.lease import Context, Lease
+from balancer.client.loop_local import running_loop
+from balancer.client.retries import log
 from balancer.client.shutdown import Caller
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import KeyValue, RangeResponse
@@ -32,6 +35,15 @@ Timeout = float | EllipsisType | None
 """The timeout of one acquisition. `...` means that of the lock."""
 
 REMEDIES = "call `release()` on the grant that `acquire()` has returned, or create the lock with `thread_local=False`"
+
+
+def _marked_as_async(function: T) -> T:
+    """Without the mark, `unittest.mock` would replace a function that returns a coroutine by a plain mock."""
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(function)
+    else:
+        vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    return function
 
 
 class Acquisition(Generic[G]):
@@ -104,17 +116,27 @@ class Acquisition(Generic[G]):
         return not Ahead(answer.kvs, self._terms.limit).has_room()
 
     @overload
-    async def acquire(self, blocking: Literal[True] = True, timeout: Timeout = ...) -> G: ...
+    def acquire(self, blocking: Literal[True] = True, timeout: Timeout = ...) -> Coroutine[Any, Any, G]: ...
     @overload
-    async def acquire(self, blocking: bool, timeout: Timeout = ...) -> G | Literal[False]: ...
-    async def acquire(self, blocking: bool = True, timeout: Timeout = ...) -> G | Literal[False]:
-        """Do what entering the block does. With `blocking=False`, return False if the lock is taken."""
-        try:
-            return await self._acquire_for_task(timeout_for(blocking, timeout), None)
-        except NotAcquiredError:
-            if blocking:
-                raise
-            return False
+    def acquire(self, blocking: bool, timeout: Timeout = ...) -> Coroutine[Any, Any, G | Literal[False]]: ...
+    @_marked_as_async
+    def acquire(self, blocking: bool = True, timeout: Timeout = ...) -> Coroutine[Any, Any, G | Literal[False]]:
+        """Do what entering the block does. With `blocking=False`, return False if the lock is taken.
+
+        The grant belongs to the task that calls this, although `wait_for` or `gather` may run it in another.
+        """
+        calling_task = asyncio.current_task() if running_loop() else None
+
+        async def acquire() -> G | Literal[False]:
+            owner = calling_task or asyncio.current_task()
+            try:
+                return await self._acquire_for(owner, timeout_for(blocking, timeout), None)
+            except NotAcquiredError:
+                if blocking:
+                    raise
+                return False
+
+        return acquire()
 
     async def release(self) -> None:
         """End the grant of the calling task, or else one of another task's `acquire`. Raises LockLostError."""
@@ -134,7 +156,7 @@ class Acquisition(Generic[G]):
         return locked
 
     async def __aenter__(self) -> G:
-        return await self._acquire_for_task(..., Block.claim(self))
+        return await self._acquire_for(asyncio.current_task(), ..., Block.claim(self))
 
     @exit_per_block
     async def __aexit__(self, kind: type[BaseException] | None, *_: object, block: Block | None = None) -> None:
@@ -151,10 +173,11 @@ class Acquisition(Generic[G]):
     def _new_contender(self, caller: Caller) -> Contender[G]:
         raise NotImplementedError
 
-    async def _acquire_for_task(self, timeout: Timeout, block: Block | None) -> G:
-        task = asyncio.current_task() if self._thread_local or block else None
+    async def _acquire_for(self, owner: Task | None, timeout: Timeout, block: Block | None) -> G:
+        task = owner if self._thread_local or block else None
+        caller = Caller(owner_id(task), owner_id(asyncio.current_task()), is_block=block is not None)
         try:
-            place = await self._contend(timeout, Caller(owner_id(task), is_block=block is not None))
+            place = await self._contend(timeout, caller)
         except BaseException:
             if task is not None and block is None:
                 self._refused.add(task)
@@ -183,6 +206,12 @@ class Acquisition(Generic[G]):
         holding = self._holdings.owned_by(task)
         if holding is None and not only_own and task not in self._refused:
             holding = self._holdings.next_to_end(or_block=or_block)
+            if holding is not None and not holding.oldest.held and self._holdings.count_held():
+                log.warning(
+                    "%s stays taken, because this release counts for an earlier grant that was lost or given up; "
+                    "release each grant, best with `grant.release()`",
+                    printable(self.name),
+                )
         if holding is None:
             problem = f"{printable(self.name)} cannot be released, because it was not acquired"
             if self._thread_local and self._holdings.count_held():

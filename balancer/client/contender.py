@@ -142,7 +142,7 @@ class Contender(Generic[G]):
     def _blocks_itself(self) -> bool:
         if 1 < self._limit < SHARED:  # another holder of a semaphore can make room
             return False
-        own_grants = (grant for grant, owner in _owners.get().items() if owner == self._caller.owner)
+        own_grants = (grant for grant, owner in _owners.get().items() if owner == self._caller.waiter)
         return any(grant.key.startswith(self.name + b"/") and grant.held for grant in own_grants)
 
     def _share(self, reach: float | None) -> float:
@@ -257,7 +257,7 @@ class Contender(Generic[G]):
             raise
         track(self._lease, self._context, self._caller)
         if self._caller.owner is not None:
-            _owners.get()[grant] = self._caller.owner
+            _owners.get()[grant] = self._caller.waiter
         return grant
 
 

@@ -17,6 +17,7 @@ from balancer.client.block import Block
 from balancer.client.grant import Grant
 from balancer.client.lease import Lease
 from balancer.client.loop_local import running_loop
+from balancer.client.shutdown import disown
 from balancer.cluster.store.requests import Compare, PutRequest
 
 Task = asyncio.Task[Any]
@@ -53,6 +54,8 @@ class Holding:
         self.places[place] = None
         if place is not self.oldest:
             place.on_loss(lambda: self.oldest.lease.lose(place.why, warn=False))
+            disown(place._lease)
+            disown(self.oldest._lease)
         account = _Account() if owner is None else self.accounts.setdefault(owner, _Account())
         grant = place if self.group is None else Share(self, place.token, account)
         account.add(grant)

@@ -28,6 +28,7 @@ class Caller(NamedTuple):
     """The code that acquires a lock."""
 
     owner: Hashable  # its task or thread, or None if the grant belongs to none
+    waiter: Hashable  # what waits for the lock; with `asyncio.wait_for`, this can be a task that the owner has started
     is_block: bool
     keeps: object = None  # what must not be collected while the lock is held
 
@@ -47,6 +48,13 @@ def track(lease: Lease, context: Context, holder: Caller | None = None) -> None:
 
 def untrack(lease: Lease) -> None:
     _unreleased.pop(lease, None)
+
+
+def disown(lease: Lease) -> None:
+    """Others work under this lease too, so a `close` by its owner must not revoke it."""
+    entry = _unreleased.get(lease)
+    if entry is not None and entry.holder is not None:
+        track(lease, entry.context, entry.holder._replace(owner=None))
 
 
 def announce_close(context: Context, finished: Hashable) -> None:

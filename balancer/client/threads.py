@@ -46,7 +46,7 @@ def caller_id() -> int:
     return id(import_module("gevent.hub").getcurrent()) if _uses_gevent() else threading.get_ident()
 
 
-def may_be_in_stop_handler() -> bool:
+def runs_stop_handlers() -> bool:
     """Whether the program has its own handler for a signal that stops it, and this thread runs the handlers."""
     if threading.current_thread() is not threading.main_thread():
         return False

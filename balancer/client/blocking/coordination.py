@@ -15,7 +15,6 @@ from balancer.client.claim import Name
 from balancer.client.coordination import TIMEOUT
 from balancer.client.coordination import Coordination as AsyncCoordination
 from balancer.client.kv import Text
-from balancer.client.threads import may_be_in_stop_handler
 from balancer.client.tls import Tls
 from balancer.client.watch import IDLE
 from balancer.cluster.store.requests import WatchFilter
@@ -70,7 +69,7 @@ class Coordination:
 
         What this thread has taken with `acquire` is released at once, unless a signal may have interrupted its work.
         """
-        self._portal.close(grace, is_finished=not may_be_in_stop_handler())
+        self._portal.close(grace, may_be_in_handler=True)
 
     def lease(self, ttl: float, *, margin: float | None = None) -> Lease:
         return Lease(self._portal, self._client.lease(ttl, margin=margin))

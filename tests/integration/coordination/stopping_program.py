@@ -13,8 +13,12 @@ observer = blocking.Coordination(sys.argv[1], timeout=60).lock("l")
 
 
 def new_client() -> blocking.Coordination:
+    def stop(*_: object) -> None:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        client.close()
+
     client = blocking.Coordination(sys.argv[1], timeout=60)
-    signal.signal(signal.SIGTERM, lambda *_: client.close())
+    signal.signal(signal.SIGTERM, stop)
     return client
 
 

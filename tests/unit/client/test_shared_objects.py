@@ -6,11 +6,41 @@ import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from random import Random
+from unittest.mock import AsyncMock, create_autospec
 
 import pytest
 
-from balancer.client import Grant, LockLostError, put
+from balancer.client import Grant, Lock, LockLostError, put
 from tests.unit.daemon.cluster.virtual_store import Store, run
+
+
+def acquire_in_another_task(lock: Lock) -> "asyncio.Task[Grant]":
+    async def acquire() -> Grant:
+        return await lock.acquire()
+
+    return asyncio.create_task(acquire())
+
+
+def test_programs_can_mock_a_lock() -> None:
+    assert isinstance(create_autospec(Lock, instance=True).acquire, AsyncMock)
+    assert isinstance(AsyncMock(spec=Lock).acquire, AsyncMock)
+
+
+@pytest.mark.parametrize("thread_local", [True, False])
+def test_a_forgotten_grant_takes_only_a_release_without_an_owner_and_warns(
+    caplog: pytest.LogCaptureFixture, thread_local: bool
+) -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client:
+            campaign = client.election("l").campaign("me", thread_local=thread_local)
+            first = await asyncio.wait_for(campaign.acquire(), 5)
+            await first.resign()
+            second = await asyncio.wait_for(campaign.acquire(), 5)
+            await campaign.release()
+            assert second.held == ("l stays taken" in caplog.text) == (not thread_local)
+            await second.release()
+
+    run(scenario)
 
 
 def test_a_campaign_serves_many_tasks() -> None:
@@ -46,11 +76,12 @@ def test_a_stray_release_ends_no_block_and_nothing_after_a_failed_acquire(limit:
                 with pytest.raises(RuntimeError, match=r"on the grant.*thread_local=False"):
                     await asyncio.create_task(lock.release())
             await lock.acquire()
-            others = asyncio.gather(*(lock.acquire() for _ in range(limit)))
+            others = asyncio.gather(*(acquire_in_another_task(lock) for _ in range(limit)))
             await asyncio.sleep(1)
             await lock.release()
             await others
-            assert not await lock.acquire(blocking=False)
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(lock.acquire(), 1)
             with pytest.raises(RuntimeError, match="not acquired by this task"):
                 await lock.release()
             assert await lock.locked()
@@ -65,7 +96,7 @@ def test_a_block_that_has_released_ends_no_other_grant() -> None:
             with pytest.raises(RuntimeError, match="not acquired by this task"):
                 async with lock:
                     await lock.release()
-                    other = await asyncio.create_task(lock.acquire())
+                    other = await acquire_in_another_task(lock)
             assert other.held
 
     run(scenario)
@@ -76,7 +107,7 @@ def test_the_release_of_a_task_ends_its_own_grant() -> None:
         async with store.client()[0] as client:
             semaphore = client.semaphore("l", 2)
             own = await semaphore.acquire()
-            other = await asyncio.create_task(semaphore.acquire())
+            other = await acquire_in_another_task(semaphore)
             await semaphore.release()
             assert [own.held, other.held] == [False, True]
             assert not (await client.txn([own.guard])).succeeded

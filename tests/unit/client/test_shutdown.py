@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from balancer.client import ClosedError, Leadership, LockLostError
+from balancer.client import ClosedError, Grant, Leadership, LockLostError
 from tests.support.running.virtual_loop import loop_time
 from tests.unit.daemon.cluster.virtual_store import Store, Wire, run
 
@@ -53,7 +53,7 @@ def test_a_block_may_close_its_own_client() -> None:
     run(scenario)
 
 
-def test_what_other_tasks_have_acquired_stays_until_they_release_it() -> None:
+def test_counted_grants_stay_until_their_release_even_if_the_closer_has_acquired_them() -> None:
     async def scenario(store: Store) -> None:
         async with store.client()[0] as client:
             semaphore = client.semaphore("l", 2)
@@ -62,6 +62,20 @@ def test_what_other_tasks_have_acquired_stays_until_they_release_it() -> None:
             with pytest.raises(LockLostError):
                 await semaphore.release()
             assert (await store.client()[0].get_prefix("l/")).count == left
+
+    run(scenario)
+
+
+def test_of_single_grants_only_that_of_the_closer_is_released_at_once() -> None:
+    async def scenario(store: Store) -> None:
+        async def job() -> Grant:
+            return await client.lock("other").acquire()
+
+        async with store.client()[0] as client:
+            await asyncio.wait_for(client.lock("own").acquire(), 5)
+            other = await asyncio.create_task(job())
+        assert [kv.key for kv in (await store.client()[0].get_prefix("")).kvs] == [other.key]
+        await other.give_up()
 
     run(scenario)
 
