@@ -28,6 +28,7 @@ nav:
       - how-to/logins.md
       - how-to/single-sign-on.md
       - how-to/rate-limits.md
+      - how-to/address-lists.md
       - how-to/sessions.md
       - how-to/files.md
       - how-to/php.md

@@ -34,7 +34,8 @@ transport/sockets: acceptor datagrams sendfile splicing transports
 transport/sockets/layer: handshake
 transport/tls: handshake_queue
 protocols/http1: body client_fields client_view field_lines forwarding framing host_fields ip_numbers loop_mark
-       message partial plain_heads proxy_fields request request_fields response target trusted_proxies
+       message network_sets network_table partial plain_heads proxy_fields request request_fields response target
+       trusted_proxies
 protocols: grpc
 protocols/compression: accepted codings media_types response_fields
 config/schema: pattern_matcher

@@ -44,6 +44,7 @@ _SECTIONS = {
         "reload": ("daemon.reload", "Pauses of a reload, and how soon a new backend is used."),
         "turns": ("daemon.turns.command", "The longest turns of a worker during scrapes and reloads."),
         "changes": ("daemon.changes", "CPU time to add or remove a backend, with 10 and 1,000 pools."),
+        "bans": ("daemon.bans", "CPU time of a ban, and instructions of a request, beside 100,000 networks."),
         "large-site": ("daemon.large_site", "Idle time, scrapes and reloads with 1,000 pools, beside HAProxy."),
         "dashboard": ("daemon.dashboard", "CPU time of an open dashboard."),
     },

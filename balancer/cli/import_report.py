@@ -22,13 +22,13 @@ _OF_OPERATION: Final = re.compile(
 def report(imported: Imported, audit: Audit, errors: list[str], *, verbose: bool) -> Iterator[str]:
     """Yield the lines of the list. `errors` are those that `balancer check` finds in the result."""
     yield from _section("The original can reach these, and the new file cannot:", [*map(_lost, audit.lost)])
-    yield from _section("What you must do:", _tasks(imported, audit, errors))
+    yield from _section("What you must do:", _tasks(imported, audit, errors, verbose=verbose))
     noticeable = [each for each in imported.remarks if isinstance(each, Noticeable)]
-    yield from _section("What visitors may notice:", [*_notes(imported, _is_noticeable), *noticeable])
+    yield from _section("What visitors may notice:", [*_notes(imported, _is_noticeable, by_site=verbose), *noticeable])
     remarks = [each for each in imported.remarks if not isinstance(each, Task | Noticeable)]
     needless = [f"{', '.join(names)}: {reason}" for reason, names in imported.needless.items()]
     if verbose:
-        yield from _section("Other differences:", [*_notes(imported, _is_detail), *remarks])
+        yield from _section("Other differences:", [*_notes(imported, _is_detail, by_site=True), *remarks])
         yield from _section("Not needed here:", needless)
         protections = [line for each in audit.protections for line in _finding(each)]
         yield from _section("Protections of the original, and what a stranger gets from the new file:", protections)
@@ -39,11 +39,11 @@ def report(imported: Imported, audit: Audit, errors: list[str], *, verbose: bool
         yield f"Notes on defaults and details: {count}. --verbose shows them."
 
 
-def _tasks(imported: Imported, audit: Audit, errors: list[str]) -> list[str]:
+def _tasks(imported: Imported, audit: Audit, errors: list[str], *, verbose: bool) -> list[str]:
     lines = [line for each in audit.protections if each.verdict is Verdict.OPEN for line in _finding(each)]
     if errors:
         lines += ["`balancer check` does not accept the result yet:", *_indented(errors)]
-    lines += _notes(imported, _is_task)
+    lines += _notes(imported, _is_task, by_site=verbose)
     return lines + [each for each in imported.remarks if isinstance(each, Task)]
 
 
@@ -59,12 +59,31 @@ def _is_noticeable(note: Omission) -> bool:
     return not _is_task(note) and not _is_detail(note)
 
 
-def _notes(imported: Imported, is_wanted: Callable[[Omission], bool]) -> Iterator[str]:
+def _notes(imported: Imported, is_wanted: Callable[[Omission], bool], *, by_site: bool) -> Iterator[str]:
+    """Notes with the same directive and advice become one line. With `by_site`, each site keeps its own line."""
+    equal: dict[tuple[str, str, str], list[Omission]] = {}
+    groups: dict[str, list[list[Omission]]] = {}  # by the site of their first note
     for site, notes in imported.notes.items():
-        texts = [str(note) for note in notes if is_wanted(note)]
-        if site and texts:
+        for note in filter(is_wanted, notes):
+            directive = note.place.text.partition(" ")[0]
+            group = equal.setdefault((site if by_site else "", directive, note.advice), [])
+            if not group:
+                groups.setdefault(site, []).append(group)
+            group.append(note)
+    for site, of_site in groups.items():
+        texts = [_joined(group) for group in of_site]
+        if site:
             texts = [site, *_indented(texts)]
         yield from texts
+
+
+def _joined(notes: list[Omission]) -> str:
+    first, *others = notes
+    lines: dict[str, list[str]] = {}
+    for note in others:
+        lines.setdefault(note.place.file, []).append(str(note.place.line))
+    places = "; ".join(f"{file}:{', '.join(numbers)}" for file, numbers in lines.items())
+    return f"{first} (also {places})" if others else str(first)
 
 
 def _lost(lost: Lost) -> str:

@@ -49,7 +49,7 @@ _BEYOND_UPGRADE = {
 
 _SHARES = frozenset(("panic_threshold", "max_ejected", "budget", "sample"))
 _NUMBERS = frozenset(("budget_min",))  # numbers without a unit; all other floats are percentages or times in seconds
-_SECRETS = frozenset(("users", "superuser", "client_secret"))  # these must not get into logs
+_SECRETS = frozenset(("users", "superuser", "client_secret", "send", "send_hex"))  # these must not get into logs
 _NOTHING = "nothing"
 _LONG = "another value"  # this text replaces a value that is too long for a line
 _SECTIONS = ("listeners", "routes", "pools")
@@ -182,7 +182,7 @@ def _value(value: object, path: str = "") -> str:
     """Return `value` as users write it in the file. Returns _LONG if it is secret or too long for a line."""
     if value is None:
         return "off"
-    if value and path.rpartition(".")[2] in _SECRETS:
+    if value and path.rpartition(".")[2] in _SECRETS and not path.endswith("timeouts.send"):
         return _LONG
     if isinstance(value, bool):
         return "true" if value else "false"

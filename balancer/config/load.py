@@ -79,7 +79,7 @@ def load(
     include(document, name, environ, included)
     own_routes = collect_routes(document, name)
     source = Source(document, name, environ)
-    file = _parse(source)
+    file = _parse(source, base)
     problems = list(source.problems)
     if file is None:
         raise ConfigError(_bounded(_ordered(problems, source)))
@@ -120,7 +120,7 @@ def _bounded(problems: list[Problem]) -> list[Problem]:
     return [*problems[:PROBLEMS_MAX], more]
 
 
-def _parse(source: Source) -> File | None:
+def _parse(source: Source, base: str) -> File | None:
     """Validate the file against the schema. Invalid parts are removed from `source`, so that the rest can be checked as
     well.
 
@@ -136,7 +136,7 @@ def _parse(source: Source) -> File | None:
             source.problems.append(source.problem((), message))
             return None
         try:
-            return File.model_validate(data)
+            return File.model_validate(data, context={"base": base})
         except ValidationError as error:
             details = error.errors(include_url=False, include_context=True)
         new = [detail for detail in details if not _is_consequence(detail, source)]

@@ -39,6 +39,7 @@ from balancer.daemon.health.standings import Standings
 from balancer.daemon.loading.certificates_in_use import CertificatesInUse
 from balancer.daemon.loading.config_watch import ConfigWatch
 from balancer.daemon.loading.loader import Loader
+from balancer.daemon.loading.network_watch import NetworkWatch
 from balancer.daemon.loading.replaced_files import ReplacedFiles
 from balancer.daemon.logins.providers import Providers
 from balancer.daemon.privileges import runtime_dir
@@ -129,6 +130,7 @@ class Components:
         self._connect_coordination(session_secret)
         self._watch = ConfigWatch(config_path, reload, lambda: self.config.watch, lambda: self.config.include)
         self._replaced_files = ReplacedFiles(self.reloader, loader.read_replaced)
+        self._network_watch = NetworkWatch(self.reloader, loader.read_replaced)
         self._certificates = CertificatesInUse(counted)
         self.traces = TraceExport(rng)
         self._has_predecessor_loads = False
@@ -228,7 +230,12 @@ class Components:
             self.workers,
             self.standings,
             operator=self.operator,
-            warnings=lambda: self._certificates.warnings() + self._replaced_files.problems + self.tokens.problems,
+            warnings=lambda: (
+                self._certificates.warnings()
+                + self._replaced_files.problems
+                + self._network_watch.problems
+                + self.tokens.problems
+            ),
             further_problems=lambda: (
                 self.providers.problems() + self._deployments.problems() + self.functions.problems()
             ),
@@ -302,7 +309,7 @@ class Components:
             tasks.create_task(self.providers.keep_saved())
             tasks.create_task(self._state.keep_saved())
             tasks.create_task(self._deployments.watch_guards(self._names))
-            for part in (self._watch, self._replaced_files, self._certificates, self._automatic):
+            for part in (self._watch, self._replaced_files, self._network_watch, self._certificates, self._automatic):
                 tasks.create_task(part.run())
             if self.coordination is not None:
                 tasks.create_task(self.coordination.run())

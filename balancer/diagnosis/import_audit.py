@@ -36,6 +36,8 @@ from balancer.migration.protections.probes import (
 )
 from balancer.migration.source_files import SourceFiles
 from balancer.migration.variables import Environment, guessed_in
+from balancer.protocols.http1.network_sets import NETWORK_FILES
+from balancer.protocols.http1.network_table import pack, parse_network
 
 _FINDERS: Final = {
     "nginx": nginx.expectations,
@@ -74,6 +76,7 @@ class Audit(Struct, frozen=True):
 def audit(path: str, imported: Imported, environ: Mapping[str, str]) -> Audit:
     """Compare the result with the original at `path`. Raises MigrationError."""
     config = config_of(imported.text, environ)
+    NETWORK_FILES.use({entry: pack([*map(parse_network, each)]) for entry, each in imported.network_files.items()})
     environment = Environment(environ, imported.guesses, fixed=imported.guesses)
     by_place: dict[Place, list[Finding]] = {}
     destinations: list[Destination] = []

@@ -1,15 +1,64 @@
 """Translates rules that accept or refuse networks. In nginx and HAProxy, the first matching rule decides."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_network
 
-from balancer.migration.conditions import Condition
+from msgspec.structs import replace
+
+from balancer.config.model.network_lists import FILE, is_file
+from balancer.migration.conditions import Condition, all_of, any_of, opposite
 from balancer.migration.matching import given
+from balancer.migration.plan import Plan
 from balancer.migration.units import present
 
 Network = IPv4Network | IPv6Network
 Decision = tuple[bool, Condition]
 """Whether a rule accepts clients, and the condition for the clients to which it applies."""
+
+
+def refusing(conditions: Sequence[Condition], plan: Plan) -> dict[str, list[str]]:
+    """Like `by_client`, for rules that only refuse, and whose conditions may name files.
+
+    A file can get any network later. So it stays a file only if the rules amount to one list, of `allow` or `deny`.
+    """
+    named = {written_network(each) for when in conditions for each in networks(when)}
+    made = by_client([[(False, when) for when in conditions]])
+    if not any(map(is_file, named)):
+        return made
+    signs = {sign for when in conditions for sign in _signs(when, is_negated=False)}
+    others = any(holds(when, "all") for when in conditions)
+    if len(signs) == 1 and all(any(holds(when, each) for when in conditions) != others for each in named):
+        return made
+    return by_client([[(False, with_copies(when, plan)) for when in conditions]])
+
+
+def _signs(when: Condition, *, is_negated: bool) -> Iterator[bool]:
+    """Yield for each list of networks whether it is negated."""
+    if isinstance(when, bool):
+        return
+    if when.client:
+        yield is_negated
+    for each in when.any:
+        yield from _signs(each, is_negated=is_negated)
+    for each in when.excluded:
+        yield from _signs(each, is_negated=not is_negated)
+
+
+def with_copies(when: Condition, plan: Plan) -> Condition:
+    """Replace each file by its present networks, with a note."""
+    if isinstance(when, bool):
+        return when
+    for entry in filter(is_file, when.client):
+        plan.note_copy(entry.removeprefix(FILE))
+    client = [network for entry in when.client for network in plan.network_files.get(entry, [entry])]
+    if when.client and not client:
+        return False
+    made: Condition = replace(when, client=client, any=[], excluded=[])
+    if when.any:
+        made = all_of(made, any_of([with_copies(each, plan) for each in when.any]))
+    for each in when.excluded:
+        made = all_of(made, opposite(with_copies(each, plan)))
+    return made
 
 
 def by_client(lists: Sequence[Iterable[Decision]]) -> dict[str, list[str]]:
@@ -82,3 +131,7 @@ def written_network(client: str) -> str:
     if network is None:
         return "unix" if client == "unix:" else client
     return str(network.network_address) if network.num_addresses == 1 else str(network)
+
+
+def written_entry(entry: str) -> str | dict[str, str]:
+    return {"file": entry.removeprefix(FILE)} if is_file(entry) else written_network(entry)

@@ -49,6 +49,7 @@ class Imported(Struct):
     needless: dict[str, list[str]]
     remarks: list[str]
     guesses: dict[str, str]
+    network_files: dict[str, list[str]] = {}  # as in `Plan`
 
     @property
     def omissions(self) -> dict[str, list[str]]:
@@ -96,7 +97,9 @@ def import_file(path: str, product: str, environ: Mapping[str, str]) -> Imported
     needless: dict[str, list[str]] = {}
     for directive, reason in sorted(plan.needless.items()):
         needless.setdefault(reason, []).append(directive)
-    return Imported(text, plan.product, plan.omissions_by_site(), needless, plan.remarks, environment.unset)
+    return Imported(
+        text, plan.product, plan.omissions_by_site(), needless, plan.remarks, environment.unset, plan.network_files
+    )
 
 
 class _Template:

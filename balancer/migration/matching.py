@@ -14,6 +14,7 @@ from balancer.migration.patterns import extensions
 from balancer.migration.plan import Match, Rule
 
 RULES_MAX = 2000  # `change_when` can double the number of rules, so it stops at this number
+TOO_MANY_RULES = f"would need too many routes (over {RULES_MAX:,})"
 _LISTS = ("hosts", "path", "path_prefix", "methods", "client")
 _TABLES = ("headers", "headers_regex", "query", "query_regex", "cookies", "cookies_regex", "values", "values_regex")
 NO_PATH: Final = "/-"

@@ -219,6 +219,7 @@ class Plan(Struct):
     needless: dict[str, str] = field(default_factory=dict)
     remarks: list[str] = field(default_factory=list)
     blocks: dict[tuple[str, int], list[Place]] = field(default_factory=dict)  # the blocks around each line of a file
+    network_files: dict[str, list[str]] = field(default_factory=dict)  # the present networks, by `file:PATH`
     original: str = ""  # the text of all files of the original
 
     def enclose(self, block: Place, inner: Place) -> None:
@@ -258,6 +259,9 @@ class Plan(Struct):
 
     def warn(self, text: str) -> None:
         self.remark(Noticeable(text))
+
+    def note_copy(self, path: str) -> None:
+        self.advise(f"The entries of {path} are copied. Import again if it changes.")
 
     def ran_as(self, user: str, group: str = "") -> None:
         """Keep the original's user. If this machine lacks it, another account must keep the workers from being root."""

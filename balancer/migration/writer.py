@@ -10,7 +10,7 @@ from balancer.config.checks.match import as_search
 from balancer.config.load import load
 from balancer.config.model import UNEDITABLE_FIELDS
 from balancer.errors import ConfigError
-from balancer.migration.access_lists import written_network
+from balancer.migration.access_lists import written_entry
 from balancer.migration.aliases import with_aliases
 from balancer.migration.comments import Comments
 from balancer.migration.layout import arrange
@@ -27,7 +27,7 @@ from balancer.migration.yaml_text import entry, item
 
 # Each round removes all invalid parts. A removal can make other parts invalid, so several rounds are needed.
 _ROUNDS_MAX: Final = 30
-_NETWORKS: Final = ("trusted_proxies", "proxy_protocol")  # keys of a listener
+_NETWORKS: Final = ("trusted_proxies", "proxy_protocol", "allow", "deny")  # keys of a listener
 _COMMENT_WIDTH: Final = 118
 _LINKS: Final = (
     "Here a link that leads out of the folder must belong to root, or to the owner of its target (`links: owner`). "
@@ -106,7 +106,8 @@ def _without_missing_logs(plan: Plan) -> None:
 
 def _listener(listener: Listener, names: list[str], routes: int) -> dict[str, Any]:
     settings = dict(listener.settings)
-    settings |= {key: [written_network(each) for each in settings[key]] for key in _NETWORKS if key in settings}
+    lists = [key for key in _NETWORKS if isinstance(settings.get(key), list)]
+    settings |= {key: [written_entry(each) for each in settings[key]] for key in lists}
     redirects = settings.pop("redirect_to_https", None)
     made: dict[str, Any] = {"bind": listener.bind[0] if len(listener.bind) == 1 else listener.bind}
     if listener.secure:
@@ -155,7 +156,7 @@ def conditions(match: Match) -> dict[str, Any]:
         if name in ("any", "excluded"):
             value = [conditions(each) for each in value]
         elif name == "client":
-            value = [written_network(each) for each in value]
+            value = [written_entry(each) for each in value]
         is_single = isinstance(value, list) and len(value) == 1 and name not in ("any", "hosts")
         made["not" if name == "excluded" else name] = value[0] if is_single else value
     return made

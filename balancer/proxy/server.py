@@ -20,6 +20,7 @@ from balancer.health.standing import Standing
 from balancer.health.streak import Streak
 from balancer.protocols.http1.host_fields import host_fields
 from balancer.protocols.http1.loop_mark import LoopMark
+from balancer.protocols.http1.network_sets import NETWORK_FILES
 from balancer.proxy.downstream.client_connection import ClientConnection
 from balancer.proxy.downstream.connection_server import ConnectionServer
 from balancer.proxy.downstream.http3_ports import Http3Ports
@@ -196,6 +197,7 @@ class ProxyServer(ConnectionServer):
         for update in snapshot.updates:
             update()
         snapshot.updates.clear()
+        NETWORK_FILES.use(snapshot.files)
         self.retired.hold(False)
         self.live.rebind(snapshot)
         self.silence_watch.rebind(snapshot.config.pools, snapshot.pools)
@@ -222,6 +224,13 @@ class ProxyServer(ConnectionServer):
         self._snapshot = msgspec.structs.replace(whole, config=config, generation=part.generation)
         self.udp.reloaded(part.pools)
         self.retired.update_pools(part, removed)
+
+    def replace_networks(self, files: Mapping[str, bytes]) -> None:
+        """Use new contents of files of networks. All plans stay, but refused UDP sessions end."""
+        NETWORK_FILES.update(files)
+        udp = [each for each in self.snapshot.config.listeners if each.udp is not None]
+        if any(entry in each.allow or entry in each.deny for each in udp for entry in files):
+            self.udp.reloaded()
 
     def rebuild_pools(self) -> None:
         """Rebuild all pools after the number of workers has changed, because some strategies depend on this number.

@@ -1,6 +1,7 @@
 """Lookup tables of the configuration: `{map.NAME}` turns one value of a request into another, like nginx's `map`.
 
 An exact text is found in O(1), a name below a domain in O(labels), and patterns are tested one after the other.
+A long table tests only the patterns that begin like the text.
 """
 
 from collections.abc import Callable, Mapping
@@ -9,12 +10,14 @@ from typing import Final
 
 from balancer.config.model import LookupTable
 from balancer.config.model.value_names import is_known
-from balancer.config.schema.path_pattern import Groups
+from balancer.config.schema.path_pattern import Groups, folded_beginning
 from balancer.routing.named_parts import compile_value_pattern
+from balancer.routing.path_beginnings import ByBeginning
 from balancer.routing.redirect import Location
 from balancer.routing.values import RequestValues, Text, compared_text, unescaped
 
 _URLS: Final = ("http://", "https://", "//", "{scheme}://")
+_FEW_PATTERNS: Final = 16  # these need no index
 
 Result = Callable[[RequestValues], bytes]
 
@@ -44,7 +47,7 @@ class LookupTables:
 class _Table:
     """One table. Its results are compiled when they are used for the first time."""
 
-    __slots__ = ("_below", "_compiled", "_default", "_exact", "_labels_max", "_of", "_patterns")
+    __slots__ = ("_below", "_compiled", "_default", "_exact", "_index", "_labels_max", "_of", "_patterns")
 
     def __init__(self, table: LookupTable) -> None:
         self._of = compared_text(table.of)
@@ -54,6 +57,7 @@ class _Table:
         self._patterns = [
             (compile_value_pattern(pattern), Groups(pattern), result) for pattern, result in table.patterns
         ]
+        self._index = _index_of(table) if len(table.patterns) > _FEW_PATTERNS else None
         self._default = table.default
         self._compiled: dict[tuple[str, tuple[str, ...]], Result] = {}
 
@@ -65,7 +69,10 @@ class _Table:
             found = self._of_parent(key)
         if found is not None:
             return self._filled(found, values)
-        for matches, groups, result in self._patterns:
+        patterns = self._patterns
+        if self._index is not None:
+            patterns = [patterns[place] for place in self._index.of(text.lower())]
+        for matches, groups, result in patterns:
             if matches(text):
                 if groups.names:
                     values = values.with_groups(groups.capture(text))
@@ -85,6 +92,13 @@ class _Table:
             return None  # the name begins with a dot, so the star would match nothing
         tails = (".".join(labels[start:]) for start in range(1, len(labels)))
         return next((self._below[tail] for tail in tails if tail in self._below), None)
+
+
+def _index_of(table: LookupTable) -> ByBeginning:
+    places: dict[bytes, list[int]] = {}
+    for place, (pattern, _) in enumerate(table.patterns):
+        places.setdefault(folded_beginning(pattern), []).append(place)
+    return ByBeginning(places)
 
 
 def _compiled(result: str, groups: tuple[str, ...]) -> Result:

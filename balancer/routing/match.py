@@ -13,7 +13,7 @@ import msgspec
 
 from balancer.config.model import Match
 from balancer.config.schema.path_pattern import common_beginning, matcher_of
-from balancer.protocols.http1.ip_numbers import Networks
+from balancer.protocols.http1.network_sets import Networks, networks_of
 from balancer.protocols.http1.target import normalise_path
 from balancer.routing.condition import Condition, Request
 from balancer.routing.named_parts import (
@@ -27,8 +27,6 @@ from balancer.routing.named_parts import (
 )
 from balancer.routing.values import RequestValues, Text, compared_text
 
-# This many compiled lists of networks are kept, because many routes can use the same `conditions` of the file.
-NETWORKS_REMEMBERED: Final = 64
 # Many hosts have the same paths. Shared tests need less memory, and are more often in the processor's caches.
 PATHS_REMEMBERED: Final = 64
 _EVERYTHING: Final = Match()
@@ -66,7 +64,7 @@ def compile_paths(path: str | None, prefix: str | None, pattern: str | None) -> 
 def compile_beside_paths(match: Match) -> tuple[Condition, ...]:
     """The part of `compile_conditions` that follows `compile_paths`."""
     found = [
-        partial(_is_from, _networks(match.client)) if match.client else None,
+        partial(_is_from, networks_of(match.client)) if match.client else None,
         *map(_one_of, match.any),  # most groups are lists of paths
         query_has(match.query) if match.query else None,
         query_matches(match.query_regex) if match.query_regex else None,
@@ -225,11 +223,6 @@ class _PathPattern(PathTest):
 
     def accepts(self, path: bytes) -> bool:
         return super().accepts(path) and self._matcher.matches(path)
-
-
-@lru_cache(maxsize=NETWORKS_REMEMBERED)
-def _networks(cidrs: tuple[str, ...]) -> Networks:
-    return Networks(cidrs)
 
 
 def _is_from(networks: Networks, request: Request, client: str) -> bool:

@@ -8,15 +8,11 @@ import ipaddress
 from collections.abc import Iterable
 from typing import Final
 
-from balancer.protocols.http1.ip_numbers import CLIENTS_REMEMBERED, ip_number, network_number
+from balancer.protocols.http1.ip_numbers import CLIENTS_REMEMBERED, ip_number
+from balancer.protocols.http1.network_sets import networks_of
+from balancer.protocols.http1.network_table import UNLISTED
 
-# This many lists are kept, because the routes of a listener usually use the same list. A list of 10,000 networks takes
-# 1 MB.
-LISTS_REMEMBERED: Final = 16
-UNIX: Final = "unix"
-"""In a list, this word stands for all clients that connect to a Unix socket."""
-ALL: Final = "all"
-"""In a list, this word stands for every client, even if its address is unknown."""
+LISTS_REMEMBERED: Final = 16  # the routes of a listener usually use the same list
 
 
 def client_identity(client: str) -> str:
@@ -45,50 +41,29 @@ def _ipv6_identity(client: str) -> str:
 class AccessList:
     """The clients that `allow` and `deny` let in. Both lists contain networks, and can contain the words UNIX and ALL.
 
-    The most specific network that contains the client decides. If no listed network contains the client, it is let in
-    only if `allow` is empty. A decision is O(distinct prefix lengths), for any number of networks.
+    The most specific network that contains the client decides, and `allow` wins if both have it. If no listed network
+    contains the client, it is let in only if `allow` has no entries. An empty file is an entry.
     """
 
-    __slots__ = ("_ipv4", "_ipv6", "_others", "_recent", "_unix")
+    __slots__ = ("_allow", "_deny", "_others", "_unix")
 
     def __init__(self, allow: Iterable[str], deny: Iterable[str]) -> None:
-        rules = {**dict.fromkeys(deny, False), **dict.fromkeys(allow, True)}
-        self._others = rules.pop(ALL, True not in rules.values())
-        self._unix = rules.pop(UNIX, self._others)
-        verdicts: dict[int, dict[int, dict[int, bool]]] = {4: {}, 6: {}}
-        for cidr, verdict in rules.items():
-            version, shift, prefix = network_number(cidr)
-            verdicts[version].setdefault(shift, {})[prefix] = verdict
-        self._ipv4 = sorted(verdicts[4].items())
-        self._ipv6 = sorted(verdicts[6].items())
-        self._recent: dict[str, bool] = {}
+        self._allow = networks_of(tuple(allow))
+        self._deny = networks_of(tuple(deny))
+        self._others = self._allow.has_all or not (self._allow.is_set or self._deny.has_all)
+        self._unix = self._allow.has_unix or (self._others and not self._deny.has_unix)
 
     def admits(self, client: str) -> bool:
         """Whether a client is let in. `client` is its address, "" for a Unix socket, or `unknown`."""
-        verdict = self._recent.get(client)
-        if verdict is None:
-            if len(self._recent) >= CLIENTS_REMEMBERED:
-                self._recent.clear()
-            verdict = self._recent[client] = self._decide(client)
-        return verdict
-
-    def _decide(self, client: str) -> bool:
-        number = ip_number(client)
-        if number is None:
-            return self._others if client else self._unix
-        version, value = number
-        for shift, verdicts in self._ipv4 if version == 4 else self._ipv6:
-            verdict = verdicts.get(value >> shift)
-            if verdict is not None:
-                return verdict
-        return self._others
+        if not client:
+            return self._unix
+        denied = self._deny.longest_prefix(client)
+        if denied == UNLISTED:
+            return self._others or self._allow.contains(client)
+        return self._allow.longest_prefix(client) >= denied
 
 
 @functools.lru_cache(maxsize=LISTS_REMEMBERED)
 def access_list(allow: tuple[str, ...], deny: tuple[str, ...]) -> AccessList | None:
-    """Return the list for these settings, or None if they let in every client.
-
-    Building a list of 10,000 networks takes about 0.1 s. So make the first call in a thread. Later calls get the cached
-    result.
-    """
+    """Return the list for these settings, or None if they let in every client."""
     return AccessList(allow, deny) if allow or deny else None

@@ -165,8 +165,8 @@ CERTIFICATE_NEEDS_CARE = _event(
 )
 FILES_NOT_REPLACED = _event(
     "certificate.not_replaced",
-    "TLS files, error pages or files with secrets were replaced, but the new ones cannot be used. The previous ones "
-    "stay in use.",
+    "TLS files, error pages, or files with secrets or networks were replaced, but the new ones cannot be used. The "
+    "previous ones stay in use.",
     "problem",
 )
 

@@ -22,6 +22,7 @@ def check_access(file: File, source: Source) -> Iterator[Problem]:
     for index, route in enumerate(file.routes):
         place = ("routes", index)
         yield from _networks(route, place, source)
+        yield from _ended_allow(route, file, place, source)
         yield from _passwords(route, place, source)
         if route.satisfy == "any":
             for listener in file.listeners.values():
@@ -45,6 +46,22 @@ def _networks(part: Listener | Route, place: Path, source: Source) -> Iterator[P
         yield source.problem(
             (*place, "deny"), "no client may use this route; add `allow` with the networks that may", warning=True
         )
+
+
+def _ended_allow(route: Route, file: File, place: Path, source: Source) -> Iterator[Problem]:
+    """Warn if a route's `deny`, which looks stricter, admits the clients that its listener refuses."""
+    if not route.deny or route.allow or "all" in route.deny or source.damaged((*place, "allow")):
+        return
+    for name, listener in file.listeners.items():
+        if not listener.is_http or not listener.serves(route.name) or not listener.allow or "all" in listener.allow:
+            continue
+        if (route.satisfy or listener.satisfy) != "any" or not has_login(route, listener):
+            message = (
+                f"replaces the `allow` of listener {shown(name)}, so all other clients may use this route; repeat "
+                "that `allow` here, or write allow: all"
+            )
+            yield source.problem((*place, "deny", KEY), message, warning=True)
+            return
 
 
 def _passwords(part: Listener | Route, place: Path, source: Source) -> Iterator[Problem]:

@@ -9,8 +9,8 @@ from balancer.config.schema.pools import Pool
 from balancer.config.schema.resilience import HealthCheck, OutlierDetection, Retry
 from balancer.errors import Problem
 
-_HTTP_ONLY = ("path", "method", "host", "headers", "body", "expect_status", "expect_text", "protocol")
-_TYPE_OF_KEY = {"send": "udp", "send_hex": "udp", "expect_hex": "udp", "name": "dns"}
+_HTTP_ONLY = ("path", "method", "host", "headers", "body", "expect_status", "protocol")
+_TYPES_OF_KEY = {**dict.fromkeys(("send", "send_hex", "expect_hex"), ("udp", "tcp")), "name": ("dns",)}
 _NOT_FOR_GRPC = ("path", "method", "body", "expect_status", "expect_text")
 
 
@@ -64,12 +64,18 @@ def _health_check(check: HealthCheck, place: Path, source: Source) -> Iterator[P
             if source.given((*place, key)):
                 yield source.problem(
                     (*place, key, KEY),
-                    f"a check of type tcp only connects, so {key} says nothing; remove one of the two",
+                    f"a check of type tcp speaks no HTTP, so {key} says nothing; remove one of the two",
                 )
-    for key, kind in _TYPE_OF_KEY.items():
-        if check.type != kind and source.given((*place, key)) and _right(source, (*place, "type")):
+    for key, kinds in _TYPES_OF_KEY.items():
+        if check.type not in kinds and source.given((*place, key)) and _right(source, (*place, "type")):
+            kind = " or ".join(kinds)
             message = f"only a check of type {kind} has {key}; write type: {kind}, or remove it"
             yield source.problem((*place, key, KEY), message)
+    if check.send is not None and check.send_hex is not None:
+        yield source.problem((*place, "send_hex", KEY), "a check sends only once; remove send or send_hex")
+    if check.type == "tcp" and check.send is not None and check.send.endswith("\\n"):
+        message = "ends with a backslash and the letter n; write the text in double quotes, where \\n ends a line"
+        yield source.problem((*place, "send"), message, warning=True)
     if check.type in UDP_CHECKS:
         yield from _datagram(check, place, source)
     if check.type == "grpc":
@@ -99,7 +105,7 @@ def _health_check(check: HealthCheck, place: Path, source: Source) -> Iterator[P
 
 
 def _datagram(check: HealthCheck, place: Path, source: Source) -> Iterator[Problem]:
-    for key in (*_HTTP_ONLY, "tls"):
+    for key in (*_HTTP_ONLY, "expect_text", "tls"):
         if source.given((*place, key)) and (check.type, key) != ("udp", "expect_text"):
             hint = "; `name` is what to ask about" if check.type == "dns" else ""
             message = f"a check of type {check.type} sends one datagram, so {key} says nothing; remove it{hint}"
@@ -111,8 +117,6 @@ def _datagram(check: HealthCheck, place: Path, source: Source) -> Iterator[Probl
             "needs a datagram that the backends answer; write {type: udp, send: TEXT}, or send_hex for bytes; for "
             "DNS, write health_check: dns",
         )
-    elif check.type == "udp" and len(given) > 1:
-        yield source.problem((*place, "send_hex", KEY), "a check sends one datagram; remove send or send_hex")
 
 
 def _grpc(check: HealthCheck, place: Path, source: Source) -> Iterator[Problem]:

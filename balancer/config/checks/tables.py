@@ -1,6 +1,7 @@
 """Checks of lookup tables, and of the texts that use them."""
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 
 from balancer.config.checks.circles import check_references
@@ -10,15 +11,13 @@ from balancer.config.model.value_names import named
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.schema.fields import did_you_mean
 from balancer.config.schema.file import File
-from balancer.config.schema.path_pattern import Groups, PatternError
+from balancer.config.schema.path_pattern import Groups, PatternError, folded_beginning
 from balancer.config.schema.scalars import shown
 from balancer.config.schema.tables import LookupTable, normal_key
 from balancer.errors import Problem
 
-PATTERNS_MAX = 100
-"""The maximum number of patterns in one table. The balancer tests them one after the other. This takes about 0.5 ms for
-100 patterns.
-"""
+PATTERNS_MAX = 10_000  # in one table; each worker compiles and keeps them all
+ALIKE_MAX = 100  # patterns with the same beginning are tested one after the other, and this many take about 0.5 ms
 _MAP = "map."
 _FOREIGN_PATTERN = re.compile(r"~(\*?)(.+)", re.DOTALL)  # the form of a pattern in a `map` of nginx
 _TARGET = re.compile(r"$|/|https?://[^/]|\{(?:scheme|path|target|map\.[^}]+)\}", re.IGNORECASE)
@@ -86,17 +85,27 @@ def _table(table: LookupTable, place: Path, source: Source) -> Iterator[Problem]
         elif advice := _nginx_form(text):
             yield source.problem((*spot, KEY), advice, warning=True)
         yield from values(result, spot, source)
-    if len(table.values_regex) > PATTERNS_MAX:
-        yield source.problem(
-            (*place, "values_regex"),
-            f"has {len(table.values_regex):,} patterns, and at most {PATTERNS_MAX} are possible, because they are "
-            "tested one after the other; join those with the same result, as in .*(bot|spider).*",
-        )
+    yield from _many_patterns(list(table.values_regex), (*place, "values_regex"), source)
     for pattern, result in table.values_regex.items():
         spot = (*place, "values_regex", pattern)
         yield from value_pattern(pattern, (*spot, KEY), source, _field(table.of))
         yield from values(result, spot, source, _groups(pattern))
     yield from values(table.default, (*place, "default"), source)
+
+
+def _many_patterns(patterns: list[str], place: Path, source: Source) -> Iterator[Problem]:
+    advice = "write exact texts as `values`, or join patterns with the same result, as in .*(bot|spider).*"
+    if len(patterns) > PATTERNS_MAX:
+        message = f"has {len(patterns):,} patterns, and at most {PATTERNS_MAX:,} are possible; {advice}"
+        yield source.problem(place, message)
+    elif len(patterns) > ALIKE_MAX:
+        try:
+            alike = max(Counter(map(folded_beginning, patterns)).values())
+        except PatternError:  # it is reported at its own place
+            return
+        if alike > ALIKE_MAX:
+            message = f"has {alike:,} patterns that begin alike, so a request may have to try them all; {advice}"
+            yield source.problem(place, message, warning=True)
 
 
 def _field(text: str) -> str:

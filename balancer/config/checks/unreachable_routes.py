@@ -11,6 +11,7 @@ from functools import lru_cache
 import msgspec
 
 from balancer.config.model import Match
+from balancer.config.model.network_lists import is_file
 
 # The search stops after this number of comparisons, which takes about a second. A file needs more only if it has
 # thousands of routes that differ only in their header fields.
@@ -173,8 +174,10 @@ def _pairs_cover(above: dict[str, str], below: dict[str, str]) -> bool:
 
 
 def _network_in(inner: str, networks: Iterable[str]) -> bool:
+    if is_file(inner):
+        return inner in networks
     version, low, high = _span(inner)
-    spans = map(_span, networks)
+    spans = (_span(each) for each in networks if not is_file(each))
     return any(version == other and first <= low and high <= last for other, first, last in spans)
 
 

@@ -30,7 +30,7 @@ def network_advice(text: str) -> str:
     if found := _RANGE.fullmatch(text):
         return _of_range(found[1], found[2])
     if is_file_name(text) or (text.startswith("/") and not text[1:2].isdigit()):
-        return "write the networks themselves, because they cannot be read from a file"
+        return f"write {{file: {text.removeprefix('file:')}}} in allow, deny, match.client or trusted_proxies"
     if re.search(r"[a-z]\.|\.[a-z]", text.lower()) and "/" not in text:
         return f"{_EXAMPLE}, because host names are not looked up here"
     return _EXAMPLE

@@ -21,7 +21,7 @@ class HealthCheck(Struct, frozen=True, kw_only=True):
     body: str = ""
     expect_status: tuple[tuple[int, int], ...] = ((200, 399),)
     expect_text: str | None = None  # must be in the first 64 KiB of the content
-    send: str | None = None  # for udp, which has this or `send_hex`
+    send: str | None = None  # for udp and tcp; a check has this or `send_hex`
     send_hex: str | None = None
     expect_hex: str | None = None
     name: str | None = None  # for dns; None means that any answer passes
@@ -43,9 +43,18 @@ class HealthCheck(Struct, frozen=True, kw_only=True):
         answer = self.expect_status, self.expect_text
         # Left out if unset, so that the checksum of a question stays the same across an upgrade.
         further = (self.service, self.protocol) if self.service or self.protocol else ()
-        asked = (self.send, self.send_hex, self.expect_hex, self.name) if self.is_udp else further
+        asked = (self.send, self.send_hex, self.expect_hex, self.name) if self.is_udp or self.asks_over_tcp else further
         body = (self.body,) if self.body else ()
         return self.type, self.path, self.method, self.host, self.headers, self.port, self.tls, *answer, *asked, *body
+
+    @property
+    def payload(self) -> bytes:
+        return bytes.fromhex(self.send_hex) if self.send_hex else (self.send or "").encode()
+
+    @property
+    def asks_over_tcp(self) -> bool:
+        """Whether a check of the type tcp waits for an answer, instead of only connecting."""
+        return self.type == "tcp" and any((self.send, self.send_hex, self.expect_text, self.expect_hex))
 
     @property
     def is_udp(self) -> bool:

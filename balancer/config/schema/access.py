@@ -4,7 +4,7 @@ from typing import Annotated, Any, ClassVar
 
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, OneOrMany, key
-from balancer.config.schema.fields import FilePath, HeaderValue, Kind, of
+from balancer.config.schema.fields import FilePath, HeaderValue, Kind, networks
 from balancer.config.schema.password_lines import read_line
 from balancer.config.schema.scalars import is_off, shown
 
@@ -21,7 +21,7 @@ def _clients(text: str) -> str:
     return addresses.network(text)
 
 
-Clients = Annotated[str, of("CIDR, all or unix", _clients)]
+Clients = Annotated[str, networks("CIDR, all, unix", _clients)]
 
 
 def _user(text: str) -> str:

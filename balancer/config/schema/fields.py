@@ -12,9 +12,10 @@ from functools import lru_cache
 from typing import Annotated, Any
 
 import msgspec
-from pydantic import GetCoreSchemaHandler, GetJsonSchemaHandler, PlainSerializer, SerializationInfo
+from pydantic import GetCoreSchemaHandler, GetJsonSchemaHandler, PlainSerializer, SerializationInfo, ValidationInfo
 from pydantic_core import CoreSchema, core_schema
 
+from balancer.config.model.network_lists import FILE
 from balancer.config.schema import addresses, scalars
 from balancer.config.schema.scalars import shown
 
@@ -239,6 +240,30 @@ def of(label: str, parse: Callable[[str], Any]) -> Kind:
     return Kind(label, lambda text: parse(str(text)), _TEXT_SCHEMA)
 
 
+class _NetworksKind(Kind, frozen=True, eq=False):
+    def _entry(self, value: object, info: ValidationInfo) -> Any:
+        if not isinstance(value, dict):
+            return self._value(value)
+        path = value.get("file")
+        if len(value) != 1 or not isinstance(path, str):
+            raise ValueError("a mapping here names one file of networks; write such as {file: banned.txt}")
+        return FILE + located(file_path(path), (info.context or {}).get("base", ""))
+
+    def __get_pydantic_core_schema__(self, source: object, handler: GetCoreSchemaHandler) -> CoreSchema:
+        return core_schema.with_info_plain_validator_function(self._entry)
+
+
+def networks(label: str, parse: Callable[[str], str]) -> Kind:
+    """Like `of`, for an item of a list of networks, which may also be `{file: PATH}`."""
+    file = {
+        "type": "object",
+        "properties": {"file": _STRING_SCHEMA},
+        "required": ["file"],
+        "additionalProperties": False,
+    }
+    return _NetworksKind(f"{label}, or {{file: PATH}}", of(label, parse).parse, {"anyOf": [_TEXT_SCHEMA, file]})
+
+
 Boolean = Annotated[bool, Kind("true or false", scalars.boolean, {"anyOf": [{"type": "boolean"}, _BOOLEAN_SCHEMA]})]
 # `same` in base.py joins these paths to the folder of the configuration file.
 FilePath = Annotated[str, Kind("path", file_path, _STRING_SCHEMA), PlainSerializer(_located)]
@@ -251,7 +276,7 @@ Name = Annotated[str, of("name", addresses.name)]
 # A reference to the name of another object.
 Reference = Annotated[str, Kind("name", addresses.normal_name, _TEXT_SCHEMA)]
 Host = Annotated[str, of("host", addresses.host_pattern)]
-Network = Annotated[str, of("CIDR", addresses.network)]
+Network = Annotated[str, networks("CIDR", addresses.network)]
 UrlPath = Annotated[str, of("URL path", addresses.url_path)]
 HeaderName = Annotated[str, of("header name", addresses.header_name)]
 HeaderValue = Annotated[str, of("text", addresses.header_value)]

@@ -26,6 +26,7 @@ from balancer.config.schema.fields import (
     duration_or_off,
     integer,
     integer_or_off,
+    networks,
     of,
     size,
     size_or_off,
@@ -316,7 +317,7 @@ class Listener(Base):
         example="app",
     )
     tls: ListenerTls | None = key(None, description="Serve HTTPS. Unset: plain HTTP.")
-    trusted_proxies: Annotated[list[Annotated[str, of("CIDR, or unix", _proxy)]], OneOrMany()] = key(
+    trusted_proxies: Annotated[list[Annotated[str, networks("CIDR, unix", _proxy)]], OneOrMany()] = key(
         list,
         description="Proxies in front of the balancer whose reports about clients are trusted: X-Forwarded-*, "
         "Forwarded and X-Real-IP. The values are networks; `unix` means all connections by Unix "

@@ -87,6 +87,12 @@ def common_beginning(pattern: str) -> bytes:
     return bytes(least[:length])
 
 
+def folded_beginning(pattern: str) -> bytes:
+    """Like `common_beginning`, for texts in lower case. So a pattern that ignores the case has a beginning, too."""
+    beginning = common_beginning(re.sub(r"^\(\?i\)(?![*+?{])", "", pattern))
+    return beginning.lower() if beginning.isascii() else b""
+
+
 def with_any_beginning(pattern: str) -> str:
     """Return a pattern that matches a whole path if `pattern` matches any part of the path.
 

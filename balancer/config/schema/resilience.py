@@ -130,7 +130,7 @@ def _hex(text: str) -> str:
     try:
         data = bytes.fromhex(text)
     except ValueError:
-        raise ValueError(f"{shown(text)} is not hex; write two digits for each byte, such as 01 ff, no 0x") from None
+        raise ValueError("is not hex; write two digits for each byte, such as 01 ff, no 0x") from None
     if not 0 < len(data) <= DATAGRAM_MAX:
         raise ValueError(f"must have 1 to {DATAGRAM_MAX:,} bytes")
     return data.hex()
@@ -183,7 +183,8 @@ class HealthCheck(Base):
 
     type: Annotated[str, choice("http", "tcp", "grpc", "udp", "dns")] = key(
         "http",
-        description="http sends a request; tcp only opens a connection; grpc calls the health service grpc.health.v1 "
+        description="http sends a request; tcp opens a connection, and can send and expect; "
+        "grpc calls the health service grpc.health.v1 "
         "over HTTP/2, and expects SERVING; udp sends a datagram, and expects an answer; dns sends a DNS query over "
         "UDP. http: a backend that hangs still accepts connections.",
     )
@@ -217,21 +218,22 @@ class HealthCheck(Base):
     expect_text: Annotated[str, of("text", _expected_text)] | None = key(
         None,
         description="Text that the response must contain in its first 64 KiB. Unset: only the status counts; for "
-        "the type udp, any answer passes.",
+        "the types udp and tcp, any answer passes. Without `send`, a check of the type tcp searches the greeting.",
     )
     send: Annotated[str, of("text", _sent_text)] | None = key(
         None,
-        description="For the type udp: the datagram, as text in UTF-8. Unset: `send_hex` has it.",
+        description="For the types udp and tcp: what to send, as text in UTF-8. No output shows it. Unset: "
+        "`send_hex` has it, or a TCP check sends nothing.",
         example="ping",
     )
     send_hex: Annotated[str, of("bytes in hex", _hex)] | None = key(
         None,
-        description="For the type udp: the datagram in hex, with or without spaces. Unset: `send` has it.",
+        description="For the types udp and tcp: what to send, in hex with or without spaces. Unset: `send` has it.",
         example="01 ff",
     )
     expect_hex: Annotated[str, of("bytes in hex", _hex)] | None = key(
         None,
-        description="For the type udp: bytes that the answer must contain. Unset: only `expect_text` counts.",
+        description="For the types udp and tcp: bytes that the answer must contain. Unset: only `expect_text` counts.",
         example="01 ff",
     )
     name: Annotated[str, of("DNS name", _dns_name)] | None = key(

@@ -23,8 +23,8 @@ class LookupTable(Base):
     values_regex: dict[Text, Text] = key(
         dict,
         description="The results for regular expressions (RE2 syntax) that match the whole text. The first one in the "
-        "order of the file counts. Results can also contain the groups of the expression, such as {1}. At most 100, "
-        "because they are tested one after the other: join those with the same result, as in .*(bot|spider).* "
+        "order of the file counts. Results can also contain the groups of the expression, such as {1}. At most "
+        "10,000. Those that begin alike are tested one after the other, so join them, as in .*(bot|spider).* "
         "Texts of more than 8 KiB match none. Empty: none.",
     )
     default: Text = key(

@@ -406,7 +406,7 @@ class Deployments:
         own = pool.health_check
         if self._is_udp(pool):
             return None
-        if own is not None and own.type != "tcp" and own.port is None:
+        if own is not None and (own.type != "tcp" or own.asks_over_tcp) and own.port is None:
             return _CONNECTS  # the server may have stopped since its last check
         if not self._is_http(pool) or pool.fastcgi is not None or pool.protocol == "http2":
             return _CONNECTS

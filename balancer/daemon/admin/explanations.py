@@ -21,6 +21,7 @@ from balancer.diagnosis.explaining.explanation import Explanation
 from balancer.diagnosis.explaining.question import Asked, Question, QuestionError, checked
 from balancer.diagnosis.explaining.way import explain
 from balancer.health.standing import Standing
+from balancer.protocols.http1.network_sets import NETWORK_FILES
 from balancer.transport.api.http_server import Request, Response
 
 # After the standings of this many backends are read, the event loop gets time for other work.
@@ -74,4 +75,5 @@ def _explain(asked: Asked, generation: Prepare, standings: Sequence[Standing], p
         backends[backend.pool].append((backend, standing))
     states = {(pool.name, backend.name): backend.state for pool in pools for backend in pool.backends}
     healths = {(pool.name, backend.name): backend.health for pool in pools for backend in pool.backends}
+    NETWORK_FILES.use(generation.files)  # in the supervisor, only this thread uses them
     return explain(generation.config, asked, Running(backends, states, generation.files, healths))

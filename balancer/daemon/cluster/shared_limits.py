@@ -40,10 +40,10 @@ VERSION: Final = 1
 PUBLISH_EVERY: Final = 0.25  # seconds between two writes; four per second are a small load for a cluster
 ENTRIES_MAX: Final = 500  # the maximum number of clients in a value, which then has at most 20 KB
 PENDING_MAX: Final = 10_000  # the maximum number of clients whose usage still waits to be written to the cluster
-USED_MAX: Final = 3600 * 10**9
+USED_MAX: Final = 24 * 3600 * 10**9
 """One report adds at most this many nanoseconds to the usage of a client.
 
-So a wrong report cannot block a client for more than an hour.
+This is the longest period of a limit. A wrong report cannot block a client for longer.
 """
 # As the argument `patience`, this value turns the limit off. The usage at other balancers must always be counted.
 _ANY: Final = 2**62

@@ -15,6 +15,7 @@ from balancer.daemon.loading.acme_checks import check_acme_files
 from balancer.daemon.loading.folder_checks import check_folders
 from balancer.daemon.loading.function_checks import check_function_files
 from balancer.daemon.loading.login_files import check_login_files
+from balancer.daemon.loading.network_files import check_network_files
 from balancer.daemon.loading.page_checks import check_pages
 from balancer.daemon.loading.password_files import check_passwords
 from balancer.daemon.loading.tls_checks import Finding, check_tls_files, unreadable_because
@@ -53,6 +54,7 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
     yield from check_tls_files(config, wall())
     yield from check_pages(loaded)
     yield from check_passwords(loaded)
+    yield from check_network_files(loaded)
     yield from check_login_files(loaded)
     yield from check_acme_files(config, wall())
     yield from _tokens(config.admin)

@@ -5,16 +5,21 @@ in the process that has permission to read these files.
 import ssl
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 
+from balancer.config.model.network_lists import is_file
 from balancer.daemon.loading.login_files import LOGIN_PREFIX, read_login_files
+from balancer.daemon.loading.network_files import read_networks
 from balancer.daemon.loading.page_files import read_page
 from balancer.daemon.loading.password_files import PREFIX, read_passwords
 from balancer.daemon.loading.tls_files import TlsFiles
 from balancer.errors import BalancerError
 from balancer.transport.tls.contexts import load_authorities
 from balancer.transport.tls.key_pairs import UnusableFileError, load_pair
+
+_Content = TypeVar("_Content")
 
 
 # The class has another name now, but daemons of version 0.1.0 only know this tag.
@@ -23,25 +28,31 @@ class FileContents(msgspec.Struct, frozen=True, tag="TlsContents"):
 
     files: dict[str, bytes]
     problems: tuple[str, ...] = ()
+    unterminated: tuple[str, ...] = ()  # files of networks that do not end with a newline
 
 
 def read_replaced(wanted: Sequence[TlsFiles | str]) -> FileContents:
     """Return the contents of all files that can be used. `wanted` has TLS files, and the paths of error pages and
-    password files. The text PREFIX comes before the path of each password file; see also LOGIN_PREFIX.
+    password files. The text PREFIX comes before the path of each password file; see also LOGIN_PREFIX and `is_file`.
     """
-    paths = [one for one in wanted if isinstance(one, str)]
+    paths = [one for one in wanted if isinstance(one, str) and not is_file(one)]
+    lists, invalid = _read_each(read_networks, (one for one in wanted if isinstance(one, str) and is_file(one)))
     files, problems = _read_tls_files([one for one in wanted if isinstance(one, TlsFiles)])
     pages, unfit = _read_each(read_page, (path for path in paths if not path.startswith((PREFIX, LOGIN_PREFIX))))
     logins = (path.removeprefix(PREFIX) for path in paths if path.startswith(PREFIX))
     passwords, useless = _read_each(read_passwords, logins)
     marked = (path.split(":", 2) for path in paths if path.startswith(LOGIN_PREFIX))
     of_logins, wrong = read_login_files({path: key for _, key, path in marked})
-    return FileContents(files | pages | passwords | of_logins, (*problems, *unfit, *useless, *wrong.values()))
+    return FileContents(
+        files | pages | passwords | of_logins | {entry: each.packed for entry, each in lists.items()},
+        (*problems, *unfit, *useless, *wrong.values(), *invalid),
+        tuple(entry for entry, each in lists.items() if not each.ends_with_newline),
+    )
 
 
-def _read_each(read: Callable[[str], bytes], paths: Iterable[str]) -> tuple[dict[str, bytes], list[str]]:
+def _read_each(read: Callable[[str], _Content], paths: Iterable[str]) -> tuple[dict[str, _Content], list[str]]:
     """Return the contents of usable files by path, and the reasons why the others cannot be used."""
-    contents: dict[str, bytes] = {}
+    contents: dict[str, _Content] = {}
     problems: list[str] = []
     for path in paths:
         try:

@@ -65,7 +65,7 @@ def serve(path: str, questions: BinaryIO, answers: BinaryIO) -> None:
         answers.write(len(message).to_bytes(LENGTH, "little") + message)
         answers.flush()
         gc.enable()
-        gc.collect()
+        gc.collect(0 if wanted else 2)  # a full collection would cost more than a short list of bans
 
 
 def main(path: str) -> int:

@@ -1,4 +1,4 @@
-"""Reads the files that workers need: TLS files, error pages, passwords, and the keys and secrets of logins.
+"""Reads the files that workers need: TLS files, error pages, passwords, networks, and the keys and secrets of logins.
 
 Workers get their contents from the supervisor, because they may lack the permission, and must never wait for a disk.
 """
@@ -11,6 +11,7 @@ from balancer.config.model.errors import page_files
 from balancer.config.model.login_files import login_files
 from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.daemon.loading import system_authorities
+from balancer.daemon.loading.network_files import UnfitNetworksError, read_all_networks
 from balancer.daemon.loading.tls_files import named_files
 from balancer.errors import BalancerError
 from balancer.text_encoding import as_utf8
@@ -50,6 +51,10 @@ def read_files(config: Config) -> dict[str, bytes]:
             files[path] = as_used(of_logins.get(path, ""), Path(path).read_bytes())
         except OSError as error:
             failures.append(f"{path}: {error.strerror or error}")
+    try:
+        files |= read_all_networks(config)
+    except UnfitNetworksError as error:
+        failures.append(str(error))
     if failures:
         raise FilesError("\n".join(failures))
     if system_authorities.are_used(config):

@@ -20,7 +20,7 @@ from balancer.daemon.reloading.plan import (
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
 from balancer.daemon.workers import access_log_file, two_phase_commit
 from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding
-from balancer.daemon.workers.messages import Prepare, PreparePools
+from balancer.daemon.workers.messages import Prepare, PreparePools, ReplaceNetworks
 from balancer.daemon.workers.shared_memory import SlotsExhaustedError
 from balancer.daemon.workers.shared_memory_slots import SharedMemorySlots
 from balancer.daemon.workers.worker_process import RefusedError
@@ -99,6 +99,13 @@ class Applier:
             await self._switch_pools(old, target)
         else:
             self._live.update_pools(target.live, target.config)
+
+    async def replace_networks(self, files: dict[str, bytes]) -> None:
+        """This needs only one phase, because a worker has nothing to prepare or refuse."""
+        async with self._workers.gate.alone():
+            self.in_use.replace_files(files)
+            for worker in self._workers.configured():
+                worker.send(ReplaceNetworks(files))
 
     async def _switch(self, plan: ReloadPlan) -> None:
         """Open what the plan needs. Let all workers prepare the new generation, and then let them use it.

@@ -27,6 +27,13 @@ class Generation:
             )
         return self._whole
 
+    @property
+    def files(self) -> dict[str, bytes]:
+        return self._whole.files
+
+    def replace_files(self, files: dict[str, bytes]) -> None:
+        self._whole = msgspec.structs.replace(self._whole, files=self.files | files)
+
     def part(self, pools: Sequence[str]) -> Prepare:
         config = self.table.part(self.table.pools[name] for name in pools)
         backends = tuple(backend for name in pools for backend in self._backends[name])

@@ -12,6 +12,7 @@ import msgspec
 from balancer.config.diff import difference
 from balancer.config.model import Backend, Config
 from balancer.config.model.login_files import login_files
+from balancer.config.model.network_lists import FILE, is_file
 from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.renames import Renames, find_renames, purposes_of, renames_in_file
@@ -108,12 +109,14 @@ def changes_in_words(old: Prepare, target: Target, file: GoodConfig, renames: Re
         raise NotUsableError(*(word for word in found.changes if word.partition(": ")[0] in found.needs_restart))
     pages = [path for path in error_pages(config) if path in old.files and old.files[path] != file.files[path]]
     logins = [path for path in passwords(config) if path in old.files and old.files[path] != file.files[path]]
+    lists = [key for key in filter(is_file, file.files) if key in old.files and old.files[key] != file.files[key]]
     secrets = [path for path in (*session_secrets(config), SHARED_SECRET) if path in old.files and path in file.files]
     files = [
         *_other_files(old, config, file.files),
         *_other_functions(old, config, file.files),
         *(f"error page {path} has changed" for path in pages),
         *(f"passwords in {path} have changed" for path in logins),
+        *(f"networks in {entry.removeprefix(FILE)} have changed" for entry in lists),
         *(
             f"{key} {path} has changed"
             for path, key in login_files(config).items()

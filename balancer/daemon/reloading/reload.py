@@ -147,6 +147,18 @@ class Reloader:
             files = {path: (replaced or {}).get(path, content) for path, content in self.generation.files.items()}
             return await self._reapply(files, edit)
 
+    async def replace_networks(self, entry: str, packed: bytes) -> Sequence[str]:
+        """Use the new content of a file of networks, or return the problems."""
+        async with self._one_at_a_time:
+            files = self.in_use.files
+            if self._closed or entry not in files or files[entry] == packed:
+                return ()
+            if not any(entry in listener.trusted_proxies for listener in self._as_read.listeners):
+                await self._applier.replace_networks({entry: packed})
+                return ()
+        result = await self.reapply({entry: packed})  # open connections must judge their peers again
+        return () if result.ok else result.problems
+
     async def update_pools(self, names: Collection[str], *, edit: Edit | None = None) -> ReloadResult:
         """Like `reapply`, if only the backends of these pools may have changed. O(their backends).
 

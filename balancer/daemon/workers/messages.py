@@ -93,6 +93,12 @@ class PreparePools(Struct, frozen=True, tag=True):
     backends: tuple[ResolvedBackend, ...]
 
 
+class ReplaceNetworks(Struct, frozen=True, tag=True):
+    """New contents of files of networks, as in `Prepare.files`. The generation stays."""
+
+    files: dict[str, bytes]
+
+
 class Prepared(Struct, frozen=True, tag=True):
     """Worker: the generation is built and waits for Commit."""
 
@@ -353,6 +359,7 @@ Message = (
     | Ready
     | Prepare
     | PreparePools
+    | ReplaceNetworks
     | Prepared
     | Refused
     | Commit

@@ -52,6 +52,7 @@ from balancer.daemon.workers.messages import (
     Ready,
     Refused,
     ReopenLogs,
+    ReplaceNetworks,
     Results,
     Retiring,
     SessionTickets,
@@ -239,6 +240,8 @@ class Worker:
                 return await self._prepare(message)
             case Commit(generation):
                 return self._commit(generation)
+            case ReplaceNetworks(files):
+                self._serving().replace_networks(files)
             case Abort():
                 self._discard()
             case Listen() as message:

@@ -42,7 +42,7 @@ from balancer.migration.caddy.logins import (
 from balancer.migration.caddy.proxy import Proxies
 from balancer.migration.caddy.rate_limits import limit_rates
 from balancer.migration.logins import UnsupportedLoginError, refusal
-from balancer.migration.matching import apart, both, change_when, covers, having
+from balancer.migration.matching import TOO_MANY_RULES, apart, both, change_when, covers, having
 from balancer.migration.path_changes import PathChange
 from balancer.migration.plan import Loss, Match, Place, Plan, Rule
 from balancer.migration.units import byte_size
@@ -200,7 +200,7 @@ class Handlers:
             if isinstance(change, PathChange):
                 match = both(match, Match(path_prefix=[change.prefix] * (change.prefix != "/")))
                 change.move(rules, match)
-            reason = "" if change is None or change_when(rules, match, change) else "it would need too many routes"
+            reason = "" if change is None or change_when(rules, match, change) else f"it {TOO_MANY_RULES}"
         except UnsupportedLoginError as error:
             reason = str(error)
         if reason and each.name in _UNLOGGED:

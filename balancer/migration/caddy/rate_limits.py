@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from balancer.config.checks.foreign_variables import with_decoded_parameters
 from balancer.migration.caddy import matchers
 from balancer.migration.caddy.blocks import Directive, note_fixed, with_values
-from balancer.migration.matching import both, change_when
+from balancer.migration.matching import TOO_MANY_RULES, both, change_when
 from balancer.migration.names import of_rate_limit
 from balancer.migration.plan import Loss, Match, Plan, Rule
 from balancer.migration.units import duration, seconds
@@ -54,7 +54,7 @@ def _add_zone(zone: Directive, match: Match, rules: list[Rule], plan: Plan, *, s
         limit["by"] = f"key:{with_decoded_parameters(key)}"  # an empty text would have no limit, unlike in Caddy
     change = partial(_add_limit, of_rate_limit(limit, "".join(zone.args), plan))
     if not change_when(rules, both(match, when) if isinstance(when, Match) else match, change):
-        return "it would need too many routes"
+        return f"it {TOO_MANY_RULES}"
     note_fixed(options["events"], plan)
     note_fixed(options["window"], plan)
     plan.remark(_DIFFERENCES)

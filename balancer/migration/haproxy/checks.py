@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from balancer.migration.haproxy.options import Options, number
 from balancer.migration.haproxy.sections import Line, Section, milliseconds
+from balancer.migration.haproxy.tcp_checks import tcp_question
 from balancer.migration.plan import Plan
 from balancer.migration.units import at_most, duration, present
 from balancer.migration.words import use
@@ -20,18 +21,22 @@ def health_check(section: Section, server: Options, plan: Plan) -> dict[str, Any
     """Return the health check for a pool. `server` has the options of the first server with a check."""
     option = section.option("httpchk")
     steps = section.own_or_default("tcp-check" if option is None else "http-check")
-    made: dict[str, Any] = {"type": "tcp"} if option is None else _request(option, steps, plan)
+    question = tcp_question(section, steps, server, plan) if option is None else {}
+    made: dict[str, Any] = {"type": "tcp", **question} if option is None else _request(option, steps, plan)
     section.option("tcp-check")
     for line in [line for line in steps if line.args[:1] == ["connect"]][:1]:
         use(line.args[0])
         connect = Options(line.args[1:])
         connect.take("default")
         made |= present(port=connect.parsed("port", number))
-    made |= _times(section, server, waits_for_answer="type" not in made)
+    made |= _times(section, server, waits_for_answer=option is not None or bool(question))
     if server.get("on-marked-down") == "shutdown-sessions":
         server.take("on-marked-down")
         name = made.get("path", "").strip("/")
         made["role"] = name if name in _ROLES else "active"
+    if question.get("expect_text", "").strip() == "role:master":
+        made["role"] = "primary"
+        plan.remark("With `role`, connections to a Redis server end when it is no longer the primary.")
     ours = {"healthy_after": 1 if "role" in made else 2, "unhealthy_after": 3}
     for word, key, usual in (("rise", "healthy_after", 2), ("fall", "unhealthy_after", 3)):
         if (count := server.parsed(word, number) or usual) != ours[key]:

@@ -8,6 +8,7 @@ from typing import Final
 from msgspec import Struct
 
 from balancer.config.checks.foreign_variables import translated, with_decoded_parameters
+from balancer.config.model.network_lists import FILE
 from balancer.migration.conditions import (
     Condition,
     UnsupportedConditionError,
@@ -28,6 +29,7 @@ from balancer.migration.patterns import UnsupportedPatternError, escaped
 from balancer.migration.plan import Listener, Match, MigrationError, Plan
 from balancer.migration.source_files import SourceFiles
 from balancer.migration.words import use
+from balancer.protocols.http1.network_text import entries_in, parse_networks
 
 _FETCH: Final = re.compile(
     r"([\w.-]+?)(?:_(beg|end|sub|dir|dom|reg|len|cnt|str|ip))?(?:\(([^)]*)\))?"
@@ -184,7 +186,7 @@ class Acls:
             self._refusal.unknown.append(f"its pattern has no counterpart: {error}" if is_pattern else str(error))
             return self._spares == self._refusal.allows
 
-    def _flags(self, words: list[str]) -> tuple[str, bool, list[str]]:
+    def _flags(self, words: list[str], *, of_clients: bool) -> tuple[str, bool, list[str]]:
         """Return the method, whether case is ignored, and the patterns. The flags end at the first pattern."""
         method, ignore_case, is_map, patterns = "", False, False, []
         rest = iter(words)
@@ -197,6 +199,8 @@ class Acls:
                 ignore_case = True
             elif word == "-m":
                 method = next(rest, word)
+            elif word == "-f" and of_clients and not is_map and method in ("", "ip"):
+                patterns.append(self._network_file(next(rest, "")))
             elif word == "-f":
                 patterns += [line.split()[0] if is_map else line for line in self._listed(next(rest, ""))]
             elif word == "-u":  # an ID for the command line of HAProxy
@@ -209,7 +213,8 @@ class Acls:
         return method, ignore_case, patterns
 
     def _one(self, words: list[str], unchanged: str = "") -> Condition:
-        criterion, (method, ignore_case, patterns) = words[0], self._flags(words[1:])
+        criterion = words[0]
+        method, ignore_case, patterns = self._flags(words[1:], of_clients=criterion == "src")
         if "-f" in words and not patterns:  # the pattern file is empty, so no request matches
             return False
         is_number = method == "int" or "hdr(" not in criterion
@@ -352,11 +357,27 @@ class Acls:
         words = (word for section in sections for line in section.lines for word in line.args)
         return any(RATE.match(word.partition("(")[0]) for word in words)
 
-    def _listed(self, path: str) -> list[str]:
+    def _found(self, path: str) -> str:
         found = next(self._others.files.included(path), "")
         if not found:
             raise UnsupportedConditionError(f"there is no file {path} with its patterns")
-        lines = self._others.files.read(found).splitlines()
+        return found
+
+    def _network_file(self, path: str) -> str:
+        found = self._found(path)
+        text = self._others.files.read(found)
+        try:
+            parse_networks(text, path)
+        except ValueError as error:
+            raise UnsupportedConditionError(str(error)) from None
+        if path.startswith("/") and found != path:
+            self._others.plan.advise(f"The new file reads {found} in place of {path}. Name the one that gets updates.")
+        self._others.plan.network_files[FILE + found] = entries_in(text)
+        return FILE + found
+
+    def _listed(self, path: str) -> list[str]:
+        lines = self._others.files.read(self._found(path)).splitlines()
+        self._others.plan.note_copy(path)
         return [line.strip() for line in lines if line.strip() and not line.lstrip().startswith("#")]
 
 

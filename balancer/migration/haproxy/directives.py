@@ -205,8 +205,6 @@ SECTION: Final = Directives(
         ),
         "persist": "only `sticky` keeps a client at a backend",
         "source": _TRANSPARENT,
-        "tcp-check expect": "a check by TCP only connects, so every server that accepts connections gets some; if only "
-        "one may, give `health_check` the path and port of a service that answers by HTTP",
     },
     guards={
         **with_one_reason("reqirep reqrep", "write `http-request set-header` or `http-request replace-path` instead"),
@@ -224,7 +222,9 @@ SECTION: Final = Directives(
 )
 
 OPTION: Final = Directives(
-    translated=names("allbackups dontlog-normal forwarded forwardfor http-buffer-request httpchk tcp-check"),
+    translated=names(
+        "allbackups dontlog-normal forwarded forwardfor http-buffer-request httpchk redis-check tcp-check"
+    ),
     needless={
         **with_one_reason(
             "abortonclose clitcpka contstats disable-h2-upgrade http-keep-alive http-no-delay http-pretend-keepalive "
@@ -247,7 +247,7 @@ OPTION: Final = Directives(
             ),
         ),
         **with_one_reason(
-            "external-check ldap-check mysql-check pgsql-check redis-check smtpchk spop-check ssl-hello-chk", _CHECKS
+            "external-check ldap-check mysql-check pgsql-check smtpchk spop-check ssl-hello-chk", _CHECKS
         ),
         **with_one_reason(
             "accept-invalid-http-request accept-invalid-http-response accept-unsafe-violations-in-http-request "

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from balancer.migration.access_lists import Decision, by_client, tests_only_clients
+from balancer.migration.access_lists import refusing, tests_only_clients
 from balancer.migration.haproxy import fields, settings
 from balancer.migration.haproxy.cache import read_caches, switch_on
 from balancer.migration.haproxy.conditions import Others
@@ -158,7 +158,8 @@ class _Reader:
             if over_udp := list(self._addresses(line, found, quic=True)):
                 quic.append((line, over_udp, str(own)))
             if len(bound) > _PORTS_MAX:
-                self.plan.omit(line.place, f"write listeners for these {len(bound):,} ports", Loss.BROKEN)
+                advice = f"write listeners for these {len(bound):,} ports; the import takes at most {_PORTS_MAX}"
+                self.plan.omit(line.place, advice, Loss.BROKEN)
             if not 0 < len(bound) <= _PORTS_MAX:
                 use(*line.args)
                 continue
@@ -436,8 +437,8 @@ def _tcp_settings(rules: list[Rule], section: Section, plan: Plan) -> dict[str, 
     A listener accepts the same clients for all of its pools. So if the backends accept different clients, the listener
     refuses all clients until the user decides.
     """
-    shared: list[Decision] = []
-    own: list[Decision] = []  # the access rules that apply only to the next backend
+    shared: list[Match] = []
+    own: list[Match] = []  # the access rules that apply only to the next backend
     accepted: list[dict[str, list[str]]] = []  # the clients that each backend accepts
     reasons: list[tuple[Rule, str]] = []
     names: dict[str, str] = {}
@@ -446,7 +447,7 @@ def _tcp_settings(rules: list[Rule], section: Section, plan: Plan) -> dict[str, 
     for rule in _for_known_names(deciding):
         pool, rest = rule.action.get("pool"), replace(rule.match, hosts=[])
         if pool is None and tests_only_clients(rest):
-            (own if names or rule.match.hosts else shared).append((False, rest))
+            (own if names or rule.match.hosts else shared).append(rest)
         elif pool is None:
             reasons.append((rule, "only the address of a client can decide; write `allow` and `deny`"))
         elif given(rest) and pool == rules[-1].action.get("pool"):
@@ -456,7 +457,7 @@ def _tcp_settings(rules: list[Rule], section: Section, plan: Plan) -> dict[str, 
         else:
             names = {**dict.fromkeys(rule.match.hosts, pool), **names}
             usual = usual if rule.match.hosts else pool
-            accepted.append(by_client([shared, own]))
+            accepted.append(refusing([*shared, *own], plan))
             own = []
             if usual:  # later rules get no connections
                 break

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from balancer.config.labels.draft import in_a_row
 from balancer.config.labels.replacements import regex_rewrite
-from balancer.migration.access_lists import holds, networks
+from balancer.migration.access_lists import holds, networks, with_copies
 from balancer.migration.conditions import Condition, UnsupportedConditionError, all_of, compared, opposite
 from balancer.migration.haproxy import cache
 from balancer.migration.haproxy.answers import redirect, response, status_of
@@ -24,7 +24,7 @@ from balancer.migration.haproxy.settings import limit
 from balancer.migration.haproxy.statements import Statement, statement
 from balancer.migration.haproxy.values import converted
 from balancer.migration.logins import COUNTS_ALL, UnsupportedLoginError, closed, refusal
-from balancer.migration.matching import change_when
+from balancer.migration.matching import TOO_MANY_RULES, change_when
 from balancer.migration.names import of_rate_limit
 from balancer.migration.path_changes import note_inexact_prefix
 from balancer.migration.patterns import replaced_prefix
@@ -164,9 +164,9 @@ class Rules:
         if condition is False or change_when(rules, when, change):
             return
         if change in self.guards:
-            self.answers.append(self.refused(line.place, when, "would need too many routes"))
+            self.answers.append(self.refused(line.place, when, TOO_MANY_RULES))
         else:
-            self.plan.omit(line.place, "would need too many routes")
+            self.plan.omit(line.place, TOO_MANY_RULES)
 
     def _parse(
         self, rule: Statement, *, suspect: bool = True, exceeded: Counted | None = None
@@ -254,6 +254,8 @@ class Rules:
         """
         unknown = Refusal(allows=True)
         found = self.acls.parse(rule.condition, unknown)
+        if rule.action == "expect-proxy":  # `proxy_protocol` takes no files
+            found = with_copies(found, self.others.plan)
         self._note(rule.line, unknown.unknown)
         use(*rule.head)
         flag(rule.words[: rule.action == "expect-proxy"], "layer4")

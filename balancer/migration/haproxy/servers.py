@@ -224,7 +224,9 @@ def _connections(
         if "role" not in check:
             made["panic_threshold"] = "off"  # HAProxy never uses a server whose check fails
     else:
-        section.ignore(["option", "httpchk"], ["option", "tcp-check"], ["http-check"], ["tcp-check"])
+        section.ignore(
+            ["option", "httpchk"], ["option", "tcp-check"], ["option", "redis-check"], ["http-check"], ["tcp-check"]
+        )
     for line, words in servers:
         if any(word in words for word in _PROXY_HEADERS if "-ssl" in word):
             plan.omit(line.place, "the PROXY protocol reports only addresses, and nothing about TLS")

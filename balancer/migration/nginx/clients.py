@@ -111,7 +111,7 @@ def trust_proxies(listener: Listener, servers: list[Scope], context: Context, *,
         if place := next((each.place for each in used if any(map(_OF_PROXIES.search, each.args))), None):
             note_proxy(listener, place, plan)
         elif not proxy_protocol and any(rule.settings.get("passes_chain") for rule in listener.rules):
-            plan.remark(_CHAIN)
+            plan.advise(_CHAIN)
     # If nginx gets the address of the client from the PROXY protocol, it ignores X-Forwarded-For.
     elif first.value("real_ip_header") != "proxy_protocol":
         listener.settings["trusted_proxies"] = proxies

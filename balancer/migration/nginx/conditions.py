@@ -110,7 +110,7 @@ def may_refuse(condition: Directive, context: Context) -> bool:
 def _by_conditions(variable: str, scope: Scope, context: Context) -> dict[str, Condition] | None:
     """Map each possible value of a variable to the condition under which the variable has this value.
 
-    Returns None if no `if` block changes the variable, or if too many blocks change it.
+    Returns None if no `if` block changes the variable.
 
     Many sites need this function. They collect the results of several `if` blocks in one variable, and then refuse a
     request if the variable has a certain value.
@@ -125,7 +125,7 @@ def _by_conditions(variable: str, scope: Scope, context: Context) -> dict[str, C
         if texts:
             changes += 1
             if changes > _CHANGES_MAX:
-                return None
+                raise UnsupportedConditionError(f"the import follows at most {_CHANGES_MAX} `if` that set {variable}")
             found = _changed(found, name, texts[-1], parse(each, level, context))
     return found if changes else None
 

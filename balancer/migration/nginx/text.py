@@ -10,7 +10,7 @@ from balancer.config.checks.tables import PATTERNS_MAX
 from balancer.migration.names import unique
 from balancer.migration.nginx.blocks import Directive, Scope
 from balancer.migration.patterns import UnsupportedPatternError, escaped, whole
-from balancer.migration.plan import Plan
+from balancer.migration.plan import Loss, Plan
 from balancer.migration.units import present
 from balancer.migration.variables import has_reference
 
@@ -110,6 +110,10 @@ def _from_map(found: re.Match[str], context: Context) -> str:
     results = {each.name: " ".join(each.args) for each in table.block or ()}
     if table.args[0].lower() == "$http_x_forwarded_proto" and "$scheme" in results.values():
         return "$scheme"
+    if (count := sum(key.startswith("~") for key in results)) > PATTERNS_MAX:
+        advice = f"it has {count:,} patterns, and a table takes at most {PATTERNS_MAX:,}; write exact texts instead"
+        context.plan.omit(table.place, advice, Loss.TASK)
+        return found[0]
     made = _lookup_table(_VARIABLE.sub(lambda inner: _from_map(inner, context), table.args[0]), results)
     if made is None:
         return found[0]
@@ -154,4 +158,4 @@ def _lookup_table(source: str, results: dict[str, str]) -> dict[str, Any] | None
             made["default"] = text
         else:
             made["values"][key.removeprefix("\\")] = text
-    return present(**made) if len(made["values_regex"]) <= PATTERNS_MAX else None
+    return present(**made)

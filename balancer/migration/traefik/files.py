@@ -26,7 +26,8 @@ FILES: Final = "*.[yt]*ml"
 """YAML and TOML."""
 KINDS: Final = (
     *("http.routers", "http.services", "http.middlewares", "http.serverstransports", "tls.options", "tls.stores"),
-    *("tls.certificates", "tcp.routers", "udp.routers", "udp.services", "entrypoints", "certificatesresolvers"),
+    *("tls.certificates", "tcp.routers", "tcp.services", "udp.routers", "udp.services"),
+    *("entrypoints", "certificatesresolvers"),
 )
 """The places at which the files have routers and other objects."""
 _VARIABLE: Final = re.compile(

@@ -78,6 +78,11 @@ def udp_address(point: Entry) -> str:
     return f"{address[1] or '0.0.0.0'}:{address[2]}" if address is not None and address[3] == "udp" else ""
 
 
+def tcp_address(point: Entry) -> str:
+    address = _ADDRESS.fullmatch(point.settings.get("address", ""))
+    return f"{address[1] or '0.0.0.0'}:{address[2]}" if address is not None and address[3] != "udp" else ""
+
+
 def points_of(found: TraefikFiles, plan: Plan) -> dict[str, Point]:
     """Return the entry points by name. If Traefik's own settings are missing, the names come from the routers."""
     routers = [entry.settings for entry in found["http.routers"].values()]
@@ -109,6 +114,8 @@ def points_of(found: TraefikFiles, plan: Plan) -> dict[str, Point]:
     for name, point in points.items():
         point.is_default = name in usual if usual else name != "traefik"
         _redirect(name, points, found)
+    if not routers and "containers" not in plan.settings and taken & found["entrypoints"].keys():
+        return points
     if not points and any(key.partition(".")[0] not in _SECTIONS for key in found.own.settings):
         # Without configured entry points, Traefik also listens on port 80.
         points["http"] = Point(Listener("http", ["0.0.0.0:80"]), "80", Entry(found.own.place))

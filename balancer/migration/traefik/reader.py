@@ -19,6 +19,7 @@ from balancer.migration.traefik.points import Point, add_tls, names, points_of, 
 from balancer.migration.traefik.ports import publish
 from balancer.migration.traefik.routers import Routers
 from balancer.migration.traefik.services import join_services
+from balancer.migration.traefik.tcp import add_tcp, plain_routers
 from balancer.migration.traefik.udp import add_udp
 from balancer.migration.units import duration, present, seconds
 from balancer.migration.variables import Environment
@@ -67,7 +68,8 @@ def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
             if entry.reason and kind in _NOT_FOR_CLIENTS:
                 plan.omit(entry.place, entry.reason, Loss.BROKEN)
     has_docker = section(found.own.settings, _DOCKER) is not None
-    if not (found["http.routers"] or found["http.middlewares"] or found["udp.routers"] or has_docker):
+    streams = found["udp.routers"] or plain_routers(found)
+    if not (found["http.routers"] or found["http.middlewares"] or streams or has_docker):
         reasons = ["there is no router in it"]
         reasons += ["settings of Traefik 1 are not read"] * any(key.startswith(_OLD) for key in found.own.settings)
         reasons += [f"the files in {place} {files.why_missing(place)}" for place in found.missing]
@@ -107,8 +109,7 @@ def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
         routers.check_labels(files.name(files.main))
         _note_priorities(found, plan)
         _note_containers(found, points, plan)
-    for entry in found["tcp.routers"].values():
-        plan.omit(entry.place, "write a listener with `tcp` for it", Loss.BROKEN)
+    add_tcp(found, plan)
     add_udp(found, plan)
     publish(found, plan)
     note_differences(found, files.name(files.main), plan)

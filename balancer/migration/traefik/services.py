@@ -95,7 +95,7 @@ def _weights(members: list[tuple[int, list[Settings]]], key: str) -> dict[str, i
 
 
 def servers_of(service: Entry) -> dict[str, int]:
-    """Return the weight of each server of a UDP service, by its address."""
+    """Return the weight of each server of a TCP or UDP service, by its address."""
     return {each["address"]: _weight(each) for each in _listed(service.settings, _SERVER) if each.get("address")}
 
 

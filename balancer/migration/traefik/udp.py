@@ -35,7 +35,7 @@ def add_udp(found: TraefikFiles, plan: Plan) -> None:
         router = chosen[name]
         service = "".join(names(router.settings, "service")[:1])
         if service not in pools:
-            pools[service] = _add_pool(service, found, plan)
+            pools[service] = add_pool(service, found["udp.services"].get(service), plan)
         if not pools[service]:
             advice = "its service has no servers with an address; write a listener with `udp`, and a pool"
             plan.omit(router.place, advice, Loss.BROKEN)
@@ -56,9 +56,8 @@ def _listener(name: str, point: Entry, pool: str, plan: Plan) -> Listener:
     return Listener(name, [udp_address(point)], settings={"udp": udp}, place=point.place, notes=notes)
 
 
-def _add_pool(service: str, found: TraefikFiles, plan: Plan) -> str:
+def add_pool(service: str, entry: Entry | None, plan: Plan) -> str:
     """Return the name of the pool, or "" if the service has no servers."""
-    entry = found["udp.services"].get(service)
     weights = {} if entry is None or entry.reason else servers_of(entry)
     if entry is None or not weights:
         if entry is not None and entry.reason:

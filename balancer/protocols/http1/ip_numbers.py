@@ -1,11 +1,10 @@
-"""Addresses and networks as numbers. An IPv4-mapped IPv6 address counts as IPv4. Hot path."""
+"""Addresses as numbers. An IPv4-mapped IPv6 address counts as IPv4. Hot path."""
 
 import functools
 import ipaddress
-from collections.abc import Iterable
 from typing import Final
 
-from balancer.protocols.http1.mapped_addresses import plain_address, plain_network
+from balancer.protocols.http1.mapped_addresses import plain_address
 
 # This many parsed addresses are kept, of about 200 bytes each, because many requests come from the same clients.
 CLIENTS_REMEMBERED: Final = 1024
@@ -46,30 +45,3 @@ def ip_number(client: str) -> IpNumber | None:
     except ValueError:
         return None
     return address.version, int(address)
-
-
-def network_number(cidr: str) -> tuple[int, int, int]:
-    """Return a network as three numbers: the version, the number of bits after the prefix, and the prefix itself."""
-    network = plain_network(cidr)
-    shift = network.max_prefixlen - network.prefixlen
-    return network.version, shift, int(network.network_address) >> shift
-
-
-class Networks:
-    """A set of networks. A test is O(distinct prefix lengths), for any number of networks."""
-
-    __slots__ = ("_by_length",)
-
-    def __init__(self, cidrs: Iterable[str]) -> None:
-        networks: dict[tuple[int, int], set[int]] = {}
-        for cidr in cidrs:
-            version, shift, prefix = network_number(cidr)
-            networks.setdefault((version, shift), set()).add(prefix)
-        self._by_length = [(version, shift, prefixes) for (version, shift), prefixes in networks.items()]
-
-    def contains(self, address: str) -> bool:
-        number = ip_number(address) if self._by_length else None
-        if number is None:
-            return False
-        version, value = number
-        return any(version == of and value >> shift in prefixes for of, shift, prefixes in self._by_length)

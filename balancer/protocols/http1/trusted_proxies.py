@@ -5,12 +5,10 @@ from collections.abc import Collection, Iterable
 from ipaddress import ip_address
 from typing import Final
 
-from balancer.protocols.http1.ip_numbers import Networks, ipv4_number
+from balancer.protocols.http1.ip_numbers import ipv4_number
 from balancer.protocols.http1.mapped_addresses import plain_address
+from balancer.protocols.http1.network_sets import networks_of
 from balancer.protocols.http1.proxy_fields import REPORTS
-
-UNIX: Final = "unix"
-"""In `trusted_proxies`, this word stands for every peer on a Unix socket."""
 
 # Entries with more bytes than this are not read. The limit has room for an IPv6 address in brackets (41 bytes) with a
 # zone and a port.
@@ -27,9 +25,8 @@ class TrustedProxies:
 
     def __init__(self, entries: Iterable[str] = (), trusted_for: Collection[str] = ("scheme", "host")) -> None:
         self.ignored = frozenset([name for kind in REPORTS if kind not in trusted_for for name in REPORTS[kind]])
-        entries = tuple(entries)
-        self.unix = UNIX in entries
-        self._networks = Networks([entry for entry in entries if entry != UNIX])
+        self._networks = networks_of(tuple(entries))
+        self.unix = self._networks.has_unix
 
     def trusts_peer(self, address: str) -> bool:
         """Whether the peer at `address` is a trusted proxy. "" means a peer on a Unix socket."""

@@ -15,9 +15,7 @@ if TYPE_CHECKING:
 
 
 def clients_of(listener: model.Listener, route: model.Route) -> AccessList | None:
-    """Return the clients that may use a route, or None if every client may. This is slow for a long list (see
-    `access_list`).
-    """
+    """Return the clients that may use a route, or None if every client may."""
     part = part_with_networks(listener, route)
     return access_list(part.allow, part.deny)
 

@@ -7,7 +7,7 @@ explain` describes it. A request that one gate refuses never reaches the later g
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from balancer.config import model
 from balancer.config.model.tokens import token_logins
@@ -23,8 +23,6 @@ from balancer.routing.networks import AccessList
 
 if TYPE_CHECKING:
     from balancer.proxy.logins.identity_gate import IdentityGate
-
-SHORT: Final = 100  # preparing a list with this number of networks takes about a millisecond
 
 
 class Networks(NamedTuple):
@@ -168,8 +166,6 @@ def slow_parts(
     """Return the slow preparation steps for the gates of a route. Run these functions in a thread before calling
     `gates_of`, which then uses their cached results.
     """
-    if len(listener.allow) + len(listener.deny) + len(route.allow) + len(route.deny) > SHORT:
-        yield partial(clients_of, listener, route)
     if (login := _basic_auth(listener, route)) is not None:
         yield partial(users_of, login, files)
 

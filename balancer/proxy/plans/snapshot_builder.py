@@ -23,9 +23,11 @@ from balancer.cache.rules.storing import CacheRules
 from balancer.clock import monotonic
 from balancer.config import model
 from balancer.config.model.errors import page_files
+from balancer.config.model.network_lists import network_lists
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.model.tcp_routes import for_tcp, passthrough_routes, tcp_routes
 from balancer.config.model.tokens import all_logins
+from balancer.protocols.http1.network_sets import SHORT, networks_of
 from balancer.protocols.http2 import client_session
 from balancer.protocols.http2.session import MISSING
 from balancer.protocols.logins.signatures import load_libraries
@@ -152,6 +154,7 @@ class SnapshotBuilder:
             if pool.tls is not None:
                 context = yield from self._client_context(pool.tls)
             yield from self._pool(pool, before.get(former.get(pool.name, "")), context)
+        yield from self._network_sets()
         yield from self._error_pages()
         yield from self._token_logins()
         yield from self._all_listeners()
@@ -299,6 +302,20 @@ class SnapshotBuilder:
 
     # ---- listeners
 
+    def _network_sets(self) -> Pauses:
+        """Build the long lists in a thread. The plans then find them in the cache."""
+        parts: tuple[model.Listener | model.Route, ...] = (*self._config.listeners, *self._config.routes)
+        for part in parts:
+            for _, entries in network_lists(part):
+                if len(entries) > SHORT:
+                    yield functools.partial(networks_of, entries)
+            yield None
+
+    def _proxies_stayed(self, listener: model.Listener) -> bool:
+        """A connection asks whether its peer is trusted only when its listener gets a new plan."""
+        old: Mapping[str, bytes] = {} if self._old is None else self._old.files
+        return all(self._files[entry] == old.get(entry) for entry in networks_of(listener.trusted_proxies).files)
+
     def _error_pages(self) -> Pauses:
         """Read the pages. A page with the same content stays the same object."""
         old: Templates = {} if self._old is None else self._old.templates
@@ -327,7 +344,7 @@ class SnapshotBuilder:
             column = self._columns.get(listener.name, place)
             alike = known is not None and listeners_before.get(listener.name) == listener
             alike = alike and known is not None and known.tls is tls and known.column == column
-            alike = alike and self._pages_stayed(listener)
+            alike = alike and self._pages_stayed(listener) and self._proxies_stayed(listener)
             sites = self._sites if listener.trusted_proxies else frozenset()
             alike = alike and known is not None and known.sites == sites
             shared = shared_settings(listener)

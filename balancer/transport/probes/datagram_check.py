@@ -22,17 +22,18 @@ class DatagramCheck:
         if check.type == "dns":
             self.datagram = _query(check.name)
         else:
-            self.datagram = bytes.fromhex(check.send_hex) if check.send_hex else (check.send or "").encode()
+            self.datagram = check.payload
 
     def judge(self, answer: bytes) -> str:
         """Return the evidence of a check that passes, or raise FailedError."""
         check = self._check
         if check.type == "dns":
             return self._judge_dns(answer)
+        # The answer is not quoted, because it can repeat a password.
         if check.expect_text is not None and check.expect_text.encode() not in answer:
-            raise FailedError(f"text {cut(repr(check.expect_text))} not in the answer {cut(ascii(answer[:80])[1:])}")
+            raise FailedError(f"text {cut(repr(check.expect_text))} not in the answer of {len(answer):,} bytes")
         if check.expect_hex is not None and bytes.fromhex(check.expect_hex) not in answer:
-            raise FailedError(f"bytes {cut(check.expect_hex)} not in the answer {cut(answer[:80].hex()) or '(empty)'}")
+            raise FailedError(f"bytes {cut(check.expect_hex)} not in the answer of {len(answer):,} bytes")
         return "answered"
 
     def _judge_dns(self, answer: bytes) -> str:

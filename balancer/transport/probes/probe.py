@@ -1,5 +1,5 @@
 """One health check of a backend: connect, make a TLS handshake if the check has TLS, and for HTTP or gRPC ask once.
-Over UDP, send one datagram and read one answer.
+A TCP check may send once and search the answer. Over UDP, send one datagram and read one answer.
 
 Invariant: whatever the backend does, the check ends in time with a ProbeResult. A check keeps at most one head and 64
 KiB in memory. All checks together use at most about 10 ms in each turn of the event loop. Time in which this process
@@ -29,6 +29,7 @@ from balancer.protocols.http1.response import HEAD_BYTES, parse_response_head
 from balancer.transport.probes.datagram_check import DatagramCheck
 from balancer.transport.probes.farewell import close, farewells
 from balancer.transport.probes.question import FailedError, TextSearch, body_of, cut, fields_of, host_of, judge_status
+from balancer.transport.probes.stream_check import StreamCheck
 from balancer.transport.scheduling.timers import LATE
 from balancer.transport.sockets.datagrams import DATAGRAM_MAX, peer_of
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds, header_for
@@ -130,6 +131,7 @@ class _Probe:
         "_search",
         "_sock",
         "_step",
+        "_stream",
         "_target",
         "_timer",
         "_tls",
@@ -163,6 +165,7 @@ class _Probe:
         self._decoder: ChunkedDecoder | None = None
         self._http2: Http2Check | None = None
         self._datagram = DatagramCheck(check) if check.is_udp else None
+        self._stream = StreamCheck(check) if check.asks_over_tcp else None
         self.waiting = "connection"
         self.done: asyncio.Future[ProbeResult] = loop.create_future()
 
@@ -245,6 +248,8 @@ class _Probe:
         late = now - self._deadline
         if late > LATE and not extended:
             self._timer = self._loop.call_later(late, self._on_timeout, True)
+        elif self._stream is not None and self._stream.has_answer:
+            self._finish(False, self._stream.evidence(), answered=True)
         else:
             self._finish(False, f"no {self.waiting} within {_shown(self._check.timeout)}", unanswered=True)
 
@@ -323,11 +328,13 @@ class _Probe:
         self._ask(sock)
 
     def _ask(self, sock: socket.socket) -> None:
-        if self._check.type == "tcp":
+        if self._check.type == "tcp" and self._stream is None:
             self._pass("connected" if self._tls is None else "connected with TLS")
             return
         self.waiting = "answer"
-        if self._check.speaks_http2:
+        if self._stream is not None:
+            self._begin_sending(sock, self._check.payload)
+        elif self._check.speaks_http2:
             self._ask_http2(sock)
         else:
             self._begin_sending(sock, _request_of(self._check, self._target.host))
@@ -349,8 +356,9 @@ class _Probe:
         self._send(sock)
 
     def _send(self, sock: socket.socket) -> None:
-        with contextlib.suppress(BlockingIOError):
-            self._request = self._request[sock.send(self._request) :]
+        if self._request:
+            with contextlib.suppress(BlockingIOError):
+                self._request = self._request[sock.send(self._request) :]
         if self._request:
             self._watch(writing=True)
             return
@@ -362,6 +370,10 @@ class _Probe:
             self._pass(self._datagram.judge(sock.recv(DATAGRAM_MAX)))
             return
         data = sock.recv(_READ)
+        if self._stream is not None:
+            if self._stream.passes(data):
+                self._pass("answered")
+            return
         if not data:
             if self._search is not None and self._left == UNTIL_CLOSE:
                 raise self._search.failure()

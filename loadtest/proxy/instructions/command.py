@@ -80,7 +80,7 @@ def _count_in_daemon(python: str, source: Path, names: Sequence[str], folder: Pa
             for load in loads.values():  # all of them, so that a figure does not depend on which others are chosen
                 load.run(_FIRST)
             worker.begin()
-            counts = {name: _per_request(name, loads[name].run, worker) for name in names if name in loads}
+            counts = {name: per_request(name, loads[name].run, worker) for name in names if name in loads}
             for load in loads.values():
                 load.close()
             return counts
@@ -105,7 +105,7 @@ def _count_features(python: str, source: Path, features: Sequence[str], names: S
         for load in loads.values():
             load.run(_FIRST)
         worker.begin()
-        return {name: _per_request(name, loads[name].run, worker) for name in names}
+        return {name: per_request(name, loads[name].run, worker) for name in names}
 
 
 def _load(
@@ -116,7 +116,7 @@ def _load(
     return Http2Load(scenario, port, backends, worker.pid) if scenario.streams else Load(scenario, port, backends)
 
 
-def _per_request(name: str, run: Callable[[int], None], worker: CountedWorker) -> float:
+def per_request(name: str, run: Callable[[int], None], worker: CountedWorker) -> float:
     """The difference of two loads: what a count itself costs is in both."""
     warm_up, few, many = _FEATURE_LOADS if name in FEATURES else _LOADS
     run(warm_up)

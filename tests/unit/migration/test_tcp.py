@@ -199,11 +199,63 @@ def test_a_tcp_listener_stays_restricted_if_a_file_with_clients_is_missing(tmp_p
     assert "there is no file missing.lst with its patterns, so the listener refuses these clients" in made.omissions
 
 
-def test_tcp_health_checks_that_send_data_cause_a_note(tmp_path: Path) -> None:
-    check = "option tcp-check\n  tcp-check send PING\\r\\n\n  tcp-check expect string role:master"
-    text = f"defaults\n  mode tcp\nlisten redis\n  bind :6379\n  {check}\n  server one 10.0.0.1:6379 check\n"
+@pytest.mark.parametrize(
+    ("steps", "keys"),
+    [
+        ("expect string SSH-", {"expect_text": "SSH-"}),
+        ("send-binary 01; send-binary 02; expect binary ff", {"send_hex": "0102", "expect_hex": "ff"}),
+        (
+            r"connect; send AUTH\ secret\r\n; expect string +OK; send INFO\r\n; expect string role:master",
+            {"send": "AUTH secret\r\nINFO\r\n", "expect_text": "role:master", "role": "primary"},
+        ),
+        (r"send AUTH\ secret\r\n; expect string +OK; send QUIT\r\n; expect string +OK", {}),
+        ("expect string 220; send secret; expect string 250", {}),
+        ("send secret; expect ! string error", {}),
+        ("connect ssl; send secret; expect string a", {}),
+        ("connect; send secret; connect port 2; expect string a", {}),
+    ],
+)
+def test_the_steps_of_a_check_become_one_question_or_a_note(tmp_path: Path, steps: str, keys: dict[str, str]) -> None:
+    check = "".join(f"  tcp-check {step}\n" for step in steps.split("; "))
+    text = f"listen redis\n  mode tcp\n  bind :6379\n  option tcp-check\n{check}  server one 10.0.0.1:6379 check\n"
     made = imported(text, tmp_path, "haproxy.cfg")
-    assert "expect string role:master: a check by TCP only connects" in made.omissions
+    found = made.pools["redis"]["health_check"]
+    assert {key: found[key] for key in found if key.startswith(("send", "expect", "role"))} == keys
+    assert ("only connects" in made.omissions) == (not keys)
+    assert "secret" not in made.omissions
+
+
+def test_a_plain_tcp_router_of_traefik_keeps_its_check(tmp_path: Path) -> None:
+    text = r"""
+entryPoints: {redis: {address: ":6379"}, guarded: {address: ":6380"}}
+tcp:
+  routers:
+    a: {rule: "HostSNI(`*`)", entryPoints: [redis], service: redis}
+    b: {rule: "HostSNI(`*`)", entryPoints: [guarded], service: redis, middlewares: [office]}
+  services:
+    redis: {loadBalancer: {servers: [{address: "10.0.0.1:6379"}], healthCheck: {send: "PING\r\n", expect: +PONG}}}
+"""
+    made = imported(text, tmp_path, "traefik.yml")
+    assert list(made.listeners.values()) == [{"bind": "0.0.0.0:6379", "tcp": "redis"}]
+    check = made.pools["redis"]["health_check"]
+    assert (check["type"], check["send"], check["expect_text"]) == ("tcp", "PING\r\n", "+PONG")
+
+
+def test_a_file_of_networks_keeps_its_path_if_any_later_content_is_judged_right(tmp_path: Path) -> None:
+    path = tmp_path / "list"
+    path.write_text("10.0.0.1\n192.0.2.1\n")
+    file = {"file": str(path)}
+    for condition, lists in {
+        "if { src -f list }": {"deny": [file]},
+        "unless { src -f list } || { src ::1 }": {"allow": [file, "::1"]},
+        "if { src -f list } { src 10.0.0.0/8 }": {"deny": ["10.0.0.1"]},
+        "if { src -f list } !{ src 10.0.0.0/8 }": {"deny": ["192.0.2.1"]},
+    }.items():
+        text = f"listen a\n mode tcp\n bind :81\n tcp-request connection reject {condition}\n server a 10.0.0.1:1\n"
+        made = imported(text, tmp_path, "haproxy.cfg")
+        [listener] = made.listeners.values()
+        assert {key: listener[key] for key in ("allow", "deny") if key in listener} == lists
+        assert ("are copied" in made.remarks) == ("file" not in str(lists))
 
 
 def test_other_reasons_to_reject_a_connection_cause_a_note(tmp_path: Path) -> None:

@@ -1,9 +1,13 @@
 """Which clients are allowed, and which addresses count as the same client."""
 
 import random
+from ipaddress import IPv4Network, IPv6Network
 
 import pytest
 
+from balancer.protocols.http1.network_sets import NETWORK_FILES, Networks
+from balancer.protocols.http1.network_table import pack
+from balancer.protocols.http1.network_text import entries_in, parse_networks
 from balancer.routing.networks import AccessList, access_list, client_identity
 
 
@@ -33,12 +37,39 @@ def test_no_access_list_is_created_without_networks() -> None:
     assert access_list((), ()) is None
 
 
-def test_many_networks_with_the_same_prefix_length_need_one_lookup() -> None:
+@pytest.mark.parametrize(("kind", "bits"), [(IPv4Network, 32), (IPv6Network, 128)])
+def test_a_set_finds_the_longest_prefix_at_all_edges(kind: type, bits: int) -> None:
     rng = random.Random(1)
-    networks = {f"10.{rng.randrange(256)}.{rng.randrange(256)}.{rng.randrange(256)}/32" for _ in range(10_000)}
-    clients = AccessList([], networks)
-    assert [len(clients._ipv4), len(clients._ipv6)] == [1, 0]  # one look-up for all of them
-    assert not clients.admits(min(networks).partition("/")[0])
+    for size in (1, 2, 5, 80):
+        centres = [0, 2**bits - 1, *(rng.getrandbits(bits) for _ in range(5))]
+        near = [rng.choice(centres) ^ rng.getrandbits(rng.randrange(bits)) for _ in range(size)]
+        networks = [kind((address, rng.randint(0, bits)), strict=False) for address in near]
+        found = Networks(tuple(map(str, networks)))
+        for edge in {int(each[end]) + step for each in networks for end in (0, -1) for step in (-1, 0, 1)}:
+            address = kind(edge % 2**bits)[0]
+            if getattr(address, "ipv4_mapped", None) is None:
+                right = max((each.prefixlen for each in networks if address in each), default=-1)
+                assert found.longest_prefix(str(address)) == right
+
+
+def test_files_are_read_as_people_save_them() -> None:
+    text = "\ufeff# list\r\n\r\n 10.0.0.7/8 ; SBL1\r\n::ffff:0.0.0.1#x\n::1"
+    assert entries_in(text) == ["10.0.0.7/8", "::ffff:0.0.0.1", "::1"]
+    assert parse_networks(text, "a") == [(4, 10 << 24, 8), (4, 1, 32), (6, 1, 128)]
+    for line in ("all", "10.0.0.1/33", "10.0.0.1/", "10.0.0", "10.0.0.1 10.0.0.2", "file:b"):
+        with pytest.raises(ValueError, match=r"a:6: .* is not a network"):
+            parse_networks(f"{text}\n{line}", "a")
+    with pytest.raises(ValueError, match="more than 500,000 networks"):
+        parse_networks("::1\n" * 500_001, "a")
+
+
+def test_a_list_follows_its_file_and_never_takes_an_unknown_one_as_empty() -> None:
+    clients = AccessList([], ["file:/followed"])
+    with pytest.raises(KeyError):
+        clients.admits("10.0.0.1")
+    for text in ("", "10.0.0.1", ""):
+        NETWORK_FILES.use({"file:/followed": pack(parse_networks(text, "a"))})
+        assert clients.admits("10.0.0.1") == (not text)
 
 
 @pytest.mark.parametrize(

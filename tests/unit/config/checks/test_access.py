@@ -39,8 +39,10 @@ def problem(route: str, listener: str = "") -> Problem:
         ('basic_auth: {file: a, realm: "a\\nb"}', "contains a line break", False),
         ("allow: anyone", "`anyone` is not a network", False),
         ("allow: any", "write all", False),
-        ("allow: office.txt", "write the networks themselves, because they cannot be read from a file", False),
-        ("deny: [/etc/denied]", "write the networks themselves", False),
+        ("allow: office.txt", "write {file: office.txt}", False),
+        ("allow: {path: a}", "write such as {file: banned.txt}", False),
+        ("allow: 'file:/a'", "is not a network", False),
+        ("deny: [/etc/denied]", "write {file: /etc/denied}", False),
         ("deny: off", "to let in every client, write allow: all", False),
         ("basic_auth: on", "is not a file with users", False),
         ("basic_auth: {path: a}", "write file", False),
@@ -89,3 +91,16 @@ def test_the_description_of_a_change_contains_no_hashes() -> None:
     old = loaded(f"basic_auth: {{users: ['ann:{HASH}']}}").config
     new = loaded(f"basic_auth: {{users: ['ann:{HASH[:-1]}a']}}").config
     assert difference(old, new).changes == ("route a: basic_auth.users changed",)
+
+
+@pytest.mark.parametrize("office", ["allow: 10.0.0.0/8", "allow: {file: office}"])
+def test_a_deny_that_ends_the_allow_of_the_listener_causes_a_warning(office: str) -> None:
+    assert "replaces the `allow` of listener `web`" in problem("deny: 10.0.0.6", office).message
+    assert not loaded(f"deny: 10.0.0.6, {office}", office).warnings
+    assert not loaded("deny: 10.0.0.6, allow: all", office).warnings
+
+
+def test_routes_are_compared_by_the_names_of_their_files() -> None:
+    routes = "match: {client: {file: a}}}, {name: b, pool: a, match: {client: [{file: b}, 10.0.0.1]}"
+    assert not loaded(routes).warnings
+    assert not loaded("match: {client: {file: a}}}, {name: b, pool: a, match: {client: 10.0.0.1}").warnings

@@ -46,10 +46,11 @@ def test_a_mistake_in_a_table_is_explained(table: str, path: str, right: str) ->
     assert right in "".join(problem.message for problem in found)
 
 
-def test_too_many_patterns_are_refused() -> None:
-    patterns = ", ".join(f"a{index}: b" for index in range(101))
+def test_many_patterns_that_begin_alike_cause_a_warning() -> None:
+    patterns = ", ".join(f".*a{index}: b" for index in range(101))
     (problem,) = problems(f"t: {{of: '{{host}}', values_regex: {{{patterns}}}}}")
-    assert "has 101 patterns, and at most 100 are possible" in problem.message
+    assert "has 101 patterns that begin alike" in problem.message
+    assert problem.warning
 
 
 @pytest.mark.parametrize(
@@ -101,3 +102,10 @@ def test_the_changes_of_a_reload_name_each_changed_table_once() -> None:
         "lookup table b: gives other results",
         "lookup table c: new",
     )
+
+
+def test_too_many_patterns_are_refused(monkeypatch) -> None:
+    monkeypatch.setattr("balancer.config.checks.tables.PATTERNS_MAX", 1)
+    (problem,) = problems("t: {of: '{host}', values_regex: {a: b, c: d}}")
+    assert "has 2 patterns, and at most 1 are possible" in problem.message
+    assert not problem.warning

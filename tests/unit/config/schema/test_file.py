@@ -84,7 +84,8 @@ def test_the_json_schema_is_valid_json_and_refuses_unknown_keys() -> None:
     assert made["$schema"].startswith("https://json-schema.org/")
     assert made["anyOf"] == [{"required": ["listeners"]}, {"required": ["include"]}, {"required": ["coordination"]}]
     objects = [part for part in walk(made) if "properties" in part and part.get("type") == "object"]
-    assert len(objects) == len(MODELS)
+    sections = [part for part in objects if list(part["properties"]) != ["file"]]  # not the items of networks
+    assert len(sections) == len(MODELS)
     assert all(part["additionalProperties"] is False for part in objects)
     assert not any(part.get("type") == "null" for part in walk(made))
 

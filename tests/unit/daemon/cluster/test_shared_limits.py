@@ -120,7 +120,7 @@ def test_invalid_values_are_ignored() -> None:
                 await client.put(f"{PREFIX}n9", msgspec.json.encode(Use(1, used)))
                 await asyncio.sleep(SOON)
             assert [line["key"] for line in logged if line["event"] == events.KEY_IGNORED] == [f"{PREFIX}x"]
-            assert one.seen(7) == USED_MAX // SECOND
+            assert one.seen(7) == 24 * 3600
             assert one.seen(3) == one.seen(5) == 0
 
     run(scenario)

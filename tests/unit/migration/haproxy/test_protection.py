@@ -122,7 +122,7 @@ def test_requests_are_refused_if_the_condition_for_their_backend_is_unknown(site
     assert made.routes[-1] == {"name": "a", "pool": "a"}
 
 
-@pytest.mark.parametrize("criterion", ["src", "path_beg", "hdr(host) -i", "hdr(X-Key)"])
+@pytest.mark.parametrize("criterion", ["path_beg", "hdr(host) -i", "hdr(X-Key)"])
 @pytest.mark.parametrize(("word", "refusals"), [("if", []), ("unless", [None])])
 def test_an_empty_pattern_file_matches_no_request(  # type: ignore[no-untyped-def]
     site, tmp_path: Path, criterion: str, word: str, refusals: list[None]

@@ -34,8 +34,8 @@ def checked(origin: UdpOrigin, proxy_protocol="off", **settings) -> ProbeResult:
         ({"send": ""}, "answered in"),
         ({"send": "ping", "expect_text": "in", "expect_hex": "6e67"}, "answered in"),
         ({"send_hex": "00ff", "expect_hex": "ff"}, "answered in"),
-        ({"send": "ping", "expect_text": "pong"}, "text 'pong' not in the answer 'ping'"),
-        ({"send_hex": "0ff0", "expect_hex": "ff"}, "bytes ff not in the answer 0ff0"),
+        ({"send": "ping", "expect_text": "pong"}, "text 'pong' not in the answer of 4 bytes"),
+        ({"send_hex": "0ff0", "expect_hex": "ff"}, "bytes ff not in the answer of 2 bytes"),
         ({"type": "dns"}, "not a DNS answer"),
     ],
 )

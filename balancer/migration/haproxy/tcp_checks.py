@@ -1,0 +1,79 @@
+"""Converts the steps of `tcp-check` into one question and one expected answer.
+
+Several steps are joined only for Redis, which answers commands that arrive together. No note shows what is sent.
+"""
+
+import re
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from balancer.migration.haproxy.options import Options
+from balancer.migration.haproxy.sections import Line, Section
+from balancer.migration.plan import Loss, Plan
+from balancer.migration.words import use
+
+_SENDS: Final = {"send": "send", "send-binary": "send_hex"}
+_EXPECTS: Final = {"string": "expect_text", "binary": "expect_hex"}
+_REDIS_COMMANDS: Final = re.compile(r"(?i)(?:(?:AUTH|PING|INFO|ROLE|QUIT)\b[^\r\n]*\r?\n)+")
+_ACKNOWLEDGEMENTS: Final = ("+PONG", "PONG", "+OK", "OK")
+_ONLY_CONNECTS: Final = (
+    "a check sends once and expects one text, so this one only connects; write `send` and `expect_text` of "
+    "`health_check`"
+)
+
+Step = tuple[str, str]
+"""Our key and its value. The key is "" if the step has no counterpart."""
+
+
+def tcp_question(section: Section, lines: list[Line], server: Options, plan: Plan) -> dict[str, Any]:
+    """Return the keys for what a check sends and expects. `lines` are those of `tcp-check`."""
+    if section.option("redis-check") is not None:
+        return {"send": "PING\r\n", "expect_text": "+PONG"}
+    dialogue = [line for line in lines if line.args and line.args[0].startswith(("send", "expect"))]
+    use(*(word for line in dialogue for word in line.args))
+    if not dialogue or section.option("tcp-check") is None:  # without the option, HAProxy ignores the steps
+        return {}
+    steps = [_step(line) for line in dialogue]
+    made = _single(steps) or _for_redis(steps)
+    connects = [line.args for line in lines if line.args[:1] == ["connect"]]
+    has_tls = "check-ssl" in server or ("ssl" in server and "port" not in server)
+    lacks_tls = any("ssl" in words for words in connects) and not has_tls  # a password would be sent in the clear
+    if not made or len(connects) > 1 or lacks_tls:
+        plan.omit(replace(dialogue[0].place, text="tcp-check"), _ONLY_CONNECTS, Loss.TASK)
+        return {}
+    return made
+
+
+def _step(line: Line) -> Step:
+    verb, *words = line.args
+    if verb in _SENDS and words:
+        return _SENDS[verb], str(words[0])
+    while words[:1] in (["comment"], ["min-recv"]):
+        words = words[2:]
+    if verb != "expect" or len(words) < 2:
+        return "", ""
+    method, text = words[:2]
+    if method == "rstring" and re.fullmatch(r"[\w :-]+", text):
+        method = "string"
+    return _EXPECTS.get(method, ""), str(text)
+
+
+def _single(steps: list[Step]) -> dict[str, str]:
+    """Translate a greeting, or one question that may be written in several lines."""
+    *sent, (last, expected) = steps
+    keys = {key for key, _ in sent}
+    if last not in _EXPECTS.values() or len(keys) > 1 or not keys <= {*_SENDS.values()}:
+        return {}
+    return {**dict.fromkeys(keys, "".join(text for _, text in sent)), last: expected}
+
+
+def _for_redis(steps: list[Step]) -> dict[str, str]:
+    sent = "".join(text for key, text in steps if key == "send")
+    is_text = {key for key, _ in steps} == {"send", "expect_text"}
+    if not is_text or steps[0][0] != "send" or not _REDIS_COMMANDS.fullmatch(sent):
+        return {}
+    expected = {text.strip() for key, text in steps if key == "expect_text"}
+    # QUIT gets +OK even after a wrong password, so +OK proves nothing.
+    telling = expected.difference(_ACKNOWLEDGEMENTS) or expected.intersection(("+PONG", "PONG"))
+    return {"send": sent, "expect_text": telling.pop()} if len(telling) == 1 else {}
