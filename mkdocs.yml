@@ -77,6 +77,8 @@ nav:
       - reference/simulation.md
       - reference/zookeeper.md
       - reference/tcp-and-udp.md
+      - reference/daemon.md
+      - reference/deployments.md
       - reference/http2-and-http3.md
       - reference/platforms.md
       - reference/conformance.md
