@@ -120,6 +120,7 @@ def test_the_manual_names_the_backends(tmp_path: Path, monkeypatch: pytest.Monke
             if event in ("deploy", "back"):
                 words = sorted(addresses)
                 if event == "back" and manual.former:
+                    site.wait(site.running | manual.former, manual)  # the file may take over first
                     words, addresses = ["--back"], manual.former
                 site.wait(site.running | addresses, manual)
                 terminal = Terminal(site.virtual, monkeypatch)
