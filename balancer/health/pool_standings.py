@@ -326,10 +326,10 @@ class PoolStandings:
         is_needed = not self._tally.usable and self._role is None
         became = known.tracker.result(passed, is_needed=is_needed)
         stays_healthy = passed and became is None and known.tracker.in_a_row > 1
-        self._note_check(known, now, passed=passed)
+        busy = unanswered and self._role is None and now < known.answered_at + known.tracker.timeout + _ANSWERED_WITHIN
+        self._note_check(known, now, passed=passed, busy=busy)
         if stays_healthy and known.up:  # nearly all checks end here
             return self._settle(now)
-        busy = unanswered and self._role is None and now < known.answered_at + known.tracker.timeout + _ANSWERED_WITHIN
         if not passed:
             known.unanswered, known.busy = unanswered, busy
             self._judge(known, now)
@@ -451,14 +451,14 @@ class PoolStandings:
         port = known.wanted.entry.check_port or self._check.port
         return not port or port == own_port
 
-    def _note_check(self, known: KnownBackend, now: float, *, passed: bool) -> None:
+    def _note_check(self, known: KnownBackend, now: float, *, passed: bool, busy: bool) -> None:
         if self._grace is None:
             return
         is_healthy = known.health is Health.HEALTHY
         if passed:
             self._grace.check_passed(known.slot, now, is_healthy=is_healthy, is_usable=self._is_usable(known.slot))
-        else:
-            self._grace.check_failed(known.slot, now, is_unhealthy=not is_healthy)
+        else:  # a busy backend still serves its sessions, and is relieved of new ones
+            self._grace.check_failed(known.slot, now, is_unhealthy=not is_healthy and not busy)
 
     def _slots_in_use(self) -> Iterator[int]:
         return (slot for slot, known in self._known.items() if known.use is not Use.BARRED)

@@ -219,6 +219,14 @@ def test_sessions_leave_a_backend_that_fails_its_checks(virtual):
     assert shop.errors() == 0
 
 
+def test_a_backend_that_is_too_busy_for_its_checks_keeps_its_sessions(virtual):
+    shop = Shop(virtual, CHECK)
+    shop.first.backend.check_reply = SILENT
+    shop.browse(20)
+    assert shop.site.up() == "bc"
+    shop.assert_nobody_moved()
+
+
 def test_requests_at_a_frozen_backend_move_with_their_sessions(virtual):
     shop = Shop(virtual, CHECK)
     shop.first.fail(SILENT, checks_too=True)
