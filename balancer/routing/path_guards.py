@@ -82,8 +82,8 @@ def _rivals(request: Request, client: str, own: Guards, find: FindGuards) -> lis
     for reading in readings(received, Reader.ROUTES):
         route = find(request.with_path(reading.path), client)
         is_for_other_paths = route is None or route.covers(request, client)
-        if is_for_other_paths and _is_deliberate_exception(own, reading):
-            continue
+        if is_for_other_paths and reading.kind is Kind.SIGNS and _names_escapes(own.match):
+            continue  # a route that asks for escapes gets them
         if route is None or _adds_guard(route, own, reading):
             rivals.append(_Rival(reading.path, route))
         elif reading.kind is Kind.SEPARATORS and (route.action, route.rewrite) != (own.action, own.rewrite):
@@ -93,11 +93,6 @@ def _rivals(request: Request, client: str, own: Guards, find: FindGuards) -> lis
             if names_file or has_dot_segment(received):
                 rivals.append(_Rival(reading.path, route))
     return rivals
-
-
-def _is_deliberate_exception(own: Guards, reading: Reading) -> bool:
-    """A route that asks for escapes gets them, and `//api/x` is not taken for the page `/x` of a catch-all route."""
-    return reading.kind is Kind.URL or (reading.kind is Kind.SIGNS and _names_escapes(own.match))
 
 
 def _names_escapes(match: Match) -> bool:

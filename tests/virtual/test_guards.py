@@ -96,6 +96,17 @@ def test_the_route_with_all_guards_serves_an_escaped_path(virtual, more, sent) -
     assert virtual.backend("10.0.0.1:80").requests[-1].field("x-package") == "lib"
 
 
+@pytest.mark.parametrize("others", [[], [OFFICE]])
+def test_a_doubled_slash_does_not_leave_the_only_public_folder(virtual, others) -> None:
+    virtual.start(text_of(at(APP, path_prefix="/public"), *others))
+    assert arrival(virtual, "//public/admin") == "/public/admin"
+
+
+def test_readings_combine(virtual) -> None:
+    virtual.start(text_of(at(OFFICE, path_prefix="/a/b"), APP))
+    assert [arrival(virtual, each) for each in ("//x/a/b/..", "/a/./b%2F..%2Fc")] == ["/x/a/", 400]
+
+
 def test_a_conflict_names_both_routes_and_a_remedy_that_keeps_the_guards(virtual) -> None:
     virtual.start(text_of(at(OFFICE, path_prefix="/a"), LOGIN))
     assert arrival(virtual, "/a%2Fb", source="10.1.1.1") == 400

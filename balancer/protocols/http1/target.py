@@ -194,6 +194,12 @@ _escaped_slash = re.compile(rb"%2F|%5C").sub
 _SLASHES_MAX: Final = 256
 
 
+def _stages(path: bytes) -> set[bytes]:
+    """Return the forms from which a backend may start to decode: as sent, after a parser of URLs, and normalised."""
+    sent = _escapes.sub(_path_escape, path)
+    return {sent, _without_dot_segments(sent), normalise_path(path)}
+
+
 def other_readings(path: bytes) -> Collection[bytes]:
     """Return the other forms in which backends could read a path. For nearly all paths, there are none.
 
@@ -211,7 +217,7 @@ def other_readings(path: bytes) -> Collection[bytes]:
         raise _refuse(f"path has more than {_SLASHES_MAX} slashes, and parts that backends read in several ways")
     normal = normalise_path(path)
     forms = set()
-    for form in (_escapes.sub(_path_escape, path), normal):
+    for form in _stages(path):
         decoded, bare = _escaped_slash(b"/", form), _parameters(b"", form)
         forms |= {form, decoded, bare, _parameters(b"", decoded), _escaped_slash(b"/", bare)}
     merged_first = {_without_dot_segments(_slashes.sub(b"/", form)) for form in forms}
@@ -246,11 +252,9 @@ def decoded_readings(path: bytes) -> Collection[bytes]:
 
 def literal_readings(path: bytes) -> Collection[bytes]:
     """Return the forms of a path with its dot segments: Flask and Express serve `/admin/../x` below `/admin`."""
-    literal = _escapes.sub(_path_escape, path)
-    if find_dot_segment(literal) is None:
-        return ()
-    decoded = _escaped_slash(b"/", with_plain_signs(literal))
-    return {_slashes.sub(b"/", form) for form in (literal, decoded)}
+    literal = [form for form in _stages(path) if find_dot_segment(form)]
+    decoded = [_escaped_slash(b"/", with_plain_signs(form)) for form in literal]
+    return {_slashes.sub(b"/", form) for form in literal + decoded}
 
 
 def url_readings(path: bytes) -> Collection[bytes]:
@@ -258,7 +262,7 @@ def url_readings(path: bytes) -> Collection[bytes]:
     if not path.startswith(b"//"):
         return ()
     rest = b"/" + path.lstrip(b"/").partition(b"/")[2]
-    return {*_all_readings(rest), *decoded_readings(rest)}
+    return {*_all_readings(rest), *decoded_readings(rest), *literal_readings(rest)}
 
 
 def _all_readings(path: bytes) -> Collection[bytes]:

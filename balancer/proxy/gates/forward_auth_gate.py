@@ -260,10 +260,9 @@ class ForwardAuthGate:
 
 def _has_other_route(exchange: "Exchange", path: bytes) -> bool:
     try:
-        route = route_for(exchange, exchange.head.with_path(path))
+        return route_for(exchange, exchange.head.with_path(path)) is not route_for(exchange, exchange.head)
     except ProtocolError:
         return True
-    return route is None or exchange.route is None or route.name != exchange.route.name
 
 
 def _lines_named(names: list[str]) -> Names:

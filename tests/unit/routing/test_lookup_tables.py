@@ -9,6 +9,7 @@ from balancer.config.schema.tables import LookupTable, plain_table
 from balancer.errors import ProtocolError
 from balancer.protocols.http1.client_view import ClientView
 from balancer.protocols.http1.request import parse_request_head
+from balancer.routing.guards import Guards
 from balancer.routing.lookup_tables import LookupTables
 from balancer.routing.table import RoutingTable
 from balancer.routing.values import RequestValues
@@ -98,7 +99,8 @@ def test_long_texts_match_no_pattern() -> None:
 def test_lookup_tables_in_conditions_see_every_possible_reading_of_a_path() -> None:
     tables: dict[str, dict[str, object]] = {"zone": {"of": "{path}", "values_regex": {"/admin(/.*)?": "closed"}}}
     table = RoutingTable(
-        [(Match(values={"{map.zone}": "closed"}), "denied"), (Match(values_regex={"{host}": "a|b"}), "all")]
+        [(Match(values={"{map.zone}": "closed"}), "denied"), (Match(values_regex={"{host}": "a|b"}), "all")],
+        guards_of=lambda name: Guards(answers=name == "denied", refuses=name == "denied"),
     )
     assert table.needs_values
     assert table.find(values(tables, "/admin;x=1"), "") == "denied"
