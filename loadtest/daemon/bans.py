@@ -8,6 +8,7 @@ instructions than with one network in the file.
 """
 
 import json
+import subprocess
 import sys
 import tempfile
 import time
@@ -94,7 +95,7 @@ def ban_seconds(python: str, folder: Path, bans: int) -> float:
     path = _write_file(folder, workers=2, listeners=listeners, routes=[{"respond": {"status": 200}}])
     argv = [python, "-P", "-m", "balancer", "run", str(path)]
     env = environment() | {"PYTHONPATH": str(folder / "source")}
-    with running(argv, core=None, folder=folder, env=env) as daemon:
+    with running(argv, core=None, folder=folder, stdout=subprocess.DEVNULL, env=env) as daemon:
         wait_listening(port, daemon, folder, 60)
         spent = []
         with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
