@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from balancer.config.checks.tokens import logins_of
+from balancer.config.model.network_lists import FILE, is_file
 from balancer.config.model.value_names import named
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.schema.file import File
@@ -23,6 +24,7 @@ def check_access(file: File, source: Source) -> Iterator[Problem]:
         place = ("routes", index)
         yield from _networks(route, place, source)
         yield from _ended_allow(route, file, place, source)
+        yield from _ended_bans(route, file, place, source)
         yield from _passwords(route, place, source)
         if route.satisfy == "any":
             for listener in file.listeners.values():
@@ -62,6 +64,20 @@ def _ended_allow(route: Route, file: File, place: Path, source: Source) -> Itera
             )
             yield source.problem((*place, "deny", KEY), message, warning=True)
             return
+
+
+def _ended_bans(route: Route, file: File, place: Path, source: Source) -> Iterator[Problem]:
+    """Warn if a route's `deny` admits the clients in a file that its listener denies."""
+    if not route.deny or route.allow or "all" in route.deny or source.damaged(place):
+        return
+    for name, listener in file.listeners.items():
+        ended = [entry for entry in listener.deny if is_file(entry) and entry not in route.deny]
+        if ended and listener.is_http and listener.serves(route.name):
+            message = (
+                f"replaces the `deny` of listener {shown(name)}, so its banned clients may use this route; add "
+                f"{{file: {ended[0].removeprefix(FILE)}}} here, or write allow: all"
+            )
+            yield source.problem((*place, "deny", KEY), message, warning=True)
 
 
 def _passwords(part: Listener | Route, place: Path, source: Source) -> Iterator[Problem]:

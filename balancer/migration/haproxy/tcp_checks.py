@@ -42,6 +42,8 @@ def tcp_question(section: Section, lines: list[Line], server: Options, plan: Pla
     if not made or len(connects) > 1 or lacks_tls:
         plan.omit(replace(dialogue[0].place, text="tcp-check"), _ONLY_CONNECTS, Loss.TASK)
         return {}
+    if "AUTH " in made.get("send", "").upper():
+        plan.advise("`send` of a health check has a password. Let only the balancer's user read the new file.")
     return made
 
 

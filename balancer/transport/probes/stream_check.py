@@ -4,8 +4,14 @@ Invariant: the evidence never quotes the answer to a question, because servers r
 that can be a password.
 """
 
+import re
+from typing import Final
+
 from balancer.config.model import HealthCheck
 from balancer.transport.probes.question import CONTENT_BYTES, FailedError, cut
+
+# Without these fixed words of Redis, a wrong password would look like a replica.
+_LOGIN_REFUSED: Final = re.compile(rb"^-(WRONGPASS|NOAUTH|NOPERM) ", re.MULTILINE)
 
 
 class StreamCheck:
@@ -43,6 +49,8 @@ class StreamCheck:
         missing = " and ".join(self._missing.values())
         if len(self._answer) >= CONTENT_BYTES:
             return f"{missing} not in the first 64 KiB"
+        if refusal := _LOGIN_REFUSED.search(self._answer):
+            return f"the server answered {refusal[1].decode()}; check the user and password in `send`"
         if self._is_greeting:
             return f"{missing} not in the greeting {cut(ascii(bytes(self._answer[:80]))[1:])}"
         return f"{missing} not in the answer of {len(self._answer):,} bytes"

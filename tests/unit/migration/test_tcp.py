@@ -223,6 +223,7 @@ def test_the_steps_of_a_check_become_one_question_or_a_note(tmp_path: Path, step
     assert {key: found[key] for key in found if key.startswith(("send", "expect", "role"))} == keys
     assert ("only connects" in made.omissions) == (not keys)
     assert "secret" not in made.omissions
+    assert ("has a password" in made.remarks) == ("role" in keys)
 
 
 def test_a_plain_tcp_router_of_traefik_keeps_its_check(tmp_path: Path) -> None:

@@ -104,3 +104,8 @@ def test_routes_are_compared_by_the_names_of_their_files() -> None:
     routes = "match: {client: {file: a}}}, {name: b, pool: a, match: {client: [{file: b}, 10.0.0.1]}"
     assert not loaded(routes).warnings
     assert not loaded("match: {client: {file: a}}}, {name: b, pool: a, match: {client: 10.0.0.1}").warnings
+
+
+def test_a_deny_that_ends_the_bans_of_the_listener_causes_a_warning() -> None:
+    assert "add {file: bans} here" in problem("deny: 10.0.0.6", "deny: {file: bans}").message
+    assert not loaded("deny: [10.0.0.6, {file: bans}]", "deny: {file: bans}").warnings

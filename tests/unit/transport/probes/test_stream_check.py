@@ -23,6 +23,7 @@ from tests.support.network.certificates import authority, issued
         ({"send": "a"}, b"", "the connection ended, no answer"),
         ({"send_hex": "00", "expect_hex": "ff", "expect_text": "a"}, b"a\xff", "answered in"),
         ({"send": "secret", "expect_text": "OK"}, b"secret?", "text 'OK' not in the answer of 7 bytes"),
+        ({"send": "a", "expect_text": "OK"}, b"-WRONGPASS invalid", "the server answered WRONGPASS"),
         pytest.param({"expect_text": "a"}, bytes(65536) + b"a", "text 'a' not in the first 64 KiB", id="long"),
     ],
 )
