@@ -55,7 +55,11 @@ def application_routes(draw: Random) -> list[dict[str, Any]]:
     for host in HOSTS:
         guarded = [{"match": place, "pool": "usual", **draw.choice(_GUARDS)} for place in _PLACES]
         rules = [rule for rule in (*_FIXED_ANSWERS, *guarded) if draw.random() < 0.7]
-        rules.append({"match": {}, "pool": "usual"})
+        if host == HOSTS[-1]:  # this site lists what is public
+            rules.append({"match": {"path_prefix": ["/api", "/bucket", "/job", "/unsafe"]}, "pool": "usual"})
+            rules.append({"match": {}, "respond": {"status": 404}})
+        else:
+            rules.append({"match": {}, "pool": "usual"})
         for number, rule in enumerate(rules):
             name = f"{host.partition('.')[0]}-{number}"
             routes.append({**rule, "name": name, "match": {"hosts": [host], **rule["match"]}})
