@@ -17,14 +17,14 @@ from typing import Final, NamedTuple, TypeVar
 from balancer.config.model import Match
 from balancer.errors import BAD_REQUEST, ProtocolError
 from balancer.protocols.http1.message import RequestHead
-from balancer.protocols.http1.target import normalise_path
+from balancer.protocols.http1.target import normalise_path, with_one_first_slash
 from balancer.routing.condition import Request
 from balancer.routing.guards import Guards
 from balancer.routing.readings import Kind, Reader, Reading, has_dot_segment, readings
 
 T = TypeVar("T")
 
-REROUTES_MAX: Final = 3  # one for each step, and one for the host that a proxy reports
+REROUTES_MAX: Final = 4  # two for step 2, one for step 3, and one for the host that a proxy reports
 
 FindGuards = Callable[[Request, str], Guards | None]
 """Returns the guards of the route for a request and its client, or None if there is no route."""
@@ -52,7 +52,7 @@ def follow_reroutes(head: RequestHead, find: Callable[[], T]) -> T:
         try:
             return find()
         except RerouteError as reroute:
-            head.route_as(reroute.path)
+            head.route_as(normalise_path(reroute.path))
             if reroute.is_sent:
                 head.send_as(reroute.path)
     return find()
@@ -66,6 +66,8 @@ def check_readings(request: Request, client: str, own: Guards, find: FindGuards)
     received = request.unusual_path
     normal = normalise_path(received)
     detail = _describe_conflict(own, rivals, normal)
+    if received.startswith(b"//"):  # this is often enough, and spares an inner URL such as in `//resize/https://a/b`
+        raise RerouteError(detail, with_one_first_slash(received), is_sent=True)
     if normal.count(b"/") != received.count(b"/") or (has_dot_segment(received) and not has_dot_segment(normal)):
         raise RerouteError(detail, normal, is_sent=True)
     if not has_dot_segment(normal):  # another backend could read `/private/..%2Fshop` as a path below `/private`

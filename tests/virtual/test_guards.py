@@ -100,11 +100,12 @@ def test_the_route_with_all_guards_serves_an_escaped_path(virtual, more, sent) -
 def test_a_doubled_slash_does_not_leave_the_only_public_folder(virtual, others) -> None:
     virtual.start(text_of(at(APP, path_prefix="/public"), *others))
     assert arrival(virtual, "//public/admin") == "/public/admin"
+    assert arrival(virtual, "//public/https://a/b") == "/public/https://a/b"
 
 
 def test_readings_combine(virtual) -> None:
     virtual.start(text_of(at(OFFICE, path_prefix="/a/b"), APP))
-    assert [arrival(virtual, each) for each in ("//x/a/b/..", "/a/./b%2F..%2Fc")] == ["/x/a/", 400]
+    assert [arrival(virtual, each) for each in ("//x/a/b/..", "/a/./b%2F..%2Fc")] == ["/x/a/b/..", 400]
 
 
 def test_a_conflict_names_both_routes_and_a_remedy_that_keeps_the_guards(virtual) -> None:

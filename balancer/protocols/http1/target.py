@@ -265,6 +265,10 @@ def url_readings(path: bytes) -> Collection[bytes]:
     return {*_all_readings(rest), *decoded_readings(rest), *literal_readings(rest)}
 
 
+def with_one_first_slash(path: bytes) -> bytes:
+    return b"/" + path.lstrip(b"/")
+
+
 def _all_readings(path: bytes) -> Collection[bytes]:
     return {without_parameters(normalise_path(path)), *other_readings(path)}
 

@@ -19,7 +19,7 @@ from balancer.errors import AUTH_FAILED, AUTH_REFUSED, AUTH_TIMEOUT, AUTH_UNAVAI
 from balancer.protocols.http1.field_lines import Names, field_names, without_fields
 from balancer.protocols.http1.forwarding import remaining_lines
 from balancer.protocols.http1.message import PLAIN
-from balancer.protocols.http1.target import normalise_path
+from balancer.protocols.http1.target import normalise_path, with_one_first_slash
 from balancer.proxy.exchange.local_replies import passed_on
 from balancer.proxy.exchange.route_entry import route_for
 from balancer.proxy.upstream.own_request import OwnRequest, OwnResponse
@@ -199,7 +199,7 @@ class ForwardAuthGate:
             if isinstance(answer, _Admission):
                 cookies = answer.cookies
             else:
-                head.send_as(normalise_path(received))
+                head.send_as(with_one_first_slash(received))
         for other in sorted(others - {path}):
             answer = await self._ask(exchange, other, cookies)
             if not isinstance(answer, _Admission):

@@ -22,6 +22,7 @@ _PLACES = (
     {"path_regex": "/api/exchanges/[^/]+/[^/]+/publish"},
     {"path_regex": r"/iiif/[^/]+/info\.json"},
 )
+_PUBLIC = ["/api", "/auth", "/bucket", "/dav", "/debian", "/iiif", "/job", "/static", "/unsafe", "/wiki"]
 _GUARDS: Sequence[Mapping[str, Any]] = (
     {"basic_auth": "users"},
     {"allow": ["127.0.1.0/24"]},
@@ -56,7 +57,7 @@ def application_routes(draw: Random) -> list[dict[str, Any]]:
         guarded = [{"match": place, "pool": "usual", **draw.choice(_GUARDS)} for place in _PLACES]
         rules = [rule for rule in (*_FIXED_ANSWERS, *guarded) if draw.random() < 0.7]
         if host == HOSTS[-1]:  # this site lists what is public
-            rules.append({"match": {"path_prefix": ["/api", "/bucket", "/job", "/unsafe"]}, "pool": "usual"})
+            rules.append({"match": {"path_prefix": _PUBLIC}, "pool": "usual"})
             rules.append({"match": {}, "respond": {"status": 404}})
         else:
             rules.append({"match": {}, "pool": "usual"})
