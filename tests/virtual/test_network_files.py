@@ -98,7 +98,7 @@ def test_a_broken_file_changes_nothing_and_an_empty_one_matches_nobody(
 def test_a_file_that_is_being_written_opens_nothing(virtual: VirtualDaemon, listed: Path) -> None:
     listed.write_text(f"{VISITOR}\n")
     virtual.start(site("allow: {file: list}"))
-    for text in ["", "", "", "", *("#\n" * count + "192.0.0.0/1" for count in range(20))]:
+    for text in ["", "", "", "", *("#\n" * count + "128.0.0.0/1" for count in range(20))]:
         listed.write_text(text)
         virtual.advance(0.3)
         assert statuses(virtual, VISITOR, OTHER) == [200, 403]

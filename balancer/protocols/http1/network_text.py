@@ -30,4 +30,15 @@ def parse_networks(text: str, name: str) -> list[Network]:
             line = text.count("\n", 0, found.start()) + 1
             advice = "write one address or network in each line, such as 10.0.0.0/8, and # before a comment"
             raise ValueError(f"{name}:{line}: {shown(entry)} is not a network; {advice}") from None
+        if found.end() == len(text) and _looks_cut(entry):
+            line = text.count("\n") + 1
+            raise ValueError(f"{name}:{line}: {shown(entry)} looks cut off; complete it, or end it with a newline")
     return networks
+
+
+def _looks_cut(entry: str) -> bool:
+    """Whether the prefix length seems to have lost a digit. 10.0.0.0/16 then covers half of all addresses."""
+    version, start, length = parse_network(entry)
+    longest_cut = 3 if version == 4 else 12  # of /32 and /128
+    address = parse_network(entry.partition("/")[0])[1]
+    return 0 < length <= longest_cut and address != start

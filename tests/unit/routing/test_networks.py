@@ -94,3 +94,11 @@ def test_allow_alone_or_deny_alone_is_enough_to_refuse_clients() -> None:
         clients = access_list(allow, deny)
         assert clients is not None
         assert (clients.admits("10.0.0.1"), clients.admits("192.0.2.1")) == (True, False)
+
+
+def test_a_last_line_that_has_lost_a_digit_is_refused() -> None:
+    for text in ("10.0.0.0/1", "2001:db8::/6", "2001:db8::1/12"):
+        with pytest.raises(ValueError, match="looks cut off"):
+            parse_networks(text, "a")
+    for text in ("10.0.0.0/1\n", "10.0.0.7/8", "224.0.0.0/3", "fc00::/7", "0.0.0.0/0"):
+        assert parse_networks(text, "a")
