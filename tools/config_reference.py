@@ -79,14 +79,17 @@ spellings of one key in one section are an error. Names that you choose, such as
 | `listeners.NAME.routes` | whole routes, if the file has no `routes` | routes that only this listener serves |
 | `listeners.NAME.tls` | `cert` and `key` | the only entry of `certificates` |
 | `routes[]` | `respond: 204` | `respond: {status: 204}` |
+| `routes[]` | `host` or `hosts`, if the route has no `match` | `match.hosts` |
+| `routes[].rewrite` | `strip_prefix: true`, if `path_prefix` is a single value | this prefix |
+| a listener, a route or a pool | `websocket: true` | nothing |
 | `routes[].match` | `prefix`, if it ends in `/` | `path_prefix` |
 | `pools.NAME` | only a list | its `backends` |
-| `pools.NAME` | `protocol: http` | `protocol: http1` |
+| `pools.NAME` | `protocol: http`, `protocol: grpc` | `protocol: http1`, `protocol: http2` |
 | `pools.NAME.sticky` | `client_ip`, `source_ip` | `address` |
 | `pools.NAME.sticky` | `cookie: {name: lb}` | `cookie: lb` |
 | `pools.NAME.timeouts` | `server` | both `first_byte` and `body_idle` |
 | `pools.NAME.backends[]` | `check: true` at each, beside `health_check` | nothing |
-| `pools.NAME.backends[]` | `http://host:port` | `host:port` |
+| `pools.NAME.backends[]` | `http://host:port`, `ws://host:port` | `host:port` |
 | `pools.NAME.health_check` | a list with one check | this check |
 | `pools.NAME.health_check` | `httpchk: GET /up`, `inter: 2000` | `method: GET`, `path: /up`, `interval: 2000ms` |
 | `pools.NAME.health_check` | `protocol` with `http`, `tcp` or `grpc` | `type` |

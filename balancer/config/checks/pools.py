@@ -34,9 +34,10 @@ def check_pool(name: str, pool: Pool, source: Source, base: str) -> Iterator[Pro
             yield source.problem(
                 spot, f"there is a backend {shown(identity)} in {line}; give one of the two another name"
             )
-        if pool.tls is not None and source.written((*spot, "address")).lower().startswith("http://"):
+        scheme, _, _ = source.written((*spot, "address")).lower().partition("://")
+        if pool.tls is not None and scheme in ("http", "ws"):
             yield source.problem(
-                spot, f"http:// contradicts `tls` of the pool; write {backend.address}, or remove `tls`"
+                spot, f"{scheme}:// contradicts `tls` of the pool; write {backend.address}, or remove `tls`"
             )
         yield from _backend_path(backend, spot, pool, source, base)
     if pool.backends_from is not None and not source.damaged((*place, "backends_from")):

@@ -135,10 +135,10 @@ def _grpc(check: HealthCheck, place: Path, source: Source) -> Iterator[Problem]:
 
 
 def _intervals(check: HealthCheck, place: Path, source: Source) -> Iterator[Problem]:
-    if check.timeout > check.interval and _right(source, (*place, "timeout"), (*place, "interval")):
-        key = "timeout" if source.given((*place, "timeout")) else "interval"
+    has_timeout = source.given((*place, "timeout"))
+    if has_timeout and check.timeout > check.interval and _right(source, (*place, "timeout"), (*place, "interval")):
         yield source.problem(
-            (*place, key),
+            (*place, "timeout"),
             f"the timeout ({written(check.timeout)}) is above the interval ({written(check.interval)}), so checks of a "
             "silent backend come later than this; make the timeout shorter",
             warning=True,

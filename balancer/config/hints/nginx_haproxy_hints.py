@@ -124,8 +124,8 @@ NGINX = {
     "limit_req_dry_run": "mode: observe of a limit in rate_limits of the file",
     **dict.fromkeys(("limit_conn", "limit_conn_zone"), "concurrent of a limit in rate_limits of the file"),
     "limit_rate": "a limit for bytes per second, which does not exist",
-    "max_fails": "outlier_detection of a pool",
-    "fail_timeout": "outlier_detection of a pool",
+    "max_fails": "outlier_detection.consecutive_failures of a pool",
+    "fail_timeout": "outlier_detection.base_ejection of a pool",
     "max_conns": "max_connections of a backend",
     "down": "weight of a backend, as 0",
     "zone": "not needed: workers share what they know of backends",
@@ -321,6 +321,15 @@ _ACCESS = {
         ("throttle", "throttling", "quota"), "write rate_limits, with the rates in rate_limits of the file"
     ),
 }
+_FAILURES = {
+    "max_fails": "write in the pool such as outlier_detection: {consecutive_failures: 3}",
+    "fail_timeout": "write in the pool such as outlier_detection: {base_ejection: 10s}",
+}
+_FAILOVER = dict.fromkeys(
+    ("failover", "failover_pool", "fallback", "fallback_pool", "backup_pool"),
+    "write fallback of a route, such as routes: [{pool: POOL, fallback: SPARE}], and remove the listener's `pool`; "
+    "or keep all backends in one pool, and give the spare ones backup: true",
+)
 _TOKENS = {  # the names of nginx, Envoy and oauth2-proxy
     **dict.fromkeys(("iss", "oidc_issuer_url", "provider", "config_url", "url"), "write issuer"),
     **dict.fromkeys(("ssl_trusted_certificate", "provider_ca_files", "ca_file"), "write ca"),
@@ -336,6 +345,7 @@ _TOKENS = {  # the names of nginx, Envoy and oauth2-proxy
 # Some words need special advice in certain sections. This table has these words for each section.
 IN_SECTION = {
     "listeners": {
+        **_FAILOVER,
         **_NAMED,
         **_ACCESS,
         **dict.fromkeys(("port", "ports", "ip", "interface"), 'write bind, such as bind: "0.0.0.0:8080"'),
@@ -362,6 +372,7 @@ IN_SECTION = {
         "websocket": _WEBSOCKET,
     },
     "routes": {
+        **_FAILOVER,
         **_ACCESS,
         **dict.fromkeys(("websocket", "websockets"), _WEBSOCKET),
         "upgrade": "WebSocket works without a key; upgrades lists further protocols",
@@ -383,6 +394,8 @@ IN_SECTION = {
         **dict.fromkeys(("to", "target", "url", "proxy", "forward", "destination"), "write pool, or redirect"),
     },
     "pools": {
+        **_FAILOVER,
+        **_FAILURES,
         "path": "write health_check.path of a pool, or match.path_prefix of a route",
         "interval": "write health_check.interval of a pool",
         "lb": "write strategy",
@@ -418,7 +431,7 @@ IN_SECTION = {
     "sticky": {
         "name": "write cookie",
         **dict.fromkeys(("secure", "httponly"), "the cookie is always HttpOnly, and Secure if the client uses https"),
-        **dict.fromkeys(("expires", "maxlife", "ttl"), "write max_age"),
+        **dict.fromkeys(("expires", "maxlife"), "write max_age"),
         **dict.fromkeys(("learn", "prefix", "rewrite"), "write application_cookie"),
         "secret": "write secret_file",
     },
@@ -452,6 +465,7 @@ IN_SECTION = {
         "queue": "write queue_timeout of a pool",
     },
     "backends": {
+        **_FAILURES,
         "check": "remove it, because health_check of a pool checks all its backends",
         **dict.fromkeys(("host", "hostname", "ip", "port"), "write address: host:port"),
         **dict.fromkeys(("enabled", "disabled", "state"), "write weight: 0, or run `balancer drain`"),

@@ -32,6 +32,9 @@ _HOST_KEYS: Final = ("host", "hostname", "ip")
 _ONLY_PORT: Final = re.compile(r"(?:\*?:)?([0-9]{1,5})|\*?:(\$\{[^}]+\})")
 _IPV6: Final = re.compile(r"[0-9a-fA-F]*:[0-9a-fA-F]*:[0-9a-fA-F:.]*")
 _ENDS_IN_PORT: Final = re.compile(r"(?:^|:)[0-9]+/?$")
+_PLAIN_PATH: Final = re.compile(r"(?=/)((?:/[\w.~-]+)*)(?:/\*{0,2})?")
+_RETRIES: Final = re.compile(r"[0-9]")  # `retry.attempts` is at most 10
+_POOL_PROTOCOLS: Final = {"http": "http1", "grpc": "http2"}
 _STATUS: Final = re.compile(r"[0-9]{3}")
 _NUMBER: Final = re.compile(r"[0-9]+(?:\.[0-9]+)?")
 _KEY_WITH_UNIT: Final = re.compile(r"(.+?)(ms|seconds|secs?)")
@@ -103,6 +106,9 @@ def _listener_protocol(entries: Entries, report: Report) -> None:
     elif protocol in ("tcp", "udp") and not carried and "pool" in entries:
         del entries[name]
         entries[protocol] = entries.pop("pool")
+    elif protocol == "grpc" and not carried:
+        key, _ = entries.pop(name)
+        report(key, "the pool decides this; remove it here, and make sure that the pool has protocol: grpc")
     elif carried and protocol == carried:
         del entries[name]
 
@@ -123,8 +129,55 @@ def _only_status(entries: Entries, _report: Report) -> None:
 
 
 def _pool_protocol(entries: Entries, _report: Report) -> None:
-    if _text(entries, "protocol").lower() == "http":
-        _set_text(entries, "protocol", "http1")
+    if ours := _POOL_PROTOCOLS.get(_text(entries, "protocol").lower()):
+        _set_text(entries, "protocol", ours)
+
+
+def _retries(entries: Entries, report: Report) -> None:
+    """Never valid, because products differ in which attempts they count."""
+    if _RETRIES.fullmatch(number := _text(entries, "retries")):
+        key, _ = entries.pop("retries")
+        advice = f"write retry: {{attempts: {int(number) + 1}}}, which includes the first attempt"
+        report(key, f"unknown key `retries`; {advice}")
+
+
+def _websocket(entries: Entries, _report: Report) -> None:
+    name = _find(entries, "websocket", "websockets")
+    if _text(entries, name).lower() in _TRUE:
+        del entries[name]
+
+
+def _route_host(entries: Entries, _report: Report) -> None:
+    """Beside a written `match`, a host may also mean the Host field for the backends."""
+    name = _find(entries, "host", "hosts")
+    has_written_match = "match" in entries and folded(entries["match"][0].text) == "match"
+    if name and not has_written_match:
+        _put(entries, "match", "hosts", entries.pop(name))
+
+
+def _route_path(entries: Entries, report: Report) -> None:
+    """Never valid, because it may or may not include the paths below. It is read so that no further errors follow."""
+    path = _text(entries, "path")
+    found = _PLAIN_PATH.fullmatch(path)
+    if found is None or "path_prefix" in _inner(entries, "match"):
+        return
+    prefix = found[1] or "/"
+    advice = f"write path_prefix: {prefix} for this path and all below it"
+    if not path.endswith("*"):
+        advice += f", or match: {{path: {path}}} for this path alone"
+    report(entries["path"][0], f"unknown key `path`; {advice}")
+    _set_text(entries, "path", prefix)
+    _put(entries, "match", "path_prefix", entries.pop("path"))
+
+
+def _strip_matched_prefix(entries: Entries, _report: Report) -> None:
+    """`strip_prefix: true` is clear if the route matches a single prefix."""
+    match = {our_key(Match, name) or name: entry for name, entry in _inner(entries, "match").items()}
+    prefix = _text(match, "path_prefix").rstrip("/")
+    rewrite = _inner(entries, "rewrite")
+    if prefix and _text(rewrite, "strip_prefix").lower() in _TRUE:
+        _set_text(rewrite, "strip_prefix", prefix)
+        _put(entries, "rewrite", "strip_prefix", rewrite["strip_prefix"])
 
 
 def _locations(entries: Entries, report: Report) -> None:
@@ -235,6 +288,20 @@ def _text(entries: Entries, name: str) -> str:
     return value.text if isinstance(value, Scalar) and value.text not in NULLS else ""
 
 
+def _inner(entries: Entries, section: str) -> Entries:
+    """Return a copy of the entries of `section`, because YAML aliases may share the original."""
+    _, value = entries.get(section, (None, None))
+    return dict(value.entries) if isinstance(value, Mapping) else {}
+
+
+def _put(entries: Entries, section: str, name: str, entry: tuple[Scalar, Node]) -> None:
+    """Set a key of `section`. A section that is no mapping stays for the schema to report."""
+    key, _ = entry
+    section_key, value = entries.get(section, (key, Mapping(key.line, key.column)))
+    if isinstance(value, Mapping):
+        entries[section] = section_key, replace(value, entries={**value.entries, name: entry})
+
+
 def _set_text(entries: Entries, name: str, text: str) -> None:
     key, value = entries[name]
     entries[name] = key, Scalar(value.line, value.column, text)
@@ -242,11 +309,11 @@ def _set_text(entries: Entries, name: str, text: str) -> None:
 
 HABITS: Final[dict[type[Base], tuple[Callable[[Entries, Report], None], ...]]] = {
     File: (_version,),
-    Listener: (_listener_address, _listener_protocol, _locations),
+    Listener: (_listener_address, _listener_protocol, _locations, _websocket),
     ListenerTls: (_enabled, _only_certificate),
-    Route: (_only_status,),
+    Route: (_only_status, _websocket, _route_host, _route_path, _strip_matched_prefix),
     Match: (_prefix,),
-    Pool: (_pool_protocol, _affinity, _checked_backends),
+    Pool: (_pool_protocol, _affinity, _checked_backends, _retries, _websocket),
     PoolTimeouts: (_server_timeout,),
     Backend: (_backend_address,),
     HealthCheck: (_enabled, _haproxy_check, _check_type, _check_times),

@@ -56,7 +56,7 @@ ALIASES: Final[dict[type[Base], dict[str, tuple[str, ...]]]] = {
         "health_check": ("health", "health_checks"),
         "sticky": ("session_affinity", "sticky_sessions", "affinity"),
     },
-    Sticky: {"cookie": ("cookie_name",)},
+    Sticky: {"cookie": ("cookie_name",), "max_age": ("ttl",)},
     PoolTls: {"server_name": ("sni",), "ca": ("ca_file",), "cert": ("cert_file",), "key": ("key_file",)},
     Backend: {"address": ("url", "addr", "server"), "max_connections": ("max_conns", "maxconn")},
     HealthCheck: {
@@ -77,7 +77,7 @@ WRAPPERS: Final[dict[type[Base], tuple[str, ...]]] = {
 """Further levels in other products. Their keys belong directly to our section."""
 
 NESTED: Final[dict[type[Base], dict[str, tuple[str, str]]]] = {
-    Route: {"path_prefix": ("match", "path_prefix")},
+    Route: {"path_prefix": ("match", "path_prefix"), "strip_prefix": ("rewrite", "strip_prefix")},
     Pool: {
         "connect_timeout": ("timeouts", "connect"),
         "health_check_path": ("health_check", "path"),

@@ -40,7 +40,7 @@ METHODS = (
 METHOD_BYTES = 20  # the same as METHOD_MAX in http1/partial.py, which refuses a longer method in an incomplete head
 _OTHER_METHOD = re.compile(rf"[!#$%&'*+.^_`|~0-9A-Za-z-]{{1,{METHOD_BYTES}}}", re.ASCII)
 SCHEMES = {
-    "https": (443, ("tls: {}",)),
+    **dict.fromkeys(("https", "wss"), (443, ("tls: {}",))),
     **dict.fromkeys(("h2c", "grpc"), (80, ("protocol: http2",))),
     **dict.fromkeys(("h2", "grpcs"), (443, ("protocol: http2", "tls: {}"))),
 }
@@ -346,6 +346,8 @@ def account(text: str) -> str:
 
 def url_path(text: str) -> str:
     """Check an absolute URL path. Paths of requests are normalised before they are compared with it."""
+    if text.lower() in ("true", "false", "yes", "no", "on", "off"):
+        raise ValueError(f"{shown(text)} is not a path; write the path itself, such as /api, or remove the key")
     if not text.startswith("/"):
         raise ValueError(f"{shown(text)} does not start with /; write {shown('/' + text)}")
     for sign, meaning in (("?", "a query; match it with query"), ("#", "a fragment, which no client sends; remove it")):

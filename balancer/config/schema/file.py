@@ -262,12 +262,20 @@ class File(Base):
 
 
 # Hints for unknown keys that users often expect, by path. "*" matches any step.
-INSTEAD = {
+INSTEAD: dict[tuple[str, ...], str] = {
     ("pools", "*", "backends_from", "dns"): "write srv:NAME as the address of a backend, for SRV records",
     ("log_level",): "write log: {level: info}",
     ("loglevel",): "write log: {level: info}",
     ("version",): "the file has no version; remove it",
     ("backends",): 'they belong to a pool; write such as pools: {app: {backends: ["127.0.0.1:9001"]}}',
+    **dict.fromkeys(
+        (("metrics",), ("prometheus",)),
+        'write such as admin: {bind: "127.0.0.1:9090"}; the admin API always serves the metrics at /metrics',
+    ),
+    ("strategy",): "move it into each pool, beside `backends`",
+    ("health_check",): "move it into each pool, beside `backends`",
+    ("pools", "*", "timeouts", "idle"): "for TCP and WebSocket, write such as tunnel_idle: 30m beside `timeouts`; "
+    "for HTTP, first_byte and body_idle here; for UDP, udp.idle of the listener",
     ("admin", "port"): 'write bind, such as bind: "127.0.0.1:9901"',
     ("pools", "*", "health_check", "http"): "write its keys, such as path, directly in health_check",
     ("pools", "*", "health_check", "tcp"): "write type: tcp",

@@ -61,7 +61,7 @@ def _host(text: str) -> str:
 
 def _backend_address(text: str) -> str:
     scheme, is_url, rest = text.partition("://")
-    if is_url and scheme.lower() == "http":
+    if is_url and scheme.lower() in ("http", "ws"):
         return _http_address(rest)
     if text.startswith(SERVICE):
         addresses.service(text.removeprefix(SERVICE))
@@ -76,7 +76,7 @@ def _backend_address(text: str) -> str:
 
 
 def _http_address(rest: str) -> str:
-    """Return the host and port of a URL. `rest` follows its `http://`."""
+    """Return the host and port of a URL. `rest` follows its `http://` or `ws://`."""
     authority, _, path = rest.partition("/")
     address = authority if ":" in authority.rpartition("]")[2] else f"{authority}:80"
     addresses.backend_address(address)

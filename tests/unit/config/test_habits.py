@@ -16,6 +16,9 @@ def loaded(pool: str = "backends: [a:1]", routes: str = "{pool: app}", top: str 
     ("habit", "manual"),
     [
         ("backends: ['http://a:1', 'HTTP://b/', {address: 'http://[::1]'}]", "backends: [a:1, b:80, '[::1]:80']"),
+        ("backends: ['ws://a:1', 'ws://b'], websocket: true", "backends: [a:1, b:80]"),
+        ("protocol: gRPC", "protocol: http2"),
+        ("sticky: {ttl: 1h}", "sticky: {max_age: 1h}"),
         ("strategy: round-robin", "strategy: round_robin"),
         ("strategy: least-connections", "strategy: least_connections"),
         ("strategy: leastconn", "strategy: least_connections"),
@@ -35,6 +38,13 @@ def test_a_habit_means_what_the_manual_writes(habit: str, manual: str) -> None:
         ("backends: ['http://a:1/api']", "", "a backend has no path"),
         ("backends: ['http://a:1'], tls: {}", "", "contradicts `tls`"),
         ("backends: ['https://a:1']", "", "give the pool `tls: {}`"),
+        ("backends: ['ws://a:1'], tls: {}", "", "ws:// contradicts `tls`"),
+        ("backends: ['wss://a']", "", "a:443, and give the pool `tls: {}`"),
+        ("websocket: false", "", "WebSocket works without a key"),
+        ("failover: spare", "", "fallback: SPARE"),
+        ("", "match: {path: /a}, host: a.test", "write match.hosts"),
+        ("", "path_prefix: [/a, /b], strip_prefix: true", "write the path itself"),
+        ("", "path_prefix: /a, strip_prefix: false", "or remove the key"),
         ("", "match: {x-key: secret}", "unknown key `x-key`"),
         ("", "allow: !reset []", "the tag `!reset` is not supported"),
     ],
@@ -43,6 +53,49 @@ def test_a_habit_without_one_clear_meaning_is_refused(pool: str, route: str, mes
     with pytest.raises(ConfigError) as caught:
         loaded(pool, f"{{pool: app, {route}}}")
     assert any(message in each.message for each in caught.value.problems)
+
+
+def test_a_flat_route_means_what_the_manual_writes() -> None:
+    flat = "{host: a.test, path_prefix: /a, strip_prefix: true, pool: app}"
+    manual = "{match: {hosts: a.test, path_prefix: /a}, rewrite: {strip_prefix: /a}, pool: app}"
+    assert loaded(routes=flat).config == loaded(routes=manual).config
+
+
+def test_routes_that_share_a_rewrite_each_strip_their_own_prefix() -> None:
+    routes = "{path_prefix: /a, rewrite: %s, pool: app}, {path_prefix: /b, rewrite: %s, pool: app}"
+    shared = loaded(routes=routes % ("&r {strip_prefix: true}", "*r"))
+    assert shared.config == loaded(routes=routes % ("{strip_prefix: /a}", "{strip_prefix: /b}")).config
+
+
+@pytest.mark.parametrize(
+    ("place", "around", "wrong", "right"),
+    [
+        ("pool", "backends: [a:1], %s", "retries: 2", "retry: {attempts: 3}"),
+        ("pool", "backends: [a:1], %s", "max_fails: 3", "outlier_detection: {consecutive_failures: 3}"),
+        ("pool", "backends: [a:1], %s", "fail_timeout: 10s", "outlier_detection: {base_ejection: 10s}"),
+        ("pool", "backends: [a:1], %s", "timeouts: {idle: 30m}", "tunnel_idle: 30m"),
+        ("routes", "{%s, strip_prefix: true, pool: app}", "path: /v1/*", "path_prefix: /v1"),
+        ("routes", "{%s, pool: app}", "path: /", "match: {path: /}"),
+        ("top", "%s", "metrics: {enabled: true, port: 9090}", 'admin: {bind: "127.0.0.1:9090"}'),
+    ],
+)
+def test_a_correction_can_be_pasted(place: str, around: str, wrong: str, right: str) -> None:
+    with pytest.raises(ConfigError) as caught:
+        loaded(**{place: around % wrong})
+    (problem,) = caught.value.problems
+    assert right in problem.message
+    assert loaded(**{place: around % right}).warnings == []
+
+
+def test_grpc_on_a_listener_points_to_the_pool() -> None:
+    with pytest.raises(ConfigError, match="the pool has protocol: grpc"):
+        load(b"listeners: [{port: 80, protocol: grpc, pool: a}]\npools: {a: [a:1]}", "f.yaml", {})
+
+
+def test_a_short_interval_keeps_the_default_timeout_without_a_warning() -> None:
+    short = loaded("backends: [a:1], health_check: {interval: 1s}")
+    assert short.warnings == []
+    assert short.config == loaded("backends: [a:1], health_check: {interval: 1s, timeout: 2s}").config
 
 
 def test_routes_without_names_get_unique_ones_from_their_content() -> None:

@@ -176,7 +176,6 @@ def test_the_error_for_a_mistake_in_another_section_shows_its_position(keys: str
             "health_check.timeout",
             "timeout (2s) is above the interval (1s)",
         ),
-        ("health_check: {interval: 500ms}", "health_check.interval", "the interval (500ms)"),
         ("health_check: {fast_interval: 6s}", "health_check.fast_interval", "above interval (5s)"),
         (
             "outlier_detection: {consecutive_failures: off, failure_rate: false, silent_after: off}",

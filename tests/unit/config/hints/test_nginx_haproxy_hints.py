@@ -57,7 +57,7 @@ def test_the_error_for_a_key_of_another_product_shows_our_key(place: str, key: s
 
 
 def test_other_names_of_protocols_get_our_name() -> None:
-    for word in ("grpc", "grpcs", "h2", "h2c", "HTTP/2"):
+    for word in ("grpcs", "h2", "h2c", "HTTP/2"):
         assert f"`{word}` is not possible; write http2" in message(pool=f"protocol: {word}")
     assert "give the pool `tls: {}`" in message(pool="protocol: https")
     assert "possible here: http1, http2" in message(pool="protocol: htp2")
@@ -106,9 +106,9 @@ def test_the_error_for_a_key_at_the_wrong_place_shows_the_correct_place() -> Non
         assert right in message(**{place: f"{key}: 1"})
 
     rows = [
-        ("route", "hosts", "write match.hosts of a route"),
+        ("route", "methods", "write match.methods of a route"),
         *(("listener", key, "write bind") for key in ("ports", "interface", "ip")),
-        *(("route", key, "write match.hosts") for key in ("domain", "host")),
+        *(("route", key, "write match.hosts") for key in ("domain", "hostname")),
         *(("route", key, "write match.path_prefix") for key in ("prefix", "path")),
         ("pool", "lb", "write strategy"),
         ("route", "namespace", "possible here: "),

@@ -165,7 +165,7 @@ def test_no_alias_has_two_meanings() -> None:
         ("pools", checked("enabled: false"), "write health_check: off"),
         ("pools", checked("interval: 2000"), "has no unit"),
         ("pools", checked("interval: 5s, interval_ms: 500"), "are the same key"),
-        ("routes", "[{path: /a, pool: app}]", "match.path_prefix"),
+        ("routes", "[{path: /a, pool: app}]", "write path_prefix: /a"),
         ("routes", "[{respond: 200}]", "gets no request"),
     ],
 )
