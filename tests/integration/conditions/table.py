@@ -10,13 +10,14 @@ PAGES = (
 )
 """15 pages. Their names have no digits, because the balancer treats /orders/17 and /orders/18 as one page."""
 
-STRATEGIES: dict[str, dict[str, str]] = {
+STRATEGIES: dict[str, dict[str, object]] = {
     **{
         name: {"strategy": name}
         for name in (*("round_robin", "random", "weighted", "weighted_random", "least_connections", "consistent_hash"),)
     },
     "sticky_cookie": {"sticky": "cookie"},
-    "sticky_address": {"sticky": "address"},
+    # Sessions are retried elsewhere only if the file says so, as nginx's `proxy_next_upstream` does here.
+    "sticky_address": {"sticky": "address", "retry": {"when": ["connect_failure", "reset", "timeout", 502, 503]}},
 }
 """The settings of a pool for each strategy, and for both kinds of sticky sessions."""
 
