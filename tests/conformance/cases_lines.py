@@ -262,8 +262,10 @@ def _confusion() -> list[Case]:
         "encoded-dots": "/public/%2e%2e/private",
         "query": "/private?x=/../y",
         "parameter": "/private;x",
+        "encoded-slash": "/private%2Fx",
+        "encoded-backslash": "/private%5cx",
     }
-    hiding = ("/..%2fprivate", "/private%2Fx", "/private%5cx", "/public/..;/private")
+    hiding = ("/..%2fprivate", "/public/..;/private")
     raw = ("/a%2F..%2Fb", "/a//b/../c", "/a;b/c", "/%7Euser?x=%zz", "/a%2Fb", "/a'()*,b", "/privateer", "/a?b/../c?d")
     return [
         *(

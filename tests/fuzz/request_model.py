@@ -266,49 +266,8 @@ def _read_target(head: RequestHead, target: bytes) -> bool:
         if not valid_host(head.authority):
             return False
     path = target.partition(b"?")[0]
-    if not path.startswith(b"/") or b"\\" in path or _bad_escape(path):
-        return False
-    # The listeners have a route for /some, so nobody may be able to read the path as below it where another one cannot.
-    readers = (
-        first + middle + last for first in ("", "n") for middle in ("", "/", ";", "/;", ";/") for last in ("", ".")
-    )
-    return len({_first_segment(path, reader) == b"some" for reader in readers}) == 1
-
-
-def _first_segment(path: bytes, reader: str) -> bytes:
-    """The first segment of a path, as a server with certain habits reads it. `reader` has one character for each habit:
-
-    "/": an escaped slash separates segments. ";": parameters are removed. ".": dot segments are resolved, and `..` can
-    also remove an empty segment. "n": the path gets its normal form. At the end, it gets this form for every reader.
-    """
-    path = re.sub(rb"%[0-9A-Fa-f]{2}", lambda match: _plain(match[0]), path)
-    for habit in reader + "n":
-        if habit == "/":
-            path = re.sub(rb"(?i)%2F|%5C", b"/", path)
-        elif habit == ";":
-            path = re.sub(rb";[^/]*", b"", path)
-        else:
-            path = b"/" + b"/".join(_resolved(path.split(b"/")[1:], merge=habit == "n"))
-    segments = path.split(b"/")[1:]
-    names = [segment.partition(b";")[0] for segment in segments]
-    hidden = any(name in (b"", b".", b"..") and name != segment for name, segment in zip(names, segments, strict=True))
-    return (segments if hidden else names)[0]  # routes see no parameters, unless these hide what a segment is
-
-
-def _resolved(segments: list[bytes], *, merge: bool) -> list[bytes]:
-    kept: list[bytes] = []
-    for segment in segments:
-        if segment == b"..":
-            del kept[-1:]
-        elif segment != b"." and (segment or not merge):
-            kept.append(segment)
-    return kept
-
-
-def _plain(escape: bytes) -> bytes:
-    """The character itself if it needs no escape (RFC 3986 section 2.3), or else the escape."""
-    octet = bytes.fromhex(escape[1:].decode())
-    return octet if re.fullmatch(rb"[A-Za-z0-9._~-]", octet) else escape
+    # All routes have the same pool and no guard, so a path with several readings passes.
+    return path.startswith(b"/") and b"\\" not in path and not _bad_escape(path)
 
 
 def _host(head: RequestHead) -> None:

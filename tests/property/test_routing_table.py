@@ -9,6 +9,7 @@ from balancer.config.model import Match
 from balancer.errors import ProtocolError
 from balancer.protocols.http1.target import normalise_path
 from balancer.routing import table as table_module
+from balancer.routing.guards import Guards
 from balancer.routing.table import RoutingTable
 from tests.support.samples.requests import FakeRequest
 
@@ -129,7 +130,8 @@ def as_a_servlet_container_reads(path: bytes) -> bytes:
 @given(NESTED)
 @UNTIMED
 def test_no_interpretation_of_a_path_bypasses_a_route_that_denies_it(path: bytes) -> None:
-    table = RoutingTable([(Match(path_prefix="/admin"), "denied"), (Match(), "all")])
+    routes = [(Match(path_prefix="/admin"), "denied"), (Match(), "all")]
+    table = RoutingTable(routes, guards_of=lambda name: Guards(checks=(name,)))
     try:
         found = table.find(FakeRequest(path), "")
     except ProtocolError:

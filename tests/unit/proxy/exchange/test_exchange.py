@@ -79,7 +79,7 @@ def test_a_client_does_not_notice_a_retry() -> None:
 def test_a_request_without_a_route_gets_a_response_of_the_balancer() -> None:
     async def story(proxy: Proxy) -> None:
         plan = proxy.server.snapshot.listeners["plain"]
-        plan.table = type(plan.table)(strict=False)
+        plan.table = type(plan.table)()
         scene = Scene(proxy, GET)
         assert scene.client.reply is not None
         assert (scene.client.reply.outcome, scene.client.status) == (NO_ROUTE, 404)
