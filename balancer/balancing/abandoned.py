@@ -59,9 +59,10 @@ class AbandonedRequests:
         self._row[backend.slot] = hang.requests
         self._counting.add(backend)
 
-    def expire(self, now: float) -> None:
+    def expire(self, now: float, *, overloaded: bool) -> None:
+        """`overloaded`: the other backends have no room for the traffic of a hung one."""
         for backend in list(self._counting):
             hang = self._hangs[backend]
-            if hang.heard != backend.heard or now >= hang.until:
+            if overloaded or hang.heard != backend.heard or now >= hang.until:
                 self._row[backend.slot] = 0
                 self._counting.remove(backend)

@@ -360,7 +360,7 @@ class PoolState:
         return not home.backoff_until and self.is_full(home)
 
     def note_abandoned(self, backend: BackendState, waited: float, now: float) -> None:
-        """A request has ended after `waited` seconds, in which its backend has answered nothing."""
+        """A client has left after `waited` seconds, in which its backend has answered nothing."""
         if self.abandoned is not None and isinstance(self.strategy, LeastConnections) and backend in self.eligible:
             self.abandoned.add(backend, waited, now)
 

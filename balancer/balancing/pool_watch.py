@@ -99,7 +99,7 @@ class PoolWatch:
         """
         state = self._state
         if state.abandoned is not None:
-            state.abandoned.expire(now)
+            state.abandoned.expire(now, overloaded=state.overloaded)
         self.suspects = {}
         for backend in state.backends:
             if backend.eligible and backend.weight > 0:

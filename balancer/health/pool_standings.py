@@ -479,7 +479,8 @@ class PoolStandings:
         if known.backup or not known.proven or (self._check is not None and self._check.is_udp):
             return False
         reason = "" if self._detector is None else self._detector.reason(known.slot)
-        return self._pins_sessions or reason.startswith("status_") or reason == "connect_failed"
+        answers = known.use is Use.BUSY or reason.startswith("status_")
+        return self._pins_sessions or answers or reason == "connect_failed"
 
     def _keeps_sessions(self, known: KnownBackend) -> bool:
         """Whether clients with a session may use the backend even if it is not eligible."""

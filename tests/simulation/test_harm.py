@@ -62,6 +62,12 @@ def test_a_lost_login_costs_more_than_the_error_that_a_retry_hides() -> None:
     assert score(retries) < min(score(stays), 100 * retries.in_time) - HARM
 
 
+@pytest.mark.ci
+def test_avoiding_a_hung_backend_does_not_overload_the_other_one() -> None:
+    result = compare(400_040)
+    assert (result.trouble, result.is_behind_both) == ("hang, some", False)
+
+
 def gain_on_plain(site: Site, pool: Pool, seed: int) -> float:
     """The points that `pool` wins over a pool without outlier detection and adaptive concurrency."""
     plain = replace(site.pool, outlier_detection=None, adaptive_concurrency=False)

@@ -223,11 +223,8 @@ class Account(Waiter):
         """The attempt ends as in WASTED, after the backend had it for `seconds`. Call this before `settle`."""
         if self.is_listed:
             self._state.waiters.lose(self, now)
-        is_silent = self._backend.heard == self.heard
-        if is_silent and not self.is_long_poll(self._state.limiter, now):
-            self._state.note_abandoned(self._backend, seconds, now)
         request = self.method, self.target, client
-        self._state.limiter.wasted(self, request, seconds, now, is_silent=is_silent)
+        self._state.limiter.wasted(self, request, seconds, now, is_silent=self._backend.heard == self.heard)
 
     def settle(self, outcome: Outcome, status: int, seconds: float, first_byte: float, now: float) -> None:
         """Count the attempt, which took `seconds`, and judge its backend. `status` is that of the response, or 0."""
@@ -267,8 +264,15 @@ class Account(Waiter):
             counters.succeeded_at = now
             return
         if not status and outcome is errors.CLIENT_GONE:
-            self._state.waiters.note_cancelled(self, now)
+            self._note_cancelled(now)
         head_at = self._answered_at if self._answering else now
         was_stale = self.keeps_place and (outcome is STALE_CONNECTION or outcome is STREAM_REFUSED)
         if counters.count_unusual(outcome, status, head_at, now, excused=self.excused or was_stale):
             self._backend.note_heard()  # a backend that refuses or closes connections is not silent
+
+    def _note_cancelled(self, now: float) -> None:
+        state = self._state
+        state.waiters.note_cancelled(self, now)
+        was_silent = self.since < now and self._backend.heard == self.heard
+        if was_silent and not self.is_long_poll(state.limiter, now):
+            state.note_abandoned(self._backend, now - self.since, now)
