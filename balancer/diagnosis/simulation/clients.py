@@ -4,6 +4,7 @@ import math
 from typing import TYPE_CHECKING
 
 from balancer.balancing.backend import BackendState
+from balancer.diagnosis.simulation.logins import Logins
 from balancer.diagnosis.simulation.result import Result
 from balancer.diagnosis.simulation.scenario import Scenario
 from balancer.diagnosis.simulation.timeline import Timeline, Timeouts
@@ -22,7 +23,7 @@ class Clients:
         self._deadlines: dict[float, Timeouts[Exchange]] = {}  # by their length
         self._timeline = timeline
         self._scenario = scenario
-        self._sessions: dict[bytes, str] = {}  # by client: the backend that has answered its last request
+        self._logins = Logins(scenario.start)
 
     def begin(self, exchange: "Exchange") -> None:
         self.waiting += 1
@@ -34,12 +35,11 @@ class Clients:
     def end(self, exchange: "Exchange", seconds: float | None, backend: BackendState | None) -> None:
         """Count an exchange that has ended. `seconds` is as in `Result.add`."""
         self.waiting -= 1
-        name, client = None if backend is None else backend.name, exchange.request.client
+        name = None if backend is None else backend.name
         arrived = exchange.request.time - self._scenario.start
         if self._scenario.local_sessions and name is not None and seconds is not None and seconds < math.inf:
-            if self._sessions.get(client, name) != name:
+            if not self._logins.note_answer(exchange.request, name, self._timeline.now):
                 seconds = None
-                self.result.logouts += arrived >= 0.0
-            self._sessions[client] = name
+            self.result.logouts = self._logins.lost
         if arrived >= 0.0:
             self.result.add(arrived, seconds, name, exchange.attempts)

@@ -13,7 +13,7 @@ class Result:
     - `arrived` and `seconds` have the time of arrival and the duration of each request that has not failed. The
       duration is math.inf if the client left.
     - `failed_at` has the time of arrival of each request that got a status of 500 or above, or no whole response.
-    - `logouts` counts those of them that have reached a backend without their session.
+    - `logouts` counts those of them that have cost their client its login.
     - `served` counts the requests by the name of the backend that got their last attempt.
     - `attempts` is the number of all attempts, including retries and copies.
     - `limited_s` is the time for which the pool limited its concurrency, and `overload` the worst moment of this time.

@@ -8,6 +8,7 @@ from functools import partial
 from random import Random
 
 from balancer.config import model
+from balancer.diagnosis.simulation.logins import Logins
 from balancer.diagnosis.simulation.result import Result
 from balancer.diagnosis.simulation.scenario import Request
 from balancer.diagnosis.simulation.timeline import Timeline, Timeouts
@@ -62,7 +63,7 @@ class ProxyModel(ABC):
         self._not_found: set[float] = set()
         self._result = Result()
         self._waiting = 0
-        self._sessions: dict[bytes, Upstream] = {}
+        self._logins = Logins(START)
         self._timeouts: Timeouts[Attempt] = Timeouts(self.timeline, site.pool.timeouts.first_byte or math.inf)
         regular = [each for each in site.pool.backends if not each.backup]
         backups = [each for each in site.pool.backends if each.backup]
@@ -100,6 +101,7 @@ class ProxyModel(ABC):
             self.timeline.at(request.time + (request.patience or self.site.deadline), self._leave, exchange)
             self.dispatch(exchange)
         self.timeline.run_while(lambda: self._waiting > 0)
+        self._result.logouts = self._logins.lost
         return discount(self._result, self._not_found)
 
     def send(self, exchange: Exchange, upstream: Upstream) -> None:
@@ -121,15 +123,9 @@ class ProxyModel(ABC):
             self._count(exchange, self.timeline.now - exchange.request.time if is_good else None)
 
     def _keeps_session(self, exchange: Exchange) -> bool:
-        """A session lives in one backend. Another one shows a login page, and then has the session."""
         if self.site.pool.sticky is None:
             return True
-        upstream = exchange.tried[-1]
-        home = self._sessions.get(exchange.request.client, upstream)
-        self._sessions[exchange.request.client] = upstream
-        if home is not upstream and exchange.request.time >= START:
-            self._result.logouts += 1
-        return home is upstream
+        return self._logins.note_answer(exchange.request, exchange.tried[-1].name, self.timeline.now)
 
     def _leave(self, exchange: Exchange) -> None:
         if not exchange.over:
