@@ -41,5 +41,5 @@ def test_haproxy_does_not_repeat_the_cookie_that_a_request_has_sent() -> None:
 
 def test_the_models_import_no_decision_code() -> None:
     source = "".join(path.read_text(encoding="utf-8") for path in Path(models.__file__).parent.glob("*.py"))
-    records = {f"diagnosis.simulation.{name}" for name in ("result", "scenario", "timeline")}
+    records = {f"diagnosis.simulation.{name}" for name in ("logins", "result", "scenario", "timeline")}
     assert set(re.findall(r"(?:from|import) balancer\.(\S+)", source)) == {"config", "errors", *records}

@@ -7,7 +7,7 @@ The input:
   `capacity` estimates from a log how many requests a backend works on at once.
 
 The simulated balancer:
-- `engine` runs a scenario on a `timeline`, and returns the `result` of its `clients`.
+- `engine` runs a scenario on a `timeline`, and returns the `result` of its `clients` and their `logins`.
 - `exchange`, `pool_queue`, `worker` and `supervisor` replace the parts of the daemon that use sockets and the real
   clock. They call the daemon's decision code: `balancer.balancing` and `balancer.health`.
 
