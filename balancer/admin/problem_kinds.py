@@ -447,7 +447,7 @@ DATAGRAMS_LOST = _kind(
     "datagrams_lost",
     "udp",
     "A UDP listener or the kernel dropped datagrams in the last minute. Clients that `allow`, `deny` or a rate limit "
-    "refuses do not count.",
+    "refuses do not count, and a full table of sessions is `sessions_full`.",
     _LOOK_UP,
 )
 RATE_LIMITED = _kind(
@@ -538,6 +538,12 @@ FILE_NEEDS_CARE = _kind(
     "certificate",
     "A certificate expires soon or has expired, or a replaced file cannot be used.",
     "Replace or correct the file. The balancer then uses it without a reload.",
+)
+ADDRESS_LIST_UNUSABLE = _kind(
+    "address_list_unusable",
+    "configuration",
+    "A file with networks is missing or invalid, so its previous content still applies.",
+    "Correct the file. The balancer then uses it without a reload.",
 )
 CONTAINERS = _kind(
     "containers",

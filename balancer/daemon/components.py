@@ -13,6 +13,7 @@ from random import Random
 from msgspec.structs import replace
 
 from balancer.admin.api import AdminApi, json_response, reading
+from balancer.admin.problem_kinds import ADDRESS_LIST_UNUSABLE
 from balancer.clock import monotonic, wall
 from balancer.config.model import Config
 from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
@@ -230,14 +231,12 @@ class Components:
             self.workers,
             self.standings,
             operator=self.operator,
-            warnings=lambda: (
-                self._certificates.warnings()
-                + self._replaced_files.problems
-                + self._network_watch.problems
-                + self.tokens.problems
-            ),
+            warnings=lambda: self._certificates.warnings() + self._replaced_files.problems + self.tokens.problems,
             further_problems=lambda: (
-                self.providers.problems() + self._deployments.problems() + self.functions.problems()
+                self.providers.problems()
+                + self._deployments.problems()
+                + self.functions.problems()
+                + [ADDRESS_LIST_UNUSABLE.problem(text) for text in self._network_watch.problems]
             ),
             automatic=self._automatic,
             names=self._names,

@@ -187,7 +187,7 @@ def test_routes_match_hosts(scene: Scene, host: str, route: str) -> None:
         ("/Prefix", "-"),
         ("/%70refix", "prefix"),
         ("/below/../prefix/y", "prefix"),
-        ("/x/../prefix/y", "-"),  # a backend may serve it from /x, which has no route
+        ("/x/../prefix/y", "prefix"),  # it arrives normalised, because /x has no route
         ("//prefix", "prefix"),
         ("/prefix/../exact", "exact"),
         ("/below", "-"),

@@ -128,7 +128,7 @@ class Scene:
         listener = snapshot.config.listeners[0]
         self.route = RoutePlanner(listener, snapshot.pools, proxy.server.registry, {}).plan(route, gates=gates)
         table = snapshot.listeners["plain"].table
-        snapshot.listeners["plain"].table = type(table)([(model.Match(), self.route)], strict=False)  # type: ignore[misc]
+        snapshot.listeners["plain"].table = type(table)([(model.Match(), self.route)])  # type: ignore[misc]
         self.upstream: Upstream = proxy.idle_upstream()
         self.client: Downstream = proxy.connect("plain")
 
@@ -507,7 +507,7 @@ def test_header_changes_of_a_gate_do_not_leak_to_a_route_that_has_only_a_rate_li
         route = model.Route(name="limited", action=model.PoolAction(pool="p"), cors=cors)
         gate = ClientLimit(model.RateLimit(name="each", count=1000, period=1.0, burst=1000, by="{client}"))
         listener, pools = proxy.server.snapshot.config.listeners[0], proxy.server.snapshot.pools
-        table = type(plan.table)(strict=False)
+        table = type(plan.table)()
         table.add(model.Match(path="/a"), scene.route)
         table.add(model.Match(), RoutePlanner(listener, pools, registry, {}).plan(route, gates=[gate]))
         plan.table, plan.tables = table, {b"http": table}
@@ -588,7 +588,7 @@ def test_the_user_of_the_last_request_does_not_affect_the_next_route() -> None:
         plan = proxy.server.snapshot.listeners["plain"]
         registry = proxy.server.registry
         secret = model.Route(name="secret", action=model.RespondAction(status=202))
-        table = type(plan.table)(strict=False)
+        table = type(plan.table)()
         table.add(model.Match(path="/a"), scene.route)
         table.add(
             model.Match(values={"{user}": "ann"}),
