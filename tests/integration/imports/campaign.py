@@ -1,6 +1,7 @@
 """Runs an original product and the import of its configuration side by side, and sends both the same requests."""
 
 import json
+import re
 import socket
 import tempfile
 import time
@@ -98,7 +99,9 @@ def _is_remarked(found: Difference, remarks: str) -> bool:
         return is_path_info or (path != "/index.php" and "ran no script" in remarks)
     if ".php/" in path and f"/html{path.rpartition('/')[0]} " in ours.received:
         return "/info.php/x runs info.php" in remarks
-    return "/../" in path and ours.status == 400 and "Ambiguous requests" in remarks
+    normalised = found.original.received.replace(path, re.sub(r"/[^/]+/\.\./", "/", path))
+    is_normalised = (ours.status, ours.body, ours.received) == (found.original.status, found.original.body, normalised)
+    return "/../" in path and is_normalised and "Ambiguous requests are normalised" in remarks
 
 
 def _is_refused_listing(found: Difference) -> bool:

@@ -57,6 +57,7 @@ MESSAGES: list[messages.Message] = [
     messages.Prepared(1),
     messages.Refused(("one", "two")),
     messages.Commit(1),
+    messages.ReplaceNetworks({"banned.txt": bytes(8)}),
     messages.Abort(1),
     messages.Done(),
     messages.BackendStates(4, (Standing(1, True, 3), Standing(2, False, 0, 0.5, True)), ("web",)),
