@@ -80,7 +80,7 @@ def report_rules(results: Sequence[dict[str, Gain]]) -> None:
 @click.option(
     "--seeds",
     nargs=2,
-    default=(300_000, 300_300),
+    default=(500_000, 500_300),
     show_default=True,
     metavar="FIRST END",
     help="The range of seeds. Each seed gives one site.",
