@@ -45,8 +45,10 @@ routing: backend_urls condition cors edits header_editor host_edits late_edits l
        networks path_beginnings private_responses rewrite table values
 cache/rules: cache_status keys logins selection stored urls
 cache/store: entry store
-balancing: adaptive backend failover least_connections load_reader pool queue_board random_choice rejections
-       response_times room round_robin strategy track_record unary_methods waiters weighted weighted_random
+balancing: backend failover load_reader pool room unary_methods waiters
+balancing/strategies: adaptive least_connections random_choice rejections response_times round_robin strategy
+       track_record weighted weighted_random
+balancing/queue: board
 balancing/overload: limiter long_pages places waste
 proxy: server worker_context
 proxy/downstream: client_connection client_connections client_handshake connection_server downstream handshake_failures

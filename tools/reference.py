@@ -11,8 +11,8 @@ from pathlib import Path
 
 import click
 
-from balancer.admin.causes import CAUSES
-from balancer.admin.problem_kinds import KINDS
+from balancer.admin.problems.causes import CAUSES
+from balancer.admin.problems.kinds import KINDS
 from balancer.admin.udp_listeners import DROPS
 from balancer.cli.main import main
 from balancer.errors import BACKEND_UNHEALTHY, OUTCOMES, Outcome, Retryable, Source

@@ -30,7 +30,7 @@ from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.dashboard.files import page_file
 from balancer.admin.http3_listeners import Http3Status
-from balancer.admin.problem_kinds import Problem
+from balancer.admin.problems.kinds import Problem
 from balancer.admin.scrape import Scrapes
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import PROBES, READABLE, Access, Tokens, TokenSource

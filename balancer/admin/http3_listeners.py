@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from balancer.admin.problem_kinds import HTTP3_HANDSHAKES_FULL, HTTP3_MISSING, Problem
+from balancer.admin.problems.kinds import HTTP3_HANDSHAKES_FULL, HTTP3_MISSING, Problem
 from balancer.config.model import Config
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate

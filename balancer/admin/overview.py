@@ -14,7 +14,7 @@ from balancer.admin import health_words
 from balancer.admin.cache import CacheStatus
 from balancer.admin.health_words import PROBLEM, Health, Tone
 from balancer.admin.http3_listeners import Http3Status
-from balancer.admin.problem_kinds import Problem
+from balancer.admin.problems.kinds import Problem
 from balancer.admin.status import MIXED, PARTLY, UP, BackendStatus, Lately, PoolStatus
 from balancer.admin.traffic import Part, Tallies, Tally
 from balancer.admin.udp_listeners import UdpStatus

@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterator, Sequence
 import msgspec
 
 from balancer import errors
-from balancer.admin.causes import Cause
-from balancer.admin.problem_kinds import DATAGRAMS_LOST, POOL_DOWN, POOL_EMPTY, SESSIONS_FULL, Problem
+from balancer.admin.problems.causes import Cause
+from balancer.admin.problems.kinds import DATAGRAMS_LOST, POOL_DOWN, POOL_EMPTY, SESSIONS_FULL, Problem
 from balancer.config import model
 from balancer.config.checks.role_advice import checks_own_port
 from balancer.telemetry import metrics

@@ -18,8 +18,8 @@ from enum import Enum
 from typing import TYPE_CHECKING, Final, Protocol
 
 from balancer.balancing.backend import BackendState
-from balancer.balancing.consistent_hash import ConsistentHash
 from balancer.balancing.pool import PoolState
+from balancer.balancing.strategies.consistent_hash import ConsistentHash
 from balancer.config import model
 from balancer.errors import (
     ATTEMPT_TIMEOUT,

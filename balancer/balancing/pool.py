@@ -5,21 +5,21 @@ from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 from balancer import errors
-from balancer.balancing.abandoned import AbandonedRequests
-from balancer.balancing.adaptive import Adaptive
 from balancer.balancing.backend import BackendState, LoadTable
-from balancer.balancing.consistent_hash import ConsistentHash
-from balancer.balancing.least_connections import LeastConnections
 from balancer.balancing.overload.limiter import Limiter
-from balancer.balancing.random_choice import RandomChoice
-from balancer.balancing.response_times import ResponseTimes
 from balancer.balancing.room import Room
-from balancer.balancing.round_robin import RoundRobin
-from balancer.balancing.strategy import NamedStrategy, Strategy
+from balancer.balancing.strategies.abandoned import AbandonedRequests
+from balancer.balancing.strategies.adaptive import Adaptive
+from balancer.balancing.strategies.consistent_hash import ConsistentHash
+from balancer.balancing.strategies.least_connections import LeastConnections
+from balancer.balancing.strategies.random_choice import RandomChoice
+from balancer.balancing.strategies.response_times import ResponseTimes
+from balancer.balancing.strategies.round_robin import RoundRobin
+from balancer.balancing.strategies.strategy import NamedStrategy, Strategy
+from balancer.balancing.strategies.weighted import Weighted
+from balancer.balancing.strategies.weighted_random import WeightedRandom
 from balancer.balancing.unary_methods import UnaryMethods
 from balancer.balancing.waiters import Waiters
-from balancer.balancing.weighted import Weighted
-from balancer.balancing.weighted_random import WeightedRandom
 from balancer.config import model
 from balancer.config.model import StrategyName
 from balancer.health.outage import Outage

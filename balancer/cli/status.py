@@ -15,8 +15,8 @@ from balancer.admin.cache import CacheStatus, summary
 from balancer.admin.deployments import ways_to_end
 from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.overrides import Override
-from balancer.admin.problem_kinds import Problem
-from balancer.admin.problems import OUT, current
+from balancer.admin.problems.current import OUT, current
+from balancer.admin.problems.kinds import Problem
 from balancer.admin.status import (
     FAILING,
     REMOVED,

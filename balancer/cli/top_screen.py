@@ -16,7 +16,7 @@ from balancer.admin.cache import summary
 from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.history import Curves
 from balancer.admin.overview import Order, Row
-from balancer.admin.problem_kinds import Problem
+from balancer.admin.problems.kinds import Problem
 from balancer.admin.traffic import PARTS, Part
 from balancer.cli.pool_lines import milliseconds, rate, share
 from balancer.cli.status import problem_lines

@@ -6,8 +6,8 @@ from urllib.parse import urlencode
 
 import click
 
-from balancer.admin.causes import LIMITED
 from balancer.admin.kept_requests import RequestList
+from balancer.admin.problems.causes import LIMITED
 from balancer.cli.running_daemon import RunningDaemon, with_daemon
 from balancer.cli.terminal import printable
 from balancer.errors import BAD_REQUEST, COMPLETED, OUTCOMES, POOL_FULL

@@ -13,7 +13,7 @@ from random import Random
 from msgspec.structs import replace
 
 from balancer.admin.api import AdminApi, json_response, reading
-from balancer.admin.problem_kinds import ADDRESS_LIST_UNUSABLE
+from balancer.admin.problems.kinds import ADDRESS_LIST_UNUSABLE
 from balancer.clock import monotonic, wall
 from balancer.config.model import Config
 from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from balancer.balancing.backend import Address, BackendState, LoadTable
-from balancer.balancing.queue_tables import QueueTables
+from balancer.balancing.queue.tables import QueueTables
 from balancer.clock import monotonic
 from balancer.config import model
 from balancer.errors import BACKEND_UNHEALTHY, DRAINED, ROLE_LOST_IN_TUNNEL, SHUTDOWN, TUNNEL_CLOSED

@@ -17,13 +17,13 @@ from unittest.mock import patch
 import click
 from msgspec.structs import replace
 
-from balancer.balancing import track_record
-from balancer.balancing.adaptive import Adaptive
 from balancer.balancing.backend import BackendState, LoadTable
-from balancer.balancing.least_connections import LeastConnections
-from balancer.balancing.response_times import Question, ResponseTimes
-from balancer.balancing.round_robin import RoundRobin
-from balancer.balancing.track_record import TrackRecord
+from balancer.balancing.strategies import track_record
+from balancer.balancing.strategies.adaptive import Adaptive
+from balancer.balancing.strategies.least_connections import LeastConnections
+from balancer.balancing.strategies.response_times import Question, ResponseTimes
+from balancer.balancing.strategies.round_robin import RoundRobin
+from balancer.balancing.strategies.track_record import TrackRecord
 from balancer.diagnosis.simulation.described_load import read_load
 from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_of
 from balancer.diagnosis.simulation.engine import MakeStrategy, simulate

@@ -27,7 +27,7 @@ def test_imports_follow_the_contracts(project: Path) -> None:
     [
         ("protocols/http1/__init__.py", "import socket"),
         ("balancing/__init__.py", "import random"),
-        ("balancing/strategy.py", "import balancer.telemetry.metrics"),
+        ("balancing/strategies/strategy.py", "import balancer.telemetry.metrics"),
         ("errors.py", "import balancer.protocols.http1"),
         ("misc.py", ""),
     ],

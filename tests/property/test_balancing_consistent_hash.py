@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from balancer.balancing.backend import BackendState
-from balancer.balancing.consistent_hash import ConsistentHash
+from balancer.balancing.strategies.consistent_hash import ConsistentHash
 from tests.support.samples.backends import make_backends, make_loads
 
 UNTIMED = settings(deadline=None)

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from balancer.balancing.backend import BackendState, LoadTable
-from balancer.balancing.least_connections import LeastConnections
+from balancer.balancing.strategies.least_connections import LeastConnections
 from balancer.errors import COMPLETED
 from tests.support.running.tiers import others_in_ci
 from tests.support.samples.backends import make_backends

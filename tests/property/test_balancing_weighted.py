@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from balancer.balancing.backend import BackendState
-from balancer.balancing.weighted import Weighted
+from balancer.balancing.strategies.weighted import Weighted
 from tests.support.samples.backends import make_backends
 
 UNTIMED = settings(deadline=None)  # the duration of an example depends only on the machine

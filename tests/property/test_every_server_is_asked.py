@@ -35,12 +35,12 @@ from typing import Any, NoReturn
 import pytest
 
 from balancer.balancing.backend import BackendState, LoadTable
-from balancer.balancing.consistent_hash import ConsistentHash
-from balancer.balancing.least_connections import LeastConnections
-from balancer.balancing.random_choice import RandomChoice
-from balancer.balancing.round_robin import RoundRobin
-from balancer.balancing.weighted import Weighted
-from balancer.balancing.weighted_random import WeightedRandom
+from balancer.balancing.strategies.consistent_hash import ConsistentHash
+from balancer.balancing.strategies.least_connections import LeastConnections
+from balancer.balancing.strategies.random_choice import RandomChoice
+from balancer.balancing.strategies.round_robin import RoundRobin
+from balancer.balancing.strategies.weighted import Weighted
+from balancer.balancing.strategies.weighted_random import WeightedRandom
 from balancer.config import model
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.workers.messages import BackendStates, Failure, Outcomes, Successes

@@ -14,9 +14,9 @@ from statistics import NormalDist, fmean, median
 from typing import NamedTuple
 
 from balancer.balancing.backend import BackendState, LoadTable
-from balancer.balancing.round_robin import RoundRobin
-from balancer.balancing.strategy import Strategy
-from balancer.balancing.weighted import Weighted
+from balancer.balancing.strategies.round_robin import RoundRobin
+from balancer.balancing.strategies.strategy import Strategy
+from balancer.balancing.strategies.weighted import Weighted
 from balancer.config import model
 from balancer.diagnosis.simulation.engine import simulate
 from balancer.diagnosis.simulation.result import Result

@@ -11,7 +11,7 @@ messages from the supervisor and its queue.
   of a full queue is refused at the next tick.
 - `order`: requests leave the queue in the order of their arrival, and no later request is served first. But a retry
   does not delay a first attempt that can use a backend at which the retry has failed. And a request that is late (see
-  `balancing.patience`) delays no other.
+  `balancing.queue.patience`) delays no other.
 - `exits`: a request leaves the queue because it is served, its time in the queue or the timeout of its route has
   passed, its client is gone, or no backend is eligible any more.
 - `patience`: no request waits longer than `queue_timeout` and a tick, or longer than a tick while no backend is

@@ -9,7 +9,7 @@ import pytest
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.failover import Failover
 from balancer.balancing.pool import PoolState
-from balancer.balancing.strategy import Strategy
+from balancer.balancing.strategies.strategy import Strategy
 from balancer.daemon.workers.shared_memory import SharedMemory
 from balancer.errors import CLIENT_GONE, COMPLETED, QUEUE_TIMEOUT, UPSTREAM_RESET, Outcome
 from balancer.health.standing import Standing

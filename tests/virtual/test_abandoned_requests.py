@@ -2,7 +2,7 @@
 
 import pytest
 
-from balancer.balancing.abandoned import FIRST_HOLD_MAX, HOLD_MAX
+from balancer.balancing.strategies.abandoned import FIRST_HOLD_MAX, HOLD_MAX
 from tests.support.daemons.scripted import request
 from tests.support.virtual.backends import SILENT
 from tests.support.virtual.site import Site

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from balancer.balancing.backend import LoadTable
 from balancer.balancing.overload.controller import Counts
 from balancer.balancing.overload.waste import EVERYONE
-from balancer.balancing.queue_tables import QueueTables
+from balancer.balancing.queue.tables import QueueTables
 
 AWAY: Final = 2.0  # workers with thousands of backends look only once per second
 PAUSE_MIN: Final = 10.0  # seconds without a limit after a useless one; this doubles while limits stay useless

@@ -17,7 +17,7 @@ from balancer.balancing.overload.controller import Controller, End
 from balancer.balancing.overload.long_pages import LONG_POLL, OVERTAKEN, LongPages, is_long_poll
 from balancer.balancing.overload.places import Places
 from balancer.balancing.overload.waste import EVERYONE, Waste, slow_from
-from balancer.balancing.queue_tables import QueueTables
+from balancer.balancing.queue.tables import QueueTables
 from balancer.errors import (
     ATTEMPT_TIMEOUT,
     CLIENT_GONE,

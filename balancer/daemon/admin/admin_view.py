@@ -11,24 +11,25 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from balancer import __version__
-from balancer.admin import problem_kinds
 from balancer.admin.cache import CacheStatus
 from balancer.admin.changes import ReloadResult, UnknownBackendError
 from balancer.admin.coalescing import Coalesced
 from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
-from balancer.admin.event_problems import event_problems
-from balancer.admin.failing_requests import FailingRequests
-from balancer.admin.full_connections import FullConnections
 from balancer.admin.http3_listeners import Http3Listeners, Http3Status
 from balancer.admin.kept_requests import KeptRequests
-from balancer.admin.lost_logs import LostLogs
-from balancer.admin.overloads import overloads, wasted_attempts
-from balancer.admin.problem_kinds import Problem
-from balancer.admin.problems import may_stand_out
-from balancer.admin.refused_clients import RefusedClients
-from balancer.admin.rejected_requests import rejected_requests
-from balancer.admin.silent_backends import SilentBackends
+from balancer.admin.problems import kinds as problem_kinds
+from balancer.admin.problems.current import may_stand_out
+from balancer.admin.problems.event_problems import event_problems
+from balancer.admin.problems.failing_requests import FailingRequests
+from balancer.admin.problems.full_connections import FullConnections
+from balancer.admin.problems.kinds import Problem
+from balancer.admin.problems.lost_logs import LostLogs
+from balancer.admin.problems.overloads import overloads, wasted_attempts
+from balancer.admin.problems.refused_clients import RefusedClients
+from balancer.admin.problems.rejected_requests import rejected_requests
+from balancer.admin.problems.silent_backends import SilentBackends
+from balancer.admin.problems.worker_load import Reading, WorkerLoad
 from balancer.admin.status import (
     MEDIAN_OF,
     TABLES_MAX,
@@ -45,7 +46,6 @@ from balancer.admin.status import (
 from balancer.admin.tokens import places_of
 from balancer.admin.traffic import Tallies, Traffic, no_tallies, total
 from balancer.admin.udp_listeners import UdpListeners, UdpStatus
-from balancer.admin.worker_load import Reading, WorkerLoad
 from balancer.clock import cpu_time, monotonic, wall
 from balancer.config.checks.role_advice import ADVICE, pools_without_role
 from balancer.config.model import Config, Pool, ResolvedBackend

@@ -16,7 +16,7 @@ from balancer.admin.api import Paths, json_response
 from balancer.admin.change_requests import BadRequestError, decoded_body
 from balancer.admin.changes import NewBackend, RefusedChangeError, UnknownBackendError
 from balancer.admin.deployments import PATH, Order, Progress, Relayed, ways_to_end
-from balancer.admin.problem_kinds import DEPLOYMENT_ABANDONED, DEPLOYMENT_KEPT, NOT_SAVED, Problem
+from balancer.admin.problems.kinds import DEPLOYMENT_ABANDONED, DEPLOYMENT_KEPT, NOT_SAVED, Problem
 from balancer.admin.status import BackendStatus
 from balancer.clock import monotonic
 from balancer.config.checks.role_advice import pools_of_tcp

@@ -8,13 +8,13 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 
-from balancer.admin import problems
-from balancer.admin.aftermath import Aftermath
-from balancer.admin.effects import POOL_FAILS, REQUESTS_FAIL, Links, fold
-from balancer.admin.failing_requests import NO_POOL
 from balancer.admin.kept_requests import KeptRequests
-from balancer.admin.onsets import Onsets
-from balancer.admin.problem_kinds import Effect, Problem
+from balancer.admin.problems import current as problems
+from balancer.admin.problems.aftermath import Aftermath
+from balancer.admin.problems.effects import POOL_FAILS, REQUESTS_FAIL, Links, fold
+from balancer.admin.problems.failing_requests import NO_POOL
+from balancer.admin.problems.kinds import Effect, Problem
+from balancer.admin.problems.onsets import Onsets
 from balancer.admin.status import PoolStatus
 from balancer.clock import monotonic, wall
 from balancer.config.model import Config

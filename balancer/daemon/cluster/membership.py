@@ -11,8 +11,8 @@ from itertools import count
 
 import msgspec
 
-from balancer.admin import problem_kinds
-from balancer.admin.problem_kinds import Problem
+from balancer.admin.problems import kinds as problem_kinds
+from balancer.admin.problems.kinds import Problem
 from balancer.admin.status import time_text
 from balancer.client.members import ServerStatus
 from balancer.clock import wall

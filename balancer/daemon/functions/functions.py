@@ -18,7 +18,7 @@ from importlib.util import decode_source
 from pathlib import Path
 from typing import NamedTuple
 
-from balancer.admin.problem_kinds import FUNCTION_DOWN, Problem
+from balancer.admin.problems.kinds import FUNCTION_DOWN, Problem
 from balancer.backoff import Backoff
 from balancer.clock import monotonic
 from balancer.config.model import Config, Function

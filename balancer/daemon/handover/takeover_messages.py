@@ -155,7 +155,7 @@ class Past(Struct, frozen=True, tag=True):
     history: bytes = b""
     events: tuple[LoggedEvent, ...] = ()
     requests: tuple[RequestRecord, ...] = ()  # the requests that `balancer why` can show
-    onsets: dict[str, str] = {}  # a part of `admin.onsets.Onsets.current`
+    onsets: dict[str, str] = {}  # a part of `admin.problems.onsets.Onsets.current`
 
 
 class CacheMemory(Struct, frozen=True, tag=True):

@@ -7,8 +7,8 @@ repeat while no login succeeds.
 import math
 from typing import Final, NamedTuple
 
-from balancer.admin import problem_kinds as kinds
-from balancer.admin.problem_kinds import Kind, Problem
+from balancer.admin.problems import kinds
+from balancer.admin.problems.kinds import Kind, Problem
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

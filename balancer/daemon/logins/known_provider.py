@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from balancer.admin.problem_kinds import PROVIDER_UNUSABLE, Problem
+from balancer.admin.problems.kinds import PROVIDER_UNUSABLE, Problem
 from balancer.backoff import Backoff
 from balancer.clock import monotonic, wall
 from balancer.config.model import Provider

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from balancer.admin.problem_kinds import Problem
+from balancer.admin.problems.kinds import Problem
 from balancer.clock import monotonic
 from balancer.config.model import Jwt, Oidc, Provider
 from balancer.config.model.tokens import all_logins

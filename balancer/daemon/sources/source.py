@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from balancer.admin.changes import ReloadResult
-from balancer.admin.problem_kinds import Problem
+from balancer.admin.problems.kinds import Problem
 from balancer.config.model import Config, ResolvedBackend
 from balancer.daemon.sources.found_backends import Listing, UpdatePools
 

@@ -1,11 +1,11 @@
 """The shared memory for two things: the queues of pools, and the rests (Retry-After pauses) of backends.
 
-`balancing.queue_tables` defines the layout.
+`balancing.queue.tables` defines the layout.
 """
 
 import os
 
-from balancer.balancing.queue_tables import SEED_BYTES, QueueTables, size_of
+from balancer.balancing.queue.tables import SEED_BYTES, QueueTables, size_of
 from balancer.daemon.workers.messages import Start
 from balancer.transport.ipc import memfd
 

@@ -12,8 +12,8 @@ from random import Random
 from balancer.balancing.backend import LoadTable
 from balancer.balancing.overload.limiter import Overload
 from balancer.balancing.pool import strategy_of
-from balancer.balancing.queue_tables import QueueTables, size_of
-from balancer.balancing.strategy import Strategy
+from balancer.balancing.queue.tables import QueueTables, size_of
+from balancer.balancing.strategies.strategy import Strategy
 from balancer.config import model
 from balancer.diagnosis.simulation.clients import Clients
 from balancer.diagnosis.simulation.exchange import Attempt, Exchange

@@ -9,8 +9,8 @@ Invariant: a request in the queue has no attempt under way.
 from typing import TYPE_CHECKING
 
 from balancer.balancing.backend import BackendState
-from balancer.balancing.patience import Patience
-from balancer.balancing.queue_order import LATE, QueueOrder, Ticket
+from balancer.balancing.queue.order import LATE, QueueOrder, Ticket
+from balancer.balancing.queue.patience import Patience
 from balancer.config import model
 from balancer.diagnosis.simulation.timeline import Ticker, Timeline
 from balancer.errors import CLIENT_GONE, Outcome

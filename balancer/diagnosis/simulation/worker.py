@@ -12,7 +12,7 @@ from balancer.balancing.failover import PoolPolicy
 from balancer.balancing.hedge_delay import HedgeDelay
 from balancer.balancing.pool import PoolState, times_of
 from balancer.balancing.pool_watch import BACKENDS_PER_LOOK, EVERY, PoolWatch
-from balancer.balancing.strategy import Strategy
+from balancer.balancing.strategies.strategy import Strategy
 from balancer.config import model
 from balancer.diagnosis.simulation.timeline import Ticker
 from balancer.health.retry_budget import RetryBudget

@@ -13,8 +13,8 @@ import msgspec
 
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.overload.board import AWAY
-from balancer.balancing.queue_board import QueueBoard
-from balancer.balancing.queue_tables import QueueTables, size_of
+from balancer.balancing.queue.board import QueueBoard
+from balancer.balancing.queue.tables import QueueTables, size_of
 from balancer.clock import monotonic
 from balancer.config import model
 from balancer.health.retry_budget import RetryBudget

@@ -17,7 +17,7 @@ import msgspec
 
 from balancer.balancing.backend import Address, BackendState, LoadTable
 from balancer.balancing.pool import PoolState, same_strategy, strategy_of
-from balancer.balancing.strategy import Strategy
+from balancer.balancing.strategies.strategy import Strategy
 from balancer.cache.rules.fingerprint import cached_pool
 from balancer.cache.rules.storing import CacheRules
 from balancer.clock import monotonic

@@ -16,7 +16,7 @@ from typing import Final
 from balancer import errors
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.pool import PoolState
-from balancer.balancing.response_times import ResponseTimes
+from balancer.balancing.strategies.response_times import ResponseTimes
 from balancer.balancing.waiters import Waiter
 from balancer.errors import OVERTAKEN, STALE_CONNECTION, STREAM_REFUSED, Outcome
 from balancer.health.pages import page_of

@@ -10,8 +10,8 @@ an `Affinity`, so other pools have no extra cost.
 from collections.abc import Callable
 from typing import Final
 
-from balancer.balancing.consistent_hash import TunnelKey
 from balancer.balancing.pool import PoolState
+from balancer.balancing.strategies.consistent_hash import TunnelKey
 from balancer.config import model
 from balancer.config.model.value_names import is_known
 from balancer.errors import ProtocolError

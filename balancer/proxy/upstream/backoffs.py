@@ -11,7 +11,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from balancer.balancing.backend import BackendState
-from balancer.balancing.queue_tables import QueueTables
+from balancer.balancing.queue.tables import QueueTables
 from balancer.clock import monotonic, wall
 from balancer.protocols.http1.dates import date_of, retry_after_seconds
 from balancer.telemetry import events, metrics

@@ -5,10 +5,10 @@ A usual request needs only the strategy of its pool. Any other gets a `Failover`
 Invariant: `history` is None, or it knows all attempts of the present request.
 """
 
-from balancer.balancing.adaptive import OPENS_STREAM
 from balancer.balancing.backend import BackendState
 from balancer.balancing.failover import NONE, Failover, Request, WaitFor, takes_any_backend
 from balancer.balancing.overload.long_pages import asks_for_events
+from balancer.balancing.strategies.adaptive import OPENS_STREAM
 from balancer.clock import monotonic
 from balancer.errors import (
     POOL_FULL,

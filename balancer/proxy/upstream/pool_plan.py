@@ -12,7 +12,7 @@ import msgspec
 
 from balancer.balancing.failover import PoolPolicy
 from balancer.balancing.pool import PoolState, times_of
-from balancer.balancing.strategy import Strategy
+from balancer.balancing.strategies.strategy import Strategy
 from balancer.config import model
 from balancer.errors import ATTEMPT_TIMEOUT, FIRST_BYTE_TIMEOUT, Outcome
 from balancer.health.retry_budget import RetryBudget

@@ -5,7 +5,7 @@ long download and a WebSocket do not make a backend look slow.
 """
 
 from balancer.balancing.backend import BackendState
-from balancer.balancing.response_times import Question, ResponseTimes
+from balancer.balancing.strategies.response_times import Question, ResponseTimes
 from balancer.errors import COMPLETED, Outcome
 from balancer.health.retry import TOO_MANY_REQUESTS, failure_reason
 

@@ -19,15 +19,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from balancer.balancing.backend import BackendState
-from balancer.balancing.patience import Patience
-from balancer.balancing.queue_board import AWAY, END, NO_WORKER, Place, QueueBoard, vacancy_of
-from balancer.balancing.queue_order import ANY_CLIENT, LATE, QueueOrder, Ticket
+from balancer.balancing.queue.board import AWAY, END, NO_WORKER, Place, QueueBoard, vacancy_of
+from balancer.balancing.queue.order import ANY_CLIENT, LATE, QueueOrder, Ticket
+from balancer.balancing.queue.patience import Patience
 from balancer.clock import monotonic
 from balancer.errors import CLIENT_GONE, EXCHANGE_TIMEOUT, POOL_FULL, POOL_RESTING, QUEUE_TIMEOUT, Outcome
 from balancer.transport.scheduling.timers import Deadlines
 
 if TYPE_CHECKING:
-    from balancer.balancing.queue_tables import QueueTables
+    from balancer.balancing.queue.tables import QueueTables
     from balancer.proxy.upstream.attempt import Attempt
     from balancer.proxy.upstream.dispatch import Dispatch
     from balancer.proxy.upstream.pool_plan import PoolPlan

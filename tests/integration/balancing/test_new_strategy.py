@@ -80,7 +80,7 @@ def copy(tmp_path_factory: pytest.TempPathFactory) -> Installation:
 
 
 def test_the_strategy_keeps_the_contract(copy: Installation) -> None:
-    tests = ("tests/unit/balancing/test_strategy_contract.py", "tests/unit/balancing/test_pool.py")
+    tests = ("tests/unit/balancing/strategies/test_strategy_contract.py", "tests/unit/balancing/test_pool.py")
     for name in (*tests, "tests/support/samples/backends.py"):
         (copy.folder / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(PROJECT / name, copy.folder / name)

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from balancer.admin.problem_kinds import Problem
+from balancer.admin.problems.kinds import Problem
 from balancer.admin.status import TABLES_MAX, PoolStatus
 from balancer.cli.main import main
 from balancer.cli.pool_lines import pool_lines

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from balancer.cli import cluster_members
-from balancer.cli.cluster_status import examine
+from balancer.cli.cluster import members as cluster_members
+from balancer.cli.cluster.status import examine
 from balancer.client.errors import Code, CoordinationError, OutcomeUnknownError
 from tests.simulation.operations.laws import Role
 from tests.simulation.operations.machine import Machine

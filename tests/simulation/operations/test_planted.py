@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pytest
 
-from balancer.cli import cluster_status
+from balancer.cli.cluster import status as cluster_status
 from balancer.client import Grant, TxnResponse, transaction
 from balancer.client.kv import TXN
 from balancer.cluster.engine.interface import EngineName

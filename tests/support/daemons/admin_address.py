@@ -10,8 +10,8 @@ from typing import Any
 from balancer.admin.changes import LiveWeight, NewBackend, ReloadResult
 from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.overrides import Override
-from balancer.admin.problem_kinds import Problem
-from balancer.admin.problems import current
+from balancer.admin.problems.current import current
+from balancer.admin.problems.kinds import Problem
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolFacts, PoolStatus, pool_statuses
 from balancer.admin.udp_listeners import UdpStatus
 from balancer.config import model

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from random import Random
 
 from balancer.balancing.backend import Address, BackendState, LoadTable
-from balancer.balancing.strategy import Strategy
+from balancer.balancing.strategies.strategy import Strategy
 
 
 def make_backends(weights: Sequence[int], max_connections: int | None = None) -> list[BackendState]:

@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from balancer.cli import deploy, deploy_run, running_daemon
+from balancer.cli import running_daemon
+from balancer.cli.deploy import command as deploy
+from balancer.cli.deploy import run as deploy_run
 from balancer.transport.api.http_message import Request
 from tests.support.virtual.daemon import Call, VirtualDaemon
 

@@ -11,8 +11,8 @@ from balancer.admin.api import AdminApi
 from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.http3_listeners import Http3Status
-from balancer.admin.problem_kinds import MEMBER_DOWN, Problem
-from balancer.admin.problems import current
+from balancer.admin.problems.current import current
+from balancer.admin.problems.kinds import MEMBER_DOWN, Problem
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import Tokens
 from balancer.admin.udp_listeners import UdpStatus

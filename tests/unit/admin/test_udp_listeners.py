@@ -3,7 +3,7 @@
 import pytest
 
 from balancer import errors
-from balancer.admin import problem_kinds
+from balancer.admin.problems import kinds as problem_kinds
 from balancer.admin.udp_listeners import DROPS, UdpListeners
 from balancer.config import model
 from balancer.telemetry import metrics

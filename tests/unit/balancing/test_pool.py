@@ -6,9 +6,9 @@ from random import Random
 import pytest
 
 from balancer.balancing.backend import BackendState, LoadTable
-from balancer.balancing.consistent_hash import ConsistentHash
 from balancer.balancing.pool import FULL_MET_MAX, PoolState, make_strategy, same_strategy, strategy_of
-from balancer.balancing.round_robin import RoundRobin
+from balancer.balancing.strategies.consistent_hash import ConsistentHash
+from balancer.balancing.strategies.round_robin import RoundRobin
 from balancer.config.model import STRATEGY_NAMES, Pool, Sticky, StrategyName
 from balancer.errors import POOL_DOWN, POOL_EMPTY, POOL_FULL
 from balancer.health.standing import Standing

@@ -10,8 +10,8 @@ from click.testing import CliRunner, Result
 from balancer import __version__
 from balancer.admin.api import AdminApi
 from balancer.admin.http3_listeners import Http3Status
-from balancer.admin.problem_kinds import FILE_NEEDS_CARE, Problem
-from balancer.admin.problems import current
+from balancer.admin.problems.current import current
+from balancer.admin.problems.kinds import FILE_NEEDS_CARE, Problem
 from balancer.admin.status import BackendStatus, CertificateStatus, Connections, Lately, Latency, PoolStatus
 from balancer.admin.tokens import Tokens
 from balancer.admin.udp_listeners import UdpStatus

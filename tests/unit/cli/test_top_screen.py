@@ -8,7 +8,7 @@ from rich.cells import cell_len
 from balancer.admin.coordination import CoordinationStatus, LockStatus, MemberStatus
 from balancer.admin.history import Curves
 from balancer.admin.overview import Overview, Row, Rows
-from balancer.admin.problem_kinds import BACKEND_SLOW, POOL_DOWN
+from balancer.admin.problems.kinds import BACKEND_SLOW, POOL_DOWN
 from balancer.admin.status import Lately
 from balancer.cli.top_data import Event, Picture
 from balancer.cli.top_screen import VIEWS, Settings, last_scrolled, screen

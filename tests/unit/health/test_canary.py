@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from balancer.cli.deploy_run import LOOK_EVERY
+from balancer.cli.deploy.run import LOOK_EVERY
 from balancer.config.model import Backend, Pool, ResolvedBackend
 from balancer.health.canary import STEP_TIME, STEP_TIMEOUT, Canary, Verdict
 from balancer.health.comparison import Results

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from balancer.admin.containers import ContainerList, ShownContainer, ShownRouter
-from balancer.admin.problem_kinds import CONTAINERS, Problem
+from balancer.admin.problems.kinds import CONTAINERS, Problem
 from balancer.backoff import Backoff
 from balancer.config.labels.checked import Checker
 from balancer.config.labels.container import Container

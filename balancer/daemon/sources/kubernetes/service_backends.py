@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
-from balancer.admin import problem_kinds
-from balancer.admin.problem_kinds import Problem
+from balancer.admin.problems import kinds as problem_kinds
+from balancer.admin.problems.kinds import Problem
 from balancer.config.model import Config, KubernetesService, ResolvedBackend
 from balancer.daemon.privileges.runtime_dir import KNOWN_PODS
 from balancer.daemon.sources.found_backends import FoundBackends, Listing

@@ -11,8 +11,8 @@ from balancer.balancing.overload.limiter import PLACE_KEPT, UPLOAD_KEPT, Overloa
 from balancer.balancing.overload.long_pages import KEPT, PAGES_MAX, SAMPLED, SHORT_MAX, LongPages
 from balancer.balancing.overload.places import Places
 from balancer.balancing.pool import PoolState
-from balancer.balancing.queue_tables import QueueTables, size_of
-from balancer.balancing.round_robin import RoundRobin
+from balancer.balancing.queue.tables import QueueTables, size_of
+from balancer.balancing.strategies.round_robin import RoundRobin
 
 PATIENCE = 0.2
 

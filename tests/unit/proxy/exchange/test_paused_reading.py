@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from balancer.balancing.backend import LoadTable
 from balancer.balancing.pool import PoolState, make_strategy
-from balancer.balancing.queue_board import QueueBoard
+from balancer.balancing.queue.board import QueueBoard
 from balancer.clock import monotonic
 from balancer.config import model
 from balancer.errors import CONNECT_FAILED, UPSTREAM_RESET, Outcome

@@ -6,7 +6,7 @@ import pytest
 
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
-from balancer.balancing.round_robin import RoundRobin
+from balancer.balancing.strategies.round_robin import RoundRobin
 from balancer.config.model.sticky import Sticky
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.upstream.session_cookies import SessionCookies, cookie_name

@@ -9,7 +9,7 @@ import pytest
 
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.pool import PoolState, make_strategy
-from balancer.balancing.queue_board import QueueBoard
+from balancer.balancing.queue.board import QueueBoard
 from balancer.config import model
 from balancer.errors import COMPLETED, QUEUE_TIMEOUT, STALE_CONNECTION, UPSTREAM_RESET, UPSTREAM_TRUNCATED, Outcome
 from balancer.health.retry_budget import RetryBudget

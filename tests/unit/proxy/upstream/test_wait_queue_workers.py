@@ -12,8 +12,8 @@ import pytest
 
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.pool import PoolState, make_strategy
-from balancer.balancing.queue_board import AWAY, SPARE_TURN, QueueBoard
-from balancer.balancing.queue_tables import QueueTables, size_of
+from balancer.balancing.queue.board import AWAY, SPARE_TURN, QueueBoard
+from balancer.balancing.queue.tables import QueueTables, size_of
 from balancer.config import model
 from balancer.errors import CLIENT_GONE, COMPLETED, EXCHANGE_TIMEOUT, POOL_FULL, QUEUE_TIMEOUT, Outcome
 from balancer.proxy.upstream import wait_queue

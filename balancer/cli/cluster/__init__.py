@@ -1,0 +1,1 @@
+"""`balancer cluster`. `command` lists its subcommands and their modules."""

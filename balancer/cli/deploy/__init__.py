@@ -1,0 +1,1 @@
+"""`balancer deploy`. `command` has its options, and `run` its steps."""

@@ -1,0 +1,377 @@
+"""One run of `balancer deploy`: begin, wait for the start, judge each step, drain the old backends, finish.
+
+All targets take each step together, and go back together. After the last verdict, nothing goes back by itself.
+
+Invariant: the daemons have all state but the evidence, so another run can take over at any point. A signal only sets a
+flag, so it never cuts an order in half.
+"""
+
+import secrets
+from collections.abc import Iterable, Iterator, Sequence
+from time import sleep
+from typing import Any
+from urllib.parse import quote
+
+import msgspec
+
+from balancer.admin.changes import STOPPING, UPGRADING
+from balancer.admin.deployments import PATH, Action, Order, Progress, ways_to_end
+from balancer.cli.deploy.evidence import VERDICTS, Evidence
+from balancer.cli.deploy.output import Output
+from balancer.cli.deploy.target import Target
+from balancer.cli.running_daemon import NoDaemonError, RefusedError, RunningDaemon, daemon_options
+from balancer.clock import monotonic
+from balancer.errors import BalancerError
+from balancer.health.canary import Verdict
+
+# All times are in seconds.
+LOOK_EVERY = 0.5
+STREAM_GRACE = 30.0
+REQUEST_GRACE = 300.0  # for downloads and uploads, which a client cannot simply open again
+_PAGE_GRACE = 3.0  # a page that was loaded just before the move asks for its next file within this time
+_RELAYED_LOOK_EVERY = 2.0  # each look at another balancer writes to the cluster
+_DAEMON_PATIENCE = 60.0  # enough for a restart or an upgrade
+_LAST_CHECK_PATIENCE = 6.0  # one failed probe must not stop a deployment
+_TOO_OLD = "the running daemon is too old for this command; run `balancer upgrade`"
+EXIT_STATUS = {
+    **dict.fromkeys(("deployed", "unchanged", "planned", "undone"), 0),
+    **dict.fromkeys(("refused", "rolled_back"), 1),
+    "not_reached": 2,
+    "old_in_use": 3,
+    **dict.fromkeys(("taken_over", "unfinished"), 4),
+}
+
+
+class Options(msgspec.Struct, frozen=True, kw_only=True):
+    steps: list[int]
+    step_time: float
+    step_timeout: float
+    require_verdict: bool
+    start_timeout: float
+    drain_timeout: float | None
+    move_sessions: bool
+    end_tunnels: bool
+    everywhere: bool
+    back: bool
+    finish: bool
+    undo: bool
+    dry_run: bool
+
+
+class _StopError(BalancerError):
+    """The deployment cannot go on. The message is the reason."""
+
+
+class Run:
+    def __init__(self, daemon: RunningDaemon, targets: Sequence[Target], options: Options, output: Output) -> None:
+        self._daemon = daemon
+        self._targets = list(targets)
+        self._options = options
+        self._output = output
+        self._owner = secrets.token_hex(8)
+        scope = ["--cluster"] if options.everywhere else []
+        self._ways_to_end = ways_to_end(",".join(each.pool for each in targets), [*scope, *daemon_options()])
+        self._not_covered: list[str] = []
+        self._has_begun = False
+        self._signals = 0
+
+    def interrupt(self) -> None:
+        self._signals += 1
+
+    def carry_out(self) -> str:
+        """Return a key of EXIT_STATUS."""
+        options = self._options
+        try:
+            self._find_balancers()
+            self._ask_targets("adopt" if options.finish or options.undo else "plan")
+            if options.undo:
+                if self._not_covered and not options.everywhere:
+                    self._note(f"a deployment at {_joined(self._not_covered)} would stay as it is (see --cluster)")
+                return self._undo("undone", "undone")
+            self._show_plan()
+            if options.dry_run:
+                return self._end("planned", "dry run: nothing was changed")
+            return self._deploy()
+        except NoDaemonError as error:
+            return self._fail("not_reached", error)
+        except RefusedError as error:
+            if error.code == "not_found":
+                return self._end("refused", _TOO_OLD)
+            if error.code == "not_owner" and self._has_begun:
+                return self._end("taken_over", f"ended from outside: {error}; see `balancer status`")
+            return self._fail("unfinished" if self._has_begun else "refused", error)
+
+    # ---- the plan
+
+    def _find_balancers(self) -> None:
+        answer = self._daemon.ask(_path(self._targets[0]), good=(200, 405))
+        if answer.status == 405:
+            raise RefusedError(_TOO_OLD)
+        others = self._daemon.decoded(answer, list[str])
+        if self._options.everywhere:
+            self._targets += [
+                Target(one.pool, one.addresses, one.checks, name) for name in others for one in self._targets
+            ]
+        else:
+            self._not_covered = others
+
+    def _ask_targets(self, action: Action) -> None:
+        """Leave out other balancers without the pool, and the targets that an interrupted run has not left open."""
+        for target in list(self._targets):
+            try:
+                self._order(target, action, addresses=target.addresses, back=self._options.back, checks=target.checks)
+            except RefusedError as error:
+                is_idle = error.code == "not_owner" or (error.code == "unknown_pool" and target.balancer)
+                self._targets.remove(target)
+                if not is_idle or not self._targets:
+                    raise
+                self._note(f"{target} is left out: {error}")
+                if error.code == "not_owner":
+                    self._not_covered.append(str(target))
+
+    def _show_plan(self) -> None:
+        options = self._options
+        for target in self._targets:
+            seen = target.seen
+            groups = {"new": seen.new, "old": seen.old, "kept": seen.kept}
+            listed = "; ".join(f"{word} {', '.join(names)}" for word, names in groups.items() if names)
+            place = {"pool": target.pool, "balancer": target.balancer}
+            self._output.event("plan", f"{target}: {listed}", steps=options.steps, **place, **groups)
+            if options.steps and seen.old and not seen.new:
+                text = f"{target}: these addresses serve already, so --steps has no new version to compare"
+                if options.require_verdict:
+                    raise RefusedError(text)
+                self._note(text)
+        self._show_notes()
+        if pools := self._other_pools():
+            self._note(f"other pools use an old server too: {pools}")
+
+    def _other_pools(self) -> str:
+        moving = {target.pool for target in self._targets if target.is_open or not self._has_begun}
+        return _joined(pool for target in self._targets for pool in target.seen.other_pools if pool not in moving)
+
+    # ---- the steps
+
+    def _deploy(self) -> str:
+        # An earlier run has made these final. They join the others only for the last wait, so they cannot go back.
+        final = [target for target in self._targets if target.seen.is_final]
+        for target in final:
+            self._order(target, "adopt")
+        self._targets = [target for target in self._targets if target not in final]
+        try:
+            for target in self._targets:
+                if not target.is_open:
+                    self._order(target, "begin", addresses=target.addresses, back=self._options.back)
+            if self._targets:
+                self._try_version()
+        except (_StopError, RefusedError) as error:
+            if not self._has_begun:
+                raise
+            return self._undo("rolled_back", f"rolled back: {error}")
+        self._targets += final
+        try:
+            if work := self._drain():
+                return self._end("old_in_use", f"the old backends still have {work}. {self._ways_to_end}")
+            self._wait_until_ready(_LAST_CHECK_PATIENCE)
+        except _StopError as error:
+            result = "old_in_use" if self._signals else "unfinished"
+            return self._end(result, f"{error}; the traffic stays at the new backends. {self._ways_to_end}")
+        return self._finish()
+
+    def _try_version(self) -> None:
+        options = self._options
+        self._wait_until_ready(options.start_timeout, with_pages=True)
+        self._output.event("ready", "the new backends are ready")
+        by_pool: dict[str, list[Target]] = {}
+        for target in self._targets:
+            if target.seen.new:
+                by_pool.setdefault(target.pool, []).append(target)
+        pools = [Evidence(each, options.step_time, options.step_timeout) for each in by_pool.values()]
+        for percent in options.steps:
+            if pools and all(percent >= target.seen.percent for target in self._targets):
+                self._step(percent, pools)
+
+    def _wait_until_ready(self, timeout: float, *, with_pages: bool = False) -> None:
+        for elapsed in self._looks("check", with_pages=with_pages):
+            unready = _joined(f"{name}: {why}" for each in self._targets for name, why in each.seen.unready.items())
+            if not unready:
+                return
+            if elapsed >= timeout:
+                raise _StopError(f"not ready after {timeout:g} s: {unready}")
+            self._output.progress(f"{elapsed:.0f} s, waiting for {unready}")
+
+    def _step(self, percent: int, pools: Sequence[Evidence]) -> None:
+        self._order_all("shift", percent=percent)
+        self._output.event("step", f"{percent} %: comparing the versions", percent=percent)
+        for pool in pools:
+            pool.begin_step(percent)
+        for elapsed in self._looks():
+            for pool in pools:
+                pool.judge(elapsed)
+            verdicts = [pool.verdict for pool in pools]
+            if Verdict.WORSE in verdicts or None not in verdicts:
+                break
+            self._output.progress(f"{elapsed:.0f} s, {pools[verdicts.index(None)]}")
+        for pool in pools:
+            if pool.verdict is None:
+                continue
+            place = f" of pool {pool.pool}" if len(pools) > 1 else ""
+            text = f"{percent} %{place} (seen {pool.share:g} %): {VERDICTS[pool.verdict]}; {pool}"
+            facts = {"pool": pool.pool, "percent": percent, "seen_percent": pool.share, "verdict": pool.verdict}
+            self._output.event("verdict", text, **facts, **pool.counts())
+            if pool.verdict is Verdict.WORSE or (pool.verdict is Verdict.UNDECIDED and self._options.require_verdict):
+                raise _StopError(pool.reason())
+
+    # ---- the last wait
+
+    def _drain(self) -> str:
+        """Return the work that the old backends still have at the timeout, or ""."""
+        options = self._options
+        self._order_all("commit", move_sessions=options.move_sessions or options.end_tunnels)
+        if not any(target.seen.old for target in self._targets):
+            return ""
+        self._output.event("draining", f"the traffic has moved; the old backends have {self._work() or 'no work'}")
+        timeout = options.drain_timeout
+        if timeout is None:
+            timeout = max(target.seen.session_wait for target in self._targets) + REQUEST_GRACE
+        was_idle = False  # one look is not enough: the workers of an upgraded daemon report late
+        lent = 0
+        lent_at = 0.0
+        for elapsed in self._looks():
+            if any(target.looks_dead for target in self._targets):
+                self._wait_until_ready(_LAST_CHECK_PATIENCE)  # a probe tells a dead version from a broken page
+            for target in self._targets:
+                self._hasten(target, elapsed)
+            if (total := sum(target.lent_files for target in self._targets)) != lent:
+                lent, lent_at = total, elapsed
+            work = self._work()
+            if work and elapsed >= timeout:
+                break
+            if not work and was_idle and elapsed >= min(lent_at + _PAGE_GRACE, timeout):
+                break
+            was_idle = not work
+            self._output.progress(f"{elapsed:.0f} s, the old backends have {work or 'no work'}")
+        return work
+
+    def _hasten(self, target: Target, elapsed: float) -> None:
+        """End what has had its time. With --drain-timeout, only the operator ends sessions and streams."""
+        has_defaults = self._options.drain_timeout is None
+        if has_defaults and target.keeps_sessions and elapsed >= max(target.seen.session_wait, STREAM_GRACE):
+            self._order(target, "commit", move_sessions=True)
+        is_due = elapsed >= STREAM_GRACE and not target.keeps_sessions  # a session would open its stream there again
+        if is_due and target.seen.lends:
+            self._order(target, "stop_lending")
+        if target.seen.in_flight and (self._options.end_tunnels or (has_defaults and is_due)):
+            self._order(target, "end_tunnels")  # at each look, because a handshake may be under way
+
+    def _work(self) -> str:
+        in_flight = sum(target.seen.in_flight for target in self._targets)
+        work = [f"{in_flight:,} requests or tunnels (see --end-tunnels)"] if in_flight else []
+        if any(target.keeps_sessions for target in self._targets):
+            work.append("sessions, until idle for `sticky.ends_after` (see --move-sessions)")
+        return " and ".join(work)
+
+    # ---- the end
+
+    def _finish(self) -> str:
+        self._order_all("finish")
+        for line in dict.fromkeys(line for target in self._targets for line in target.seen.differs):
+            self._output.event("differs", f"differs from the file: {line}")
+        self._show_notes()
+        has_changed = any(target.seen.old or target.seen.new for target in self._targets)
+        result = "deployed" if has_changed else "unchanged"
+        text = "deployed" if has_changed else "nothing to do: exactly these backends serve already"
+        old = _joined(name for target in self._targets for name in target.seen.old)
+        if pools := self._other_pools():
+            return self._end("old_in_use", f"{text}, but other pools still use the old servers: {pools}")
+        if others := _joined(self._not_covered):
+            return self._end(result, f"{text}; before you stop a server, also deploy at {others} (see --cluster)")
+        return self._end(result, f"{text}; you can stop {old}" if old else text)
+
+    def _undo(self, result: str, text: str) -> str:
+        """A target that refuses does not keep the others at a bad version."""
+        refusals = []
+        for target in self._targets:
+            try:
+                if target.is_open:
+                    self._undo_at(target)
+            except RefusedError as error:
+                refusals.append(error)
+        if refusals:
+            raise RefusedError(_joined(map(str, refusals)), refusals[0].code)
+        return self._end(result, f"{text}; the pool is as before")
+
+    def _undo_at(self, target: Target) -> None:
+        self._order(target, "shift", percent=0)  # the old backends serve before the new ones leave
+        if self._options.end_tunnels and any(each.in_flight for each in target.new):
+            self._order(target, "end_tunnels")
+        for each in target.seen.backends.values():
+            if each.name in target.seen.new and each.in_flight:
+                self._note(f"{each.name} still has {each.in_flight:,} in flight")
+            elif each.name in target.seen.old and each.state == "unhealthy":
+                self._note(f"the old backend {each.name} is unhealthy: {each.evidence}")
+        self._order(target, "undo")
+
+    def _fail(self, result: str, error: BalancerError) -> str:
+        if self._has_begun:
+            self._note(f"the deployment may still be under way. {self._ways_to_end}")
+        return self._end(result, f"Error: {error}")
+
+    def _end(self, result: str, text: str) -> str:
+        self._output.event("result", text, result=result)
+        return result
+
+    def _show_notes(self) -> None:
+        for note in dict.fromkeys(note for target in self._targets for note in target.seen.notes):
+            self._note(note)
+
+    def _note(self, text: str) -> None:
+        self._output.event("note", f"note: {text}")
+
+    # ---- orders
+
+    def _looks(self, action: Action = "look", *, with_pages: bool = False) -> Iterator[float]:
+        """Refresh all targets again and again, and yield the seconds since the first time."""
+        began = monotonic()
+        while True:
+            for target in self._targets:
+                self._order(target, action, checks=target.checks if with_pages else ())
+            if self._signals:
+                raise _StopError("interrupted")
+            yield monotonic() - began
+            sleep(_RELAYED_LOOK_EVERY if self._options.everywhere else LOOK_EVERY)
+
+    def _order_all(self, action: Action, **details: Any) -> None:
+        for target in self._targets:
+            self._order(target, action, **details)
+
+    def _order(self, target: Target, action: Action, **details: Any) -> None:
+        """Once the deployment has begun, wait out a restart or an upgrade. A second signal ends this wait."""
+        order = Order(action, self._owner, balancer=target.balancer, **details)
+        deadline = monotonic() + _DAEMON_PATIENCE
+        while True:
+            try:
+                answer = self._daemon.ask(_path(target), "POST", order, timeout=_DAEMON_PATIENCE)
+                break
+            except (NoDaemonError, RefusedError) as error:
+                if not (_may_pass(error) and self._has_begun) or self._signals > 1 or monotonic() >= deadline:
+                    raise
+            self._output.progress("waiting for the daemon")
+            sleep(LOOK_EVERY)
+        target.seen = self._daemon.decoded(answer, Progress)
+        target.is_open = action not in ("plan", "finish", "undo")
+        self._has_begun |= target.is_open
+
+
+def _may_pass(error: NoDaemonError | RefusedError) -> bool:
+    return (
+        isinstance(error, NoDaemonError) or error.code == "out_of_reach" or str(error).endswith((UPGRADING, STOPPING))
+    )
+
+
+def _path(target: Target) -> str:
+    return PATH.format(pool=quote(target.pool, safe="", errors="surrogateescape"))
+
+
+def _joined(texts: Iterable[str]) -> str:
+    return ", ".join(dict.fromkeys(texts))
