@@ -46,8 +46,7 @@ class LoadTable:
     `streams` counts those of the requests in flight that are tunnels or long responses. Only `adaptive` reads it,
     but all pools count, because a reload can change their strategy. Tables of other numbers have none.
 
-    `abandoned` counts requests that are no longer in flight, but are still load for `least_connections`. Its `others`
-    change together with those of this table.
+    `abandoned` counts requests that are no longer in flight, but are still load for `least_connections`.
     """
 
     __slots__ = ("abandoned", "others", "own", "publish", "streams")
@@ -72,6 +71,11 @@ class LoadTable:
         for row in self.others:
             count += row[slot]
         return count
+
+    def total_with_abandoned(self, slot: int) -> int:
+        if self.abandoned is None:
+            return self.total(slot)
+        return self.total(slot) + self.abandoned.total(slot)
 
     def claim(self, slot: int, limit: int, rng: "Random") -> bool:
         """Count one more request in flight at the backend in `slot`. If there would be more than `limit`, return False
@@ -155,13 +159,16 @@ class BackendState:
         self.slot = slot
         self.weight = weight
         self.max_connections = max_connections
-        self.eligible = True  # the last decision of the supervisor (see health.standing)
-        self.doubtful = False  # ejected, or eligible only because too few backends are usable
+        # Copies from the last `Standing`, because compiled code reads its own attributes much faster.
+        self.eligible = True
+        self.reserve = False
+        self.overflow = False
+        self.doubtful = False
         self.fails_checks = False
         self.backup = False
-        self.reserve = False  # a usable backup or terminating backend that is not needed while other backends serve
-        self.keeps_sessions = False  # not eligible, but existing sessions may continue
+        self.keeps_sessions = False
         self.pins_sessions = False
+
         self.outage = Outage()  # only requests with a session at this backend begin it
         # The backend has stopped answering this worker (see health.silence), so it gets only trials.
         self.silent = False
@@ -175,7 +182,6 @@ class BackendState:
         self.starting = False  # in slow start
         self.start_is_cut = False  # an overload has ended its slow start in this worker
         self.portion = 1.0  # the part of its weight that is used now; `PoolState.rebuild` derives it from `share`
-        self.overflow = False  # not eligible, but it serves while the other backends are overloaded
         self.host = host  # the host in the file, for the TLS server name
         self.host_field = b"localhost"  # the Host field for pools that send the backend's own name
         self.log_name = name.encode("utf-8")
@@ -204,11 +210,17 @@ class BackendState:
         before = self._standing()
         if self.fails_checks and not standing.fails_checks:
             self.note_heard()
-        self.keeps_sessions, self.backup = standing.keeps_sessions, standing.backup
+        self.eligible = standing.eligible
+        self.reserve = standing.reserve
+        self.overflow = standing.overflow
+        self.doubtful = standing.doubtful
+        self.fails_checks = standing.fails_checks
+        self.backup = standing.backup
+        self.keeps_sessions = standing.keeps_sessions
         self.pins_sessions = standing.pins_sessions
-        self.eligible, self.weight, self.share = standing.eligible, standing.weight, standing.share
-        self.doubtful, self.reserve, self.fails_checks = standing.doubtful, standing.reserve, standing.fails_checks
-        self.overflow, self.starting = standing.overflow, standing.starting
+        self.weight = standing.weight
+        self.share = standing.share
+        self.starting = standing.starting
         self.start_is_cut = self.start_is_cut and standing.starting
         return before != self._standing()
 

@@ -30,7 +30,7 @@ from balancer.health.outliers import OutlierDetector
 from balancer.health.retry import UNREACHABLE, RetryRule
 from balancer.health.session_grace import SessionGrace
 from balancer.health.slow_start import SlowStart
-from balancer.health.standing import TRIAL_PATIENCE, Standing
+from balancer.health.standing import TRIAL_PATIENCE, HealthState, Standing, after_failed_checks
 from balancer.health.trials import TrialKind
 
 if TYPE_CHECKING:
@@ -527,10 +527,39 @@ class PoolStandings:
     def _is_unreachable(self, slot: int) -> bool:
         return self._detector is not None and self._detector.reason(slot) in UNREACHABLE
 
-    def _takes_overflow(self, known: KnownBackend) -> bool:
-        if known.use is Use.BUSY:
-            return self._threshold > 0 and not known.backup
-        return known.use is Use.EJECTED and not known.backup and not self._is_unreachable(known.slot)
+    def _health_of(self, known: KnownBackend) -> HealthState:
+        if self._ruling.admits(known.use, backup=known.backup):
+            is_failing = known.use in (Use.EJECTED, Use.UNHEALTHY, Use.BUSY) or self._fails_in_use(known)
+            return HealthState.LAST_RESORT if is_failing else HealthState.UP
+        if known.use is Use.TERMINATING or (known.backup and known.use is Use.USABLE):
+            return HealthState.FAILING_STANDBY if self._fails_in_use(known) else HealthState.STANDBY
+        if known.health is Health.UNHEALTHY:
+            if known.use is Use.BUSY and self._role is None and self._threshold > 0 and not known.backup:
+                return HealthState.BUSY
+            return after_failed_checks(needs_role=self._role is not None, unanswered=known.unanswered)
+        if known.use is Use.EJECTED:
+            takes_overflow = not known.backup and not self._is_unreachable(known.slot)
+            return HealthState.EJECTED if takes_overflow else HealthState.FULLY_EJECTED
+        if known.use is Use.BARRED:
+            return HealthState.UP
+        return HealthState.CHECKING
+
+    def _standing_of(self, known: KnownBackend) -> Standing:
+        ramp = self._slow.share(known.slot)
+        latency_share = 1.0 if self._detector is None else self._detector.share(known.slot)
+        drained = known.use is Use.BARRED
+        return Standing(
+            known.slot,
+            self._health_of(known),
+            known.wanted.weight,
+            share=ramp * latency_share,
+            starting=ramp < 1.0,
+            backup=known.backup,
+            drained=drained,
+            keeps_sessions=self._keeps_sessions(known),
+            pins_sessions=self._pins_sessions and not drained,
+            trial_patience=self._trial_patience(known.slot),
+        )
 
     def _judge(self, known: KnownBackend, now: float) -> None:
         slot, wanted, health, detector = known.slot, known.wanted, known.health, self._detector
@@ -580,31 +609,7 @@ class PoolStandings:
         self._ruling = ruling
         affected = self._touched if ruling == before else self._known
         for slot, known in affected.items():
-            share = self._slow.share(slot) * (1.0 if self._detector is None else self._detector.share(slot))
-            eligible = ruling.admits(known.use, backup=known.backup)
-            overflow = not eligible and self._takes_overflow(known)
-            keeps = self._keeps_sessions(known)
-            fails_checks = known.use in (Use.UNHEALTHY, Use.BUSY, Use.FAILING)
-            doubtful = known.use is Use.EJECTED or (fails_checks and (eligible or keeps)) or self._fails_in_use(known)
-            is_spare = known.use is Use.TERMINATING or (known.backup and known.use is Use.USABLE)
-            standing = Standing(
-                slot,
-                eligible,
-                known.wanted.weight,
-                share,
-                doubtful=doubtful,
-                reserve=is_spare and not eligible,
-                keeps_sessions=keeps,
-                pins_sessions=self._pins_sessions and known.use is not Use.BARRED,
-                ends_connections=self._role is not None and known.health is Health.UNHEALTHY,
-                unhealthy=not eligible and known.health is Health.UNHEALTHY and known.unanswered,
-                fails_checks=not eligible and known.health is Health.UNHEALTHY,
-                stays_out=known.use is Use.BARRED and known.health is Health.UNHEALTHY,
-                overflow=overflow,
-                backup=known.backup,
-                starting=self._slow.share(slot) < 1.0,
-                trial_patience=self._trial_patience(slot),
-            )
+            standing = self._standing_of(known)
             if standing != known.standing:
                 known.standing = self._changes[slot] = standing
         self._touched = {}

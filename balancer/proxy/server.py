@@ -16,7 +16,7 @@ from balancer.balancing.queue.tables import QueueTables
 from balancer.clock import monotonic
 from balancer.config import model
 from balancer.errors import BACKEND_UNHEALTHY, DRAINED, ROLE_LOST_IN_TUNNEL, SHUTDOWN, TUNNEL_CLOSED
-from balancer.health.standing import Standing
+from balancer.health.standing import HealthState, Standing
 from balancer.health.streak import Streak
 from balancer.protocols.http1.host_fields import host_fields
 from balancer.protocols.http1.loop_mark import LoopMark
@@ -386,25 +386,20 @@ class ProxyServer(ConnectionServer):
         backends. With many clients, this work is spread over several turns of the event loop. O(clients).
         """
         self.live.apply_standings(changes, down)
-        self.udp.leave(
-            {
-                each.slot: ROLE_LOST_IN_TUNNEL if each.ends_connections else BACKEND_UNHEALTHY
-                for each in changes
-                if each.ends_connections or each.fails_checks
-            }
-        )
-        unhealthy = frozenset(each.slot for each in changes if each.unhealthy and not each.ends_connections)
-        if unhealthy:
-            self._leave_fetches(rescue, unhealthy)
-            self._leave(rescue, unhealthy, list(self.downstreams), MOVING_PER_TURN)
-        slots = frozenset(standing.slot for standing in changes if standing.ends_connections)
-        if not slots or self._snapshot is None:
+        lost_role = frozenset(each.slot for each in changes if each.health is HealthState.WRONG_ROLE)
+        failing = [each.slot for each in changes if each.fails_checks]
+        self.udp.leave({slot: ROLE_LOST_IN_TUNNEL if slot in lost_role else BACKEND_UNHEALTHY for slot in failing})
+        frozen = frozenset(each.slot for each in changes if each.needs_rescue)
+        if frozen:
+            self._leave_fetches(rescue, frozen)
+            self._leave(rescue, frozen, list(self.downstreams), MOVING_PER_TURN)
+        if not lost_role or self._snapshot is None:
             return
         for backend in (*self._snapshot.backends.values(), *self.retired.backends().values()):
-            if backend.slot in slots:
+            if backend.slot in lost_role:
                 backend.connections.cut_unused()
-        self._leave_fetches(Dispatch.leave_former_role, slots)
-        self._leave(Dispatch.leave_former_role, slots, list(self.downstreams), LEAVING_PER_TURN)
+        self._leave_fetches(Dispatch.leave_former_role, lost_role)
+        self._leave(Dispatch.leave_former_role, lost_role, list(self.downstreams), LEAVING_PER_TURN)
 
     def _leave_fetches(self, leave: Callable[[Dispatch], None], slots: Collection[int]) -> None:
         """Call `leave` for the cache's fetches at these backends. Fetches belong to no client connection."""

@@ -1,20 +1,21 @@
-"""The links from docs/internals/consensus.md to lines of the code. `python -m tests.architecture.code_links` repairs
-their lines.
+"""The links from the manual to lines of the code. `python -m tests.architecture.code_links` repairs their lines.
 
-The page defines each link at its end. The label of a link is `module.function` or `Class.method`.
+A page defines each link at its end. The label of a link is `module.function` or `Class.method`.
 """
 
 import ast
 import re
 from pathlib import Path
 
-PAGE = Path(__file__).resolve().parent.parent.parent / "docs/internals/consensus.md"
+PROJECT = Path(__file__).resolve().parent.parent.parent
+CONSENSUS = PROJECT / "docs/internals/consensus.md"
+PAGES = (CONSENSUS, PROJECT / "docs/concepts/failing-backends.md")
 LINK = re.compile(r"^\[`(?P<label>[\w.]+)`\]: (?P<path>\.\./\S+\.py)#L\d+$", re.MULTILINE)
 
 
 def function_of(link: re.Match[str]) -> tuple[int, list[str]]:
     """Return the number of the first line of the linked function, and its lines. Raises LookupError."""
-    path = PAGE.parent / link["path"]
+    path = PROJECT / link["path"].removeprefix("../../")
     source = path.read_text(encoding="utf-8")
     module = ast.parse(source)
     owners = {path.stem: module.body} | {node.name: node.body for node in module.body if isinstance(node, ast.ClassDef)}
@@ -22,7 +23,7 @@ def function_of(link: re.Match[str]) -> tuple[int, list[str]]:
     for node in owners.get(owner, ()):
         if isinstance(node, ast.FunctionDef) and node.name == name:
             return node.lineno, source.splitlines()[node.lineno - 1 : node.end_lineno]
-    raise LookupError(f"{link['path']} has no {link['label']}: correct the link in {PAGE.name}")
+    raise LookupError(f"{link['path']} has no {link['label']}: correct the link in the manual")
 
 
 def repaired(text: str) -> str:
@@ -31,4 +32,5 @@ def repaired(text: str) -> str:
 
 
 if __name__ == "__main__":
-    PAGE.write_text(repaired(PAGE.read_text(encoding="utf-8")), encoding="utf-8")
+    for page in PAGES:
+        page.write_text(repaired(page.read_text(encoding="utf-8")), encoding="utf-8")

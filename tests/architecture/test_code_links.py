@@ -1,13 +1,14 @@
-"""Compares the links and the excerpts of docs/internals/consensus.md with the code."""
+"""Compares the links and the excerpts of the manual with the code."""
 
 import re
 from textwrap import indent
 
 import pytest
 
-from tests.architecture.code_links import LINK, PAGE, function_of, repaired
+from tests.architecture.code_links import CONSENSUS, LINK, PAGES, function_of, repaired
 
-TEXT = PAGE.read_text(encoding="utf-8")
+TEXT = CONSENSUS.read_text(encoding="utf-8")
+each_page = pytest.mark.parametrize("text", [pytest.param(page.read_text("utf-8"), id=page.stem) for page in PAGES])
 
 
 def is_in(excerpt: str, lines: list[str]) -> bool:
@@ -16,14 +17,16 @@ def is_in(excerpt: str, lines: list[str]) -> bool:
     return any(f"\n{indent(excerpt, ' ' * depth)}" in source for depth in range(0, 20, 4))
 
 
-def test_each_link_points_at_the_first_line_of_its_function() -> None:
-    assert len(LINK.findall(TEXT)) == TEXT.count(".py#L") > 0
-    assert TEXT.splitlines() == repaired(TEXT).splitlines(), "run: python -m tests.architecture.code_links"
+@each_page
+def test_each_link_points_at_the_first_line_of_its_function(text: str) -> None:
+    assert len(LINK.findall(text)) == text.count(".py#L") > 0
+    assert text.splitlines() == repaired(text).splitlines(), "run: python -m tests.architecture.code_links"
 
 
-def test_each_link_is_defined_once_and_used() -> None:
-    defined = re.findall(r"^\[(`[\w.]+`)\]: ", TEXT, re.MULTILINE)
-    used = set(re.findall(r"\[(`[\w.]+`)\](?!: (?:\.\./|https:))", TEXT))
+@each_page
+def test_each_link_is_defined_once_and_used(text: str) -> None:
+    defined = re.findall(r"^\[(`[\w.]+`)\]: ", text, re.MULTILINE)
+    used = set(re.findall(r"\[(`[\w.]+`)\](?!: (?:\.\./|https:))", text))
     assert sorted(defined) == sorted(used)
 
 

@@ -17,7 +17,7 @@ from statistics import fmean
 
 import pytest
 
-from balancer.balancing.strategies.least_connections import EXACT_MAX
+from balancer.balancing.strategies.two_choices import EXACT_MAX
 from balancer.config import model
 from balancer.diagnosis.simulation.engine import simulate
 from balancer.diagnosis.simulation.scenario import Request, Scenario

@@ -18,9 +18,9 @@ from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from balancer.balancing.backend import BackendState, LoadTable
-from balancer.balancing.strategies.least_connections import EXACT_MAX
 from balancer.balancing.strategies.response_times import ResponseTimes
 from balancer.balancing.strategies.track_record import TrackRecord
+from balancer.balancing.strategies.two_choices import EXACT_MAX
 from balancer.errors import Outcome
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from balancer.diagnosis.explaining.backends import Running
 from balancer.diagnosis.explaining.explanation import Explanation
 from balancer.diagnosis.explaining.question import Asked, Question, QuestionError, checked
 from balancer.diagnosis.explaining.way import explain
-from balancer.health.standing import Standing
+from balancer.health.standing import Standing, removed_standing
 from balancer.protocols.http1.network_sets import NETWORK_FILES
 from balancer.transport.api.http_server import Request, Response
 
@@ -61,7 +61,7 @@ class Explanations:
         standings = []
         for place, backend in enumerate(generation.backends, start=1):
             # A backend has no standing while a reload is removing it.
-            standings.append(self._standing(backend.slot) or Standing(backend.slot, False, backend.weight))
+            standings.append(self._standing(backend.slot) or removed_standing(backend.slot))
             if place % _BACKENDS_PER_TURN == 0:
                 await asyncio.sleep(0)
         loop = asyncio.get_running_loop()

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Set
 from balancer.daemon.health.health_schedule import Check
 from balancer.daemon.health.standings import Standings
 from balancer.health.checks import Health
-from balancer.health.standing import Standing
+from balancer.health.standing import Standing, after_failed_checks
 
 
 class LeavingChecks:
@@ -36,14 +36,8 @@ class LeavingChecks:
         if passed or check.tracker.state is not Health.UNHEALTHY:
             self._sent.pop(slot, None)
             return
-        standing = Standing(
-            slot,
-            eligible=False,
-            weight=0,
-            ends_connections=check.health_check.role is not None,
-            unhealthy=unanswered,
-            fails_checks=True,
-        )
+        health = after_failed_checks(needs_role=check.health_check.role is not None, unanswered=unanswered)
+        standing = Standing(slot, health, weight=0)
         if standing != self._sent.get(slot):
             self._sent[slot] = standing
             self._standings.send_for_removed(standing)

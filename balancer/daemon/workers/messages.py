@@ -12,6 +12,7 @@ import msgspec
 
 from balancer.config.model import Bind, Config, Log, Pool, ResolvedBackend
 from balancer.health.latency_outliers import AnswerTimes
+from balancer.health.released_standing import ReleasedStanding
 from balancer.health.standing import Standing
 from balancer.health.streak import Streak
 from balancer.protocols.logins.messages import LoginMessage
@@ -138,10 +139,15 @@ class BackendStates(Struct, frozen=True, tag=True):
     """
 
     epoch: int
-    changes: tuple[Standing, ...]
+    changes: tuple[Standing, ...] = msgspec.field(default=(), name="standings")
     down: tuple[str, ...] = ()
     failing: tuple[tuple[int, int], ...] = ()
     generation: int = 0
+    released_changes: tuple[ReleasedStanding, ...] = msgspec.field(default=(), name="changes")
+
+    def standings(self) -> tuple[Standing, ...]:
+        """Return the changes, whichever version has sent them."""
+        return self.changes or tuple(change.convert() for change in self.released_changes)
 
 
 class Failure(msgspec.Struct, frozen=True, array_like=True):

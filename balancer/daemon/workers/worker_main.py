@@ -217,7 +217,7 @@ class Worker:
         if 0 < self._generation < states.generation:
             self._early_states.append(states)
         else:
-            self._server.apply_standings(states.changes, states.down)
+            self._server.apply_standings(states.standings(), states.down)
             self._server.live.failed_elsewhere(states.failing)
 
     async def _run_commands(self) -> None:
@@ -351,7 +351,7 @@ class Worker:
         early, self._early_states = self._early_states, []
         for states in early:
             if states.generation == generation:
-                server.live.store_standings(states.changes)
+                server.live.store_standings(states.standings())
         if isinstance(message, PreparePools):
             server.commit_pools(snapshot)
         else:

@@ -19,7 +19,7 @@ from balancer.diagnosis.explaining.explanation import BackendShare, PoolShares
 from balancer.diagnosis.explaining.field_changes import NEW_ID
 from balancer.errors import Outcome
 from balancer.health.eligibility import Tally, rule, use_of
-from balancer.health.standing import Standing
+from balancer.health.standing import HealthState, Standing
 from balancer.proxy.upstream.affinity import codes_of, key_getter
 from balancer.routing.values import RequestValues, Text, unescaped
 from balancer.telemetry.registry import Registry
@@ -159,7 +159,7 @@ def _as_in_file(pool: model.Pool) -> list[tuple[model.ResolvedBackend, Standing]
             model.ResolvedBackend(
                 pool=pool.name, name=one.name, host=one.looked_up, address=(one.host, one.port, one.path), slot=slot
             ),
-            Standing(slot, ruling.admits(use, backup=one.backup), one.weight),
+            Standing(slot, HealthState.UP, one.weight, drained=not ruling.admits(use, backup=one.backup)),
         )
         for slot, (one, use) in enumerate(zip(pool.backends, uses, strict=True))
     ]

@@ -79,7 +79,7 @@ class Worker:
         if any(changed):
             self.state.rebuild()
             self.machine.queue.wake()
-        unhealthy = {self.state.backends[standing.slot] for standing in standings if standing.unhealthy}
+        unhealthy = {self.state.backends[standing.slot] for standing in standings if standing.needs_rescue}
         for attempt in self.machine.head_timeouts.running() if unhealthy else ():
             if attempt.backend in unhealthy:
                 attempt.exchange.rescue(attempt)

@@ -15,7 +15,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from balancer.balancing.backend import BackendState
-from balancer.health.standing import Standing
+from balancer.health.standing import removed_standing
 from balancer.proxy.downstream.client_connection import ClientConnection
 from balancer.proxy.exchange.listener_plan import ListenerPlan
 from balancer.proxy.plans.snapshot import BackendKey, Snapshot
@@ -248,7 +248,7 @@ class RetiredGenerations:
         for key in gone:
             state = self._leaving.pop(key)
             # The session cookie of a request that still waits may name this backend.
-            state.apply(Standing(state.slot, eligible=False, weight=0))
+            state.apply(removed_standing(state.slot))
             state.connections = None  # this reference cycle would keep both in memory
         names = {key[:2] for key in gone} - {key[:2] for key in (*self.backends(), *self._expected)}
         for pool in {key[0] for key in gone} & server.snapshot.pools.keys():

@@ -18,7 +18,7 @@ from balancer.balancing.queue.tables import QueueTables, size_of
 from balancer.clock import monotonic
 from balancer.config import model
 from balancer.health.retry_budget import RetryBudget
-from balancer.health.standing import SESSION_GRACE, Standing
+from balancer.health.standing import SESSION_GRACE, HealthState, Standing
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.upstream.backoffs import Backoffs
 from balancer.proxy.upstream.pool_plan import PoolPlan
@@ -85,8 +85,8 @@ class LiveStates:
             return  # a backend that accepts connections may still have the wrong role
         for backend in removed.state.backends:
             last = self._standings.get(backend.slot)
-            if last is not None and (last.fails_checks or last.doubtful) and not last.stays_out:
-                backend.apply(Standing(backend.slot, eligible=True, weight=backend.weight, doubtful=True))
+            if last is not None and (last.fails_checks or last.doubtful) and not last.drained:
+                backend.apply(Standing(backend.slot, HealthState.LAST_RESORT, backend.weight))
         removed.state.rebuild()
 
     def update_pools(self, part: Snapshot, removed: Iterable[BackendState]) -> None:

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from balancer.balancing.backend import LOOKS_MAX, Address, BackendState, LoadTable
-from balancer.health.standing import Standing
+from balancer.health.standing import HealthState, Standing
 from tests.support.samples.backends import make_backends
 
 
@@ -80,16 +80,18 @@ def test_a_pool_is_rebuilt_only_if_a_new_standing_affects_its_picks() -> None:
     def needs_rebuild(standing: Standing) -> bool:
         return BackendState(pool="p", name="a", address=Address("10.0.0.1", 80), slot=0).apply(standing)
 
-    assert not needs_rebuild(Standing(0, True, 1))
-    assert not needs_rebuild(Standing(0, True, 1, trial=True, trial_patience=None))
-    assert needs_rebuild(Standing(0, True, 1, keeps_sessions=True)), "an ejected backend may keep its client addresses"
-    assert needs_rebuild(Standing(0, True, 1, overflow=True))
-    assert needs_rebuild(Standing(0, True, 1, starting=True))
-    assert needs_rebuild(Standing(0, True, 1, reserve=True)), "backups are picked while all other backends rest"
-    assert needs_rebuild(Standing(0, False, 1))
-    assert needs_rebuild(Standing(0, True, 2))
-    assert needs_rebuild(Standing(0, True, 1, share=0.5))
-    assert needs_rebuild(Standing(0, True, 1, doubtful=True))
+    assert not needs_rebuild(Standing(0, HealthState.UP, 1))
+    assert not needs_rebuild(Standing(0, HealthState.UP, 1, trial=True, trial_patience=None))
+    assert needs_rebuild(Standing(0, HealthState.UP, 1, keeps_sessions=True)), (
+        "an ejected backend may keep its client addresses"
+    )
+    assert needs_rebuild(Standing(0, HealthState.EJECTED, 1))
+    assert needs_rebuild(Standing(0, HealthState.UP, 1, starting=True))
+    assert needs_rebuild(Standing(0, HealthState.STANDBY, 1)), "backups are picked while all other backends rest"
+    assert needs_rebuild(Standing(0, HealthState.UP, 1, drained=True))
+    assert needs_rebuild(Standing(0, HealthState.UP, 2))
+    assert needs_rebuild(Standing(0, HealthState.UP, 1, share=0.5))
+    assert needs_rebuild(Standing(0, HealthState.LAST_RESORT, 1))
 
 
 class Impatient(Random):

@@ -22,7 +22,7 @@ from balancer.errors import (
     Outcome,
 )
 from balancer.health.retry import ATTEMPTS_MAX, IDEMPOTENT, SAFE
-from balancer.health.standing import Standing
+from balancer.health.standing import HealthState, Standing
 from balancer.proxy.upstream.backend_counters import BackendCounters
 from balancer.proxy.upstream.judging import judge
 from balancer.telemetry.registry import Registry
@@ -64,8 +64,8 @@ class Site:
         self.policy = PoolPolicy(self.pool, self.state)
         self.fallback = None if fallback is None else fallback.policy
 
-    def take_out(self, slot: int, **standing: Any) -> BackendState:
-        self.backends[slot].apply(Standing(slot, False, 1, **standing))
+    def take_out(self, slot: int, health: HealthState = HealthState.FULLY_EJECTED, **standing: Any) -> BackendState:
+        self.backends[slot].apply(Standing(slot, health, 1, **standing))
         self.state.rebuild()
         return self.backends[slot]
 
@@ -117,14 +117,14 @@ def test_a_trial_waits_for_a_repeatable_request_as_long_as_its_patience(
     patience: float | None, method: bytes, waited: float, is_trial: bool
 ) -> None:
     site = Site()
-    site.state.offer_trial(site.take_out(0, doubtful=True), NOW, patience)
+    site.state.offer_trial(site.take_out(0), NOW, patience)
     assert site.firsts(method, now=NOW + waited) == ("abc" if is_trial else "bc")
     assert site.firsts(method, now=NOW + waited) == "bc", "a trial is one request"
 
 
 def test_an_early_trial_waits_until_the_previous_one_has_ended() -> None:
     site = Site()
-    site.state.offer_trial(site.take_out(0, doubtful=True), NOW, None)
+    site.state.offer_trial(site.take_out(0), NOW, None)
     site.state.loads.own[0] = 1
     assert site.firsts() == "bc"
     site.state.loads.own[0] = 0
@@ -169,17 +169,17 @@ def test_a_session_stays_until_its_ejected_backend_loses_its_sessions(by: Any) -
     for number in range(10):
         site.end(home, UPSTREAM_RESET, target=b"/%d" % number)
     assert site.firsts(b"POST", **session) == home.name
-    site.take_out(home.slot, doubtful=True, keeps_sessions=True)
+    site.take_out(home.slot, keeps_sessions=True)
     assert site.firsts(b"POST", **session) == home.name
     site.end(home, COMPLETED, 200)
     assert site.reports.answers == [home.name], "the requests of its sessions can end the ejection"
-    site.take_out(home.slot, doubtful=True)
+    site.take_out(home.slot)
     assert home.name not in site.firsts(b"POST", **session)
 
 
 def test_the_strategy_places_the_sessions_that_move() -> None:
     site = Site(4, sticky=model.Sticky(by="cookie"))
-    assert set(site.firsts(homes=(site.take_out(0, doubtful=True),))) == set("bcd")
+    assert set(site.firsts(homes=(site.take_out(0),))) == set("bcd")
 
 
 # ---- retries
@@ -239,7 +239,7 @@ def test_from_the_third_attempt_on_a_request_leaves_its_neighbours() -> None:
 def test_only_a_safe_request_gets_a_copy_at_an_unhealthy_backend(method: bytes, moves: bool) -> None:
     site = Site()
     failover = site.request(method)
-    failover.began(site.take_out(0, unhealthy=True))
+    failover.began(site.take_out(0, HealthState.FROZEN))
     assert (failover.for_rescue(NOW, NOW, is_victim=True) is not None) == moves
 
 
@@ -257,7 +257,7 @@ def test_a_request_that_timed_out_is_not_repeated_at_overloaded_backends() -> No
 def test_overloaded_backends_get_no_copies() -> None:
     site = Site()
     failover = site.request()
-    failover.began(site.take_out(0, unhealthy=True))
+    failover.began(site.take_out(0, HealthState.FROZEN))
     site.state.hold_back(set(), overloaded=True)
     assert failover.for_rescue(NOW, NOW, is_victim=True) is None
 
@@ -267,7 +267,7 @@ class Watched(Site):
 
     def __init__(self) -> None:
         super().__init__(4, outlier_detection=model.OutlierDetection(silent_after=None))
-        self.take_out(3, doubtful=True, overflow=True)
+        self.take_out(3, HealthState.EJECTED)
         self.watch, self.now = PoolWatch(self.state, self.pool), NOW
         self.run(0.02, 0.02, 0.02)
 

@@ -11,7 +11,7 @@ from balancer.balancing.strategies.consistent_hash import ConsistentHash
 from balancer.balancing.strategies.round_robin import RoundRobin
 from balancer.config.model import STRATEGY_NAMES, Pool, Sticky, StrategyName
 from balancer.errors import POOL_DOWN, POOL_EMPTY, POOL_FULL
-from balancer.health.standing import Standing
+from balancer.health.standing import HealthState, Standing
 from tests.support.samples.backends import make_backends, make_loads
 
 # The strategies that use all backends of an idle pool. The contract does not demand this.
@@ -184,12 +184,6 @@ def test_excluded_backends_are_not_picked_while_full_backends_are_skipped() -> N
     assert {pick(pool, b) for _ in range(6)} == {c}
 
 
-def test_only_the_strategy_least_connections_counts_attempts() -> None:
-    loads = make_loads(1)
-    wants = [name for name in SPREADING if pool_of(make_backends([1]), loads, name).counts_attempts]
-    assert wants == ["least_connections"]
-
-
 @pytest.mark.parametrize("name", ["round_robin", "random", "weighted", "weighted_random"])
 def test_a_backend_in_slow_start_gets_a_reduced_share_of_the_picks(name: StrategyName) -> None:
     backends = make_backends([1, 1, 1, 1])
@@ -213,7 +207,7 @@ def test_a_backend_in_slow_start_gets_at_least_a_twentieth_of_its_usual_picks() 
 
 def test_a_backend_in_slow_start_has_its_whole_connection_limit() -> None:
     backends = make_backends([1, 1], max_connections=10)
-    backends[0].apply(Standing(0, True, 1, 0.1, starting=True))
+    backends[0].apply(Standing(0, HealthState.UP, 1, 0.1, starting=True))
     pool = pool_of(backends, LoadTable([9, 10]))
     rng = Random(1)
     assert {pick(pool, rng=rng) for _ in range(50)} == {backends[0]}
@@ -231,7 +225,7 @@ def test_the_only_backend_gets_all_requests_even_during_its_slow_start() -> None
 def test_slow_start_yields_when_many_backends_are_in_it(starting: int, portion: float) -> None:
     backends = make_backends([1] * 6)
     for backend in backends[:starting]:
-        backend.apply(Standing(backend.slot, True, 1, 0.1, starting=True))
+        backend.apply(Standing(backend.slot, HealthState.UP, 1, 0.1, starting=True))
     pool_of(backends, make_loads(6))
     assert [each.portion for each in backends] == pytest.approx([portion] * starting + [1.0] * (6 - starting))
 
@@ -239,10 +233,10 @@ def test_slow_start_yields_when_many_backends_are_in_it(starting: int, portion: 
 @pytest.mark.parametrize("name", STRATEGY_NAMES)
 def test_an_overload_suspends_all_protections_and_ends_a_slow_start(name: StrategyName) -> None:
     good, silent, ejected, slow, starting, drained = backends = make_backends([1] * 6)
-    ejected.apply(Standing(2, False, 1, doubtful=True, overflow=True))
-    slow.apply(Standing(3, True, 1, 0.1))
-    starting.apply(Standing(4, True, 1, 0.1, starting=True))
-    drained.apply(Standing(5, False, 1))
+    ejected.apply(Standing(2, HealthState.EJECTED, 1))
+    slow.apply(Standing(3, HealthState.UP, 1, 0.1))
+    starting.apply(Standing(4, HealthState.UP, 1, 0.1, starting=True))
+    drained.apply(Standing(5, HealthState.UP, 1, drained=True))
     pool = pool_of(backends, make_loads(6), name)
     assert pool.hold_back({silent}, overloaded=True)
     assert not pool.hold_back({silent}, overloaded=True)
@@ -255,11 +249,11 @@ def test_an_overload_suspends_all_protections_and_ends_a_slow_start(name: Strate
 
 def test_a_backend_starts_slowly_again_after_an_overload_has_ended_one_start() -> None:
     backends = make_backends([1, 1])
-    backends[0].apply(Standing(0, True, 1, 0.1, starting=True))
+    backends[0].apply(Standing(0, HealthState.UP, 1, 0.1, starting=True))
     pool = pool_of(backends, make_loads(2))
     for overloaded in (True, False):
         pool.hold_back(set(), overloaded=overloaded)
-    for standing in (Standing(0, True, 1), Standing(0, True, 1, 0.1, starting=True)):
+    for standing in (Standing(0, HealthState.UP, 1), Standing(0, HealthState.UP, 1, 0.1, starting=True)):
         backends[0].apply(standing)
         pool.rebuild()
     assert backends[0].portion == pytest.approx(0.1)

@@ -9,7 +9,7 @@ from balancer.config.model import Backend, HealthCheck, OutlierDetection, Pool, 
 from balancer.health.known_backend import EventKind, HealthEvent, State
 from balancer.health.latency_outliers import AnswerTimes
 from balancer.health.pool_standings import PoolStandings
-from balancer.health.standing import SESSION_GRACE, Standing
+from balancer.health.standing import SESSION_GRACE, HealthState, Standing
 
 CHECK = HealthCheck(healthy_after=2, unhealthy_after=3)
 EJECT = OutlierDetection(consecutive_failures=3, failure_rate=False, latency=False, base_ejection=10.0)
@@ -85,7 +85,7 @@ def fail(
 
 def test_backends_without_checks_are_up_at_once() -> None:
     standings = standings_of(pool_of())
-    assert standings.standings() == tuple(Standing(ord(name), True, 1) for name in "abc")
+    assert standings.standings() == tuple(Standing(ord(name), HealthState.UP, 1) for name in "abc")
     assert changed(standings) == "abc"
     assert changed(standings) == "", "told once"
     assert state(standings, "a") is State.UP
@@ -468,7 +468,7 @@ def test_a_live_weight_applies_at_once_and_0_means_no_traffic() -> None:
     standings = standings_of(pool_of())
     changed(standings)
     standings.set_weight("a", 7, 1.0)
-    assert standings.standings()[0] == Standing(ord("a"), True, 7)
+    assert standings.standings()[0] == Standing(ord("a"), HealthState.UP, 7)
     assert changed(standings) == "a"
     standings.set_weight("a", 0, 2.0)
     assert eligible(standings) == "bc"
@@ -480,7 +480,7 @@ def test_a_live_weight_applies_at_once_and_0_means_no_traffic() -> None:
 def test_a_drain_keeps_the_weight_and_is_complete_when_nothing_is_in_flight() -> None:
     standings = standings_of(pool_of())
     standings.set_drained("a", True, 3.0)
-    assert standings.standings()[0] == Standing(ord("a"), False, 1)
+    assert standings.standings()[0] == Standing(ord("a"), HealthState.UP, 1, drained=True)
     assert standings.wanted("a").in_use == 0
     assert standings.wanted("b").in_use == 1
     assert standings.facts("a", lambda slot: 4)[0].state is State.DRAINING
@@ -624,10 +624,10 @@ def test_changes_of_operators_apply_until_the_entry_in_the_file_changes() -> Non
     standings.set_weight("a", 9, 1.0)
     standings.set_drained("b", True, 1.0)
     reload(standings, pool_of(panic_threshold=0.3))
-    assert standings.standings()[:2] == (Standing(97, True, 9), Standing(98, False, 1))
+    assert standings.standings()[:2] == (Standing(97, HealthState.UP, 9), Standing(98, HealthState.UP, 1, drained=True))
     entries = tuple(msgspec.structs.replace(one, weight=4) for one in pool.backends)
     reload(standings, msgspec.structs.replace(pool, backends=entries))
-    assert standings.standings() == tuple(Standing(ord(name), True, 4) for name in "abc")
+    assert standings.standings() == tuple(Standing(ord(name), HealthState.UP, 4) for name in "abc")
 
 
 def test_a_new_address_of_a_drained_name_is_drained() -> None:
@@ -835,7 +835,7 @@ PRIMARY = HealthCheck(healthy_after=1, unhealthy_after=2, role="primary")
 
 def ended(standings: PoolStandings) -> str:
     """The letters of the backends whose connections end."""
-    return "".join(chr(one.slot) for one in standings.standings() if one.ends_connections)
+    return "".join(chr(one.slot) for one in standings.standings() if one.health is HealthState.WRONG_ROLE)
 
 
 @pytest.mark.parametrize("threshold", [0.0, 0.5, 1.0])
@@ -958,12 +958,14 @@ def test_waiting_requests_leave_an_unhealthy_backend_only_if_it_is_out_of_use() 
     for name in "abc":
         check(standings, name, True, True)
     check(standings, "a", False, False, False)
-    assert not any(one.unhealthy for one in standings.standings()), "it answers its checks, so it may answer requests"
+    assert not any(one.needs_rescue for one in standings.standings()), (
+        "it answers its checks, so it may answer requests"
+    )
     time_out(standings, "a")
-    assert [one.unhealthy for one in standings.standings()] == [True, False, False]
+    assert [one.needs_rescue for one in standings.standings()] == [True, False, False]
     time_out(standings, "b")
     assert eligible(standings) == "abc"
-    assert not any(one.unhealthy for one in standings.standings())
+    assert not any(one.needs_rescue for one in standings.standings())
 
 
 @pytest.mark.parametrize(("detection", "name"), [(None, "a"), (EJECT, "z")])

@@ -8,11 +8,12 @@ from random import Random
 import pytest
 
 from balancer.balancing.backend import BackendState, LoadTable
-from balancer.balancing.strategies.least_connections import EXACT_MAX, PLAIN_MAX, LeastConnections
+from balancer.balancing.strategies.least_connections import LeastConnections
+from balancer.balancing.strategies.two_choices import EXACT_MAX
 from balancer.errors import COMPLETED
 from tests.support.samples.backends import make_backends, make_loads, names_of_picks
 
-SIZES = [3, PLAIN_MAX, PLAIN_MAX + 1, EXACT_MAX]
+SIZES = [3, 9, EXACT_MAX]
 LARGE = [EXACT_MAX + 1, 200]
 
 
@@ -212,7 +213,7 @@ def test_requests_of_other_workers_count_at_once(count: int) -> None:
         assert pool.pick() is pool.backends[target]
 
 
-@pytest.mark.parametrize("count", [PLAIN_MAX, EXACT_MAX])
+@pytest.mark.parametrize("count", [8, EXACT_MAX])
 def test_the_strategy_notices_that_a_request_has_ended_without_a_report(count: int) -> None:
     pool = Pool([1] * count)
     for backend in pool.backends:
@@ -233,7 +234,7 @@ def test_the_strategy_notices_an_ended_request_even_if_the_total_load_is_unchang
 
 
 @pytest.mark.parametrize("gap", [False, True])
-@pytest.mark.parametrize("count", [PLAIN_MAX, 40, 150])
+@pytest.mark.parametrize("count", [8, 40, 150])
 def test_the_picks_are_the_same_with_shared_memory_and_with_lists(count: int, gap: bool) -> None:
     rng = Random(4)
     counts = [[rng.randrange(4) for _ in range(count)] for _ in range(3)]

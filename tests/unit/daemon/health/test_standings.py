@@ -27,7 +27,7 @@ from balancer.daemon.health.standings import POOLS_PER_TICK, Standings
 from balancer.daemon.workers.messages import BackendStates, Failure, Outcomes, Successes
 from balancer.health.known_backend import State
 from balancer.health.pool_standings import PoolStandings
-from balancer.health.standing import Standing
+from balancer.health.standing import HealthState, Standing
 from balancer.health.trials import EARLY_EVERY, OFFERED_FOR
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
@@ -154,8 +154,8 @@ def half_open(workers: int = 2) -> Fleet:
 
 def test_a_new_worker_gets_all_standings() -> None:
     fleet = Fleet(config_of(p={"backends": "ab"}, q={"backends": "c", "health_check": CHECK}), workers=1)
-    unchecked = Standing(1099, True, 1)  # it has no check result yet, so it is used
-    assert fleet.held[0] == {97: Standing(97, True, 1), 98: Standing(98, True, 1), 1099: unchecked}
+    unchecked = Standing(1099, HealthState.UP, 1)  # it has no check result yet, so it is used
+    assert fleet.held[0] == {97: Standing(97, HealthState.UP, 1), 98: Standing(98, HealthState.UP, 1), 1099: unchecked}
     assert fleet.sent() == []
 
 
@@ -166,9 +166,7 @@ def test_each_worker_gets_an_ejection_once_and_immediately() -> None:
     fleet.fail("a", 1, worker=1)
     sent = fleet.sent()
     assert [worker for worker, _ in sent] == [0, 1, 2]
-    assert {message.changes for _, message in sent} == {
-        (Standing(97, False, 1, doubtful=True, overflow=True, trial_patience=None),)
-    }
+    assert {message.changes for _, message in sent} == {(Standing(97, HealthState.EJECTED, 1, trial_patience=None),)}
     assert len({message.epoch for _, message in sent}) == 1
     assert [fleet.eligible(worker) for worker in range(3)] == ["bc"] * 3
 
@@ -325,9 +323,7 @@ def test_a_single_worker_gets_the_same_trial_again() -> None:
     fleet = half_open(workers=1)
     fleet.sent()
     fleet.until(fleet.now + 2 * OFFERED_FOR + 0.5)
-    assert [message.changes for _, message in fleet.sent()] == [
-        (Standing(97, False, 1, trial=True, doubtful=True, overflow=True),)
-    ] * 2
+    assert [message.changes for _, message in fleet.sent()] == [(Standing(97, HealthState.EJECTED, 1, trial=True),)] * 2
 
 
 def test_only_the_old_and_the_new_worker_of_a_trial_get_a_message() -> None:
@@ -382,7 +378,7 @@ def test_a_change_of_an_operator_is_sent_and_logged_at_once() -> None:
         events.BACKEND_DRAIN_BEGAN,
         events.BACKEND_DRAIN_ENDED,
     ]
-    assert fleet.held[1][97] == Standing(97, True, 7)
+    assert fleet.held[1][97] == Standing(97, HealthState.UP, 7)
     assert fleet.states.weight("p", "a") == 7
     facts = fleet.states.facts("p", "a")[0]
     assert (facts.weight, facts.file_weight) == (7, 1)
@@ -417,7 +413,9 @@ def test_a_reload_sends_only_new_backends_and_keeps_known_states() -> None:
     fleet.sent()
     after = config_of(p={"backends": "abcd", "outlier_detection": EJECT, "slow_start": 30.0})
     fleet.states.configure(after, resolved(after))
-    assert [message.changes for _, message in fleet.sent()] == [(Standing(100, True, 1, 0.1, starting=True),)] * 2
+    assert [message.changes for _, message in fleet.sent()] == [
+        (Standing(100, HealthState.UP, 1, 0.1, starting=True),)
+    ] * 2
     assert fleet.held[0][97].eligible is False
     assert fleet.held[0][98].weight == 4
 

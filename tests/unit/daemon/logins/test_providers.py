@@ -22,7 +22,7 @@ from balancer.config.model import Jwt, Oidc, Provider
 from balancer.daemon.logins import callback_probes, findings, known_provider, oidc_client, provider_http, providers
 from balancer.daemon.logins.documents import ProviderError, missing_claims, read_metadata
 from balancer.daemon.workers.messages import Message, Prepare
-from balancer.health.standing import Standing
+from balancer.health.standing import HealthState, Standing
 from balancer.protocols.logins.messages import LoginReport, ProviderState, RedeemCode, Redeemed, Stage, WantProvider
 from balancer.transport.ipc.message_channel import Channel, pair
 from balancer.transport.tls.certificate_authority import Authority
@@ -71,7 +71,7 @@ class Scene:
         )
 
     def _standing(self, slot: int) -> Standing:
-        return Standing(slot, slot not in self.unhealthy, 1)
+        return Standing(slot, HealthState.DOWN if slot in self.unhealthy else HealthState.UP, 1)
 
     def _received(self, received: Any) -> None:
         self.providers.received(received)

@@ -1,6 +1,7 @@
 """Every message can be sent between two processes, and no message can be confused with another one."""
 
 import msgspec
+import pytest
 
 from balancer.config.model import (
     Backend,
@@ -21,7 +22,7 @@ from balancer.config.model import (
     SplitAction,
 )
 from balancer.daemon.workers import messages
-from balancer.health.standing import Standing
+from balancer.health.standing import HealthState, Standing
 from balancer.protocols.logins import messages as logins
 from balancer.telemetry.registry import Sample
 from tests.support.running.rows import failing
@@ -60,7 +61,9 @@ MESSAGES: list[messages.Message] = [
     messages.ReplaceNetworks({"banned.txt": bytes(8)}),
     messages.Abort(1),
     messages.Done(),
-    messages.BackendStates(4, (Standing(1, True, 3), Standing(2, False, 0, 0.5, True)), ("web",)),
+    messages.BackendStates(
+        4, (Standing(1, HealthState.UP, 3), Standing(2, HealthState.UP, 0, 0.5, drained=True)), ("web",)
+    ),
     messages.Outcomes((messages.Failure(1, "upstream_reset", 7),), (messages.Successes(1, 2, 0.5),)),
     messages.SharedLimitUse({2**63: 10**9}),
     messages.PullCounters(),
@@ -107,8 +110,28 @@ def test_a_worker_reads_its_orders_from_its_command_line() -> None:
     assert msgspec.json.decode(msgspec.json.encode(start), type=messages.Start) == start
 
 
-def test_a_standing_of_another_version_can_be_read() -> None:
-    shorter = msgspec.msgpack.encode([7, True, 1])
-    assert msgspec.msgpack.decode(shorter, type=Standing) == Standing(7, True, 1, ends_connections=False)
-    longer = [*msgspec.to_builtins(Standing(7, False, 1, ends_connections=True)), "a later field"]
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(longer), type=Standing).ends_connections
+@pytest.mark.parametrize(
+    ("true_at", "health", "drained"),
+    [
+        ({1}, HealthState.UP, False),
+        (set(), HealthState.UP, True),
+        ({1, 5}, HealthState.LAST_RESORT, False),
+        ({6}, HealthState.STANDBY, False),
+        ({5, 10}, HealthState.EJECTED, False),
+        ({5, 15}, HealthState.FULLY_EJECTED, False),
+        ({14}, HealthState.DOWN, False),
+        ({14, 16}, HealthState.DOWN, True),
+        ({9, 14}, HealthState.FROZEN, False),
+        ({9, 10, 14}, HealthState.BUSY, False),
+        ({8, 9, 14}, HealthState.WRONG_ROLE, False),
+    ],
+)
+def test_a_worker_reads_the_flags_of_released_supervisors(
+    true_at: set[int], health: HealthState, drained: bool
+) -> None:
+    numbers = {0: 7, 2: 3, 3: 0.5, 13: 1.0}
+    length = max({3, *true_at}) + 1  # earlier releases send fewer fields
+    fields = [numbers.get(position, position in true_at) for position in range(length)]
+    sent = msgspec.msgpack.encode({"type": "BackendStates", "epoch": 1, "changes": [fields]})
+    received = msgspec.msgpack.decode(sent, type=messages.BackendStates)
+    assert received.standings() == (Standing(7, health, 3, 0.5, drained=drained),)

@@ -19,7 +19,7 @@ from balancer.diagnosis.explaining.explanation import Explanation, FieldChange
 from balancer.diagnosis.explaining.question import Question, QuestionError, checked
 from balancer.diagnosis.explaining.route_search import MATCHES_MAX, MISSES_MAX, SLICE
 from balancer.diagnosis.explaining.way import explain
-from balancer.health.standing import Standing
+from balancer.health.standing import HealthState, Standing
 
 URL = "http://shop.example:8080"
 TLS = {"certificates": [{"cert": "missing.pem", "key": "missing.key"}]}
@@ -46,7 +46,7 @@ def explained(config: model.Config, url: str = URL, *headers: str, api: bool = F
         pool.name: [
             (
                 model.ResolvedBackend(pool=pool.name, name=b.name, host=b.host, address=(b.host, b.port, ""), slot=0),
-                Standing(0, True, b.weight),
+                Standing(0, HealthState.UP, b.weight),
             )
             for b in pool.backends
         ]

@@ -403,7 +403,7 @@ def test_a_new_strategy_replaces_the_old_strategy() -> None:
         second = it.use(it.config(pools=(pool,)))
         assert second.pools["p"].state is first.pools["p"].state
         assert second.pools["p"].strategy is second.pools["p"].state.strategy
-        assert second.pools["p"].state.counts_attempts
+        assert second.pools["p"].strategy.name == "least_connections"
 
     run(work)
 

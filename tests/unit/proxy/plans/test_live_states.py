@@ -10,7 +10,7 @@ from balancer.balancing.backend import BackendState, LoadTable
 from balancer.clock import monotonic
 from balancer.config.model import Backend, Config, Pool, ResolvedBackend, Retry
 from balancer.errors import QUEUE_TIMEOUT, Outcome
-from balancer.health.standing import Standing
+from balancer.health.standing import HealthState, Standing
 from balancer.proxy.plans.live_states import LiveStates
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.plans.snapshot_builder import SnapshotBuilder, Tls, at_once
@@ -81,7 +81,7 @@ def picked(generation: Snapshot) -> set[str]:
 
 def test_a_standing_received_before_its_generation_applies_from_the_first_pick() -> None:
     states = live()
-    states.apply_standings([Standing(1, eligible=False, weight=1)], ())
+    states.apply_standings([Standing(1, HealthState.UP, weight=1, drained=True)], ())
     generation = snapshot("abc")
     states.rebind(generation)
     assert picked(generation) == {"a", "c"}
@@ -91,12 +91,12 @@ def test_a_standing_changes_the_picks_at_once_and_stays_after_a_reload() -> None
     states = live()
     first = snapshot("ab")
     states.rebind(first)
-    states.apply_standings([Standing(0, eligible=False, weight=1)], ())
+    states.apply_standings([Standing(0, HealthState.UP, weight=1, drained=True)], ())
     assert picked(first) == {"b"}
     second = snapshot("abc", old=first)
     states.rebind(second)
     assert picked(second) == {"b", "c"}
-    states.apply_standings([Standing(0, eligible=True, weight=1)], ())
+    states.apply_standings([Standing(0, HealthState.UP, weight=1)], ())
     assert picked(second) == {"a", "b", "c"}
 
 
@@ -104,7 +104,7 @@ def test_a_slot_that_is_given_to_another_backend_does_not_inherit_a_standing() -
     states = live()
     first = snapshot("ab")
     states.rebind(first)
-    states.apply_standings([Standing(0, eligible=False, weight=1)], ())
+    states.apply_standings([Standing(0, HealthState.UP, weight=1, drained=True)], ())
     second = snapshot("b", old=first)
     states.rebind(second)
     third = snapshot("ab", old=second)  # `a` is new again
@@ -126,9 +126,9 @@ def test_a_trial_is_available_until_it_is_withdrawn() -> None:
     states = live()
     generation = snapshot("ab")
     states.rebind(generation)
-    states.apply_standings([Standing(1, eligible=False, weight=1, trial=True)], ())
+    states.apply_standings([Standing(1, HealthState.FULLY_EJECTED, weight=1, trial=True)], ())
     assert [each.name for each in generation.pools["web"].state.trials] == ["b"]
-    states.apply_standings([Standing(1, eligible=False, weight=1)], ())
+    states.apply_standings([Standing(1, HealthState.UP, weight=1, drained=True)], ())
     assert not generation.pools["web"].state.trials
 
 
@@ -197,7 +197,9 @@ def test_a_used_trial_is_not_offered_again_by_a_reload(told: int) -> None:
     first = snapshot("ab")
     states.rebind(first)
     for eligible in (True, False)[-told:]:
-        states.apply_standings([Standing(1, eligible=eligible, weight=1, trial=True)], ())
+        states.apply_standings(
+            [Standing(1, HealthState.LAST_RESORT if eligible else HealthState.EJECTED, weight=1, trial=True)], ()
+        )
     assert first.pools["web"].state.trials.popitem()[0].name == "b"
     second = snapshot("abc", old=first)
     states.rebind(second)

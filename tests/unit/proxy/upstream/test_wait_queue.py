@@ -13,7 +13,7 @@ from balancer.balancing.queue.board import QueueBoard
 from balancer.config import model
 from balancer.errors import COMPLETED, QUEUE_TIMEOUT, STALE_CONNECTION, UPSTREAM_RESET, UPSTREAM_TRUNCATED, Outcome
 from balancer.health.retry_budget import RetryBudget
-from balancer.health.standing import Standing
+from balancer.health.standing import HealthState, Standing
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.plans.live_states import LiveStates, private_tables
@@ -408,7 +408,7 @@ def test_a_trial_that_was_not_made_yet_continues_after_a_reload() -> None:
     )
     live = LiveStates(scene.loads, Deadlines())
     live.rebind(snapshot)
-    live.apply_standings([Standing(1, eligible=False, weight=1, trial=True)], ())
+    live.apply_standings([Standing(1, HealthState.FULLY_EJECTED, weight=1, trial=True)], ())
     assert list(scene.pool.state.trials) == [scene.backends[1]]
     live.rebind(snapshot)
     assert list(scene.pool.state.trials) == [scene.backends[1]]
