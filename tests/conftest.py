@@ -30,7 +30,7 @@ from tests.support.running.early_failures import EarlyFailures
 from tests.support.running.large_files import LargeFileCleanup
 from tests.support.running.record import Record
 
-pytest_plugins = ["tests.support.running.cpu_times"]
+pytest_plugins = ["tests.support.forking.plugin", "tests.support.running.cpu_times"]
 
 # Hundreds of daemons start. Without stored byte code, each of their processes would compile all that it imports.
 if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):

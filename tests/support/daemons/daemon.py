@@ -20,7 +20,7 @@ from tests.support.cluster.engines import with_engine
 
 READY_SECONDS = 100.0
 STOP_SECONDS = 60.0
-_WRITER_SECONDS = 5.0
+_WRITER_SECONDS = _KILL_SECONDS = 5.0
 _FUTEX = (b"202", b"98")  # the number of the system call on x86-64 and on ARM
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.01, 0.05  # seconds between two checks of a condition
 
@@ -224,6 +224,7 @@ class Daemon:
             if any("balancer" in argument for argument in _arguments(pid)):
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
+        wait_until(lambda: not any(map(is_alive, processes)), _KILL_SECONDS)  # the next daemon may need their ports
 
     def __enter__(self) -> "Daemon":
         return self

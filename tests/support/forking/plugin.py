@@ -1,0 +1,61 @@
+"""Decides which test files get forks in place of real starts."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.forking.linux import can_fork_sibling
+from tests.support.forking.starts import Zygotes
+
+FORKED = ("tests/integration/", "tests/conformance/", "tests/fuzz/test_endings.py")
+REAL = (
+    # the start itself, signals and users
+    "coordination/test_early_member.py",
+    "operations/test_current_folder.py",
+    "operations/test_fork_server.py",
+    "operations/test_other_user.py",
+    "operations/test_processes.py",
+    "operations/test_start.py",
+    "operations/test_stop_command.py",
+    "operations/test_systemd.py",
+    # upgrades and releases
+    "coordination/test_cluster_upgrade.py",
+    "http2/test_http2_programs.py",
+    "operations/test_replaced_package.py",
+    "operations/test_upgrade",
+    "releases/test_python_builds.py",
+    "releases/test_readme.py",
+    "releases/test_socket_layer_fallback.py",
+    # the memory of a supervisor or a member; workers are forks in any case
+    "logins/test_rate_limits_sizes.py",
+    "operations/test_mixed_run.py",
+    "operations/test_reload_soak.py",
+    "sites/test_visitors.py",
+    "zookeeper/test_port.py",
+    # daemons that must agree although their seeds of `hash` differ
+    "balancing/test_sticky_clients.py",
+)
+"""How the exceptions in tests/integration begin."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--real-starts", action="store_true", help="fork no daemon or command from a zygote")
+
+
+@pytest.fixture(scope="session")
+def zygotes() -> Iterator[Zygotes]:
+    made = Zygotes()
+    yield made
+    made.close()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _forked_starts(request: pytest.FixtureRequest, zygotes: Zygotes) -> Iterator[None]:
+    file = request.node.nodeid
+    is_off = request.config.option.real_starts or request.config.option.markexpr == "full"
+    is_forked = file.startswith(FORKED) and not file.removeprefix("tests/integration/").startswith(REAL)
+    if is_forked and not is_off and can_fork_sibling():
+        with zygotes.forking():
+            yield
+    else:
+        yield
