@@ -69,13 +69,31 @@ class Headroom:
         self._level = 0.0  # the number of waiting requests from which growth is measured
         self._usual = 0.0
         self._learned = 0.0  # the number of responses in `_usual`, up to FIRST_ANSWERS
-        self._answers = self._seconds = self._lost = self._span = self._seen = self._slow = (
-            0.0  # sums in which older samples fade
-        )
+        # Sums in which older samples fade.
+        self._answers = 0.0
+        self._seconds = 0.0
+        self._lost = 0.0
+        self._span = 0.0
+        self._seen = 0.0
+        self._slow = 0.0
 
     def add(self, sample: Sample, now: float) -> None:
+        """Declare an overload if the backends are slow and getting worse, or if requests wait long in the queue."""
+        elapsed = self._record(sample, now)
+        are_slow = self._are_slow(sample)
+        grows = sample.waiting > GROWTH * self._level + math.sqrt(2 * self._level)
+        loses_many = self._lost > LOST_MANY * max(self._answers, 5.0)
+        queue_is_long = sample.queued > max(self._delay_limit(), QUEUED_MAX)
+        follows = LEVEL_FOLLOWS_FAST if self.is_overloaded(now) else LEVEL_FOLLOWS
+        self._level += (sample.waiting - self._level) * (elapsed / follows if are_slow else 1.0)
+        if (are_slow and (grows or loses_many)) or queue_is_long:
+            self._declare_overload(now)
+
+    def _record(self, sample: Sample, now: float) -> float:
+        """Return the seconds that the sample stands for."""
         recent = max(RECENT, self._usual)
-        elapsed, self._at = min(now - self._at, recent), now
+        elapsed = min(now - self._at, recent)
+        self._at = now
         kept = math.exp(-elapsed / recent)
         if self._answers < FADED and not self.is_overloaded(now):
             self._answers = self._seconds = 0.0
@@ -85,21 +103,25 @@ class Headroom:
         self._span = self._span * kept + elapsed
         if sample.answers:
             self._learn(sample, elapsed)
-        limit = RATIO * self._usual + GAP
+        limit = self._delay_limit()
         self._seen = self._seen * kept + len(sample.latest)
         self._slow = self._slow * kept + sum(seconds > limit / 2 for seconds in sample.latest)
+        return elapsed
+
+    def _delay_limit(self) -> float:
+        return RATIO * self._usual + GAP
+
+    def _are_slow(self, sample: Sample) -> bool:
+        limit = self._delay_limit()
         are_many = self._learned >= FIRST_ANSWERS and self._slow >= SLOW_SHARE * self._seen
         were_slow = are_many and (self._seconds > limit * self._answers or self._lost > max(self._answers, 1.0))
         will_be_slow = sample.waiting * self._span > limit * self._answers  # Little's law
-        are_slow = were_slow and will_be_slow and sample.waiting >= WAITING_MIN
-        grows = sample.waiting > GROWTH * self._level + math.sqrt(2 * self._level)
-        follows = LEVEL_FOLLOWS_FAST if self.is_overloaded(now) else LEVEL_FOLLOWS
-        self._level += (sample.waiting - self._level) * (elapsed / follows if are_slow else 1.0)
-        are_lost = self._lost > LOST_MANY * max(self._answers, 5.0)
-        if (are_slow and (grows or are_lost)) or sample.queued > max(limit, QUEUED_MAX):
-            if now >= self._until:
-                self._hold = min(2 * self._hold, HOLD_MAX) if now < self._until + HOLD_MAX else HOLD
-            self._until = now + self._hold
+        return were_slow and will_be_slow and sample.waiting >= WAITING_MIN
+
+    def _declare_overload(self, now: float) -> None:
+        if now >= self._until:
+            self._hold = min(2 * self._hold, HOLD_MAX) if now < self._until + HOLD_MAX else HOLD
+        self._until = now + self._hold
 
     def skip_to(self, now: float) -> None:
         """Stands for the empty samples of a time without requests."""

@@ -523,6 +523,16 @@ class Run:
         for origin in range(mixed.ORIGINS):
             self.change(origin, {"state": "active", "weight": 1})
 
+    def has_ejected_backends(self) -> bool:
+        return any(text.split(" ")[1] in ("ejected", "half_open") for text in self.at_rest()["states"])
+
+    async def send_trials(self) -> None:
+        """A backend that was ejected near the end of the load returns only by a further request."""
+        deadline = time.monotonic() + HEALED_WITHIN
+        while await asyncio.to_thread(self.has_ejected_backends) and time.monotonic() < deadline:
+            await self.load.warm_up(mixed.ORIGINS, PATIENCE)
+            await asyncio.sleep(0.1)
+
     async def play(self) -> None:
         """Run the load and all actions to their ends, and then restore the first settings."""
         self.reloading = asyncio.Lock()
@@ -540,6 +550,9 @@ class Run:
             self.steady.stop()
             await going
             await asyncio.to_thread(self.heal)  # after the last request, because only a reload frees spare exchanges
+            if await asyncio.to_thread(self.has_ejected_backends):
+                await self.send_trials()
+                await asyncio.to_thread(self.heal)
             stop.set()
             await watching
 
