@@ -7,9 +7,9 @@ Error messages explain the mistake in the request and reveal nothing about the d
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Protocol
-from urllib.parse import unquote
+from urllib.parse import parse_qs, unquote
 
 import msgspec
 
@@ -30,6 +30,7 @@ from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.dashboard.files import page_file
 from balancer.admin.http3_listeners import Http3Status
+from balancer.admin.pool_summary import Excerpt
 from balancer.admin.problems.kinds import Problem
 from balancer.admin.scrape import Scrapes
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
@@ -73,8 +74,8 @@ class SupervisorView(Protocol):
     async def aggregate(self) -> Aggregate:
         """Fetch the metrics of all workers, and add them to the metrics of the supervisor."""
 
-    async def overview(self) -> tuple[list[PoolStatus], list[Problem]] | None:
-        """Return what one line for each pool needs, and the listed problems. None if there are only a few pools."""
+    async def excerpt(self, names: Collection[str] | None = None) -> Excerpt | None:
+        """Return the named pools, or else a summary of each. None if there are only a few pools."""
 
     async def pools(self) -> list[PoolStatus]:
         """Return the current state of every pool, in the order of the configuration file."""
@@ -120,7 +121,7 @@ class AdminApi:
         further: Paths | None = None,
     ) -> None:
         self._view = view
-        self._brief_text = Coalesced(self._make_brief_text)
+        self._summary_text = Coalesced(self._make_excerpt_text)
         self._pools_text = Coalesced(self._make_pools_text)
         self._status_text = Coalesced(self._make_status_text)
         self._tokens = tokens
@@ -195,8 +196,14 @@ class AdminApi:
         return Response(200, f"ready\n{remark}\n".encode() if remark else b"ready\n")
 
     async def _pools(self, request: Request) -> Response:
-        text = self._brief_text if request.query == "brief=1" else self._pools_text
-        return Response(200, await text(), "application/json")
+        query = parse_qs(request.query, keep_blank_values=True)
+        if "only" in query:
+            text = await self._make_excerpt_text(set(query["only"]))
+        elif "summary" in query:
+            text = await self._summary_text()
+        else:
+            text = await self._pools_text()
+        return Response(200, text, "application/json")
 
     async def _status(self, request: Request) -> Response:
         return Response(200, await self._status_text(), "application/json")
@@ -208,31 +215,36 @@ class AdminApi:
         return json_response(await self._view.coordination() or {"enabled": False})
 
     async def _make_pools_text(self) -> bytes:
-        statuses, own = await self._view.pools(), await self._view.problems()
-        return await self._text_of(statuses, await self._view.listed_problems(own, statuses), own)
+        pools = await self._view.pools()
+        own = await self._view.problems()
+        problems = await self._view.listed_problems(own, pools)
+        whole = Excerpt(problems=problems, pools=pools, last_minute=await self._view.last_minute())
+        return await self._text_of(whole, own)
 
-    async def _make_brief_text(self) -> bytes:
-        overview = await self._view.overview()
-        if overview is None:
+    async def _make_excerpt_text(self, names: Collection[str] | None = None) -> bytes:
+        excerpt = await self._view.excerpt(names)
+        if excerpt is None:
             return await self._pools_text()
-        return await self._text_of(*overview, own=[])
+        return await self._text_of(excerpt, own=[])
 
-    async def _text_of(self, statuses: list[PoolStatus], problems: list[Problem], own: list[Problem]) -> bytes:
+    async def _text_of(self, excerpt: Excerpt, own: list[Problem]) -> bytes:
         pools = []
-        for place, pool in enumerate(statuses, start=1):
+        for place, pool in enumerate(excerpt.pools, start=1):
             pools.append(msgspec.Raw(msgspec.json.encode(pool)))
             if place % _POOLS_PER_TURN == 0:
                 await asyncio.sleep(0)
         known = {
-            "problems": problems,
+            "problems": excerpt.problems,
             "remarks": own,
             "certificates": self._view.certificates(),
             "pools": pools,
-            "last_minute": await self._view.last_minute(),
+            "last_minute": excerpt.last_minute,
             "generation": self._view.generation(),
             "version": __version__,
             "compiled_parts": COMPILED_PARTS,
         }
+        if excerpt.summaries:
+            known["summaries"] = excerpt.summaries
         if (cache := self._view.cache_status()) is not None:
             known["cache"] = cache
         if removed := self._view.removed_backends():

@@ -304,7 +304,7 @@ def needed_pools(config: model.Config) -> set[str | None]:
 
 
 async def pool_statuses(
-    config: model.Config, resolved: Iterable[model.ResolvedBackend], facts: PoolFacts, *, brief: bool = False
+    config: model.Config, resolved: Iterable[model.ResolvedBackend], facts: PoolFacts
 ) -> list[PoolStatus]:
     """Return the state of every pool, in the order of the file.
 
@@ -317,14 +317,13 @@ async def pool_statuses(
         by_name.setdefault((one.pool, one.name), []).append(one)
         if place % _ADDRESSES_PER_TURN == 0:
             await asyncio.sleep(0)
-    describe = _brief_status if brief else _backend_status
     statuses = []
     done = 0
     for pool in config.pools:
         backends = []
         for backend in pool.backends:
             addresses = by_name.get((pool.name, backend.name), [])
-            backends.append(describe(pool, backend, addresses, facts))
+            backends.append(_backend_status(pool, backend, addresses, facts))
             done += 1
             if done % _BACKENDS_PER_TURN == 0:
                 await asyncio.sleep(0)
@@ -345,26 +344,6 @@ async def pool_statuses(
             )
         )
     return statuses
-
-
-def _brief_status(
-    pool: model.Pool, backend: model.Backend, resolved: list[model.ResolvedBackend], facts: PoolFacts
-) -> BackendStatus:
-    """Like `_backend_status`. But a backend that is up gets only the fields that the line of its pool adds up."""
-    labels = (pool.name, backend.name)
-    is_up = all(condition.state == UP for condition in facts.conditions(*labels).values())
-    if not resolved or not is_up or facts.operator.drained(*labels):
-        return _backend_status(pool, backend, resolved, facts)
-    recent = facts.recent(*labels)
-    codes = [0.0] * len(CODES) if recent is None else recent[: len(CODES)]
-    health, _ = _health(resolved, facts)
-    return BackendStatus(
-        name=backend.name,
-        address=address_of(backend),
-        health=health,
-        in_flight=sum(facts.in_flight(one.slot) for one in resolved),
-        last_minute=Lately(requests=round(sum(codes)), errors=failures_of(codes, facts.failed(*labels))),
-    )
 
 
 def _backend_status(
@@ -518,8 +497,9 @@ def _together(conditions: list[tuple[str, Condition]]) -> Condition:
         for address, condition in conditions
         if condition.state != UP
     ]
+    differing = PARTLY if UP in states else MIXED
     return Condition(
-        state=states.pop() if len(states) == 1 else PARTLY if UP in states else MIXED,
+        state=states.pop() if len(states) == 1 else differing,
         share=round(sum(condition.share for _, condition in conditions) / len(conditions), 3),
         since=max(times, default=None),
         evidence="; ".join(reasons),

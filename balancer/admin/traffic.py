@@ -140,6 +140,10 @@ class Traffic:
             if cells:
                 into["listener"][listener].add_bytes(direction, cells[0])
 
+    def client_counts(self, into: Tallies) -> Iterator[None]:
+        """Like `of_clients`, but without durations and bytes."""
+        return _add_requests(into, *_of_minute(self.requests, self._failed), {})
+
     def last_period(self, into: Tallies) -> Iterator[None]:
         """Like `last_minute`, but only for the period that has just ended."""
         yield from _add_requests(into, *_of_period(self.requests, self._failed), self._durations.last_period())

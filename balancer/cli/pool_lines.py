@@ -5,50 +5,47 @@ A table from the library `rich` takes a millisecond per row. One of these lines 
 
 from collections.abc import Iterator, Sequence
 
-import click
-
-from balancer.admin.status import UNCHECKED, UP, Lately, PoolStatus
-from balancer.cli.terminal import printable
+from balancer.admin.pool_summary import PoolSummary
+from balancer.admin.status import Lately
+from balancer.cli.terminal import printable, styled
 
 _HEADINGS = ("pool", "backends", "in flight", "req/s", "errors", "4xx", "failed attempts")
 
 
-def pool_lines(pools: Sequence[PoolStatus]) -> Iterator[str]:
+def pool_lines(pools: Sequence[PoolSummary]) -> Iterator[str]:
     """Yield a line with headings, and then one line for each pool."""
     rows = [_HEADINGS, *map(_cells, pools)]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for (name, state, *numbers), colour in zip(rows, (None, *map(_colour, pools)), strict=True):
         aligned = (number.rjust(width) for number, width in zip(numbers, widths[2:], strict=True))
-        yield "  ".join((name.ljust(widths[0]), click.style(state.ljust(widths[1]), fg=colour), *aligned))
+        yield "  ".join((name.ljust(widths[0]), styled(state.ljust(widths[1]), fg=colour), *aligned))
 
 
-def _cells(pool: PoolStatus) -> tuple[str, ...]:
-    backends = pool.backends
-    attempts = Lately(
-        requests=sum(backend.last_minute.requests for backend in backends),
-        per_second=sum(backend.last_minute.per_second for backend in backends),
-        errors=sum(backend.last_minute.errors for backend in backends),
-        client_errors=sum(backend.rejected for backend in backends),
-    )
-    clients = pool.last_minute or attempts  # an old daemon counts only attempts
-    unchecked = sum(backend.word == UNCHECKED for backend in backends)
-    up = f"{sum(backend.word == UP for backend in backends)}/{len(backends)} up"
+def _cells(pool: PoolSummary) -> tuple[str, ...]:
+    up = f"{pool.up}/{pool.backends} up"
     return (
         printable(pool.name),
-        f"{up}, {unchecked} unchecked" if unchecked else up,
-        f"{sum(backend.in_flight for backend in backends):,}",
-        rate(clients.per_second),
-        failures(clients.errors, clients.requests),
-        f"{clients.client_errors:,}",
-        failures(attempts.errors, attempts.requests),
+        f"{up}, {pool.unchecked} unchecked" if pool.unchecked else up,
+        f"{pool.in_flight:,}",
+        rate(pool.per_second),
+        failures(pool.errors, pool.requests),
+        f"{pool.client_errors:,}",
+        failures(pool.failed_attempts, pool.attempts),
     )
 
 
-def _colour(pool: PoolStatus) -> str | None:
-    words = {backend.word for backend in pool.backends}
-    if words <= {UP, UNCHECKED}:
-        return None if UNCHECKED in words else "green"
-    return "yellow" if words & {UP, UNCHECKED} else "red"
+def _colour(pool: PoolSummary) -> str | None:
+    in_use = pool.up + pool.unchecked
+    if in_use == pool.backends:
+        return None if pool.unchecked else "green"
+    return "yellow" if in_use else "red"
+
+
+def clients_text(lately: Lately) -> str:
+    requests = "1 request" if lately.requests == 1 else f"{lately.requests:,} requests"
+    failed = styled(failures(lately.errors, lately.requests), fg="red") if lately.errors else "0"
+    unanswered = f", {lately.unanswered:,} ended without a response" if lately.unanswered else ""
+    return f"{requests}, {failed} failed, {lately.client_errors:,} got 4xx{unanswered}"
 
 
 def failures(errors: int, requests: int) -> str:

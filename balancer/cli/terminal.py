@@ -1,21 +1,27 @@
 """Output for people: the console for tables, and the removal of control characters from texts."""
 
+import os
 from copy import copy
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
 
-from rich.console import Console
-from rich.table import Column, Table
+import click
+
+if TYPE_CHECKING:  # rich takes a fifth of a command's start, so only tables load it
+    from rich.console import Console
+    from rich.table import Column, Table
 
 # The maximum width of tables in a file or a pipe. Lines can be shorter, because they have no spaces at their end.
 WIDTH_PIPED: Final = 250
 
 
-def table_console() -> Console:
+def table_console() -> "Console":
+    from rich.console import Console
+
     console = Console()
     return console if console.is_terminal else Console(width=WIDTH_PIPED)
 
 
-def print_table(console: Console, table: Table) -> None:
+def print_table(console: "Console", table: "Table") -> None:
     """Cut no cell. Columns that do not fit into the terminal continue below, beside a copy of the first column."""
     groups = _column_groups(console, table) if console.is_terminal else [table.columns]
     for columns in groups:
@@ -36,10 +42,10 @@ def print_table(console: Console, table: Table) -> None:
         console.print(part)
 
 
-def _column_groups(console: Console, table: Table) -> list[list[Column]]:
+def _column_groups(console: "Console", table: "Table") -> "list[list[Column]]":
     _, right, _, left = table.padding
 
-    def width(column: Column) -> int:
+    def width(column: "Column") -> int:
         widest = max(console.measure(cell).maximum for cell in (column.header, *column.cells))
         return max(widest, column.min_width or 0) + left + right
 
@@ -55,6 +61,12 @@ def _column_groups(console: Console, table: Table) -> list[list[Column]]:
         groups[-1].append(column)
         used += needed
     return groups
+
+
+def styled(text: str, **style: Any) -> str:
+    """Like `click.style`, unless the user has turned colours off."""
+    is_plain = os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb"
+    return text if is_plain else click.style(text, **style)
 
 
 def printable(text: str) -> str:

@@ -136,10 +136,14 @@ class PoolStandings:
         """Whether `tick` is needed, because some state may change just as time passes."""
         return bool(self._watched) or self._pins_sessions or not self._slow.idle or now < self._quiet_from
 
-    def is_all_up(self) -> bool:
+    def is_untroubled(self) -> bool:
         """Whether operators leave some backends in use, and all of these are up without being spared. O(backends)."""
         in_use = [known for known in self._known.values() if known.wanted.in_use]
         return bool(in_use) and not self.panic and all(each.state is State.UP and not each.kept[1] for each in in_use)
+
+    def is_each_up(self) -> bool:
+        """Unlike in `is_untroubled`, drained backends count too. O(backends)."""
+        return all(known.state is State.UP for known in self._known.values())
 
     def wanted(self, name: str) -> Wanted:
         """Return the settings for a backend. Callers must not change them. Raises KeyError for an unknown name."""

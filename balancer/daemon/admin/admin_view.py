@@ -2,7 +2,7 @@
 
 import asyncio
 import platform
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
@@ -18,6 +18,7 @@ from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.http3_listeners import Http3Listeners, Http3Status
 from balancer.admin.kept_requests import KeptRequests
+from balancer.admin.pool_summary import Excerpt, PoolSummary, summary_of
 from balancer.admin.problems import kinds as problem_kinds
 from balancer.admin.problems.current import may_stand_out
 from balancer.admin.problems.event_problems import event_problems
@@ -33,6 +34,8 @@ from balancer.admin.problems.worker_load import Reading, WorkerLoad
 from balancer.admin.status import (
     MEDIAN_OF,
     TABLES_MAX,
+    UNCHECKED,
+    UP,
     BackendStatus,
     CertificateStatus,
     Lately,
@@ -44,7 +47,7 @@ from balancer.admin.status import (
     time_text,
 )
 from balancer.admin.tokens import places_of
-from balancer.admin.traffic import Tallies, Traffic, no_tallies, total
+from balancer.admin.traffic import Tallies, Tally, Traffic, no_tallies, total
 from balancer.admin.udp_listeners import UdpListeners, UdpStatus
 from balancer.clock import cpu_time, monotonic, wall
 from balancer.config.checks.role_advice import ADVICE, pools_without_role
@@ -78,6 +81,7 @@ RELOAD_RESULTS = ("ok", "refused")
 PROBLEMS_MAX = 5  # the status shows at most this many problems of a refused file; `balancer check` shows all of them
 # One turn of the event loop sets the gauges of this many backends, which takes about 4 ms.
 BACKENDS_PER_TURN = 500
+SUMMARIES_PER_TURN = 100
 
 
 class AdminView:
@@ -280,8 +284,8 @@ class AdminView:
         """Return the problems as the status lists them, from the counts that the workers have reported so far."""
         own = await self.problems()
         suspects = {problem.pool for problem in own if problem.pool}
-        for place, (labels, cells) in enumerate(self.traffic.attempts.each(), start=1):
-            if may_stand_out(cells):
+        for place, labels in enumerate(self.traffic.attempts.active(), start=1):
+            if may_stand_out(self.traffic.attempts.of(*labels) or ()):
                 suspects.add(labels[0])
             if place % BACKENDS_PER_TURN == 0:
                 await asyncio.sleep(0)
@@ -381,14 +385,58 @@ class AdminView:
             await asyncio.sleep(0)
         return await self._statuses(self.config.pools, traffic)
 
-    async def overview(self) -> tuple[list[PoolStatus], list[Problem]] | None:
+    async def excerpt(self, names: Collection[str] | None = None) -> Excerpt | None:
         if len(self.config.pools) <= TABLES_MAX:
             return None
         await self._workers.pull_counters()
         traffic = no_tallies()
-        for _ in self.traffic.of_clients(traffic):
+        for _ in self.traffic.client_counts(traffic):
             await asyncio.sleep(0)
-        return await self._statuses(self.config.pools, traffic, brief=True), await self.survey()
+        problems = await self.survey()
+        if names is not None:
+            named = tuple(pool for pool in self.config.pools if pool.name in names)
+            return Excerpt(problems=problems, pools=await self._statuses(named, traffic))
+        clients = total(traffic["listener"].values()).lately(self._seconds(), has_bytes=False)
+        return Excerpt(problems=problems, summaries=await self._summaries(traffic), last_minute=clients)
+
+    async def _summaries(self, traffic: Tallies) -> list[PoolSummary]:
+        """Only unusual pools need the whole status of each backend."""
+        failing = {labels[0] for labels, cells in self.traffic.failed_attempts.each() if cells}
+        seconds = self._seconds()
+        deployment_of = self._operator.values.deployment
+        summaries = []
+        for place, pool in enumerate(self.config.pools, start=1):
+            if pool.name not in failing and self._is_plain(pool):
+                clients = traffic["pool"][pool.name]
+                summaries.append(self._plain_summary(pool, clients, seconds, deployment_of(pool.name)))
+            else:
+                summaries += map(summary_of, await self._statuses((pool,), traffic))
+                await asyncio.sleep(0)
+            if place % SUMMARIES_PER_TURN == 0:
+                await asyncio.sleep(0)
+        return summaries
+
+    def _is_plain(self, pool: Pool) -> bool:
+        """Whether each backend has one address, which is up."""
+        if pool.name in self._unresolved or len(self._by_pool.get(pool.name, ())) != len(pool.backends):
+            return False
+        return self._standings.is_each_up(pool.name)
+
+    def _plain_summary(self, pool: Pool, clients: Tally, seconds: float, deployment: str) -> PoolSummary:
+        slots = [backend.slot for backend in self._by_pool.get(pool.name, ())]
+        words = [self._standings.health(slot) for slot in slots]
+        return PoolSummary(
+            name=pool.name,
+            deployment=deployment,
+            backends=len(slots),
+            up=words.count(UP),
+            unchecked=words.count(UNCHECKED),
+            in_flight=sum(map(self._in_flight, slots)),
+            requests=round(clients.requests),
+            per_second=round(clients.requests / seconds, 2),
+            errors=round(clients.errors),
+            client_errors=round(clients.client_errors),
+        )
 
     async def backends_of(self, name: str) -> list[BackendStatus]:
         """Return the state of one pool's backends, with fresh counts."""
@@ -396,7 +444,7 @@ class AdminView:
         pools = tuple(pool for pool in self.config.pools if pool.name == name)
         return [backend for pool in await self._statuses(pools, no_tallies()) for backend in pool.backends]
 
-    async def _statuses(self, pools: tuple[Pool, ...], traffic: Tallies, *, brief: bool = False) -> list[PoolStatus]:
+    async def _statuses(self, pools: tuple[Pool, ...], traffic: Tallies) -> list[PoolStatus]:
         operator, seconds = self._operator, self._seconds()
         facts = PoolFacts(
             aggregate=self.counted,
@@ -417,7 +465,7 @@ class AdminView:
             needed=self._needed,
         )
         backends = [backend for pool in pools for backend in self._by_pool.get(pool.name, ())]
-        return await pool_statuses(msgspec.structs.replace(self.config, pools=pools), backends, facts, brief=brief)
+        return await pool_statuses(msgspec.structs.replace(self.config, pools=pools), backends, facts)
 
     def forget_worker(self, slot: int) -> None:
         """Remove the gauges of a worker that has ended and will not be replaced."""

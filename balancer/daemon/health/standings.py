@@ -459,6 +459,9 @@ class Standings:
         place = self._places.get(slot)
         return None if place is None else place.pool.standing(slot)
 
+    def is_each_up(self, pool: str) -> bool:
+        return pool in self._pools and self._pools[pool].is_each_up()
+
     def has(self, pool: str, name: str) -> bool:
         return pool in self._pools and name in self._pools[pool].names
 
@@ -480,7 +483,7 @@ class Standings:
         return self._troubled.copy()
 
     def _is_troubled(self, pool: PoolStandings, now: float) -> bool:
-        if pool.role is not None or not pool.is_all_up():
+        if pool.role is not None or not pool.is_untroubled():
             return True
         return any(self._records.has_faults(slot, now) for slot in pool.slots)
 

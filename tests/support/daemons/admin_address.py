@@ -102,7 +102,7 @@ class Supervisor:
     async def last_minute(self) -> Lately:
         return Lately()
 
-    async def overview(self) -> None:
+    async def excerpt(self, names: object = None) -> None:
         return None
 
     async def pools(self) -> list[PoolStatus]:

@@ -160,7 +160,7 @@ class View:
     async def last_minute(self) -> Lately:
         return Lately()
 
-    async def overview(self) -> None:
+    async def excerpt(self, names: object = None) -> None:
         return None
 
     async def pools(self) -> list[PoolStatus]:

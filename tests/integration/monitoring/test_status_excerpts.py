@@ -1,11 +1,13 @@
-"""`balancer status` of many pools asks for a brief answer, which must give the same lines as the whole one."""
+"""`balancer status` of many pools asks for an excerpt, which must give the same lines as the whole one."""
 
+import re
 from pathlib import Path
 
 import msgspec
 import pytest
 from click.testing import CliRunner
 
+from balancer.admin.pool_summary import PoolSummary, summary_of
 from balancer.admin.problems.kinds import Problem
 from balancer.admin.status import TABLES_MAX, PoolStatus
 from balancer.cli.main import main
@@ -19,15 +21,20 @@ from tests.support.origins.echo_origin import running_origins
 class Answer(msgspec.Struct):
     pools: list[PoolStatus]
     problems: list[Problem]
+    summaries: list[PoolSummary] = []
 
     def shown(self) -> list[str]:
-        return [*pool_lines(self.pools), *(f"{problem.place} {problem.kind}" for problem in self.problems)]
+        summaries = self.summaries or [summary_of(pool) for pool in self.pools]
+        return [*pool_lines(summaries), *(f"{problem.place} {problem.kind}" for problem in self.problems)]
 
 
 @pytest.mark.ci
-def test_the_brief_answer_has_the_same_lines_and_problems(tmp_path: Path) -> None:
+def test_an_excerpt_has_the_same_lines_and_problems(tmp_path: Path) -> None:
     def answer(query: str) -> Answer:
         return msgspec.json.decode(get(daemon.admin_address, f"/api/v1/pools{query}")[1], type=Answer)
+
+    def status(*words: str) -> str:
+        return CliRunner().invoke(main, ["status", "--admin", daemon.admin, *words]).output
 
     with running_origins(1) as (port,):
         ports = {f"p{number}": port for number in range(TABLES_MAX)} | {"dead": free_ports(1)[0]}
@@ -44,6 +51,11 @@ def test_the_brief_answer_has_the_same_lines_and_problems(tmp_path: Path) -> Non
             assert get(daemon.address("web"), "/p0?size=1")[0] == 200
             assert get(daemon.address("web"), "/dead")[0] >= 500
             assert wait_until(lambda: answer("").pools[-1].backends[0].last_minute.errors, PATIENCE)
-            assert wait_until(lambda: answer("?brief=1").shown() == answer("").shown(), PATIENCE)
-            (backend,) = answer("?brief=1").pools[0].backends
-            assert (backend.last_minute.requests, backend.requests) == (1, {})
+            assert wait_until(lambda: answer("?summary=1").shown() == answer("").shown(), PATIENCE)
+            assert answer("?summary=1").pools == answer("?only=").pools == []
+            assert [pool.name for pool in answer("?only=dead&only=p0").pools] == ["p0", "dead"]
+            assert len(answer("?brief=1").pools) == len(ports), "the command of 0.6.0 asks this"
+            assert re.search(r"\np0 +1/1 up .*\np2 +0/1 up, 1 unchecked", status(), re.DOTALL)
+            assert "clients: 1 request, 0 failed" in status("p0")
+            assert "pool p1: " in status("--problems")
+            assert "unknown pool a&b" in status("a&b")
