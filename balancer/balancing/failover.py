@@ -428,6 +428,8 @@ class Failover:
     def after_failure(self, outcome: Outcome, now: float, *, kept: bool, asked: float, status: int = 0) -> Decision:
         """Decide after an attempt without a usable response. `asked` is the time when the request was sent. If an
         invalid response had a `status`, the rule for this status applies.
+
+        This method and `after_status` rule out unsafe retries. `_choose_retry` then picks the place.
         """
         rule, backend = self._pool.retry, self._last
         unsent = outcome.retryable is Retryable.ALWAYS
@@ -470,7 +472,7 @@ class Failover:
         if home is not None and home.pins_sessions:
             return GiveUp.PINNED if self._fallback is None else Next.FALL_BACK
         why = "nothing was sent to the backend" if unsent else "`retry.when` of the pool lists this failure"
-        return self._next(rule, outcome.reason, why, now)
+        return self._choose_retry(rule, outcome.reason, why, now)
 
     def after_status(self, status: int, now: float, *, kept: bool, asked: float, in_backoff: bool = False) -> Decision:
         """Decide after a response with an error status. `in_backoff`: its Retry-After has paused the backend."""
@@ -495,7 +497,7 @@ class Failover:
             if in_backoff
             else "`retry.when` of the pool lists this failure"
         )
-        decision = self._next(rule, reason, why, now)
+        decision = self._choose_retry(rule, reason, why, now)
         if decision is not Next.FALL_BACK:
             return decision
         if in_backoff and self._attempts < max(rule.again, 2) and self._may_wait(NONE):  # all are in backoff
@@ -545,30 +547,41 @@ class Failover:
         left_out = self._unreliable(now)
         return self._state.pick_for_copy(now=now, key=self._request.key, exclude=left_out, rng=self._rng)
 
-    def _next(self, rule: RetryRule, reason: str, why: str, now: float) -> Decision:
-        tried = self.tried
-        allowed = self._has_attempts_left()
-        for works in (True, False):
-            left_out = self._unreliable(now) if works else tried
-            free = self._has_free(left_out)
-            if not free and not self._may_wait(left_out):  # the other backends are full, so a backup may serve
-                left_out = left_out.union(self._state.eligible)
-                free = self._has_free(left_out)
-            if free or self._may_wait(left_out):
-                if not allowed and not (works and self._may_search_on(rule, now)):
-                    return GiveUp.ATTEMPTS
-                if not self._can_afford(reason, now):
-                    return self._beyond_budget(reason, why, now)
-                backend = self._pick_for_retry(left_out, now) if free else None
-                if backend is not None or self._may_wait(left_out):  # another worker may have filled the backend
-                    return Retry(backend, reason, why)
-            if works and self._fallback_works(now):
-                return Next.FALL_BACK
+    def _choose_retry(self, rule: RetryRule, reason: str, why: str, now: float) -> Decision:
+        """Prefer a backend that works, then a fallback pool that works, then any untried backend."""
+        decision = self._retry_elsewhere(rule, reason, why, now, must_work=True)
+        if decision is not None:
+            return decision
+        if self._fallback_works(now):
+            return Next.FALL_BACK
+        decision = self._retry_elsewhere(rule, reason, why, now, must_work=False)
+        if decision is not None:
+            return decision
         if self._attempts < rule.again and not self._waited and self._has_free(NONE) and self._can_afford(reason, now):
             backend = self._pick(NONE, now)
             if backend is not None or self._may_wait(NONE):
                 return Retry(backend, reason, why)
         return Next.FALL_BACK
+
+    def _retry_elsewhere(
+        self, rule: RetryRule, reason: str, why: str, now: float, *, must_work: bool
+    ) -> Decision | None:
+        """Return None if no untried backend has room, and the request cannot wait for one."""
+        left_out = self._unreliable(now) if must_work else self.tried
+        free = self._has_free(left_out)
+        if not free and not self._may_wait(left_out):  # the other backends are full, so a backup may serve
+            left_out = left_out.union(self._state.eligible)
+            free = self._has_free(left_out)
+        if not free and not self._may_wait(left_out):
+            return None
+        if not self._has_attempts_left() and not (must_work and self._may_search_on(rule, now)):
+            return GiveUp.ATTEMPTS
+        if not self._can_afford(reason, now):
+            return self._beyond_budget(reason, why, now)
+        backend = self._pick_for_retry(left_out, now) if free else None
+        if backend is None and not self._may_wait(left_out):  # another worker has just filled the backend
+            return None
+        return Retry(backend, reason, why)
 
     def _beyond_budget(self, reason: str, why: str, now: float) -> Decision:
         """A backup or a fallback pool that works still gets the request, because no other client needs its time."""
@@ -580,7 +593,9 @@ class Failover:
     def _may_search_on(self, rule: RetryRule, now: float) -> bool:
         if not 0 < self._refusals < REFUSALS_MAX or now > self._refused_since + REFUSALS_SECONDS:
             return False
-        return self._attempts - self._unsent < rule.attempts and self._attempts - self._refusals < rule.total > 1
+        sent = self._attempts - self._unsent
+        not_refused = self._attempts - self._refusals
+        return rule.total > 1 and sent < rule.attempts and not_refused < rule.total
 
     def _pick_for_retry(self, left_out: Collection[BackendState], now: float) -> BackendState | None:
         """Neighbours in the list often fail together. So after two failures, the choice is random."""

@@ -168,7 +168,7 @@ class PoolWatch:
             del self._silences[backend]
 
     def _judge_suspects(self, now: float) -> dict[BackendState, Silence]:
-        """Return the backends to hold back."""
+        """Return the backends that get only trials: the silent ones, if enough others answer."""
         state = self._state
         due = [backend for backend, silence in self.suspects.items() if silence.needs_verdict]
         if due and now >= self._examine_at:

@@ -17,7 +17,7 @@ class Use(IntEnum):
     """Whether a backend can get requests, and why not. Each value is also an index in the lists of a `Tally`."""
 
     BARRED = 0  # drained, or with weight 0; an operator decided this, so the backend is not used even in a panic
-    UNHEALTHY = 1  # the health checks fail; the backend may be ejected as well
+    UNHEALTHY = 1  # the health checks fail; an ejection is over or has not begun
     EJECTED = 2
     # No health check has had a result since the process started. Such a backend may serve if too few other backends are
     # usable.
@@ -140,8 +140,10 @@ def rule(tally: Tally, panic_threshold: float, *, is_auto: bool = False) -> Ruli
     usable, checking = primaries[Use.USABLE], primaries[Use.CHECKING]
     if usable or checking:
         enough = panic_threshold * sum(primaries[use] for use in _EXPECTED)
-        if (usable or checking) >= enough:
-            return Ruling(Tier.PRIMARY, _USABLE if usable else _CHECKING)
+        if usable and usable >= enough:
+            return Ruling(Tier.PRIMARY, _USABLE)
+        if not usable and checking >= enough:
+            return Ruling(Tier.PRIMARY, _CHECKING)
         if usable + checking >= enough:
             return Ruling(Tier.PRIMARY, _NOT_KNOWN_BAD)
         overruled = {Use.BUSY} if is_auto else {Use.BUSY, Use.UNHEALTHY}

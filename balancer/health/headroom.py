@@ -5,6 +5,8 @@ are two steps. The backends are *slow* if many responses take much longer than u
 A slow database has this effect as well, and then a failing backend must stay out. Slow backends are *overloaded* only
 if the number of waiting requests keeps growing, or if many requests get no response.
 
+The result is `PoolState.overloaded`, which suspends the protections in `PoolState` and `Failover`.
+
 Invariant: a lasting change of the response time becomes the usual time, unless requests are lost at that speed.
 """
 

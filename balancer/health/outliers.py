@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 FAILING = 2  # a backend with this many failures in a row is no better than one that would be ejected
 PROOF = 5  # after all backends have failed, a backend does better only with this many answers in a row
-CERTAIN = 4  # times `consecutive_failures` need no comparison, for which idle backups have no requests
+CERTAIN = 4  # a streak of this many times `consecutive_failures` is never chance, even if the others are idle
 SESSION_PROOF = 20  # answers in a row; a backend that fails half of its requests has them once in a million
 RECHECK = 0.1  # seconds between two searches for a better backend while all fail; a search is O(backends)
 
@@ -107,6 +107,8 @@ class OutlierDetector:
 
         Do not report these successes again with `succeeded()`. If a message contains successes and failures, report the
         successes first. Otherwise, older successes would reset the count of failures in a row.
+
+        A streak of failures ejects the backend here. `tick` ejects for a high rate of failures.
         """
         circuit = self._ejections.circuit(slot)
         if circuit is not None:

@@ -112,6 +112,7 @@ class Silence:
         return self._watched >= self._judge_at
 
     def judge(self, evidence: Evidence) -> None:
+        """The backend is silent if several requests wait there for too long, while the others answer theirs."""
         self._judge_at = self._watched + min((self._watched - self._asked_at) / 4, JUDGED_EVERY)
         seconds = min(self._watched, evidence.seconds)
         self.evidence = evidence

@@ -12,7 +12,7 @@ SESSION_GRACE = 5.0  # seconds for which a failing or absent backend keeps its s
 
 
 class HealthState(StrEnum):
-    # The strategy picks these.
+    # The strategy picks these, unless they are drained.
     UP = auto()
     LAST_RESORT = auto()  # it fails, but the pool cannot spare it, or ejects nothing
 
