@@ -3,6 +3,7 @@
 Invariant: only one run is starting at a time, and the runs under load have a higher priority than this one.
 """
 
+import gc
 import multiprocessing
 import os
 from collections import deque
@@ -83,6 +84,8 @@ def run_all(
 def _work(job: Job, pipe: Connection) -> None:
     """Send None when the proxy is ready, and then the run or its error."""
     os.setsid()  # `prefer` raises the priority of a whole session
+    # Queued requests provoke a full collection, whose pause alone makes a run disturbed. The process is short-lived.
+    gc.disable()
 
     def on_ready() -> None:
         prefer(os.getpid())
