@@ -51,9 +51,15 @@ def front_rows(records: Mapping[str, Record]) -> Iterator[tuple[str, ...]]:
     for group, cells in ((_RATES, _rates), (_COSTS, _values)):
         for part, measures, key, title in group:
             if one := _of(records, part, measures).get(key):
-                version = records[part].balancer.removesuffix(" (compiled)")
+                version = _brief(records[part].balancer)
                 verdict = verdict_cell(one) if len(one.row[one.ours]) > 1 else "measured once"
                 yield title, *cells(one), verdict, version
+
+
+def _brief(version: str) -> str:
+    """For example "after 0.6.0" for a build between releases. The sections of the page have the whole version."""
+    release, is_later, _ = version.removesuffix(" (compiled)").partition(".post")
+    return f"after {release}" if is_later else release
 
 
 def verdict_cell(one: Comparison) -> str:

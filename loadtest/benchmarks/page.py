@@ -33,6 +33,16 @@ OTHER_LOAD_MAX = 0.25  # cores; an idle machine needs a few hundredths
 DISTURBED_MAX = 0.1  # of the runs
 _MARKS = re.compile(r"(?<=<!-- benchmarks -->\n).*?(?=<!-- /benchmarks -->)", re.DOTALL)
 _PLOTTED = ("get64", "tls", "connect", "http2_tls", "get1m", "get1m buffers")
+_CPU_PARTS = ("usual", "cpu", "http3", "udp")
+_IN_SLICES = (
+    "the proxies take turns in [short slices](../loadtest/README.md#slices) within each round, on connections that stay"
+    " open. The CPU time that a proxy needs between its slices counts. Handshakes count only in the rows that name new"
+    " connections or handshakes. A forwarded body of 1 MiB over TCP has only one slice in a round."
+)
+_IN_WHOLE_RUNS = (
+    "the stored CPU times come from whole runs, one proxy after the other, each with new clients. A drift of the"
+    " machine widens their intervals."
+)
 
 Records = Mapping[str, Record]
 
@@ -79,6 +89,7 @@ def page(records: Records) -> str:
         "settings": _settings(records.get("settings")),
         "worst": _markdown(["Row", "balancer", "Best peer", "Ratio"], worst_rows(_reliable(records))),
         "machines": _machines(records),
+        "slices": _slices(records),
         "usual": _usual(records["usual"]),
         "features": _features(records["features"]),
         "cpu": _table("µs per request", compared(cpu, rows.CPU), NAMES, ratios=True),
@@ -151,6 +162,17 @@ def _machines(records: Records) -> str:
         f"Measured on {machine}:\n\n" + _bullets(f"{text}: {', '.join(names)}" for text, names in versions.items())
         for machine, versions in machines.items()
     )
+
+
+def _slices(records: Records) -> str:
+    """Says for each part with CPU times per request how its stored results were measured."""
+    said = []
+    for in_slices, method in ((True, _IN_SLICES), (False, _IN_WHOLE_RUNS)):
+        if names := [f"`{name}`" for name in _CPU_PARTS if records[name].samples.in_slices == in_slices]:
+            said.append(f"In the part{'s' if len(names) > 1 else ''} {', '.join(names)}, {method}")
+    if not records["cpu"].samples.in_slices:
+        said.append("In `cpu`, a run includes the handshakes of its connections.")
+    return " ".join(said)
 
 
 def _bullets(lines: Iterable[str]) -> str:

@@ -65,7 +65,7 @@ class Order:
         return rows[:1] if self.quick else rows
 
 
-_USUAL_RUNS = 3  # in a round; the machine's speed drifts less between short runs
+_USUAL_RUNS = 3  # in a round; each gives one value
 
 
 def _usual(order: Order) -> Samples:
@@ -79,7 +79,7 @@ def _usual(order: Order) -> Samples:
         plain = usual_site.measure(requests, runs, with_other, click.echo, compresses=False)
         with_gzip = usual_site.measure(requests, runs, site, click.echo, compresses=True)
         low = usual_site.measure(usual_site.Load(passes=1, is_low=True), runs, site, click.echo, compresses=False)
-        samples = Samples(plain.rows | with_gzip.rows | low.rows, with_gzip.facts)
+        samples = Samples(plain.rows | with_gzip.rows | low.rows, with_gzip.facts, in_slices=True)
         if other:
             costs = {key: row.pop(usual_site.OTHER_PYTHON) for key, row in plain.rows.items()}
             samples.rows["other python"] = plain.rows["http1"] | {OURS: costs["http1"]}
@@ -97,7 +97,7 @@ def _features(order: Order) -> Samples:
     return samples
 
 
-_CPU_SECONDS = 1  # many short rounds: what disturbs the machine for seconds is in few of them
+_CPU_SECONDS = 0.9  # many short rounds: what disturbs the machine for seconds is in few of them
 _CPU_WORKLOADS = (
     *("get64", "tls", "connect", "handshake", "get10k", "get64_log"),
     *("http2_tls", "http2_single", "grpc", "get1m", "put1m"),
@@ -105,7 +105,7 @@ _CPU_WORKLOADS = (
 
 
 def _cpu(order: Order) -> Samples:
-    samples = Samples(facts={"seconds": _CPU_SECONDS})
+    samples = Samples(facts={"seconds": _CPU_SECONDS}, in_slices=True)
     with running_site(order.balancer) as started:
         site = replace(started, others={peer: (path,) for peer, path in order.programs.items()})
         for name in order.some(_CPU_WORKLOADS):
@@ -142,7 +142,7 @@ def _valid_rows(workload: Workload, rounds: int, site: Site) -> list[Row]:
 
 
 def _http3(order: Order) -> Samples:
-    samples = Samples()
+    samples = Samples(in_slices=True)
     with running_site(order.balancer) as started:
         site = replace(started, others={peer: (path,) for peer, path in order.programs.items()})
         for name in order.some(list(http3.WORKLOADS)):
@@ -154,7 +154,7 @@ def _http3(order: Order) -> Samples:
 
 def _udp(order: Order) -> Samples:
     come_first()  # a proxy that waits for its core finds several datagrams at once, which costs less
-    samples = Samples(facts={"rate": udp.RATE, "seconds": udp.SECONDS})
+    samples = Samples(facts={"rate": udp.RATE, "seconds": udp.SECONDS}, in_slices=True)
     for mode, costs in udp.measure(order.balancer, order.programs["nginx"], order.rounds, click.echo).items():
         for proxy, values in costs.items():
             samples.add(mode, proxy, *values)

@@ -16,6 +16,7 @@ class Samples:
     rows: dict[str, Row] = field(default_factory=dict)
     facts: dict[str, float] = field(default_factory=dict)
     other_python: str = ""  # describes the Python of the row "other python"
+    in_slices: bool = False  # whether its CPU times come from harness/slices.py
 
     def add(self, row: str, contestant: str, *values: float) -> None:
         """Append the values of further rounds. Six digits are more than any measurement has, and keep files small."""

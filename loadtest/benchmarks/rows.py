@@ -7,6 +7,7 @@ from loadtest.benchmarks.comparisons import Comparison, Measure
 from loadtest.benchmarks.records import Record
 from loadtest.daemon import large_site
 from loadtest.harness.bursts import BUSY_CLIENTS, NEW_CLIENTS
+from loadtest.harness.http2_load import KEY_EXCHANGE
 from loadtest.harness.proxies import OURS
 from loadtest.harness.statistics import Estimate, ratio
 from loadtest.harness.udp_load import CLIENTS, DATAGRAM, QUERY, SESSION
@@ -41,7 +42,7 @@ CPU = {
         "get64": "GET, 64 B",
         "tls": "GET, 64 B, TLS 1.3",
         "connect": "GET, 64 B, new connection",
-        "handshake": "GET, 64 B, full TLS handshake",
+        "handshake": f"GET, 64 B, full TLS handshake with {KEY_EXCHANGE}",
         "get64_log": "GET, 64 B, access log",
         "http2_tls": "GET, 64 B, HTTP/2 and TLS",
         "http2_single": "GET, 64 B, HTTP/2, one stream",

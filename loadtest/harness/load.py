@@ -2,10 +2,9 @@
 
 import http.client
 import json
-import math
 import socket
-import subprocess
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,6 +19,15 @@ from loadtest.harness.http2_load import (
     why_other_terms,
 )
 from loadtest.harness.origin import CALL, FILES, MESSAGE, Origin
+from loadtest.harness.paused_clients import (
+    SLICE_SECONDS,
+    WRK_SECONDS,
+    WRK_TIMEOUT,
+    Client,
+    Outcome,
+    Schedule,
+    run_clients,
+)
 from loadtest.harness.processes import RunError, core_busy_seconds, cpu_seconds, environment, on_core
 from loadtest.harness.proxies import RunningProxy
 
@@ -30,13 +38,16 @@ UPLOAD = "/upload"
 UPLOAD_BYTES = 1024 * 1024
 _WRK_FILES = Path(__file__).with_name("wrk")
 _LOG_SECONDS = 5.0  # the slowest of the three flushes its log every second
+# What is in flight at a pause meets a client that does not read. That must be a small part of a slice.
+_STREAMS_SLICE_SECONDS, _LARGE_SLICE_SECONDS = 0.3, 1.0
+_SPARE = 1.15  # h2load gives each connection an equal share, and fast ones should not use theirs up within the rounds
 FORWARDED = ("X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port", "Via", "X-Request-Id")
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
     """What wrk sends: `script` under wrk/ and its arguments. With `streams`, h2load sends GET requests over
-    HTTP/2, so many at a time on each connection, and `per_second` times the seconds of a run. It also sends the
+    HTTP/2, so many at a time on each connection, and `per_second` times the seconds of a round. It also sends the
     requests that need `handshakes`.
     """
 
@@ -58,80 +69,111 @@ class Request:
     def by_h2load(self) -> bool:
         return self.streams > 0 or self.handshakes
 
+    @property
+    def slice_seconds(self) -> float:
+        if self.target in (UPLOAD, "/1m"):
+            return _LARGE_SLICE_SECONDS
+        return _STREAMS_SLICE_SECONDS if self.streams > 1 else SLICE_SECONDS
+
+    @property
+    def at_origin(self) -> int:
+        """What the origin counts for one request. For a body, it makes an inner request."""
+        return 2 if self.target in (UPLOAD, CALL) else 1
+
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One run of one proxy. `void` says why its figures do not count; None = they do."""
+    """One round of one proxy. `void` says why its figures do not count; None = they do."""
 
     cpu_us: float
     requests_per_second: float
-    p50_ms: float
-    p99_ms: float
     requests: int
-    others_share: float  # of the proxy's core, spent on other processes meanwhile
+    others_share: float  # of the proxy's core, spent on other processes during all rounds
     void: str | None = None
 
 
-def wrk_for(seconds: float, connections: int) -> list[str]:
+def wrk_for(seconds: int, connections: int) -> list[str]:
     """The beginning of wrk's command line. One thread: the load has one core, which it shares with the origin."""
-    argv = ["wrk", "-t1", f"-c{connections}", f"-d{math.ceil(seconds)}s"]
-    # wrk knows only whole seconds, but it also prints its results after SIGINT.
-    return ["timeout", "--foreground", "--preserve-status", "-sINT", str(seconds), *argv] if seconds % 1 else argv
+    return ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s"]
 
 
 def wrk_argv(
-    request: Request, proxy: RunningProxy, seconds: float, mode: str, connections: int = CONNECTIONS
+    request: Request, proxy: RunningProxy, seconds: int, mode: str, connections: int = CONNECTIONS
 ) -> list[str]:
     scheme, port = ("https", proxy.tls_port) if request.tls else ("http", proxy.plain_port)
     host = f"127.0.0.1:{port}"
     script = str(_WRK_FILES / request.script)
-    options = ["--timeout", "10s", "--latency", "-s", script]
+    options = [*WRK_TIMEOUT, "-s", script]
     arguments = [request.method, request.target, str(request.body_bytes), host, request.connection, mode]
     return [*wrk_for(seconds, connections), *options, f"{scheme}://{host}{request.target}", "--", *arguments]
 
 
-def run(request: Request, proxy: RunningProxy, origin: Origin, seconds: float, mode: str = "") -> Run:
-    """One run of wrk against `proxy`: what its processes spent, and whether every answer was right."""
-    served, logged = origin.settled(), _lines(proxy.access_log)
-    busy, cpu = core_busy_seconds(PROXY_CORE), cpu_seconds(proxy.pid)
-    client, log = ("h2load", proxy.folder / "h2load.log") if request.by_h2load else ("wrk", None)
-    argv = wrk_argv(request, proxy, seconds, mode) if log is None else _h2load_argv(request, proxy, seconds, log)
-    environ = environment() | ({"OPENSSL_CONF": str(_WRK_FILES / "openssl.cnf")} if log is None else {})
+class Load:
+    """The requests for one proxy. No other proxy may use its origin, which counts the requests of each slice."""
+
+    def __init__(self, request: Request, proxy: RunningProxy, origin: Origin, mode: str = "") -> None:
+        self.proxy = proxy
+        self._request = request
+        self._origin = origin
+        self._mode = mode
+        self._served = origin.settled()
+        self._logged = _lines(proxy.access_log)
+
+    def client(self, schedule: Schedule) -> Client:
+        request, environ, quota = self._request, environment(), 0
+        if request.by_h2load:
+            quota = round(request.per_second * schedule.seconds / schedule.slices)
+            argv = _h2load_argv(request, self.proxy, round(_SPARE * quota * schedule.all_slices))
+        else:
+            argv = wrk_argv(request, self.proxy, WRK_SECONDS, self._mode)
+            environ["OPENSSL_CONF"] = str(_WRK_FILES / "openssl.cnf")
+        return Client(
+            argv=argv,
+            server=self.proxy.pid,
+            env=environ,
+            count=lambda: (self._origin.served() - self._served) // request.at_origin,
+            quota=quota,
+            keeps_connections=request.connection != "close",
+        )
+
+    def runs(self, outcome: Outcome, others_share: float) -> list[Run]:
+        """One for each round. The client reports no time with an error, so all are void or none. Raises RunError."""
+        request = self._request
+        result = h2load_result(outcome.printed) if request.by_h2load else wrk_result(outcome.printed)
+        if result is None:
+            raise RunError(f"the client failed against {self.proxy.name}: {outcome.printed.strip()}")
+        void = _why_void(result, self._origin.settled() - self._served, request) or outcome.void
+        if request.handshakes:
+            void = void or why_other_terms(outcome.printed)
+        void = void or _why_log_void(self.proxy.access_log, self._logged + result["requests"])
+        return [
+            Run(cost.microseconds, cost.requests / cost.seconds, cost.requests, others_share, void)
+            for cost in outcome.costs
+        ]
+
+
+def run(loads: Sequence[Load], schedule: Schedule) -> list[list[Run]]:
+    """For each load and round: what the proxy spent, and whether every answer was right. Raises RunError."""
+
+    def spent_by_others() -> float:
+        return core_busy_seconds(PROXY_CORE) - sum(cpu_seconds(load.proxy.pid) for load in loads)
+
+    before, began = spent_by_others(), time.monotonic()
     with on_core(LOAD_CORE):
-        try:
-            finished = subprocess.run(
-                argv, capture_output=True, text=True, timeout=10 * seconds + 60, env=environ, check=False
-            )
-        except FileNotFoundError as missing:
-            raise RunError(f"{client} is not installed: apt-get install wrk nghttp2-client") from missing
-    cpu, busy = cpu_seconds(proxy.pid) - cpu, core_busy_seconds(PROXY_CORE) - busy
-    served = origin.settled() - served
-    result = wrk_result(finished.stdout) if log is None else h2load_result(finished.stdout, log)
-    if finished.returncode != 0 or result is None:
-        raise RunError(f"{client} failed against {proxy.name}: {finished.stderr.strip() or finished.stdout.strip()}")
-    wall = result["microseconds"] / 1e6
-    completed = result["requests"]
-    void = _why_void(result, served, request) or (why_other_terms(finished.stdout) if request.handshakes else None)
-    return Run(
-        cpu_us=1e6 * cpu / max(1, completed),
-        requests_per_second=completed / wall,
-        p50_ms=result["p50_us"] / 1e3,
-        p99_ms=result["p99_us"] / 1e3,
-        requests=completed,
-        others_share=max(0.0, busy - cpu) / wall,
-        void=void or _why_log_void(proxy.access_log, logged + completed),
-    )
+        outcomes = run_clients([load.client(schedule) for load in loads], schedule)
+    others_share = max(0.0, spent_by_others() - before) / (time.monotonic() - began)
+    return [load.runs(outcome, others_share) for load, outcome in zip(loads, outcomes, strict=True)]
 
 
-def _h2load_argv(request: Request, proxy: RunningProxy, seconds: float, log: Path) -> list[str]:
+def _h2load_argv(request: Request, proxy: RunningProxy, requests: int) -> list[str]:
     url = f"https://127.0.0.1:{proxy.tls_port}" if request.tls else f"http://127.0.0.1:{proxy.http2_port}"
-    requests, call = round(seconds * request.per_second), None
+    call = None
     if request.handshakes:
-        return handshakes_argv(url + request.target, requests, request.per_second, log)
+        return handshakes_argv(url + request.target, requests, request.per_second)
     if request.target == CALL:
         url, call = f"http://127.0.0.1:{proxy.grpc_port}", proxy.folder / "message"
         call.write_bytes(MESSAGE)
-    return h2load_argv(url + request.target, request.streams, CONNECTIONS, requests, log, call=call)
+    return h2load_argv(url + request.target, request.streams, CONNECTIONS, requests, call=call)
 
 
 def wrk_result(printed: str) -> dict[str, int] | None:
@@ -156,7 +198,7 @@ def _why_void(result: dict[str, int], served: int, request: Request) -> str | No
         return "no request completed"
     if result["bytes"] < completed * (FILES | {CALL: len(MESSAGE)}).get(request.target, 0):
         return f"{result['bytes']} bytes are too few for {completed} answers"
-    each = 2 if request.target in (UPLOAD, CALL) else 1  # the origin counts an upload and its own inner request
+    each = request.at_origin
     in_flight = 0 if request.by_h2load else CONNECTIONS
     if not completed * each <= served <= (completed + in_flight) * each:
         return f"the client completed {completed} requests, the origin got {served} (x{each} due)"

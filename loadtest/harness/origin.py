@@ -67,6 +67,25 @@ class Origin:
         raise RunError(f"requests still reach the origin {_SETTLE_SECONDS:.0f} s after the load ended")
 
 
+class Tally:
+    """Compares the count of an origin with the requests that clients have completed."""
+
+    def __init__(self, origin: Origin) -> None:
+        self._origin = origin
+        self._served = origin.settled()
+
+    def expect(self, proxy: str, requests: int) -> None:
+        """Raises RunError unless the origin got exactly so many requests since the last call."""
+        before, self._served = self._served, self._origin.served()
+        if self._served - before != requests:
+            raise RunError(f"{proxy} had to forward {requests} requests, and the origin got {self._served - before}")
+
+    def expect_no_more(self) -> None:
+        """Raises RunError."""
+        if late := self._origin.settled() - self._served:
+            raise RunError(f"the origin got {late} requests after the load")
+
+
 def nginx_user() -> str:
     """The `user` directive that lets nginx's worker read a private folder: none is due unless we are root."""
     return "user root;" if os.geteuid() == 0 else ""

@@ -13,6 +13,9 @@ from typing import IO
 
 TICK = 1.0 / os.sysconf("SC_CLK_TCK")  # seconds per unit of utime and stime in /proc/PID/stat
 _STOP_SECONDS = 10.0
+_QUIET_SECONDS = 0.01  # the clock of a running process can stand still for a tick of the kernel
+_QUIET_SHARE = 0.3  # of a core; timers need far less, and requests far more
+_QUIET_LOOKS = 100
 _HIGH_PRIORITY = -15  # as for nice(1)
 _SYSTEM_FOLDERS = "/usr/local/sbin:/usr/sbin:/sbin"  # Debian keeps daemons where a user's PATH does not look
 
@@ -91,7 +94,9 @@ def running(
                     env=environment() if env is None else env, start_new_session=True, bufsize=0,
                 )  # fmt: skip
         except FileNotFoundError as missing:
-            raise RunError(f"{argv[0]} is not installed: apt-get install nginx-light haproxy wrk") from missing
+            raise RunError(
+                f"{argv[0]} is not installed: apt-get install nginx-light haproxy wrk nghttp2-client"
+            ) from missing
         finally:
             if isinstance(stdout, Path) and not isinstance(opened, int):
                 opened.close()
@@ -164,11 +169,31 @@ def cpu_seconds_by_process(root: int) -> dict[int, float]:
     for pid in tree(root):
         fields = _stat(pid)
         with suppress(OSError):  # the process has ended
-            # /proc has ticks of 10 ms, which is too coarse for a run of 2 s. The clock of the process is exact: see
-            # clock_getcpuclockid(3).
-            own = time.clock_gettime((~pid << 3) | 2)
+            own = _cpu_clock(pid)
             found[pid] = own + (sum(map(int, fields[13:15])) * TICK if fields else 0.0)  # cutime, cstime
     return found
+
+
+def _cpu_clock(pid: int) -> float:
+    """/proc has ticks of 10 ms, which is too coarse for a short run. This is exact: see clock_getcpuclockid(3)."""
+    return time.clock_gettime((~pid << 3) | 2)
+
+
+def wait_quiet(pids: Sequence[int]) -> None:
+    """Wait until the processes have done the work that they have, but at most about a second."""
+
+    def spent() -> float:
+        seconds = 0.0
+        for pid in pids:
+            with suppress(OSError):  # the process has ended
+                seconds += _cpu_clock(pid)
+        return seconds
+
+    for _ in range(_QUIET_LOOKS):
+        before = spent()
+        time.sleep(_QUIET_SECONDS)
+        if spent() - before < _QUIET_SHARE * _QUIET_SECONDS:
+            return
 
 
 def resident_bytes(root: int, field: str = "Rss") -> int:

@@ -5,6 +5,7 @@ import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from loadtest.harness.builds import CHECKOUT, Build, build_of
@@ -31,6 +32,14 @@ def running_site(balancer: tuple[str, ...] = CHECKOUT, origin_core: int | None =
             yield Site(origin, cert, key, folder, PROXY_CORE, balancer)
     finally:
         shutil.rmtree(folder)
+
+
+@contextmanager
+def with_own_origin(site: Site) -> Iterator[Site]:
+    """The site with a further origin, which counts the requests of one proxy alone."""
+    folder = Path(tempfile.mkdtemp(dir=site.folder))
+    with running_origin(folder, None if site.core is None else LOAD_CORE) as origin:
+        yield replace(site, origin=origin)
 
 
 def build_at(site: Site) -> Build:

@@ -25,25 +25,40 @@ def open_backends() -> Iterator[list[socket.socket]]:
         yield backends
 
 
+@contextmanager
+def open_clients(mode: str, port: int) -> Iterator[list[socket.socket]]:
+    """The clients that outlast a call of `play`, and so keep their sessions. The mode QUERY has none."""
+    with ExitStack() as stack:
+        yield [] if mode == QUERY else [stack.enter_context(_client(port)) for _ in range(CLIENTS)]
+
+
+def _client(port: int) -> socket.socket:
+    client = socket.socket(type=socket.SOCK_DGRAM)
+    client.connect(("127.0.0.1", port))
+    return client
+
+
 def expected(mode: str, times: Sequence[int]) -> int:
     """How many datagrams a proxy must forward, in both directions together."""
     return len(times) if mode == DATAGRAM else 2 * len(times)
 
 
-def play(mode: str, port: int, backends: Sequence[socket.socket], times: Sequence[int]) -> int:
+def play(
+    mode: str, port: int, clients: Sequence[socket.socket], backends: Sequence[socket.socket], times: Sequence[int]
+) -> int:
     """Send a datagram at each of the times, in nanoseconds from now. Returns how many datagrams arrived intact.
 
-    Each query has a new client, and in the other modes CLIENTS take turns. Backends echo, except in the mode DATAGRAM.
+    Each query has a new client. In the other modes `clients` take turns. Backends echo, except in the mode DATAGRAM.
     """
     with select.epoll() as poller:
-        sockets = {backend.fileno(): backend for backend in backends}
+        kept = (*clients, *backends)
+        sockets = {sock.fileno(): sock for sock in kept}
         for descriptor in sockets:
             poller.register(descriptor, select.EPOLLIN)
 
         def new_client() -> socket.socket:
-            client = socket.socket(type=socket.SOCK_DGRAM)
+            client = _client(port)
             sockets[client.fileno()] = client
-            client.connect(("127.0.0.1", port))
             poller.register(client, select.EPOLLIN)
             return client
 
@@ -57,7 +72,6 @@ def play(mode: str, port: int, backends: Sequence[socket.socket], times: Sequenc
             return datagram == PAYLOAD
 
         try:
-            clients = [] if mode == QUERY else [new_client() for _ in range(CLIENTS)]
             began, sent, arrived = time.monotonic(), 0, 0
             while arrived < expected(mode, times):
                 due = times[sent] / 1e9 if sent < len(times) else times[-1] / 1e9 + _LOST_AFTER
@@ -73,5 +87,5 @@ def play(mode: str, port: int, backends: Sequence[socket.socket], times: Sequenc
             return arrived
         finally:
             for sock in sockets.values():
-                if sock not in backends:
+                if sock not in kept:
                     sock.close()

@@ -1,7 +1,7 @@
 """What a hit of the cache costs: CPU time per request, beside nginx's cache and beside a request that is passed on.
 
-The proxies run on one core, and wrk and the origin on the other. A round measures each case once, and the order changes
-from round to round. The response has 10 KB, and the access log is off. With --gate, the exit status is 1 if a hit costs
+The proxies run on one core, and wrk and the origin on the other. In each round, the cases take turns in short
+slices. The response has 10 KB, and the access log is off. With --gate, the exit status is 1 if a hit costs
 more than 1.3 times a hit of nginx, or more than 0.7 times a request that is passed on.
 """
 
@@ -17,7 +17,7 @@ from loadtest.harness.builds import balancer_option
 from loadtest.harness.origin import Origin, nginx_user, running_origin
 from loadtest.harness.processes import RunError, free_port, running, wait_listening
 from loadtest.harness.proxies import OURS
-from loadtest.harness.statistics import in_turn, mean, ratio
+from loadtest.harness.statistics import mean, ratio
 from loadtest.proxy.files import LOAD_CORE, SERVER_CORE, fetch, measure, shown
 
 PASSED = "passed on"  # each other case is a hit, and has the name of its proxy
@@ -44,59 +44,45 @@ http {{
 """
 BALANCER = """
 workers: 1
-runtime_dir: {folder}/run{cached}
+runtime_dir: {folder}/run
 admin: {{bind: "127.0.0.1:{admin}"}}
 log: {{access: "off"}}
-listeners:
-  cached: {{bind: "127.0.0.1:{cached}", routes: [cached], limits: {{max_requests_per_connection: 100000000}}}}
-  passed: {{bind: "127.0.0.1:{passed}", routes: [passed], limits: {{max_requests_per_connection: 100000000}}}}
-routes:
-  - {{name: cached, pool: origin, cache: 1h}}
-  - {{name: passed, pool: origin}}
+listeners: {{web: {{bind: "127.0.0.1:{port}", limits: {{max_requests_per_connection: 100000000}}}}}}
+routes: [{{name: all, pool: origin, cache: {cache}}}]
 pools: {{origin: {{backends: ["127.0.0.1:{origin}"]}}}}
 """
 
 
 @contextmanager
-def proxy(name: str, folder: Path, origin: Origin, command: Sequence[str]) -> Iterator[dict[str, tuple[int, int]]]:
-    """Start nginx, or a balancer under any other name. Yields the process id and the port for each of its cases."""
-    cached, passed, admin = (free_port() for _ in range(3))
-    config = folder / f"{name}.conf"
-    if name == "nginx":
-        config.write_text(NGINX.format(folder=folder, user=nginx_user(), port=cached, origin=origin.ports[0]))
+def proxy(case: str, folder: Path, origin: Origin, command: Sequence[str]) -> Iterator[tuple[int, int]]:
+    """Start nginx, or a balancer for any other case. Yields its process id and port."""
+    port, config = free_port(), folder / "proxy.conf"
+    values = {"folder": folder, "port": port, "origin": origin.ports[0]}
+    if case == "nginx":
+        config.write_text(NGINX.format(user=nginx_user(), **values))
         argv = [*command, "-c", str(config), "-e", str(folder / "nginx.log")]
     else:
-        ports = {"admin": admin, "cached": cached, "passed": passed, "origin": origin.ports[0]}
-        config.write_text(BALANCER.format(folder=folder, **ports))
+        config.write_text(BALANCER.format(admin=free_port(), cache="off" if case == PASSED else "1h", **values))
         argv = [*command, "run", str(config)]
-    with running(argv, core=SERVER_CORE, folder=folder, stdout=folder / f"{name}.out") as process:
-        wait_listening(cached, process, folder, 60.0)
-        yield {name: (process.pid, cached)} | ({PASSED: (process.pid, passed)} if name == OURS else {})
+    with running(argv, core=SERVER_CORE, folder=folder, stdout=folder / "proxy.out") as process:
+        wait_listening(port, process, folder, 60.0)
+        fetch(port, TARGET)  # the first request fills the cache
+        yield process.pid, port
 
 
-def measured(
-    commands: Mapping[str, Sequence[str]], rounds: int, seconds: float, *, passed: bool = False
-) -> dict[str, list[float]]:
-    """Return the CPU times per request in microseconds, one for each round: of a hit for each proxy of `commands`, and
-    of PASSED if it is asked for.
-    """
+def measured(commands: Mapping[str, Sequence[str]], rounds: int, seconds: float) -> dict[str, list[float]]:
+    """Return the CPU times per request in microseconds for each case of `commands`, one for each round."""
+    servers, origins = {}, {}
     with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        origin = stack.enter_context(running_origin(folder, LOAD_CORE))
-        cases: dict[str, tuple[int, int]] = {}
-        for name, command in commands.items():
-            cases |= stack.enter_context(proxy(name, folder, origin, command))
-        if not passed:
-            del cases[PASSED]
-        for _, port in cases.values():  # the first request fills the cache
-            fetch(port, TARGET)
-        costs: dict[str, list[float]] = {case: [] for case in cases}
-        for number in range(rounds):
-            for case in in_turn(list(cases), number):
-                before = origin.settled()
-                costs[case].append(measure(*cases[case], TARGET, folder, seconds))
-                if case != PASSED and origin.settled() != before:
-                    raise RunError(f"the case {case!r} is invalid, because requests reached the origin")
+        for case, command in commands.items():
+            folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            origins[case] = stack.enter_context(running_origin(folder, LOAD_CORE))
+            servers[case] = stack.enter_context(proxy(case, folder, origins[case], command))
+        served = {case: origin.settled() for case, origin in origins.items() if case != PASSED}
+        costs = measure(servers, TARGET, rounds, seconds)
+        for case, before in served.items():
+            if origins[case].settled() != before:
+                raise RunError(f"the case {case!r} is invalid, because requests reached the origin")
         return costs
 
 
@@ -106,7 +92,7 @@ def measured(
 @click.option("--gate", is_flag=True, help="Exit with 1 if a limit is exceeded.")
 @balancer_option
 def main(rounds: int, seconds: int, gate: bool, balancer: tuple[str, ...]) -> None:
-    costs = measured({OURS: balancer, "nginx": ("nginx",)}, rounds, seconds, passed=True)
+    costs = measured({OURS: balancer, PASSED: balancer, "nginx": ("nginx",)}, rounds, seconds)
     print(f"CPU time per request of 10 KB in microseconds, {rounds} rounds of {seconds} s")
     print(f"{'case':16}{'time':>8}   hit / case [95 % interval]")
     for case, times in costs.items():

@@ -1,11 +1,10 @@
 """What serving a file costs: CPU time per request beside nginx with the same files.
 
-Both servers run on one core, and wrk on the other. A round measures both, in turn, with each workload. The access log
+Both servers run on one core, and wrk on the other. In each round they take turns in short slices. The access log
 is off. With --gate, the exit status is 1 if a ratio exceeds its limit. The limits are for an installed balancer.
 """
 
 import re
-import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
@@ -19,16 +18,16 @@ import click
 
 from loadtest.harness.builds import balancer_option
 from loadtest.harness.load import wrk_for
+from loadtest.harness.paused_clients import WRK_SECONDS, WRK_TIMEOUT, Client, Schedule, run_clients
 from loadtest.harness.processes import (
     RunError,
-    cpu_seconds,
     free_port,
     on_core,
     running,
     wait_listening,
 )
 from loadtest.harness.proxies import OURS
-from loadtest.harness.statistics import Estimate, in_turn, mean, ratio
+from loadtest.harness.statistics import Estimate, mean, ratio
 
 GATES = {"cached, 10 KB": 1.0, "not cached, 10 KB": 2.0, "large, 2 MB": 2.0}
 SERVER_CORE, LOAD_CORE = 0, 1
@@ -124,31 +123,36 @@ def warm_up(port: int) -> None:
                 client.getresponse().read()
 
 
-def measure(pid: int, port: int, path: str, folder: Path, seconds: float, *, field: str = "") -> float:
-    """Return the CPU time per request in microseconds."""
-    script = [] if path else ["-s", str(folder / "many.lua")]
+def completed_requests(printed: str) -> int:
+    """Read the report of wrk. Raises RunError if a request failed, or if there was none."""
+    completed = re.search(r"(\d+) requests in", printed)
+    if completed is None or int(completed[1]) == 0 or "Non-2xx" in printed or "Socket errors" in printed:
+        raise RunError(f"the run is invalid: {printed}")
+    return int(completed[1])
+
+
+def measure(
+    servers: Mapping[str, tuple[int, int]], path: str, rounds: int, seconds: float, options: Sequence[str] = ()
+) -> dict[str, list[float]]:
+    """Return the microseconds per request in each round. A server is its process id and port. Raises RunError."""
     connections = FOR_LARGE_FILES if path.endswith(".bin") else CONNECTIONS
-    argv = [
-        *wrk_for(seconds, connections),
-        *script,
-        *(["-H", field] if field else []),
-        f"http://127.0.0.1:{port}{path}",
-    ]
-    before = cpu_seconds(pid)
+    argv = [*wrk_for(WRK_SECONDS, connections), *WRK_TIMEOUT, *options]
+    clients = [Client(argv=[*argv, f"http://127.0.0.1:{port}{path}"], server=pid) for pid, port in servers.values()]
     with on_core(LOAD_CORE):
-        told = subprocess.run(argv, capture_output=True, text=True, check=True, timeout=60 + seconds).stdout
-    spent = cpu_seconds(pid) - before
-    completed = re.search(r"(\d+) requests in", told)
-    if completed is None or int(completed[1]) == 0 or "Non-2xx" in told or "Socket errors" in told:
-        raise RunError(f"the run is invalid: {told}")
-    return spent / int(completed[1]) * 1e6
+        outcomes = dict(zip(servers, run_clients(clients, Schedule(rounds, seconds)), strict=True))
+    for name, outcome in outcomes.items():
+        completed = completed_requests(outcome.printed)
+        if outcome.void:
+            raise RunError(f"the run of {name} is invalid: {outcome.void}")
+        if outcome.counted > completed + connections:
+            raise RunError(f"{name} answered only {completed} of {outcome.counted} requests")
+    return {name: [cost.microseconds for cost in outcome.costs] for name, outcome in outcomes.items()}
 
 
 def measured(
     commands: Mapping[str, Sequence[str]], workloads: Sequence[str], rounds: int, seconds: float
 ) -> dict[str, dict[str, list[float]]]:
     """Return the CPU times of each server of `commands` in each workload, one for each round."""
-    results: dict[str, dict[str, list[float]]] = {workload: {name: [] for name in commands} for workload in workloads}
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         folder.chmod(0o755)
@@ -157,11 +161,12 @@ def measured(
         if any(not WORKLOADS[workload] for workload in workloads):
             for _, port in servers.values():
                 warm_up(port)
-        for number in range(rounds):
-            for workload in workloads:
-                for name in in_turn(list(servers), number):
-                    results[workload][name].append(measure(*servers[name], WORKLOADS[workload], folder, seconds))
-    return results
+        results = {}
+        for workload in workloads:
+            path = WORKLOADS[workload]
+            script = [] if path else ["-s", str(folder / "many.lua")]
+            results[workload] = measure(servers, path, rounds, seconds, script)
+        return results
 
 
 @click.command(help=__doc__)

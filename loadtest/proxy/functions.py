@@ -13,8 +13,8 @@ import click
 
 from loadtest.harness.builds import balancer_option
 from loadtest.harness.statistics import in_turn, mean, ratio
-from loadtest.proxy.files import measure, shown
-from loadtest.proxy.logins import TARGET, running_cases
+from loadtest.proxy.files import shown
+from loadtest.proxy.logins import measure, running_cases
 
 LIMIT = 4.0  # the request itself, and three more
 _RULES = "def plain(request): pass\nasync def awaited(request): pass\n"
@@ -34,7 +34,7 @@ def main(rounds: int, seconds: int, gate: bool, balancer: tuple[str, ...]) -> No
         with running_cases(cases, balancer) as daemon:
             for number in range(rounds):
                 for case in in_turn(list(cases), number):
-                    costs[case].append(measure(daemon.pid, daemon.address(case)[1], TARGET, daemon.folder, seconds))
+                    costs[case].append(measure(daemon, case, seconds))
     bare = costs.pop("bare")
     ratios = {case: ratio(times, bare) for case, times in costs.items()}
     print(f"CPU time per request in microseconds, {rounds} rounds of {seconds} s")

@@ -5,14 +5,15 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from loadtest.harness.load import CONNECTIONS, LOAD_CORE, expect_fields
-from loadtest.harness.origin import FILES, Origin
-from loadtest.harness.processes import RunError, cpu_seconds, environment, free_port, on_core, running, said
+from loadtest.harness.origin import FILES, Tally
+from loadtest.harness.processes import RunError, environment, free_port, on_core, running, said
 from loadtest.harness.proxies import NGINX_BUFFERS, OURS, Site, announced_ports
-from loadtest.harness.statistics import in_turn
+from loadtest.harness.slices import Contestant, take_turns
 from loadtest.harness.templates import fill
 
 if TYPE_CHECKING:
@@ -23,15 +24,17 @@ _READY_SECONDS = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """Each connection has `streams` requests in flight, and a round sends `each` times as many."""
+    """Each connection has `streams` requests in flight, and each of the `slices` of a round `each` times as many."""
 
     target: str
     streams: int
     each: int
+    slices: int
     connections: int = CONNECTIONS
 
 
-WORKLOADS = {"get64": Workload("/64", 10, 8), "single": Workload("/64", 1, 64), "get1m": Workload("/1m", 1, 3)}
+# libcurl acknowledges nothing between its slices, so proxies repeat their last packets. Long slices dilute that.
+WORKLOADS = {"get64": Workload("/64", 10, 4, 2), "single": Workload("/64", 1, 32, 2), "get1m": Workload("/1m", 1, 1, 3)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,47 +75,40 @@ def _wait_bound(port: int, process: subprocess.Popen[bytes], folder: Path) -> No
         time.sleep(0.02)
 
 
-@contextmanager
-def _load(proxy: Proxy, workload: Workload) -> Iterator["Http3Load"]:
+def _load(proxy: Proxy, target: str, connections: int = 1, streams: int = 1) -> "closing[Http3Load]":
     from loadtest.harness.http3_load import Http3Load  # only this part needs pycurl
 
-    url = f"https://127.0.0.1:{proxy.port}{workload.target}"
+    return closing(Http3Load(f"https://127.0.0.1:{proxy.port}{target}", connections, streams))
+
+
+def _get(proxy: Proxy, load: "Http3Load", each: int, due: bytes | None) -> bytes:
     try:
-        with closing(Http3Load(url, workload.connections, workload.streams)) as load:
-            yield load
+        return load.get(each, due)
     except RunError as why:
         raise RunError(f"{proxy.name}: {why}") from why
 
 
-def cost(proxy: Proxy, workload: Workload, origin: Origin) -> float:
-    """Microseconds per request, without the handshakes. Raises RunError."""
-    due, requests = b"d" * FILES[workload.target], workload.connections * workload.streams * workload.each
-    with _load(proxy, workload) as load:
-        served = origin.settled()
-        load.get(1, due)
-        before = cpu_seconds(proxy.pid)
-        load.get(workload.each, due)
-        used = cpu_seconds(proxy.pid) - before
-        if load.opened != workload.connections:
-            raise RunError(f"the client needed {load.opened} connections instead of {workload.connections}")
-    served = origin.settled() - served - workload.connections * workload.streams
-    if served != requests:
-        raise RunError(f"{proxy.name}: the client completed {requests} requests, and the origin got {served}")
-    return 1e6 * used / requests
+def _play(proxy: Proxy, load: "Http3Load", workload: Workload, tally: Tally, _number: int) -> int:
+    _get(proxy, load, workload.each, b"d" * FILES[workload.target])
+    if load.opened != workload.connections:
+        raise RunError(f"{proxy.name}: the client needed {load.opened} connections instead of {workload.connections}")
+    requests = workload.connections * workload.streams * workload.each
+    tally.expect(proxy.name, requests)
+    return requests
 
 
 def measure(workload: Workload, names: Sequence[str], rounds: int, site: Site) -> dict[str, list[float]]:
     """Proxy -> its microseconds per request, by round. Raises RunError."""
-    costs: dict[str, list[float]] = {name: [] for name in names}
     with ExitStack() as stack:
         proxies = [stack.enter_context(running_proxy(name, site, large=workload.target == "/1m")) for name in names]
         stack.enter_context(on_core(None if site.core is None else LOAD_CORE))
         for proxy in proxies:
-            with _load(proxy, Workload("/fields", 1, 1, connections=1)) as load:
-                fields = load.get(1, None)
-            expect_fields(proxy.name, fields)
-            cost(proxy, workload, site.origin)  # warm-up
-        for number in range(rounds):
-            for proxy in in_turn(proxies, number):
-                costs[proxy.name].append(cost(proxy, workload, site.origin))
-    return costs
+            with _load(proxy, "/fields") as load:
+                expect_fields(proxy.name, _get(proxy, load, 1, None))
+        tally, contestants = Tally(site.origin), []
+        for proxy in proxies:
+            load = stack.enter_context(_load(proxy, workload.target, workload.connections, workload.streams))
+            contestants.append(Contestant(proxy.pid, partial(_play, proxy, load, workload, tally)))
+        found = take_turns(contestants, rounds=rounds, slices=workload.slices, warm_up=workload.slices)
+        tally.expect_no_more()
+    return {name: [cost.microseconds for cost in costs] for name, costs in zip(names, found, strict=True)}

@@ -22,9 +22,9 @@ import click
 from loadtest.harness.builds import balancer_option
 from loadtest.harness.load import CONNECTIONS, LOAD_CORE, PROXY_CORE, wrk_for
 from loadtest.harness.origin import running_origin
-from loadtest.harness.processes import RunError, on_core
+from loadtest.harness.processes import RunError, cpu_seconds, on_core
 from loadtest.harness.statistics import in_turn, mean, ratio
-from loadtest.proxy.files import measure, shown
+from loadtest.proxy.files import completed_requests, shown
 from tests.support.daemons.daemon import Daemon
 from tests.support.logins.provider import Provider
 from tests.support.logins.visitor import Visitor
@@ -73,13 +73,22 @@ def session_field(daemon: Daemon) -> str:
     return f"Cookie: theme=dark; {session}"
 
 
+def measure(daemon: Daemon, case: str, seconds: int, field: str = "") -> float:
+    """Return the microseconds per request. The cases share their processes, so each has a whole run, and no slices."""
+    header = ["-H", field] if field else []
+    argv = [*wrk_for(seconds, CONNECTIONS), *header, daemon.listening[case][0] + TARGET]
+    before = cpu_seconds(daemon.pid)
+    with on_core(LOAD_CORE):
+        printed = subprocess.run(argv, capture_output=True, text=True, check=True, timeout=60 + seconds).stdout
+    return 1e6 * (cpu_seconds(daemon.pid) - before) / completed_requests(printed)
+
+
 def compare(daemon: Daemon, fields: Mapping[str, str], rounds: int, seconds: int) -> bool:
     """Print the CPU times. Returns whether they keep the limit."""
     costs: dict[tuple[str, str], list[float]] = {(case, each): [] for case in fields for each in (case, "open")}
     for number in range(rounds):
         for case, listener in in_turn(list(costs), number):
-            port = daemon.address(listener)[1]
-            costs[case, listener].append(measure(daemon.pid, port, TARGET, daemon.folder, seconds, field=fields[case]))
+            costs[case, listener].append(measure(daemon, listener, seconds, fields[case]))
     ratios = {case: ratio(costs[case, case], costs[case, "open"]) for case in fields}
     print(f"CPU time per request in microseconds, {rounds} rounds of {seconds} s")
     print(f"{'case':12}{'login':>8}{'open':>8}   login / open [95 % interval], at most {LIMIT}")

@@ -7,21 +7,22 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from loadtest.harness import udp_load
 from loadtest.harness.load import LOAD_CORE, PROXY_CORE
 from loadtest.harness.open_loop import planned_times
 from loadtest.harness.origin import nginx_user
-from loadtest.harness.processes import RunError, cpu_seconds, free_port, on_core, running, wait_listening
+from loadtest.harness.processes import RunError, free_port, on_core, running, wait_listening
 from loadtest.harness.proxies import OURS, announced_ports
-from loadtest.harness.statistics import in_turn
+from loadtest.harness.slices import Contestant, take_turns
 from loadtest.harness.templates import fill
 from loadtest.harness.udp_load import MODES
 
 RATE = 4000  # datagrams per second from clients; the load needs a fraction of its core for them
 SECONDS = 1.5
-_WARM_UP_SECONDS = 0.5
+_SLICES, _WARM_UP_SLICES = 15, 5
 
 Costs = dict[str, list[float]]
 """Proxy -> its microseconds per datagram, by round."""
@@ -66,17 +67,36 @@ def _balancer(command: Sequence[str], folder: Path, backends: dict[str, object])
         yield _Proxy(OURS, process.pid, announced_ports(process, folder, listeners=len(MODES)))
 
 
-def _cost(proxy: _Proxy, mode: str, backends: Sequence[socket.socket], times: Sequence[int]) -> float | None:
-    """Microseconds per datagram, or None if one was lost."""
-    before = cpu_seconds(proxy.pid)
-    arrived = udp_load.play(mode, proxy.ports[mode], backends, times)
-    used = cpu_seconds(proxy.pid) - before
-    return 1e6 * used / arrived if arrived == udp_load.expected(mode, times) else None
+def _costs(
+    mode: str, proxies: Sequence[_Proxy], backends: Sequence[socket.socket], rounds: int, say: Callable[[str], None]
+) -> Costs:
+    spoiled = set()
+
+    def play(proxy: _Proxy, clients: Sequence[socket.socket], number: int) -> int:
+        times = planned_times(RATE, SECONDS / _SLICES, seed=number)
+        arrived = udp_load.play(mode, proxy.ports[mode], clients, backends, times)
+        if number >= 0 and arrived != udp_load.expected(mode, times):
+            say(f"  {mode}: round {number // _SLICES + 1} is left out: datagrams were lost with {proxy.name}")
+            spoiled.add(number // _SLICES)
+        return arrived
+
+    with ExitStack() as stack:
+        contestants = []
+        for proxy in proxies:
+            clients = stack.enter_context(udp_load.open_clients(mode, proxy.ports[mode]))
+            contestants.append(Contestant(proxy.pid, partial(play, proxy, clients)))
+        found = take_turns(contestants, rounds=rounds, slices=_SLICES, warm_up=_WARM_UP_SLICES)
+    valid = [number for number in range(rounds) if number not in spoiled]
+    if not valid:
+        raise RunError(f"the mode {mode} has no valid round")
+    return {
+        proxy.name: [costs[number].microseconds for number in valid]
+        for proxy, costs in zip(proxies, found, strict=True)
+    }
 
 
 def measure(balancer: Sequence[str], nginx: str, rounds: int, say: Callable[[str], None]) -> dict[str, Costs]:
     """Mode -> the costs. A round with a lost datagram is left out for both proxies. Raises RunError."""
-    costs: dict[str, Costs] = {mode: {} for mode in MODES}
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="udp-")))
         backends = stack.enter_context(udp_load.open_backends())
@@ -86,18 +106,4 @@ def measure(balancer: Sequence[str], nginx: str, rounds: int, say: Callable[[str
             stack.enter_context(_nginx(nginx, folder, ports)),
         ]
         stack.enter_context(on_core(LOAD_CORE))
-        for mode in MODES:
-            for proxy in proxies:
-                _cost(proxy, mode, backends, planned_times(RATE, _WARM_UP_SECONDS, seed=0))
-            for number in range(rounds):
-                times = planned_times(RATE, SECONDS, seed=number)
-                found = {proxy.name: _cost(proxy, mode, backends, times) for proxy in in_turn(proxies, number)}
-                complete = {name: cost for name, cost in found.items() if cost is not None}
-                if lost := found.keys() - complete:
-                    say(f"  {mode}: round {number + 1} is left out: datagrams were lost with {' and '.join(lost)}")
-                    continue
-                for name, cost in complete.items():
-                    costs[mode].setdefault(name, []).append(cost)
-            if not costs[mode]:
-                raise RunError(f"the mode {mode} has no valid round")
-    return costs
+        return {mode: _costs(mode, proxies, backends, rounds, say) for mode in MODES}

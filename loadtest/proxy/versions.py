@@ -1,9 +1,9 @@
 """The CPU time per request of two versions of the balancer, in the workloads of `cpu`, `files` and `cache`.
 
-Both versions run on the same core, and each round measures both, in a changing order. A run takes 1 s in get64, tls
-and connect, and about 0.4 s otherwise. A workload with two modes is measured in its second one. The ratio is the
-geometric mean of the rounds, with a 95 % interval. Among twenty rows, one interval can exclude 1 by chance, so repeat
-such a row. Memory and bursts of new clients are only measured if --row names them.
+Both versions run on the same core, and take turns in short slices. In a round, each has 1 s in get64, tls and connect,
+and about 0.4 s otherwise. A workload with two modes is measured in its second one. The ratio is the geometric mean of
+the rounds, with a 95 % interval. Among twenty rows, one interval can exclude 1 by chance, so repeat such a row. Memory
+and bursts of new clients are only measured if --row names them.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -39,8 +39,8 @@ end
 function done(summary, latency, requests)
   local errors = summary.errors
   io.write(string.format(
-    'RESULT {"requests": %d, "microseconds": %d, "bytes": %d, "p50_us": %d, "p99_us": %d, "connect": %d, "read": %d, '
+    'RESULT {"requests": %d, "microseconds": %d, "bytes": %d, "connect": %d, "read": %d, '
       .. '"write": %d, "timeout": %d, "status": %d}\n',
-    summary.requests, summary.duration, summary.bytes, latency:percentile(50), latency:percentile(99),
+    summary.requests, summary.duration, summary.bytes,
     errors.connect, errors.read, errors.write, errors.timeout, errors.status))
 end

@@ -71,7 +71,7 @@ def _measure_all(
 @click.option(
     "--seconds",
     type=click.IntRange(min=1),
-    help=f"Seconds per run (default {_SECONDS}, and {_GATES_SECONDS} with --gates).",
+    help=f"Seconds for each proxy in a round (default {_SECONDS}, and {_GATES_SECONDS} with --gates).",
 )
 @click.option("--quick", is_flag=True, help=f"{_QUICK_ROUNDS} rounds of {_QUICK_SECONDS} s: shows that it runs.")
 @click.option(

@@ -1,4 +1,4 @@
-"""Interleaved rounds: every contestant of a workload once per round, the order turned round each time."""
+"""The rounds of a workload. Each contestant is a proxy in one mode, and has its own processes."""
 
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
@@ -6,13 +6,15 @@ from dataclasses import dataclass, field
 
 from loadtest.harness.bursts import longest_wait
 from loadtest.harness.idle import IdleRun, http1_client, http2_client, run_idle, run_idle_streams, tls_client
-from loadtest.harness.load import Run, run, verify
+from loadtest.harness.load import Load, Run, run, verify
+from loadtest.harness.paused_clients import Schedule
 from loadtest.harness.processes import RunError
-from loadtest.harness.proxies import PEERS, VARIANTS, RunningProxy, Site, running_proxy
+from loadtest.harness.proxies import PEERS, VARIANTS, Site, running_proxy
+from loadtest.harness.sites import with_own_origin
 from loadtest.harness.statistics import in_turn
 from loadtest.proxy.cpu.workloads import Workload
 
-_WARM_UP_SECONDS = 1
+_ATTEMPTS = 3  # one accident must not lose the other workloads of a long run
 _IDLE_CLIENTS = {"idle": http1_client, "tls_idle": tls_client, "http2_idle": http2_client}
 Progress = Callable[[str], None]
 
@@ -58,34 +60,28 @@ def measure(workload: Workload, plan: Plan, site: Site, progress: Progress) -> l
         _measure_idle(rows, plan, site, progress, workload.name)
         return rows
     with ExitStack() as stack:
-        started: dict[tuple[str, str], RunningProxy] = {}
+        loads = []
         for row in rows:
-            key = (row.proxy, _variant(row))
-            if key not in started:
-                started[key] = stack.enter_context(running_proxy(row.proxy, site, key[1]))
-                verify(started[key])
-                run(workload.request, started[key], site.origin, min(plan.seconds, _WARM_UP_SECONDS), row.mode)
-        for number in range(plan.rounds):
-            for row in in_turn(rows, number):
-                progress(f"{workload.name}: round {number + 1} of {plan.rounds}, {row.label}")
-                proxy = started[row.proxy, _variant(row)]
-                row.runs.append(run(workload.request, proxy, site.origin, plan.seconds, row.mode))
+            own = stack.enter_context(with_own_origin(site))
+            proxy = stack.enter_context(running_proxy(row.proxy, own, _variant(row)))
+            verify(proxy)
+            loads.append(Load(workload.request, proxy, own.origin, row.mode))
+        progress(f"{workload.name}: {plan.rounds} rounds")
+        schedule = Schedule(plan.rounds, plan.seconds, workload.request.slice_seconds)
+        for row, runs in zip(rows, run(loads, schedule), strict=True):
+            row.runs = runs
     return rows
 
 
 def valid_rows(workload: Workload, plan: Plan, site: Site, say: Progress) -> list[Row]:
-    """Measure a workload. A round with an invalid run is left out for all proxies, so the others stay paired."""
-    rows = measure(workload, plan, site, lambda _text: None)
-    invalid = {}
-    for row in rows:
-        invalid |= {number: f"{row.label}: {one.void}" for number, one in enumerate(row.runs or row.idle) if one.void}
-    for number in sorted(invalid, reverse=True):
-        say(f"  {workload.name}: round {number + 1} is left out: {invalid[number]}")
-        for row in rows:
-            del (row.runs or row.idle)[number]
-    if not rows[0].costs:
-        raise RunError(f"{workload.name} has no valid round")
-    return rows
+    """Measure a workload. If a row is invalid, all are measured again, so that they stay paired. Raises RunError."""
+    for _ in range(_ATTEMPTS):
+        rows = measure(workload, plan, site, lambda _text: None)
+        reasons = [f"{row.label}: {row.void}" for row in rows if row.void]
+        if not reasons:
+            return rows
+        say(f"  {workload.name} is invalid: {'; '.join(reasons)}")
+    raise RunError(f"{workload.name} was invalid {_ATTEMPTS} times")
 
 
 def measure_waits(proxies: Sequence[str], rounds: int, site: Site) -> dict[str, list[float]]:

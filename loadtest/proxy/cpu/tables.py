@@ -20,37 +20,32 @@ _QUIET = 0.05  # share of the proxy's core that others may take before the table
 
 
 def print_workload(console: Console, workload: Workload, rows: Sequence[Row]) -> None:
-    """One table: cost with its interval, ratio to the better peer, rate and latency."""
+    """One table: cost with its interval, ratio to the better peer, and rate."""
     idle = workload.request is None
     table = Table(title=f"{workload.name}: {workload.what}", title_justify="left")
     table.add_column("proxy")
     table.add_column("bytes each [95 %]" if idle else "CPU us / request [95 %]", justify="right")
     table.add_column("to the better peer [95 %]", justify="right")
-    for name in ("resident before, MiB",) if idle else ("requests/s", "p50 ms", "p99 ms"):
-        table.add_column(name, justify="right")
+    table.add_column("resident before, MiB" if idle else "requests/s", justify="right")
     table.add_column("verdict")
     for row in rows:
         if row.void:
-            table.add_row(row.label, "void", "", *([""] if idle else ["", "", ""]), row.void)
+            table.add_row(row.label, "void", "", "", row.void)
             continue
         peer = better_peer(rows, row.mode if row.mode in workload.modes else workload.modes[0])
         related = shown(ratio(row.costs, peer.costs), 2) if peer and peer is not row and min(peer.costs) > 0 else ""
         judged = verdict(row.costs, peer.costs) if peer and row.proxy == OURS else ""
-        table.add_row(row.label, shown(mean(row.costs), 0 if idle else 1), related, *_further(row), judged)
+        table.add_row(row.label, shown(mean(row.costs), 0 if idle else 1), related, _further(row), judged)
     busy = [one.others_share for row in rows for one in row.runs]
     if busy and max(busy) > _QUIET:
-        table.caption = f"not a quiet machine: other processes took up to {max(busy):.0%} of the proxy's core"
+        table.caption = f"not a quiet machine: other processes took {max(busy):.0%} of the proxy's core"
     console.print(table)
 
 
-def _further(row: Row) -> list[str]:
+def _further(row: Row) -> str:
     if row.idle:
-        return [f"{mean([one.base_bytes / 2**20 for one in row.idle]).value:.1f}"]
-    return [
-        f"{mean([one.requests_per_second for one in row.runs]).value:,.0f}",
-        f"{mean([one.p50_ms for one in row.runs]).value:.2f}",
-        f"{mean([one.p99_ms for one in row.runs]).value:.2f}",
-    ]
+        return f"{mean([one.base_bytes / 2**20 for one in row.idle]).value:.1f}"
+    return f"{mean([one.requests_per_second for one in row.runs]).value:,.0f}"
 
 
 def print_rulings(console: Console, rulings: Sequence[Ruling]) -> None:

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from loadtest.harness.http2_load import KEY_EXCHANGE
 from loadtest.harness.load import UPLOAD, UPLOAD_BYTES, Request
 from loadtest.harness.origin import CALL
 
@@ -43,7 +44,7 @@ _ALL = (
     Workload("tls", "GET of 64 B over TLS 1.3, kept alive", Request("/64", tls=True)),
     Workload(
         "handshake",
-        "GET of 64 B over TLS 1.3, a new connection and a full handshake for each",
+        f"GET of 64 B over TLS 1.3, a new connection and a full handshake with {KEY_EXCHANGE} for each",
         Request("/64", connection="close", tls=True, per_second=1000),
     ),
     Workload("get64_log", "GET of 64 B without and with an access log to a file", Request("/64"), ("off", "log")),

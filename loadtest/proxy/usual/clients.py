@@ -3,6 +3,7 @@
 All requests are encoded before a run, and responses are only delimited, so that the clients cost little.
 """
 
+import itertools
 import re
 import socket
 from collections.abc import Sequence
@@ -20,17 +21,23 @@ _FRAME_HEAD = 9  # bytes
 _ACK = 1
 _RECORD = 16384  # TLS returns no more at once
 
+Write = Sequence[bytes]
+"""Requests that are sent together: one of HTTP/1.1, or header blocks of HTTP/2."""
 
-def writes(visits: Sequence[Visit], streams: int) -> list[bytes]:
-    """What one connection sends: single requests of HTTP/1.1, or with `streams` so many of HTTP/2 in each write."""
+
+def writes(visits: Sequence[Visit], streams: int) -> list[Write]:
+    """What one connection sends: single requests of HTTP/1.1, or with `streams` so many of HTTP/2 in each write.
+
+    A connection can repeat the whole list, because HPACK counts its table from the newest entry.
+    """
     if not streams:
-        return [visit.http1() for visit in visits]
-    encoder, frames = Encoder(), []
-    for number, visit in enumerate(visits):
+        return [[visit.http1()] for visit in visits]
+    encoder, blocks = Encoder(), []
+    for visit in visits:
         # Changing values would push the constant ones out of the table.
         fields = [NeverIndexedHeaderTuple(*one) if one[0] in (":path", "cookie") else one for one in visit.http2()]
-        frames.append(frame(HEADERS, END_HEADERS | END_STREAM, 2 * number + 1, encoder.encode(fields)))
-    return [b"".join(frames[first : first + streams]) for first in range(0, len(frames), streams)]
+        blocks.append(encoder.encode(fields))
+    return [blocks[first : first + streams] for first in range(0, len(blocks), streams)]
 
 
 class Client(Talk):
@@ -39,8 +46,14 @@ class Client(Talk):
     def __init__(self, connected: socket.socket, streams: int) -> None:
         super().__init__(connected)
         self._streams = streams
+        self._stream_ids = itertools.count(1, 2)
         if streams:
             self.send(OPENING)
+
+    def send_requests(self, write: Write) -> None:
+        if self._streams:
+            write = [frame(HEADERS, END_HEADERS | END_STREAM, next(self._stream_ids), block) for block in write]
+        self.send(b"".join(write))
 
     def more(self) -> bool:
         """Raises RunError, because no proxy has a reason to close the connection."""

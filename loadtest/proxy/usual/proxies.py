@@ -26,6 +26,7 @@ _CHECKER, _DENIED_CLIENT = "127.2.0.1", "127.9.0.1"
 
 def _balancer(site: Site, folder: Path, port: int, compresses: bool, admin_port: int) -> list[str]:
     listener = usual.listener((site.cert, site.key), str(folder / "access.log"))
+    listener["limits"] = {"max_requests_per_connection": 1_000_000_000}
     pool = {
         "backends": [f"127.0.0.1:{backend}" for backend in site.origin.ports],
         "keepalive": {"idle": "600s", "max_idle": 1024, "max_requests": 1_000_000_000},

@@ -143,8 +143,21 @@ def test_the_readme_has_only_reliable_rows_and_names_the_version_of_each() -> No
     readme = with_headlines(marks, records)
     assert readme.count("\n| ") == 1 + 7
     assert readme.count("| 9.9.9 |") == 3
+    later = replace(records["settings"], balancer="9.9.9.post20270101210122+gf088866dc9 (compiled)")
+    assert with_headlines(marks, records | {"settings": later}).count("| after 9.9.9 |") == 3
     assert "hangs" not in with_headlines(marks, records | {"settings": replace(records["settings"], rounds=1)})
     assert "No part" in with_headlines(marks, {})
+
+
+def test_the_page_names_the_method_of_each_stored_result() -> None:
+    records = {name: reliable(name) for name in PARTS}
+    records["usual"].samples.in_slices = True
+    text = page(records)
+    assert "In the part `usual`, the proxies take turns" in text
+    assert "In the parts `cpu`, `http3`, `udp`, the stored CPU times come from whole runs" in text
+    for record in records.values():
+        record.samples.in_slices = True
+    assert "whole runs" not in page(records)
 
 
 def test_a_ratio_is_the_quotient_of_the_values_beside_it() -> None:

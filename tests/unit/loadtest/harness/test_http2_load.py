@@ -19,30 +19,24 @@ traffic: 2.14MB (2243902) total, 1.30MB (1361222) headers (space savings 26.32%)
 """
 
 
-def test_a_response_that_is_incomplete_at_the_end_of_the_run_is_not_an_error(tmp_path: Path) -> None:
-    log = tmp_path / "log"
-    log.write_text("".join(f"1700000000\t200\t{number}\n" for number in range(1000, 0, -1)), encoding="ascii")
-    result = h2load_result(PRINTED, log)
+def test_a_response_that_is_incomplete_at_the_end_of_the_run_is_not_an_error() -> None:
+    result = h2load_result(PRINTED)
     assert result is not None
     assert {name: count for name, count in result.items() if count} == {
         "requests": 10001,
         "microseconds": 2_000_000,
         "bytes": 640064,
-        "p50_us": 501,
-        "p99_us": 991,
     }
 
 
-def test_refused_requests_are_errors(tmp_path: Path) -> None:
-    log = tmp_path / "log"
-    log.touch()
-    result = h2load_result(PRINTED.replace("0 5xx", "3 5xx"), log)
+def test_refused_requests_are_errors() -> None:
+    result = h2load_result(PRINTED.replace("0 5xx", "3 5xx"))
     assert result is not None
     assert result["status"] == 3
 
 
-def test_a_client_without_connection_has_no_result(tmp_path: Path) -> None:
-    assert h2load_result("client could not connect to host\n", tmp_path / "log") is None
+def test_a_client_without_connection_has_no_result() -> None:
+    assert h2load_result("client could not connect to host\n") is None
 
 
 def resumed_sessions(listener: socket.socket, context: ssl.SSLContext, clients: int) -> int:
@@ -65,7 +59,7 @@ def test_the_load_of_handshakes_resumes_no_session_and_notices_other_terms(tmp_p
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
         listener.settimeout(60)
         resumed = pool.submit(resumed_sessions, listener, context, 10)
-        argv = handshakes_argv(f"https://127.0.0.1:{listener.getsockname()[1]}/", 10, 100, tmp_path / "log")
+        argv = handshakes_argv(f"https://127.0.0.1:{listener.getsockname()[1]}/", 10, 100)
         printed = subprocess.run(argv, capture_output=True, text=True, timeout=60, check=True).stdout
     assert resumed.result() == 0
     assert why_other_terms(printed) is None

@@ -12,7 +12,7 @@ from loadtest.harness.proxies import Site
 from loadtest.proxy.http3 import Workload, measure
 
 pytestmark = [pytest.mark.ci, pytest.mark.real_part("nginx")]
-SMALL = Workload("/64", streams=3, each=2, connections=2)
+SMALL = Workload("/64", streams=3, each=2, slices=2, connections=2)
 
 
 @pytest.fixture

@@ -24,5 +24,5 @@ def test_all_proxies_pass_the_checks_of_responses_and_logs(tmp_path_factory: pyt
     folder = tmp_path_factory.mktemp("u")
     with running_origin(folder, None) as origin:
         site = Site(origin, *make_certificate(folder), folder, None)
-        samples = measure(Load(visitors=2, passes=2), 0, site, print, compresses=True)
+        samples = measure(Load(visitors=2, passes=1), 1, site, print, compresses=True)
     assert all(samples.facts[name] < len(PAGE) / 2 for name in NAMES)
