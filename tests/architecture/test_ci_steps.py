@@ -51,7 +51,7 @@ def test_all_steps_run_and_the_workflow_has_them(project: Path, tmp_path: Path) 
         ("ruff check", {"ruff"}, "ruff format"),
         ("release", {"package"}, "pip install -q --no-deps"),
         ("python3 -m venv", {"venv"}, "pip install -q --no-compile -e"),
-        ("pytest --collect-only", {"tests"}, "pytest --cov"),
+        ("pytest -n 0", {"tests"}, "pytest --cov"),
     ],
 )
 def test_a_step_ends_at_its_first_failure_and_later_steps_run(
