@@ -237,7 +237,7 @@ def wait_until(condition: Callable[[], object], seconds: float) -> bool:
     """Check `condition` until it holds, for about `seconds`. Returns whether it held.
 
     The last check begins after that time, so a stall of this process cannot use up the time with one old result.
-    The pauses grow, because many checks cost CPU time: a request for all metrics, or a list of all processes.
+    The pauses grow, because many checks cost CPU time: a request for all metrics, or a whole command.
     """
     until, pause = time.monotonic() + seconds, _FIRST_PAUSE
     while True:
@@ -252,22 +252,29 @@ def wait_until(condition: Callable[[], object], seconds: float) -> bool:
 
 def children_of(pid: int) -> list[int]:
     """The living child processes of `pid`."""
-    found = []
-    for other in map(int, filter(str.isdigit, os.listdir("/proc"))):
-        fields = _stat(other)
-        if fields and fields[0] != "Z" and int(fields[1]) == pid:
-            found.append(other)
-    return found
+    listed = _listed_children(pid)
+    while listed != (again := _listed_children(pid)):  # while one child ends, the kernel's list can skip another
+        listed = again
+    return list(filter(is_alive, listed))
+
+
+def _listed_children(pid: int) -> list[int]:
+    return sorted({int(child) for thread in _threads(pid) for child in _read(f"{thread}/children").split()})
+
+
+def _threads(pid: int) -> list[str]:
+    """Their folders in /proc."""
+    try:
+        return [f"/proc/{pid}/task/{task}" for task in os.listdir(f"/proc/{pid}/task")]
+    except OSError:
+        return []
 
 
 def _stream_writers(pid: int) -> Iterator[str]:
     """The folders in /proc of the threads that write the standard streams of a process and its descendants."""
-    tasks = []
-    with suppress(OSError):
-        tasks = os.listdir(f"/proc/{pid}/task")
-    for task in tasks:
-        if _read(f"/proc/{pid}/task/{task}/comm").startswith(b"log-std"):
-            yield f"/proc/{pid}/task/{task}"
+    for thread in _threads(pid):
+        if _read(f"{thread}/comm").startswith(b"log-std"):
+            yield thread
     for child in _read(f"/proc/{pid}/task/{pid}/children").split():
         yield from _stream_writers(int(child))
 

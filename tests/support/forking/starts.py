@@ -139,7 +139,7 @@ class Zygote:
 
 
 class Zygotes:
-    """One for each program, from its first start on."""
+    """Each begins at the first start of its program, and serves later test files too."""
 
     def __init__(self) -> None:
         self._running: dict[tuple[str, int], Zygote] = {}
