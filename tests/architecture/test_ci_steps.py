@@ -50,7 +50,7 @@ def test_all_steps_run_and_the_workflow_has_them(project: Path, tmp_path: Path) 
     [
         ("ruff check", {"ruff"}, "ruff format"),
         ("release", {"package"}, "pip install -q --no-deps"),
-        ("python3 -m venv", {"venv"}, "pip install -q --no-compile -e"),
+        ("python3 -m venv .venv", {"venv"}, "pip install -q --no-compile -e"),
         ("pytest -n 0", {"tests"}, "pytest --cov"),
     ],
 )
