@@ -47,6 +47,13 @@ def test_each_fork_has_its_own_random_numbers(zygotes: Zygotes) -> None:
         assert report()["random"] != report()["random"]
 
 
+def test_a_fork_can_have_no_input_and_one_pipe_for_all_output(zygotes: Zygotes) -> None:
+    streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with zygotes.forking():
+        done = subprocess.run(COMMAND, cwd=PROJECT, text=True, timeout=PATIENCE, **streams)
+    assert (done.args, json.loads(done.stdout)["is_fork"]) == (COMMAND, True)
+
+
 def test_a_signal_ends_a_fork(zygotes: Zygotes) -> None:
     with zygotes.forking(), subprocess.Popen(COMMAND, cwd=PROJECT, stdin=subprocess.PIPE) as process:
         assert is_fork(process.pid)

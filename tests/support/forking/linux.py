@@ -37,7 +37,7 @@ def fork_sibling() -> int:
     address = _thread_id_address()  # x86-64 takes it from the fourth argument, and ARM from the fifth
     call = map(ctypes.c_ulong, (_CLONE[os.uname().machine], flags, 0, 0, address, address))
     ctypes.pythonapi.PyOS_BeforeFork()
-    pid = _LIBC.syscall(*call)
+    pid: int = _LIBC.syscall(*call)
     if pid == 0:
         ctypes.pythonapi.PyOS_AfterFork_Child()
     else:

@@ -19,7 +19,7 @@ ENTRY = "balancer.daemon.member"
 def install() -> None:
     start = fork_server.start
     fork_server.start = lambda mains: start({**mains, ENTRY: _run_member})
-    early_member.subprocess = SimpleNamespace(**vars(subprocess) | {"Popen": _start_member})
+    vars(early_member)["subprocess"] = SimpleNamespace(**vars(subprocess) | {"Popen": _start_member})
 
 
 def _start_member(words: list[str], pass_fds: Sequence[int], **options: Any) -> fork_server.Child:
@@ -36,5 +36,5 @@ def _run_member(orders: str) -> int:
     try:
         runpy.run_module(ENTRY, run_name="__main__", alter_sys=True)
     except SystemExit as end:
-        return end.code or 0
+        return int(end.code or 0)
     return 0

@@ -10,10 +10,13 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
+
+import click
+import pytest
 
 from balancer.cli.main import main as commands
 from tests.support.forking import zygote
@@ -24,25 +27,19 @@ PROJECT = Path(__file__).resolve().parents[3]
 HELPERS = ("tests.support.origins.", "tests.support.cluster.", "tests.support.forking.self_report")
 """How the modules begin that may be forked, besides `balancer`."""
 
+_COMMANDS = commands.list_commands(click.Context(commands))
 _READ_AT_START = (
     *("PYTHON", "LD_", "MALLOC_", "GLIBC_", "LANG", "LC_", "TZ"),
     *("SSL_", "OPENSSL_", "PYDANTIC_", "COVERAGE_", "BALANCER_NO_"),
 )
 """How the variables begin that the interpreter, a library or an import reads."""
 _INHERITED_STATUS = ("Tgid", "Umask", "Uid", "Gid", "Groups", "NSpgid", "NSsid", "SigBlk", "SigIgn", "Cap", "Cpus")
-_USUAL_OPTIONS = {
-    **dict.fromkeys(("executable", "preexec_fn", "gid", "gids", "uid")),
-    "shell": False,
-    "close_fds": True,
-    "restore_signals": True,
-    "umask": -1,
-    "process_group": -1,
-}
-_PIPE_ENDS = ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite")
+_STREAMS = ("stdin", "stdout", "stderr")
+_OFFERED = (*_STREAMS, "cwd", "env", "start_new_session", "bufsize", "text", "encoding", "errors")
+"""The options of `Popen` that a fork can have."""
 
-execute_child = subprocess.Popen._execute_child
-"""The step of `Popen` that creates the process. Pipes, waits and signals need only its pid."""
-_SIGNATURE = inspect.signature(execute_child)
+_real_start: Callable[..., None] = subprocess.Popen.__init__
+_PARAMETERS = inspect.signature(_real_start).parameters
 
 
 class Request(NamedTuple):
@@ -50,34 +47,63 @@ class Request(NamedTuple):
     folder: str
     environ: dict[str, str]
     new_session: bool
-    streams: list[int]
 
     def encode(self) -> bytes:
         return json.dumps(self._asdict()).encode()
 
 
-def _request_of(call: Mapping[str, Any]) -> Request | None:
-    """Return None if the call of `execute_child` has options that a zygote does not offer."""
-    if call["pass_fds"] or any(call[name] != usual for name, usual in _USUAL_OPTIONS.items()):
+def _request_of(words: object, options: Mapping[str, Any]) -> Request | None:
+    """Return None if this call of `Popen` asks for something that a zygote does not offer."""
+    if not isinstance(words, list | tuple) or list(words[:2]) != [sys.executable, "-m"]:
         return None
-    if not isinstance(call["args"], list | tuple) or list(call["args"][:2]) != [sys.executable, "-m"]:
+    if any(value != _PARAMETERS[name].default for name, value in options.items() if name not in _OFFERED):
         return None
-    environ = os.environ if call["env"] is None else call["env"]
-    given = (call["p2cread"], call["c2pwrite"], call["errwrite"])
+    if any(map(os.isatty, _given_streams(options))):
+        return None
+    environ = os.environ if options.get("env") is None else options["env"]
     return Request(
-        words=list(map(os.fsdecode, call["args"])),
-        folder=os.path.realpath(call["cwd"] or "."),
+        words=list(map(os.fsdecode, words)),
+        folder=os.path.realpath(options.get("cwd") or "."),
         environ={os.fsdecode(name): os.fsdecode(value) for name, value in environ.items()},
-        new_session=call["start_new_session"],
-        streams=[number if descriptor == -1 else descriptor for number, descriptor in enumerate(given)],
+        new_session=options.get("start_new_session", False),
     )
+
+
+def _given_streams(options: Mapping[str, Any]) -> Iterator[int]:
+    """For each standard stream, a descriptor or a constant such as PIPE."""
+    for number, name in enumerate(_STREAMS):
+        given = options.get(name)
+        if given is None:
+            yield number
+        else:
+            yield given if isinstance(given, int) else given.fileno()
+
+
+@contextmanager
+def _streams_for_fork(popen: subprocess.Popen[Any], options: Mapping[str, Any]) -> Iterator[list[int]]:
+    """Yield the descriptors of the fork's standard streams. The pipes of `popen` now lead to them."""
+    streams = list(_given_streams(options))
+    with ExitStack() as opened:
+        for number, name in enumerate(_STREAMS):
+            if streams[number] == subprocess.STDOUT:
+                streams[number] = streams[1]
+            elif streams[number] == subprocess.DEVNULL:
+                streams[number] = os.open(os.devnull, os.O_RDWR)
+                opened.callback(os.close, streams[number])
+            elif streams[number] == subprocess.PIPE:
+                reading, writing = os.pipe()
+                opened.callback(os.close, reading)
+                opened.callback(os.close, writing)
+                ours, streams[number] = (writing, reading) if name == "stdin" else (reading, writing)
+                os.dup2(ours, getattr(popen, name).fileno(), inheritable=False)
+        yield streams
 
 
 def _program_of(request: Request) -> str | None:
     """Return the name of the zygote that has the code which a real start would find."""
     folder = Path(request.folder)
     match request.words[2:]:
-        case ["balancer", command, *_] if command in commands.list_commands(None) and folder.is_dir():
+        case ["balancer", command, *_] if command in _COMMANDS and folder.is_dir():
             has_package = (folder / "balancer").exists() or (folder / "balancer.py").exists()
             return f"balancer {command}" if folder == PROJECT or not has_package else None
         case [module, *_] if module.startswith(HELPERS) and folder == PROJECT:
@@ -118,14 +144,15 @@ class Zygote:
             )
         if self._requests.recv(zygote.MESSAGE_MAX) != zygote.READY:
             raise RuntimeError(f"the zygote of `{program}` has failed; --real-starts needs none:\n{self.close()}")
+        assert self._process.stdout is not None
         self.has_warned = is_readable(self._process.stdout, 0)
 
-    def fork(self, request: Request) -> int:
+    def fork(self, request: Request, streams: list[int]) -> int:
         """Return the pid of a new child of this process."""
         ours, theirs = socket.socketpair()
         with ours:
             with theirs:
-                socket.send_fds(self._requests, [request.encode()], [theirs.fileno(), *request.streams])
+                socket.send_fds(self._requests, [request.encode()], [theirs.fileno(), *streams])
             answer = ours.recv(zygote.MESSAGE_MAX)
         if not answer:
             raise RuntimeError(f"the fork of {request.words} has failed; --real-starts needs none")
@@ -151,30 +178,29 @@ class Zygotes:
     def forking(self) -> Iterator[None]:
         """The present state of this process counts as usual. Starts in another state are real."""
 
-        def execute(popen: subprocess.Popen[Any], *arguments: Any) -> None:
-            call = _SIGNATURE.bind(popen, *arguments).arguments
-            request = _request_of(call)
-            found = request and self._zygote_for(request)
-            if found is None:
-                execute_child(popen, *arguments)
+        def start(popen: subprocess.Popen[Any], args: Any, *positional: Any, **options: Any) -> None:
+            request = None if positional else _request_of(args, options)
+            if request is None or (found := self._zygote_for(request)) is None:
+                _real_start(popen, args, *positional, **options)
                 return
-            popen.pid = found.fork(request)
-            popen._child_created = True
-            popen._close_pipe_fds(*(call[name] for name in _PIPE_ENDS))
+            # A stand-in completes the object. Its waits and signals then need only the pid of another child.
+            _real_start(popen, ["/bin/true"], **options)
+            os.waitpid(popen.pid, 0)
+            popen.args = args
+            with _streams_for_fork(popen, options) as streams:
+                popen.pid = found.fork(request, streams)
 
         if self._usual != (present := _inheritance(os.environ)):
             self.close()
             self._usual = present
         self._daemons.clear()
-        subprocess.Popen._execute_child = execute
-        try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(subprocess.Popen, "__init__", start)
             yield
-        finally:
-            subprocess.Popen._execute_child = execute_child
 
     def _zygote_for(self, request: Request) -> Zygote | None:
         program = _program_of(request)
-        if program is None or any(map(os.isatty, request.streams)) or _inheritance(request.environ) != self._usual:
+        if program is None or _inheritance(request.environ) != self._usual:
             return None
         if not fits_command_line(request.words) or len(request.encode()) > zygote.MESSAGE_MAX:
             return None

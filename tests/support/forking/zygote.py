@@ -15,6 +15,7 @@ import socket
 import sys
 from importlib import import_module
 from importlib.util import find_spec
+from pathlib import Path
 from typing import Any
 
 from tests.support.forking.linux import fork_sibling, set_command_line
@@ -25,7 +26,10 @@ MESSAGE_MAX = 128 * 1024
 
 def _import_all_named_in(module: str) -> None:
     """Also the imports within functions, by which a command delays its costly modules."""
-    for node in ast.walk(ast.parse(find_spec(module).loader.get_source(module))):
+    spec = find_spec(module)
+    if spec is None or spec.origin is None:
+        raise ModuleNotFoundError(module)
+    for node in ast.walk(ast.parse(Path(spec.origin).read_bytes())):
         if isinstance(node, ast.Import | ast.ImportFrom):
             exec(ast.unparse(node), {})
 

@@ -28,7 +28,7 @@ def open_task_clock() -> int:
     attributes = _ATTRIBUTES.pack(_TYPE_SOFTWARE, _ATTRIBUTES.size, _TASK_CLOCK, _INHERIT | _EXCLUDE_KERNEL)
     this_thread, any_core, no_group = 0, -1, -1
     arguments = map(ctypes.c_long, (this_thread, any_core, no_group, _CLOSE_ON_EXEC))
-    descriptor = ctypes.CDLL(None, use_errno=True).syscall(ctypes.c_long(number), attributes, *arguments)
+    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(ctypes.c_long(number), attributes, *arguments)
     if descriptor < 0:
         raise OSError(f"perf_event_open: {os.strerror(ctypes.get_errno())}")
     return descriptor
@@ -55,7 +55,8 @@ class Meter:
         report = yield
         if report.when == "teardown":
             self._charge(item.nodeid.partition("::")[0])
-            report.cpu_times, self._unreported = self._unreported, {}
+            vars(report)["cpu_times"] = self._unreported
+            self._unreported = {}
         return report
 
     def pytest_unconfigure(self) -> None:
