@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from balancer import clock
+from balancer.proxy.exchange.exchange import DECIDING, Exchange
 from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD, RESET, Reply
 from tests.support.virtual.daemon import VirtualDaemon, virtual_daemon
@@ -75,6 +76,22 @@ def test_an_exception_in_the_daemon_fails_the_test(virtual: VirtualDaemon) -> No
     virtual.loop.call_later(1, lambda: 1 / 0)
     with pytest.raises(ZeroDivisionError):
         virtual.advance(2)
+
+
+def test_a_transition_outside_the_table_of_exchange_fails_the_test(virtual: VirtualDaemon) -> None:
+    forward = Exchange.forward
+
+    def forward_and_go_back(exchange: Exchange, *arguments: object) -> None:
+        forward(exchange, *arguments)
+        state = exchange.state
+        exchange.state = DECIDING
+        exchange.state = state
+
+    virtual.start(ONE % "10.0.0.1:80")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Exchange, "forward", forward_and_go_back)
+        with pytest.raises(AssertionError, match="no transition from AWAITING_HEAD to DECIDING"):
+            virtual.ask()
 
 
 def test_a_run_repeats_exactly_and_leaves_nothing_behind(tmp_path: Path) -> None:

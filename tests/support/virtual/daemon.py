@@ -31,6 +31,7 @@ from tests.support.daemons.scripted import CutError, Message, request
 from tests.support.virtual.backends import Backend
 from tests.support.virtual.network import OWN_HOST, PATIENCE, Address, Connects, MemorySocket, NetworkLoop, Peer
 from tests.support.virtual.processes import NoSockets, Processes
+from tests.support.virtual.transitions import checked_transitions
 
 T = TypeVar("T")
 
@@ -103,6 +104,7 @@ class VirtualDaemon:
         self._events = io.StringIO()
         self._tasks: set[asyncio.Task[Any]] = set()
         stack.enter_context(self.processes.installed(seed))
+        stack.enter_context(checked_transitions(self.loop.errors.append))
         stack.callback(self.loop.close)
 
     # ---- the configuration
