@@ -15,101 +15,49 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-import click
 import pytest
 
-from balancer.cli.main import main
 from balancer.config.load import load
 from balancer.config.model.access_log_fields import FORMATS, FURTHER
 from balancer.config.schema.access_log import AccessLog
-from balancer.config.schema.file import json_schema
-from balancer.telemetry.events import EVENTS
-from balancer.telemetry.metrics import FAMILIES, Kind
+from tests.released.interfaces import FOLDER, LISTS, promised
 from tests.support.cluster import zookeeper as zk
 from tests.support.daemons.daemon import Daemon, wait_until
-from tests.support.daemons.installation import LAST_RELEASE
 from tests.support.daemons.queries import PATIENCE, get
 from tests.support.network.ports import free_ports
 
-RELEASED = sorted(path for path in (Path(__file__).parents[2] / "released").iterdir() if path.is_dir())
-# Each store needs a daemon, so the default tests use only the stores of the last release.
+RELEASES = sorted(store.parent for store in FOLDER.glob("*/store.tar.xz"))
 # A store of Raft is in the folder of its release, and a store of Paxos in the subfolder `paxos`.
 STORES = [
-    pytest.param(
-        folder, engine, id=f"{release.name}-{engine}", marks=() if release.name == LAST_RELEASE else pytest.mark.ci
-    )
-    for release in RELEASED
+    pytest.param(folder, engine, id=f"{release.name}-{engine}")
+    for release in RELEASES
     for engine, folder in (("raft", release), ("paxos", release / "paxos"))
     if folder.is_dir()
 ]
 
-each_release = pytest.mark.parametrize("release", RELEASED, ids=lambda path: path.name)
 
-
-@each_release
-def test_configurations_of_the_last_release_are_accepted(release: Path) -> None:
-    files = [file for file in sorted((release / "config").rglob("*.yaml")) if "\nlisteners:" in file.read_text()]
-    assert len(files) > 2
+def test_released_configurations_are_accepted() -> None:
+    files = [file for file in sorted(FOLDER.glob("*/config/**/*.yaml")) if "\nlisteners:" in file.read_text()]
+    assert len(files) > 40
     for file in files:
         load(file.read_bytes(), str(file), {"HOME": "/root"}, cores=2, base=str(file.parent))
 
 
-@each_release
-def test_every_configuration_key_of_the_last_release_exists(release: Path) -> None:
-    before = json.loads((release / "schema.json").read_text())
-    assert set(keys_in(before)) <= set(keys_in(json_schema()))
-
-
-def keys_in(schema: dict[str, Any]) -> Iterator[str]:
-    """Every key with its section, and every word that is allowed as its value."""
-    for section, part in [("", schema), *schema["$defs"].items()]:
-        for key, value in part.get("properties", {}).items():
-            yield f"{section}.{key}"
-            for choice in (value, *value.get("anyOf", ())):
-                yield from (f"{section}.{key}={word}" for word in choice.get("enum", ()))
-
-
-@each_release
-def test_commands_and_options_of_the_last_release_exist(release: Path) -> None:
-    before = (release / "commands.txt").read_text().splitlines()
-    assert set(before) <= set(commands(main, "balancer"))
-
-
-def commands(command: click.Command, path: str) -> Iterator[str]:
-    """Every command, argument and option, each on one line."""
-    with click.Context(command, info_name=path) as context:
-        for parameter in command.params:
-            is_option = isinstance(parameter, click.Option)
-            for name in parameter.opts + parameter.secondary_opts if is_option else [parameter.human_readable_name]:
-                yield f"{path} {name}"
-        if isinstance(command, click.Group):
-            for name in command.list_commands(context):
-                further = command.get_command(context, name)
-                assert further is not None
-                yield f"{path} {name}"
-                yield from commands(further, f"{path} {name}")
+@pytest.mark.parametrize("name", ["keys.txt", "commands.txt", "events.txt", "metrics.txt"])
+def test_all_released_names_exist(name: str) -> None:
+    assert promised(name)
+    assert promised(name) - set(LISTS[name]()) == set()
 
 
 def test_names_and_parameters_of_the_released_clients_exist() -> None:
-    files = [file for release in RELEASED for file in release.glob("client.txt")]
-    assert files
-    for file in files:
-        for line in file.read_text().splitlines():
-            name, _, parameter = line.partition(" ")
-            named = pkgutil.resolve_name(name)
-            assert not parameter or parameter in inspect.signature(named).parameters, line
+    assert promised("client.txt")
+    for line in promised("client.txt"):
+        name, _, parameter = line.partition(" ")
+        named = pkgutil.resolve_name(name)
+        assert not parameter or parameter in inspect.signature(named).parameters, line
 
 
-@each_release
-def test_events_of_the_last_release_keep_their_names_and_fields(release: Path) -> None:
-    before = {line for line in (release / "logs.txt").read_text().splitlines() if not line.startswith("access ")}
-    now = {f"{name} {field}" for name, event in EVENTS.items() for field in (*event.fields, "-")}  # "-": no field
-    assert before <= now
-
-
-@each_release
-def test_access_log_lines_have_all_fields_of_the_last_release(release: Path, tmp_path: Path) -> None:
-    before = {line.split()[1] for line in (release / "logs.txt").read_text().splitlines() if line.startswith("access ")}
+def test_access_log_lines_have_all_released_fields(project: Path, tmp_path: Path) -> None:
     log = tmp_path / "access.log"
     answer = {"name": "all", "respond": {"body": "hello"}}
     configuration = {"listeners": {"web": {"bind": "127.0.0.1:0"}}, "routes": [answer], "log": {"access": str(log)}}
@@ -117,16 +65,9 @@ def test_access_log_lines_have_all_fields_of_the_last_release(release: Path, tmp
         assert get(daemon.address("web"), "/")[0] == 200
         assert wait_until(lambda: log.read_text().endswith("\n"), PATIENCE)
     chosen = {*FURTHER, *FORMATS, *AccessLog.model_fields}  # the configuration can ask for these
-    page = (Path(__file__).parents[3] / "docs/how-to/logs.md").read_text()
-    missing = before - json.loads(log.read_text()).keys() - chosen
+    page = (project / "docs/how-to/logs.md").read_text()
+    missing = promised("access-log.txt") - json.loads(log.read_text()).keys() - chosen
     assert {word for word in missing if f"`{word}`" not in page} == set(), "the page explains variables of nginx"
-
-
-@each_release
-def test_metrics_of_the_last_release_keep_their_names_and_types(release: Path) -> None:
-    before = [line.split() for line in (release / "metrics.txt").read_text().splitlines()]
-    kinds = {name: "counter" if each.kind is Kind.CODES else each.kind.value for name, each in FAMILIES.items()}
-    assert {name: kind for name, kind in before if kinds.get(name) != kind} == {}
 
 
 @pytest.mark.parametrize(("folder", "engine"), STORES)
@@ -174,7 +115,7 @@ def test_a_new_release_keeps_stored_keys_nodes_users_and_live_changes(
 
 
 @pytest.mark.parametrize(
-    "release", [release for release in RELEASED if (release / "deployment").is_dir()], ids=lambda path: path.name
+    "release", [release for release in RELEASES if (release / "deployment").is_dir()], ids=lambda path: path.name
 )
 def test_a_new_release_keeps_a_finished_deployment(release: Path, tmp_path: Path) -> None:
     shutil.copytree(release / "deployment/run", tmp_path / "run")

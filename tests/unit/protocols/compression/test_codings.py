@@ -1,16 +1,17 @@
 """Encoders, read back by the decoders of their libraries."""
 
+import json
 import random
 import sys
 import zlib
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import brotli
 import pytest
 import zstandard
 
+from balancer.config.schema.file import json_schema
 from balancer.protocols.compression.codings import (
     EVENTS,
     ISAL_LEVEL_2_BYTES,
@@ -84,7 +85,7 @@ def test_gzip_works_with_and_without_its_fast_libraries(monkeypatch: pytest.Monk
 
 @pytest.mark.parametrize("length", [1024, ISAL_LEVEL_2_BYTES, ISAL_LEVEL_3_BYTES, 200_000])
 def test_gzip_of_real_json_is_at_most_a_tenth_larger_than_that_of_zlib(length: int) -> None:
-    body = (Path(__file__).parents[3] / "released/ff1f140/schema.json").read_bytes()[:length]
+    body = json.dumps(json_schema(), indent=2).encode()[:length]
     assert len(made("gzip").encode(body)) <= 1.1 * len(zlib.compress(body, 4, 31))
 
 
