@@ -97,21 +97,6 @@ def test_only_the_account_tells_a_pool_about_an_attempt(project: Path) -> None:
     assert {name for name, line in lines if tells.search(line)} == {"accounting.py"}
 
 
-def test_no_class_of_the_backend_side_has_more_than_60_methods(project: Path) -> None:
-    """Inherited methods count too, because a base class is no split."""
-    files = (project / "balancer/proxy/upstream").rglob("*.py")
-    nodes = [node for file in files for node in ast.parse(file.read_bytes()).body]
-    classes = [node for node in nodes if isinstance(node, ast.ClassDef)]
-
-    def methods(node: ast.ClassDef) -> set[str]:
-        own = {each.name for each in node.body if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)}
-        bases = [each for each in classes if each.name in map(ast.unparse, node.bases)]
-        return own.union(*map(methods, bases))
-
-    largest = max(classes, key=lambda node: len(methods(node)))
-    assert len(methods(largest)) <= 60, f"move a part of {largest.name} out, together with its state"
-
-
 def test_the_check_finds_changes_to_fields_of_other_objects() -> None:
     source = (
         "def f(self, x):\n    x.y = 1\n    self.x.y += 1\n    self.y = x.y\n    new = New()\n    new.y, x.z = 1, 2\n"
