@@ -49,6 +49,7 @@ def test_a_load_waits_for_the_tests_that_run_side_by_side(project: Path, tmp_pat
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     command = [sys.executable, "-m", "pytest", "-m", "full", "-n2", "--dist=loadfile", "--timeout=100"]
+    command.append("--basetemp=temporary")  # otherwise, it would spend its time on removing the folders of other runs
     environ = {**os.environ, "PYTHONPATH": str(project)}
     done = subprocess.run(command, cwd=tmp_path, env=environ, capture_output=True, text=True, timeout=250, check=False)
     assert "7 passed" in done.stdout, done.stdout + done.stderr

@@ -21,25 +21,26 @@ def test_imports_follow_the_contracts(project: Path) -> None:
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-@pytest.mark.ci
-@pytest.mark.parametrize(
-    ("module", "line"),
-    [
-        ("protocols/http1/__init__.py", "import socket"),
-        ("balancing/__init__.py", "import random"),
-        ("balancing/strategies/strategy.py", "import balancer.telemetry.metrics"),
-        ("errors.py", "import balancer.protocols.http1"),
-        ("misc.py", ""),
-    ],
-    ids=["pure layer reads a socket", "pure layer draws randomness", "upward", "from the bottom up", "no layer"],
+BREACHES = (  # the file, its new line, and a part of the report
+    ("protocols/http1/__init__.py", "import socket", "balancer.protocols.http1 -> socket"),
+    ("balancing/__init__.py", "import random", "balancer.balancing -> random"),
+    ("balancing/backend.py", "import balancer.telemetry.metrics", "balancing.backend -> balancer.telemetry.metrics"),
+    ("errors.py", "import balancer.protocols.http1", "balancer.errors -> balancer.protocols.http1"),
+    ("misc.py", "", "balancer.misc"),  # in no layer
 )
-def test_an_import_that_breaks_a_contract_is_reported(project: Path, tmp_path: Path, module: str, line: str) -> None:
+
+
+@pytest.mark.ci
+def test_each_import_that_breaks_a_contract_is_reported(project: Path, tmp_path: Path) -> None:
     shutil.copytree(project / "balancer", tmp_path / "balancer", ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(project / "pyproject.toml", tmp_path)
-    with (tmp_path / "balancer" / module).open("a", encoding="utf-8") as file:
-        file.write(f"\n{line}\n")
+    for module, line, _ in BREACHES:
+        with (tmp_path / "balancer" / module).open("a", encoding="utf-8") as file:
+            file.write(f"\n{line}\n")
     result = lint_imports(tmp_path)
-    assert result.returncode != 0, result.stdout
+    report = " ".join(result.stdout.split())
+    assert result.returncode != 0
+    assert [part for _, _, part in BREACHES if part not in report] == [], result.stdout
 
 
 CHECKING = ("pydantic", "yaml", "balancer.config.schema.file", "balancer.config.load")

@@ -33,6 +33,7 @@ def run(project, folder, *options):
     (folder / "test_a.py").write_text(TESTS)
     (folder / "conftest.py").write_text("from tests.conftest import pytest_addoption, pytest_configure")
     command = [sys.executable, "-m", "pytest", "--record=record", *options]
+    command.append("--basetemp=temporary")  # otherwise, it would spend its time on removing the folders of other runs
     environ = {**os.environ, "PYTHONPATH": str(project)}
     return subprocess.run(command, cwd=folder, env=environ, capture_output=True, text=True, timeout=200, check=False)
 

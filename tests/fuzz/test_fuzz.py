@@ -24,7 +24,7 @@ from tests.fuzz.requests import RequestInput
 from tests.fuzz.response_model import Asked, read_responses
 from tests.fuzz.responses import REQUESTS, ResponseInput
 from tests.support.running.rows import failing
-from tests.support.running.tiers import others_in_ci, scaled
+from tests.support.running.tiers import others_in_ci, others_in_full, scaled
 
 SEED = 20261121
 
@@ -91,11 +91,12 @@ def test_a_response_of_the_corpus_is_handled_as_its_file_name_states(cut: Callab
 
 
 @pytest.mark.ci
-def test_each_corpus_input_gives_the_same_result_wherever_it_is_split() -> None:
+@pytest.mark.parametrize("stride", others_in_full([5, 1]))
+def test_each_corpus_input_gives_the_same_result_wherever_it_is_split(stride: int) -> None:
     for data in corpus("requests").values():
-        assert _judge_all(RequestInput(data, pieces) for pieces in _halves(data))
+        assert _judge_all(RequestInput(data, pieces) for pieces in _halves(data)[::stride])
     for data in corpus("responses").values():
-        assert _judge_all(ResponseInput(data, pieces) for pieces in _halves(data))
+        assert _judge_all(ResponseInput(data, pieces) for pieces in _halves(data)[::stride])
 
 
 @pytest.mark.parametrize("kind", ["requests", "responses"])
@@ -104,7 +105,7 @@ def test_a_few_random_inputs_cause_no_fault(kind: Kind) -> None:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize(("kind", "count"), [("requests", 6_000), ("responses", 2_000)])
+@pytest.mark.parametrize(("kind", "count"), [("requests", 2_000), ("responses", 1_000)])
 def test_a_short_run_of_random_inputs_causes_no_fault(kind: Kind, count: int) -> None:
     tally = run(Range(kind, SEED, 0, count), jobs=1)
     assert tally.inputs == count

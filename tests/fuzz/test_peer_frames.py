@@ -13,7 +13,7 @@ from balancer.cluster.peers.frames import FrameReader, Seal
 from balancer.cluster.peers.hello import Handshake
 from tests.fuzz.findings import FindingError
 from tests.fuzz.peer_frames import CAMPAIGN
-from tests.support.running.tiers import scaled
+from tests.support.running.tiers import others_in_full, scaled
 
 SEED = 20261121
 
@@ -34,8 +34,9 @@ def test_a_few_random_inputs_cause_no_fault() -> None:
 
 
 @pytest.mark.ci
-def test_a_short_run_of_random_inputs_causes_no_fault() -> None:
-    check_variety(CAMPAIGN.run(SEED, 6_000), 6_000)
+@pytest.mark.parametrize("count", others_in_full([2_000, 6_000]))
+def test_a_short_run_of_random_inputs_causes_no_fault(count: int) -> None:
+    check_variety(CAMPAIGN.run(SEED, count), count)
 
 
 @pytest.mark.full(small="test_a_short_run_of_random_inputs_causes_no_fault")

@@ -5,7 +5,7 @@ import pytest
 from balancer.cluster.paxos import learner
 from tests.fuzz.findings import FindingError
 from tests.fuzz.peer_messages import CAMPAIGN
-from tests.support.running.tiers import scaled
+from tests.support.running.tiers import others_in_full, scaled
 
 SEED = 20261226
 
@@ -15,8 +15,9 @@ def test_a_few_series_of_wrong_messages_cause_no_fault() -> None:
 
 
 @pytest.mark.ci
-def test_a_short_run_of_wrong_messages_causes_no_fault() -> None:
-    CAMPAIGN.run(SEED + 1, 2_000)
+@pytest.mark.parametrize("count", others_in_full([400, 2_000]))
+def test_a_short_run_of_wrong_messages_causes_no_fault(count: int) -> None:
+    CAMPAIGN.run(SEED + 1, count)
 
 
 @pytest.mark.full(small="test_a_short_run_of_wrong_messages_causes_no_fault")

@@ -14,10 +14,15 @@ from tests.support.daemons.installation import LAST_RELEASE, require_commit
 
 @pytest.fixture(scope="module")
 def last_release(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
-    """Its command. HTTP/2 needs the C extensions."""
+    """Its command. HTTP/2 needs the C extensions, but not their speed."""
     require_commit(LAST_RELEASE)
     source = tmp_path_factory.mktemp("release") / "source"
-    copy_source(LAST_RELEASE, source, interpreted=True)
+    compiler = source.with_name("gcc")
+    compiler.write_text('#!/bin/sh\nexec gcc "$@" -O0 -g0\n')  # the -O3 of setup.py would override CFLAGS
+    compiler.chmod(0o755)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("CC", str(compiler))
+        copy_source(LAST_RELEASE, source, interpreted=True)
     return ["env", f"--chdir={source}", f"PYTHONPATH={source}", sys.executable, "-m", "balancer"]
 
 

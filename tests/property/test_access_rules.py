@@ -26,7 +26,7 @@ def first_match(rules: list[tuple[bool, str]], client: str) -> bool:
 
 
 @given(RULES, ADDRESSES | st.just("192.0.2.1"))
-@examples(400)
+@examples(400, small=100)
 def test_translated_access_rules_allow_the_same_clients(rules: list[tuple[bool, str]], client: str) -> None:
     lists = by_client([[(allowed, who == "all" or Match(client=[who])) for allowed, who in rules]])
     clients = AccessList(lists.get("allow", ()), lists.get("deny", ()))

@@ -64,7 +64,7 @@ def comparable(applied: Applied) -> Any:
     st.sampled_from([(0, 0), (0, 1), (2, 1), (4000, 16)]),
     st.sampled_from([1, 100, 64 * 1024]),
 )
-@examples(150)
+@examples(150, small=50)
 def test_a_restored_member_has_the_same_state_as_a_member_with_all_entries(
     commands: list[Command], moments: set[int], sweep: tuple[int, int], block: int
 ) -> None:

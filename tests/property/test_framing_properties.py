@@ -134,7 +134,7 @@ def test_a_body_in_pieces_gives_the_same_result_as_the_whole_body(cut: tuple[byt
 
 
 @given(cuts(damaged()))
-@examples(200)
+@examples(200, small=50)
 def test_a_damaged_body_in_pieces_gives_the_same_error_as_the_whole_body(cut: tuple[bytes, list[bytes]]) -> None:
     wire, pieces = cut
     assert ours(pieces) == ours([wire])
@@ -160,7 +160,7 @@ def test_llhttp_and_h11_read_each_valid_body_in_the_same_way(body: tuple[bytes, 
 
 
 @given(damaged())
-@examples(400)
+@examples(400, small=100)
 def test_llhttp_and_h11_read_each_accepted_body_in_the_same_way(wire: bytes) -> None:
     verdict, payload, trailers, _ = ours([wire])
     if verdict == "refused" or b"content-length" in trailers.lower() or b"transfer-encoding" in trailers.lower():

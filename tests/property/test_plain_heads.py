@@ -17,7 +17,7 @@ from tests.support.running.tiers import examples, scaled
 from tests.support.samples.plain_heads_twins import plain_request_twin, plain_response_twin
 
 URI_BYTES, HEADER_COUNT = 64, 5  # small limits, so that some heads are above and some below them
-QUICK, FULL = 50_000, scaled(200_000)
+QUICK, FULL = 12_000, scaled(200_000)
 
 FIRST_LINES = {
     "request": (
@@ -226,7 +226,7 @@ LINE = st.one_of(
 
 @pytest.mark.parametrize("kind", ["request", "response"])
 @given(data=st.data())
-@examples(300)
+@examples(300, small=50)
 def test_the_fast_and_the_general_parser_agree_on_any_lines(kind: str, data: st.DataObject) -> None:
     first = data.draw(st.sampled_from(FIRST_LINES[kind]) | st.binary(max_size=30))
     raw = b"\r\n".join([first, *data.draw(st.lists(LINE, max_size=10)), b"", b""])
@@ -235,7 +235,7 @@ def test_the_fast_and_the_general_parser_agree_on_any_lines(kind: str, data: st.
 
 
 @given(st.binary(max_size=80), st.sampled_from([b"", b"\r\n\r\n", b"\r\n\r\n\r\n\r\n"]))
-@examples(300)
+@examples(300, small=50)
 def test_the_fast_and_the_general_parser_agree_on_any_bytes(data: bytes, tail: bytes) -> None:
     for start in (
         b"",

@@ -29,7 +29,7 @@ batches = st.lists(
 )
 
 
-@examples(150)
+@examples(150, small=50)
 @given(batches, memberships, st.sampled_from([4096, 8192, 1 << 20]), st.integers(0, 2**64))
 def test_records_written_in_any_batches_can_be_read_again(
     written: list[tuple[list[tuple[bytes, EntryKind]], int, int, str]], first: Membership, segment: int, seed: int
@@ -58,7 +58,7 @@ def test_records_written_in_any_batches_can_be_read_again(
     assert len(Wal.open(disk, WHO, segment_bytes=segment)[1].entries) == len(entries) + 1
 
 
-@examples(150)
+@examples(150, small=50)
 @given(st.lists(st.integers(1, 60), max_size=40), st.integers(0, 2**64))
 def test_only_the_last_entry_written_at_an_index_counts(ends: list[int], seed: int) -> None:
     """In each step, there is a new leader, whose log differs from the old one after some index."""
@@ -77,7 +77,7 @@ def test_only_the_last_entry_written_at_an_index_counts(ends: list[int], seed: i
     assert list(Wal.open(disk, WHO, segment_bytes=4096)[1].entries) == model
 
 
-@examples(150)
+@examples(150, small=50)
 @given(
     st.lists(st.tuples(st.integers(1, 12) | ids, data, st.sampled_from(EntryKind)), max_size=20), st.integers(0, 2**64)
 )
@@ -93,7 +93,7 @@ def test_only_the_last_slot_written_at_an_index_counts(written: list[tuple[int, 
     assert list(Wal.open(disk, WHO, segment_bytes=4096)[1].slots) == [model[index] for index in sorted(model)]
 
 
-@examples(150)
+@examples(150, small=50)
 @given(st.lists(st.integers(0, 300_000).map(bytes), max_size=6), memberships, ids, ids)
 def test_a_snapshot_file_contains_its_pieces_unchanged(
     pieces: list[bytes], members: Membership, index: int, term: int

@@ -15,7 +15,7 @@ from loadtest.resilience.harm.draws import described, draw, ordinary_site
 from loadtest.resilience.harm.rules import RULES
 from loadtest.resilience.harm.site import Site
 from loadtest.resilience.harm.small_sites import small_site
-from tests.support.running.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci, others_in_full
 
 # Release 776e46a served 3 to 71 points fewer requests of these sites than plain settings.
 ONCE_HARMED = {
@@ -77,7 +77,14 @@ def gain_on_plain(site: Site, pool: Pool, seed: int) -> float:
 
 @pytest.mark.parametrize(
     ("trouble", "seed"),
-    others_in_ci([(name, seed) for name, seeds in ONCE_HARMED.items() for seed in seeds], unpack=True),
+    [
+        *others_in_ci([(name, seeds[0]) for name, seeds in ONCE_HARMED.items()], unpack=True),
+        *(
+            pytest.param(name, seed, marks=pytest.mark.full)
+            for name, seeds in ONCE_HARMED.items()
+            for seed in seeds[1:]
+        ),
+    ],
 )
 def test_troubles_of_all_backends_do_no_harm(trouble: str, seed: int) -> None:
     site = ordinary_site(seed)
@@ -86,9 +93,10 @@ def test_troubles_of_all_backends_do_no_harm(trouble: str, seed: int) -> None:
 
 
 @pytest.mark.ci
-def test_the_defaults_do_no_harm_in_small_random_sites() -> None:
-    results = [compare(seed, site) for seed in range(24) if len((site := ordinary_site(seed)).pool.backends) <= 8]
-    assert len(results) >= 8
+@pytest.mark.parametrize("count", others_in_full([9, 24]))
+def test_the_defaults_do_no_harm_in_small_random_sites(count: int) -> None:
+    results = [compare(seed, site) for seed in range(count) if len((site := ordinary_site(seed)).pool.backends) <= 8]
+    assert len(results) >= count // 3
     assert [each for each in results if each.is_behind_both] == []
 
 

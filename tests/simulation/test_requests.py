@@ -60,7 +60,7 @@ def test_the_simulation_finds_a_pick_of_a_removed_backend(monkeypatch: pytest.Mo
         right(state, sorted({*members, *state.backends}, key=lambda backend: backend.slot), strategy)
 
     monkeypatch.setattr(PoolState, "replace", keeps)
-    found("which is removed", "waits for nobody")
+    found("which is removed", "waits for nobody", first=4)
 
 
 @pytest.mark.ci
@@ -73,20 +73,20 @@ def test_the_simulation_finds_a_trial_of_more_than_one_request(monkeypatch: pyte
             dispatch.picker.pool.state.offer_trial(backend, now, 0.0)
 
     monkeypatch.setattr(Dispatch, "_start", goes_on)
-    found("which is not eligible")
+    found("which is not eligible", first=1)
 
 
 @pytest.mark.ci
 def test_the_simulation_finds_a_backend_that_never_gets_its_trial_request(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Failover, "_for_trial", lambda *_: None)
-    found("is not tried out")
+    found("is not tried out", first=1)
 
 
 @pytest.mark.ci
 def test_the_simulation_finds_an_early_trial_that_cannot_be_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
     right = PoolState.offer_trial
     monkeypatch.setattr(PoolState, "offer_trial", lambda state, backend, now, _: right(state, backend, now, 0.0))
-    found("cannot be repeated")
+    found("cannot be repeated", first=40)
 
 
 # ---- limits
@@ -100,7 +100,7 @@ def test_the_simulation_finds_a_connection_limit_that_ignores_other_workers(monk
 @pytest.mark.ci
 def test_the_simulation_finds_a_connection_limit_that_a_slow_start_lowers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(PoolState, "_limit", lambda _, backend: ceil(backend.max_connections * backend.portion))
-    found("although a backend is free", "although there is room")
+    found("although a backend is free", "although there is room", first=4)
 
 
 def test_the_simulation_finds_a_connection_limit_that_is_one_too_high(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -119,7 +119,7 @@ def test_the_simulation_finds_two_workers_that_both_take_the_last_free_connectio
         return free
 
     monkeypatch.setattr(LoadTable, "claim", looks_first)
-    found("may be")
+    found("may be", first=4)
 
 
 @pytest.mark.ci
@@ -127,7 +127,7 @@ def test_the_simulation_finds_a_connection_claim_that_other_workers_see_too_late
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(DelayedRow, "publish", lambda row: None)
-    found("may be")
+    found("may be", first=1)
 
 
 # ---- what is in flight
@@ -180,12 +180,12 @@ def test_the_simulation_finds_an_attempt_that_goes_on_without_its_client(monkeyp
 @pytest.mark.ci
 def test_the_simulation_finds_counts_left_over_from_a_dead_worker(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SharedMemory, "clear_row", lambda *_: None)
-    found("which is dead")
+    found("which is dead", first=2)
 
 
 def test_the_simulation_finds_a_removed_backend_that_is_never_freed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RetiredGenerations, "sweep", lambda *_: False)
-    found("after the last request")
+    found("after the last request", first=4)
 
 
 # ---- the line
@@ -218,7 +218,7 @@ def test_the_simulation_finds_a_new_request_that_overtakes_the_queue(monkeypatch
         return right(dispatch, destination, request, now, fallback)
 
     monkeypatch.setattr(Dispatch, "enter_pool", pushes_in)
-    found("came later is served first")
+    found("came later is served first", first=1)
 
 
 def test_the_simulation_finds_a_queue_without_regular_checks(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -109,24 +109,24 @@ def test_the_simulation_finds_ejected_backends_that_serve(monkeypatch: pytest.Mo
         return Ruling(ruling.tier, ruling.uses | {Use.EJECTED}, ruling.panic, ruling.down)
 
     monkeypatch.setattr(pool_standings, "rule", generous)
-    found("known to be bad")
+    found("known to be bad", first=1)
 
 
 @pytest.mark.ci
 def test_the_simulation_finds_an_unnecessary_panic(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool_standings, "rule", lambda tally, _, **__: eligibility.rule(tally, 2.0))
-    found("panic, although")
+    found("panic, although", first=22)
 
 
 @pytest.mark.ci
 def test_the_simulation_finds_a_slow_start_that_never_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slow_start.SlowStart, "due", lambda *_: [])
-    found("not well")
+    found("not well", first=2)
 
 
 def test_the_simulation_finds_a_backend_that_returns_without_slow_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slow_start.SlowStart, "begin", lambda *_: None)
-    found("comes back with all its weight")
+    found("comes back with all its weight", first=4)
 
 
 def test_the_simulation_finds_a_change_that_workers_do_not_get(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -159,20 +159,20 @@ def ejecting(monkeypatch: pytest.MonkeyPatch, allowed: Callable[[int], int]) -> 
 @pytest.mark.ci
 def test_the_simulation_finds_an_ejection_beyond_the_allowed_share(monkeypatch: pytest.MonkeyPatch) -> None:
     ejecting(monkeypatch, lambda count: count)
-    found("are ejected")
+    found("are ejected", first=50)
 
 
 @pytest.mark.ci
 def test_the_simulation_finds_an_ejection_of_the_last_usable_backend(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OutlierDetector, "_has_better", lambda *_, **__: True)
-    found("no other can serve")
+    found("no other can serve", first=8)
 
 
 @pytest.mark.ci
 def test_the_simulation_finds_an_ejection_that_never_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     right = OutlierDetector.tick
     monkeypatch.setattr(OutlierDetector, "tick", lambda detector, now: right(detector, 0.0))
-    found("not well")
+    found("not well", first=1)
 
 
 @pytest.mark.ci
@@ -180,7 +180,7 @@ def test_the_simulation_finds_a_slot_that_keeps_the_state_of_its_last_backend(mo
     right = OutlierDetector.keep
     monkeypatch.setattr(OutlierDetector, "keep", lambda detector, slots: right(detector, range(100)))
     monkeypatch.setattr(OutlierDetector, "_has_better", lambda *_, **__: True)  # it would ask for the unknown slots
-    found("eligible", "trials of", "not well", "are ejected", "nobody's", "no other can serve")
+    found("eligible", "trials of", "not well", "are ejected", "nobody's", "no other can serve", first=8)
 
 
 @pytest.mark.parametrize("seed", others_in_ci([112, 376]))

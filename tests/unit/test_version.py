@@ -156,13 +156,24 @@ def test_a_build_contains_its_own_version_and_nothing_from_an_earlier_build(tmp_
     pytest.importorskip("setuptools", reason="builds the package")
     clone = tmp_path / "clone"
     run("git", "clone", "-q", "--depth=1", f"file://{PROJECT}", clone, folder=tmp_path)
-    shutil.copytree(PROJECT / "balancer", clone / "balancer", dirs_exist_ok=True, ignore=shutil.ignore_patterns("*.so"))
+    compiled = shutil.ignore_patterns("*.so", "__pycache__")
+    shutil.copytree(PROJECT / "balancer", clone / "balancer", dirs_exist_ok=True, ignore=compiled)
     shutil.copy(PROJECT / "setup.py", clone)
     for left in ("lib", f"lib.{sys.platform}-x86_64-cpython-{sys.version_info.major}{sys.version_info.minor}"):
         (clone / "build" / left / "balancer").mkdir(parents=True)
         (clone / "build" / left / "balancer" / "old.so").touch()
     built = tmp_path / "built"
-    run(sys.executable, "setup.py", "-q", "install_lib", "--install-dir", built, folder=clone, CC="false")
+    run(
+        sys.executable,
+        "setup.py",
+        "-q",
+        "install_lib",
+        "--no-compile",
+        "--install-dir",
+        built,
+        folder=clone,
+        CC="false",
+    )
     assert not list(built.rglob("*.so"))
     module = (built / "balancer/version.py").read_text()
     assert re.search('^COMMIT = "[0-9]+ [0-9a-f]{40} ([0-9]+|changed)"$', module, re.M)

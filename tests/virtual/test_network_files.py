@@ -6,6 +6,7 @@ import pytest
 
 from balancer.daemon.loading import network_files
 from tests.support.daemons.scripted import request
+from tests.support.running.tiers import others_in_full
 from tests.support.virtual.backends import HOLD, Reply
 from tests.support.virtual.daemon import VirtualDaemon
 
@@ -114,8 +115,9 @@ def test_files_over_the_bounds_are_refused(virtual: VirtualDaemon, listed: Path,
         assert problem in str(virtual.run(virtual.components.reloader.reload()).problems)
 
 
-def test_constant_bans_beside_a_long_list_disturb_nobody(virtual: VirtualDaemon, listed: Path) -> None:
-    country = (f"{20 + (n >> 15)}.{n >> 7 & 255}.{n % 128 * 2}.0/24\n" for n in range(100_000))
+@pytest.mark.parametrize("networks", others_in_full([5_000, 100_000]))
+def test_constant_bans_beside_a_long_list_disturb_nobody(virtual: VirtualDaemon, listed: Path, networks: int) -> None:
+    country = (f"{20 + (n >> 15)}.{n >> 7 & 255}.{n % 128 * 2}.0/24\n" for n in range(networks))
     listed.with_name("country").write_text("".join(country))
     virtual.start(site("deny: [{file: country}, {file: list}]"))
     [backend] = virtual.backends()
@@ -131,7 +133,7 @@ def test_constant_bans_beside_a_long_list_disturb_nobody(virtual: VirtualDaemon,
         listed.write_text("\n".join(bans) + "\n")
         virtual.advance(pause)
         due = [client for client, since in bans.items() if virtual.now - since >= WITHIN - 1][-1:]
-        assert statuses(virtual, "22.0.3.1", "22.0.2.1", *due) == [200, 403] + [403] * len(due)
+        assert statuses(virtual, "20.30.3.1", "20.30.2.1", *due) == [200, 403] + [403] * len(due)
     served.send("still here").close()
     assert tunnel.rest()[0] == b"still here"
     assert virtual.components.reloader.in_use.number == 1

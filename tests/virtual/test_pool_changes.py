@@ -21,7 +21,7 @@ from balancer.daemon.workers import retiring_slots, shared_memory, shared_memory
 from balancer.daemon.workers.worker_main import Worker
 from balancer.proxy.server import ProxyServer
 from balancer.telemetry.registry import BACKEND_FAMILIES
-from tests.support.running.tiers import others_in_ci, scaled
+from tests.support.running.tiers import others_in_full, scaled
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.daemon import VirtualDaemon, virtual_daemon
 
@@ -152,9 +152,7 @@ def _states(folder: Path, seed: int) -> Iterator[dict[str, object]]:
             yield _state(virtual)
 
 
-@pytest.mark.parametrize(
-    "seed", [*others_in_ci([0, 1]), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(2, scaled(6)))]
-)
+@pytest.mark.parametrize("seed", others_in_full(range(scaled(6))))
 def test_random_changes_leave_the_state_of_full_reloads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:

@@ -7,6 +7,8 @@ import os
 import subprocess
 import sys
 from collections import Counter
+from functools import cache
+from typing import NamedTuple
 
 import pytest
 
@@ -14,7 +16,7 @@ from balancer.cluster.engine.interface import EngineName
 from tests.simulation.cluster.world import LAWS, HistoryFailedError, World, play
 from tests.support.running.tiers import scaled
 
-SEEDS, CHUNK = 36, 6  # only a few, because the machine may be busy
+SEEDS, CHUNK = 36, 6  # the bugs of tests/mutation must show within these seeds
 PAXOS_SEEDS = 24
 FULL_SEEDS, FULL_CHUNK = scaled(250), 250
 
@@ -32,11 +34,22 @@ RARE_WITH_PAXOS = {"gaps filled": 50, "leaders that found a membership": 50, "pr
 """A few histories may have none of these events."""
 
 
+class Played(NamedTuple):
+    counts: Counter[str]
+    trace: str
+
+
+@cache
+def played(seed: int, engine: EngineName) -> Played:
+    world = play(seed, engine=engine)
+    return Played(world.counts, world.trace)
+
+
 def check_seeds(first: int, last: int, engine: EngineName) -> None:
     """Check that all laws hold in these histories, and that enough events happen in them."""
     counts: Counter[str] = Counter()
     for seed in range(first, last):
-        counts += play(seed, engine=engine).counts
+        counts += played(seed, engine).counts
     print(dict(sorted(counts.items())))
     wanted = LEAST
     if engine == "paxos":
@@ -78,9 +91,9 @@ def test_the_cluster_keeps_its_promises_in_hundreds_of_histories(engine: EngineN
 @pytest.mark.ci
 @pytest.mark.parametrize("engine", LAWS)
 def test_the_same_seed_gives_the_same_history(engine: EngineName) -> None:
-    worlds = [play(seed, engine=engine) for seed in (7, 7, 8)]
-    assert worlds[0].trace == worlds[1].trace
-    assert worlds[0].trace != worlds[2].trace
+    again = play(1, engine=engine).trace
+    assert again == played(1, engine).trace
+    assert again != played(2, engine).trace
 
 
 @pytest.mark.ci
@@ -92,7 +105,7 @@ def test_a_replay_is_the_same_history_in_another_process_and_prints_its_steps() 
         for hashing in ("1", "2")
     ]
     assert told[0] == told[1]
-    assert play(5).trace in told[0].decode().splitlines()[-1]
+    assert played(5, "raft").trace in told[0].decode().splitlines()[-1]
     assert told[0].count(b"\n") > 1_000
 
 

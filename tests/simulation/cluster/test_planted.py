@@ -27,9 +27,13 @@ MOST = 40
 """Seeds that are tried."""
 
 
-def found(*words: str) -> None:
-    """Check that a history fails. The reason of the first failure must contain one of these words."""
-    text = next(filter(None, map(failure, range(MOST))), "")
+def found(*words: str, first: int = 0) -> None:
+    """Check that a history fails. The reason of the first failure must contain one of these words.
+
+    The search begins with `first`, a seed that finds the bug. A change of the code can change that, so others follow.
+    """
+    seeds = dict.fromkeys((first, *range(MOST)))
+    text = next(filter(None, map(failure, seeds)), "")
     assert any(word in text for word in words), text or f"not found in {MOST} histories"
 
 
@@ -57,7 +61,7 @@ def test_the_simulation_finds_a_stale_read_of_an_unconfirmed_leader(monkeypatch:
         return False
 
     monkeypatch.setattr(read_index, "flush", trust)
-    found("was answered before", "and renewed after")
+    found("was answered before", "and renewed after", first=18)
 
 
 def test_the_simulation_finds_a_lock_with_several_holders(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -76,12 +80,12 @@ def test_the_simulation_finds_a_lock_for_a_client_that_lost_its_place(monkeypatc
         return [each._replace(state=locks.ClaimState.HELD) for each in right(own, space, prefix)]  # type: ignore[arg-type]
 
     monkeypatch.setattr(waiters.Waiters, "_judge", blind)
-    found("is given the lock, which is that of")
+    found("is given the lock, which is that of", first=2)
 
 
 def test_the_simulation_finds_an_acknowledgement_before_the_sync(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Wal, "sync", lambda log: log.flush())
-    found("was durable")
+    found("was durable", first=1)
 
 
 def test_the_simulation_finds_a_vote_without_a_sync(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -92,7 +96,7 @@ def test_the_simulation_finds_a_vote_without_a_sync(monkeypatch: pytest.MonkeyPa
             storage.sync()
 
     monkeypatch.setattr(Storage, "write", write)
-    found("was durable")
+    found("was durable", first=1)
 
 
 def test_the_simulation_finds_a_leader_that_counts_its_own_unsaved_entry(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -113,13 +117,13 @@ def test_the_simulation_finds_two_votes_in_one_term(monkeypatch: pytest.MonkeyPa
 
 def test_the_simulation_finds_a_leader_without_all_committed_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("balancer.cluster.engine.log.Log.up_to_date", lambda *_: True)
-    found("lacks the committed entry", "SafetyBrokenError")
+    found("lacks the committed entry", "SafetyBrokenError", first=1)
 
 
 def test_the_simulation_finds_a_command_that_is_applied_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sessions.Sessions, "recall", lambda *_: None)
     monkeypatch.setattr(sessions.Sessions, "keep", lambda *_: None)
-    found("was written twice", "KeyError")
+    found("was written twice", "KeyError", first=7)
 
 
 def test_the_simulation_finds_a_state_that_differs_between_members(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -171,16 +175,16 @@ def test_the_simulation_finds_a_leader_that_commits_old_entries_by_counting_copi
 ) -> None:
     """Figure 8 of the Raft paper."""
     monkeypatch.setattr(commit, "may_commit", lambda core, index: index > core.commit)
-    found("of an earlier term")
+    found("of an earlier term", first=2)
 
 
 def test_the_simulation_finds_a_read_before_the_first_commit_of_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     """etcd issue 7331: a new leader answers reads before an entry of its own term is committed."""
     monkeypatch.setattr(commit, "in_own_term", lambda core: True)
-    found("was answered before", "and renewed after")
+    found("was answered before", "and renewed after", first=4)
 
 
 def test_the_simulation_finds_a_snapshot_that_reverts_the_state(monkeypatch: pytest.MonkeyPatch) -> None:
     """Members install snapshots of a state that they already have."""
     monkeypatch.setattr(snapshots, "is_known", lambda core, mark: False)
-    found("back to", "Safety", "ValueError", "OutOfOrder", "CorruptError", "healed for")
+    found("back to", "Safety", "ValueError", "OutOfOrder", "CorruptError", "healed for", first=3)

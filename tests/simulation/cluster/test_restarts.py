@@ -13,7 +13,7 @@ from balancer.cluster.engine.interface import EngineName
 from tests.simulation.cluster.laws import BrokenLawError
 from tests.simulation.cluster.member import Member
 from tests.simulation.cluster.world import World
-from tests.support.running.tiers import others_in_ci
+from tests.support.running.tiers import others_in_full
 
 TIMES = 5
 SECONDS = 8.0
@@ -47,7 +47,7 @@ class Restarting(World):
         self.timeline.after(SECONDS, self._strike)
 
 
-@pytest.mark.parametrize("seed", others_in_ci(range(6)))
+@pytest.mark.parametrize("seed", others_in_full(range(6), 2))
 def test_bug_21_a_whole_cluster_that_goes_down_serves_again(seed: int) -> None:
     """No acknowledged write may be lost, and all members must agree. `laws`, `calm` and `World` check this."""
     counts = Restarting(seed).run()
@@ -55,7 +55,7 @@ def test_bug_21_a_whole_cluster_that_goes_down_serves_again(seed: int) -> None:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", others_in_full(range(3)))
 def test_a_whole_cluster_with_paxos_that_goes_down_serves_again(seed: int) -> None:
     assert Restarting(seed, "paxos").run()["all went down"] == TIMES
 

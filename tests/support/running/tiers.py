@@ -47,8 +47,13 @@ def sampled(cases: Iterable[Case], step: int) -> list[Case]:
     return list(cases)[:: max(1, step // RUN.scale)]
 
 
-def examples(count: int) -> Callable[[Any], Any]:
-    """A test of Hypothesis, or a `TestCase` of it, draws `count` examples in place of the usual few."""
+def examples(count: int, *, small: int | None = None) -> Callable[[Any], Any]:
+    """A test of Hypothesis, or a `TestCase` of it, draws `count` examples in place of the usual few.
+
+    With `small`, only `full` draws so many, and the other tiers draw `small`.
+    """
+    if small is not None and settings().derandomize:  # only `full` has new seeds
+        count = small
 
     def decorate(test: Any) -> Any:
         if isinstance(getattr(test, "settings", None), settings):
@@ -67,6 +72,13 @@ def others_in_ci(cases: Iterable[Any], default: int = 1, *, unpack: bool = False
     rest = iter(cases)
     first = list(islice(rest, default))
     return first + [pytest.param(*(case if unpack else [case]), marks=pytest.mark.ci) for case in rest]
+
+
+def others_in_full(cases: Iterable[Any], small: int = 1) -> list[Any]:
+    """The first seeds or sizes of a search as they are, and all others with the marker `full`."""
+    rest = iter(cases)
+    first = list(islice(rest, small))
+    return first + [pytest.param(case, marks=pytest.mark.full) for case in rest]
 
 
 def seeds_in_ci(count: int, *, default: int) -> pytest.MarkDecorator:

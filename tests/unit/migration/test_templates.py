@@ -45,7 +45,7 @@ def answers(path: Path, text: str, **environ: str) -> list[object]:
 
 @pytest.mark.parametrize(
     ("positions", "stride"),
-    [(WORDS, 8), pytest.param(WORDS, 1, marks=pytest.mark.ci), pytest.param(PIECES, 1, marks=pytest.mark.full)],
+    [(WORDS, 8), pytest.param(WORDS, 1, marks=pytest.mark.full), pytest.param(PIECES, 1, marks=pytest.mark.full)],
     ids=["some words", "all words", "parts of words"],
 )
 @pytest.mark.parametrize("name", SITES)

@@ -22,7 +22,7 @@ from balancer.clock import monotonic
 from balancer.config import model
 from balancer.daemon.cache.open_store import OpenStore
 from tests.support.running.polling import until
-from tests.support.running.tiers import others_in_ci
+from tests.support.running.tiers import others_in_full
 from tests.support.samples.cache_store import MIB, Client, connect, has, put, settled, start
 
 KERNEL_NODES = 3 * 576  # bytes for each entry
@@ -311,7 +311,7 @@ class _RandomUse:
         return write
 
 
-@pytest.mark.parametrize("seed", others_in_ci(range(8)))
+@pytest.mark.parametrize("seed", others_in_full(range(8), 3))
 async def test_random_operations_return_no_wrong_bytes_and_leak_no_memory(seed: int) -> None:
     errors: list[object] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))

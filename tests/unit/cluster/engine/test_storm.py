@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.support.running.tiers import others_in_ci, scaled
+from tests.support.running.tiers import others_in_ci, others_in_full, scaled
 from tests.unit.cluster.engine.storm import run
 
 SEEDS, FULL_SEEDS, CHUNK = 200, scaled(400), 50
@@ -22,7 +22,7 @@ def test_the_laws_of_paxos_hold_in_a_few_storms() -> None:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
+@pytest.mark.parametrize("first", others_in_full(range(0, SEEDS, CHUNK)))
 def test_the_laws_of_paxos_hold_under_random_faults(first: int) -> None:
     weather(first, "paxos", *DEEDS_OF_PAXOS)
 

@@ -26,7 +26,7 @@ from balancer.cluster.storage.wal_record import (
 from balancer.cluster.storage.wal_replay import recovered_from, replay
 from tests.support.cluster.simulated_disk import SimulatedDisk
 from tests.support.cluster.storage_workload import FIRST, SEGMENT, WHO, Expected, Workload, reopen
-from tests.support.running.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci, others_in_full
 
 Files = list[tuple[str, bytes]]
 
@@ -79,8 +79,10 @@ def used(data: bytes) -> int:
 
 
 @pytest.mark.parametrize("sealed", others_in_ci([True, False]), ids=["sealed", "synced"])
-@pytest.mark.parametrize("change", others_in_ci([lambda at: 1 << at % 8, lambda _: 0xFF, lambda at: at * 7 % 255 + 1]))
-@pytest.mark.parametrize("seed", others_in_ci(range(2)))
+@pytest.mark.parametrize(
+    "change", others_in_full([lambda at: 1 << at % 8, lambda _: 0xFF, lambda at: at * 7 % 255 + 1])
+)
+@pytest.mark.parametrize("seed", others_in_full(range(2)))
 def test_a_changed_byte_never_leads_to_lost_entries(change: Callable[[int], int], sealed: bool, seed: int) -> None:
     files, expected = sample(seed, 12, sealed=sealed)
     outcomes: Counter[str] = Counter()

@@ -148,7 +148,7 @@ MATCHES = st.builds(
 
 
 @pytest.mark.ci
-@examples(300)
+@examples(300, small=100)
 @given(st.lists(MATCHES, min_size=2, max_size=6))
 def test_a_route_that_is_reported_as_unreachable_gets_no_request(matches: list[Match]) -> None:
     routes = [(f"r{index}", match) for index, match in enumerate(matches)]
