@@ -24,7 +24,7 @@ def _read_table(header: str) -> Iterator[tuple[str, str]]:
         yield state, next_state
 
 
-TRANSITIONS = set(_read_table(exchange.__doc__))
+TRANSITIONS = set(_read_table(exchange.__doc__ or ""))
 _NAMES = {getattr(exchange, name): name for _, name in TRANSITIONS}
 
 
