@@ -77,6 +77,7 @@ from balancer.telemetry.logs import get_logger
 from balancer.telemetry.recent_events import RECENT
 from balancer.telemetry.registry import Known, Registry, earlier_families
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received
+from balancer.transport.scheduling.repetition import repeat
 from balancer.transport.sockets.connection_balancing import ConnectionBalancing, Loads
 from balancer.transport.sockets.loop_transports import report_loop_error
 
@@ -130,6 +131,7 @@ class Worker:
         self._keys: dict[int, int] = {}
         self._commands: asyncio.Queue[Received[Message]] = asyncio.Queue()
         self._lag = 0.0
+        self._lag_due = self._loop.time()
         self._settled = self._finishing = False
         self._ended: asyncio.Future[int] = self._loop.create_future()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -141,7 +143,7 @@ class Worker:
         self._channel.send(Hello(PROTOCOL_VERSION, self._start.worker, os.getpid(), calls_functions=True))
         self._begin(self._run_commands())
         self._begin(self._push_counters())
-        self._begin(self._measure_lag())
+        self._begin(repeat(self._measure_lag, after=0.0))
         try:
             return await self._ended
         finally:
@@ -540,12 +542,13 @@ class Worker:
                 for _ in self._registry.forget(known):
                     await asyncio.sleep(0)
 
-    async def _measure_lag(self) -> None:
-        while True:
-            pause = IDLE_LAG_EVERY if self._server is not None and self._server.is_idle() else LAG_EVERY
-            due = self._loop.time() + pause
-            await asyncio.sleep(pause)
-            self._lag = max(self._lag, self._loop.time() - due)
+    def _measure_lag(self) -> float:
+        """Return the seconds until the next measurement."""
+        now = self._loop.time()
+        self._lag = max(self._lag, now - self._lag_due)
+        pause = IDLE_LAG_EVERY if self._server is not None and self._server.is_idle() else LAG_EVERY
+        self._lag_due = now + pause
+        return pause
 
     # ---- after the death of the supervisor
 

@@ -20,6 +20,7 @@ from balancer.proxy.upstream.overload_reports import OverloadReports
 from balancer.telemetry import events, metrics
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.registry import Registry
+from balancer.transport.scheduling.repetition import repeat
 
 if TYPE_CHECKING:
     from balancer.config import model
@@ -115,16 +116,21 @@ class SilenceWatch:
         self._has_work.set()
 
     async def run(self) -> None:
-        looked = 0
         while True:
-            if self._awake or self._adaptive:
-                await asyncio.sleep(EVERY * max(1.0, looked / BACKENDS_PER_LOOK))
-            else:
+            pause = EVERY
+            if not self._awake and not self._adaptive:
                 looked_at = monotonic()
                 self._has_work.clear()
                 await self._has_work.wait()
-                await asyncio.sleep(EVERY - (monotonic() - looked_at) % EVERY)  # a pause delays no look
-            looked = self.look(monotonic())
+                pause -= (monotonic() - looked_at) % EVERY  # a pause delays no look
+            await repeat(self._look_now, after=pause)
+
+    def _look_now(self) -> float | None:
+        """Return the seconds until the next look, or None if all pools sleep."""
+        looked = self.look(monotonic())
+        if not self._awake and not self._adaptive:
+            return None
+        return EVERY * max(1.0, looked / BACKENDS_PER_LOOK)
 
     def look(self, now: float) -> int:
         """Check the next pools. Return the number of backends checked. O(BACKENDS_PER_LOOK + backends of one pool)."""

@@ -1,3 +1,4 @@
 """Time in the event loop: `timers` has the timeouts, `client_time` limits how long a client may take, and `turns`
-shares the loop among clients that cause much work. `races` waits for the first of several things.
+shares the loop among clients that cause much work. `races` waits for the first of several things, and `repetition` runs
+frequent checks.
 """
