@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 
 from balancer.clock import monotonic
 from balancer.telemetry.line_queue import LineQueue
@@ -65,7 +65,8 @@ class LogWriter:
         self._wake: SimpleQueue[None] = SimpleQueue()  # unlike an Event, this is safe in finalizers and signal handlers
         self._reopen = False
         self._only_if_moved = False
-        self._stop = threading.Event()
+        self._stopping = False
+        self._hurry: SimpleQueue[None] = SimpleQueue()  # ends the gathering; an Event takes more CPU time for each wait
         self._give_up_at = inf
         self._released = False
         # The caller changes these numbers.
@@ -146,7 +147,8 @@ class LogWriter:
     def finish(self, deadline: float) -> None:
         """Give the writer `deadline` seconds to write the queued lines and stop. Call `release` afterwards."""
         self._give_up_at = min(self._give_up_at, monotonic() + deadline)
-        self._stop.set()
+        self._stopping = True
+        self._hurry.put(None)
         self._wake_writer()
 
     def release(self) -> None:
@@ -198,21 +200,24 @@ class LogWriter:
         is_busy = False
         while True:
             self._waiting_since = inf
-            if not self._queue.lines and not self._stop.is_set():
+            # A busy log will get more lines, so its writer gathers on, and the caller need not wake it.
+            expects_lines = is_busy and self._gather > 0 and self._lost == self._reported
+            if not self._queue.lines and not self._stopping and not expects_lines:
                 self._queue.idle = True
                 # Check again before waiting. A new line wakes the writer only if `idle` is set, so a line that was
                 # added just before could be missed.
                 if not self._queue.lines and not self._reopen:
                     self._wake.get()
                 self._queue.idle = False
-            if self._gather:
-                self._stop.wait(self._gather * (_BUSY_FACTOR if is_busy else 1))
+            if self._gather and not self._stopping:
+                with suppress(Empty):
+                    self._hurry.get(timeout=self._gather * (_BUSY_FACTOR if is_busy else 1))
             is_busy = len(self._queue.lines) >= _BUSY_LINES and self._queue.room >= _BUSY_ROOM
             if self._queue.lines:
                 self._write_batch()
             if self._reopen:
                 self._open_again()
-            if self._stop.is_set() and (not self._queue.lines or monotonic() > self._give_up_at):
+            if self._stopping and (not self._queue.lines or monotonic() > self._give_up_at):
                 self._lost += len(self._queue.lines)
                 return
 
