@@ -149,6 +149,8 @@ class Worker:
         finally:
             for task in self._tasks:
                 task.cancel()
+            if self._server is not None:
+                self._server.transports.wait_directly(False)
             self._logs.close(self._last_lines_seconds)
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> None:
@@ -362,6 +364,9 @@ class Worker:
             server.cache.resize(message.config.cache.size)
             server.files.withhold([*self._start.private, *private_files(message.config)])
             self._use_logs(server, message.config, generation)
+            # The sockets of UDP and QUIC belong to the event loop, so their wake-ups would cost more.
+            only_tcp = all(each.udp is None and each.http3 is None for each in message.config.listeners)
+            server.transports.wait_directly(only_tcp)
         self._generation = generation
         for states in early:
             self._use_states(states)

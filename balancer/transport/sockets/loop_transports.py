@@ -30,6 +30,12 @@ class LoopTransports:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
 
+    def wait_directly(self, wanted: bool) -> bool:
+        """Let the socket layer wait in place of the event loop, and return whether it does. Turn this off before the
+        loop closes. A wake-up by a transport then takes one system call less, and any other wake-up one more.
+        """
+        return False
+
     def tls_layer(self) -> "LayerTransports | None":
         """Return the socket layer if it can encrypt. Otherwise, clients with TLS need `serve_tls`."""
         return None

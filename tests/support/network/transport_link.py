@@ -200,9 +200,11 @@ async def unopened(case: Case, user: User | None = None, address: str = "127.0.0
         listener = stack.enter_context(socket.create_server(address if is_path else (address, 0), family=family))
         listener.setblocking(False)
         link = Link(case, user or User(), listener, stack)
+        link.transports.wait_directly(case.role == "server")  # so the contract covers both ways to wait
         try:
             yield link
         finally:
+            link.transports.wait_directly(False)
             if link.user.calls and not link.user.lost:
                 link.transport.abort()
     await link.until(lambda: open_sockets() <= before and (link.user.lost or not link.user.calls))

@@ -1,10 +1,11 @@
 /* The socket layer: transports for the data path that need fewer system calls and objects than those of the event loop.
  * It knows nothing of HTTP.
  *
- * A `Poller` has an epoll descriptor of its own, which the event loop watches. Sockets are registered once, and edge
- * triggered, so pausing and resuming cost no system call. This file has the poller, and each header file one part:
+ * A `Poller` has an epoll descriptor of its own. Sockets are registered once, and edge triggered, so pausing and
+ * resuming cost no system call. This file has the poller, and each header file one part:
  *
  *     _openssl.h      the functions of OpenSSL
+ *     _libuv.h        the functions of libuv
  *     _state.h        the state of pollers and transports, and their queues
  *     _output.h       sending, and back-pressure
  *     _tls.h          encryption
@@ -12,8 +13,9 @@
  *     _input.h        receiving, and the end of a connection
  *     _splice.h       from socket to socket without copies
  *     _transport.h    the methods of `Transport`
+ *     _waiting.h      waiting in place of the event loop, which otherwise watches the descriptor
  *
- * No system call blocks, so none releases the GIL, and none is interrupted by a signal.
+ * Except for that wait, no system call blocks, so none releases the GIL, and none is interrupted by a signal.
  */
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
@@ -34,6 +36,7 @@
 #endif
 
 #include "_openssl.h"
+#include "_libuv.h"
 #include "_state.h"
 #include "_output.h"
 #include "_tls.h"
@@ -41,8 +44,8 @@
 #include "_input.h"
 #include "_splice.h"
 #include "_transport.h"
+#include "_waiting.h"
 
-#define EVENTS 512             /* in one turn; the kernel reports the others in the next one, before newer ones */
 #define BUSY 4                 /* ready transports from which a turn defers small writes */
 #define HIGH_WATER (64 * 1024) /* as in asyncio */
 
@@ -119,9 +122,13 @@ static int collect_events(Poller *self) {
         PyErr_SetFromErrno(PyExc_OSError);
         return -1;
     }
+    return note_events(self, events, count);
+}
+
+static int note_events(Poller *self, const struct epoll_event *events, int count) {
     for (int at = 0; at < count; at++) {
         uint32_t fd = (uint32_t)events[at].data.u64, kinds = events[at].events;
-        PyObject *found = fd < PyList_GET_SIZE(self->table) ? PyList_GET_ITEM(self->table, fd) : Py_None;
+        PyObject *found = fd < (size_t)PyList_GET_SIZE(self->table) ? PyList_GET_ITEM(self->table, fd) : Py_None;
         Transport *transport = (Transport *)found;
         if (found == Py_None || transport->serial != events[at].data.u64 >> 32)
             continue;
@@ -242,6 +249,8 @@ static PyMethodDef poller_methods[] = {
     METHOD("adopt", adopt, METH_VARARGS),
     METHOD("fileno", poller_descriptor, METH_NOARGS),
     METHOD("resume", resume, METH_NOARGS),
+    METHOD("start_waiting", start_waiting, METH_VARARGS),
+    METHOD("stop_waiting", stop_waiting, METH_NOARGS),
     METHOD("turn", turn, METH_NOARGS),
     {NULL},
 };

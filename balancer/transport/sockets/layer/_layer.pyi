@@ -65,6 +65,15 @@ class Poller:
     def __init__(self, call_soon: Callable[..., object], failed: Callable[[BaseException], None], /) -> None: ...
     def fileno(self) -> int: ...
     def turn(self) -> None: ...
+    def start_waiting(self, library: bytes, loop: object, /) -> bool:
+        """Wait in place of the event loop, which must not watch `fileno` meanwhile. `library` is the loaded file with
+        libuv, and `loop` a capsule with the uv_loop_t. Returns False if that libuv or the kernel does not allow it.
+        Only one poller of a loop may do this.
+        """
+
+    def stop_waiting(self) -> None:
+        """Must be called before the event loop closes, because uvloop takes each open handle for one of its own."""
+
     def accept(self, listening: int, /) -> Transport | None:
         """Return None if no connection waits. Raises OSError."""
 

@@ -3,7 +3,8 @@
  * Invariant: only the poller calls `data_received`, `eof_received` and `connection_lost`. A method of a transport only
  * puts it into a queue, so a protocol is never entered again while it closes or resumes a connection.
  */
-#define BATCH 32 /* transports that are served before their deferred writes leave; this bounds the delay */
+#define EVENTS 512 /* in one turn; the kernel reports the others in the next one, before newer ones */
+#define BATCH 32   /* transports that are served before their deferred writes leave; this bounds the delay */
 
 typedef union {
     struct sockaddr any;
@@ -29,6 +30,9 @@ typedef struct {
     int batch_size;
     double batch_began;
     PyObject *batch[BATCH]; /* transports that have deferred a write; empty between two turns */
+
+    uv_loop_t *loop;                     /* NULL unless the poller waits directly */
+    uv_handle_t *prepare, *idle, *check; /* valid while `loop` is set */
 } Poller;
 
 typedef struct {

@@ -6,11 +6,15 @@ import os
 import socket
 import ssl
 
+import uvloop.loop
+
 from balancer.transport.sockets.layer import _layer
 from balancer.transport.sockets.layer.extension import TLS_MISSING
 from balancer.transport.sockets.layer.handshake import Handshake
 from balancer.transport.sockets.layer.opening import Opening
 from balancer.transport.sockets.loop_transports import Factory, LoopTransports, Target, new_socket
+
+_loop_pointer = getattr(uvloop.loop, "libuv_get_loop_t_ptr", None)  # uvloop does not promise to keep it
 
 
 class LayerTransports(LoopTransports):
@@ -23,6 +27,21 @@ class LayerTransports(LoopTransports):
         self._poller = _layer.Poller(loop.call_soon, self._failed)
         self.accept = self._poller.accept
         loop.add_reader(self._poller.fileno(), self._poller.turn)
+        self._waits_directly = False
+
+    def wait_directly(self, wanted: bool) -> bool:
+        if wanted == self._waits_directly:
+            return wanted
+        if wanted and _loop_pointer is not None:
+            self._loop.remove_reader(self._poller.fileno())  # two epoll descriptors cannot watch each other
+            library = os.fsencode(uvloop.loop.__file__)
+            self._waits_directly = self._poller.start_waiting(library, _loop_pointer(self._loop))
+        else:
+            self._poller.stop_waiting()
+            self._waits_directly = False
+        if not self._waits_directly:
+            self._loop.add_reader(self._poller.fileno(), self._poller.turn)
+        return self._waits_directly
 
     def _failed(self, error: BaseException) -> None:
         if not isinstance(error, OSError):  # as in the event loop's transports
