@@ -6,10 +6,14 @@ The version, the examples, the compiled parts, a copy of libnghttp2, and no old 
 import ctypes
 import os
 import re
+import shlex
 import shutil
+import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +28,8 @@ from balancer.version import COMMIT, commit, version
 
 COMPILE = os.environ.get("BALANCER_COMPILE", "")
 """With "required", a part that cannot be compiled fails the build. With "no", the data path stays interpreted."""
+TRAINING = shlex.split(os.environ.get("BALANCER_TRAINING", ""))
+"""The command for a profile-guided build. It gets a folder with the instrumented package, and must run a load on it."""
 CORES = os.cpu_count()
 
 DATA_PATH = """
@@ -78,6 +84,17 @@ C_LEVEL = "-O3"
 GROUP = "balancer.data_path"
 DIRECT_CALLS = ["-fvisibility=hidden", "-fno-plt"]
 """Options of gcc and clang. Without them, each call between two compiled functions goes through a table of symbols."""
+RECORD_PROFILE = ["-fprofile-generate", "-Wno-error"]
+USE_PROFILE = [
+    "-fprofile-use",
+    "-fprofile-partial-training",  # otherwise, gcc optimises for size all that the training has not run
+    "-fprofile-correction",  # another thread may be inside a function when the counts are written
+    "-Wno-error",  # mypyc makes all warnings errors, but which ones appear depends on the counts
+    "-Werror=missing-profile",
+    "-Werror=coverage-mismatch",
+]
+PROFILE_MARK = "balancer/data_path.profiled"
+"""An empty file by which .ci/release knows a profile-guided wheel."""
 TOP_LEVEL = re.compile(rb"^char CPyDef_\w+___top_level__\(void\) \{", re.MULTILINE)
 """The function in which mypyc puts the statements of a module. These functions are a sixth of the C code."""
 
@@ -167,11 +184,13 @@ class BuildModules(build_py):
 class BuildDataPath(build_ext):
     """The extensions that mypyc made: a large one with all code, and a small one for each module."""
 
+    profile_options: Sequence[str] = ()  # for the large extension
+
     def build_extensions(self) -> None:
         """Parse Python.h once for all small extensions, because that is nearly all of their work."""
         small = [extension for extension in self.extensions if len(extension.sources) == 1]
         folder = Path(self.build_temp, "python_header")
-        folder.mkdir(parents=True)
+        folder.mkdir(parents=True, exist_ok=True)
         source = folder / "header.c"
         source.write_text("#include <Python.h>\n")
         (precompiled,) = self.compiler.compile(
@@ -186,13 +205,12 @@ class BuildDataPath(build_ext):
         """Compile the sources of an extension side by side, because there are many and each takes seconds."""
         if len(ext.sources) > 1:
             self._precompile_headers(ext)
-            for source in ext.sources:
-                leave_top_level_unoptimised(Path(source))
             # With the largest first, no core is idle at the end. The linker gets the original order.
             by_size = sorted(ext.sources, key=os.path.getsize, reverse=True)
             with ThreadPoolExecutor(CORES) as threads:
                 objects = {source: threads.submit(self._compile, source, ext) for source in by_size}
             ext.extra_objects = [objects[source].result() for source in ext.sources]
+            ext.extra_link_args = [*ext.extra_link_args, *self.profile_options]
             ext.sources = []
         super().build_extension(ext)
 
@@ -204,12 +222,14 @@ class BuildDataPath(build_ext):
         folder = Path(extension.include_dirs[1], "balancer")
         source = folder / "headers.c"
         source.write_text('#include "__native_data_path.h"\n#include "__native_internal_data_path.h"\n')
+        target = folder / "__native_data_path.h.gch"
+        target.unlink(missing_ok=True)  # that of the instrumented build
         precompiled = self._compile(str(source), extension, language="c-header")
-        shutil.move(precompiled, folder / "__native_data_path.h.gch")
+        shutil.move(precompiled, target)
 
     def _compile(self, source: str, extension: Extension, language: str = "c") -> str:
         headers = [*extension.include_dirs, f"{extension.include_dirs[1]}/balancer"]  # mypyc forgets the second folder
-        options = [*extension.extra_compile_args, *DIRECT_CALLS]
+        options = [*extension.extra_compile_args, *DIRECT_CALLS, *self.profile_options]
         (made,) = self.compiler.compile(
             [source], self.build_temp, include_dirs=headers, extra_preargs=["-x", language], extra_postargs=options
         )
@@ -234,7 +254,7 @@ class BuildExtensions(build_ext):
                 self._compile_data_path()
             # mypyc ends the process if a module cannot be compiled.
             except (Exception, SystemExit) as problem:
-                if COMPILE == "required":
+                if COMPILE == "required" or TRAINING:
                     raise
                 print(f"warning: the data path stays interpreted: {problem!r}", file=sys.stderr)
 
@@ -245,7 +265,7 @@ class BuildExtensions(build_ext):
         folder = Path(self.build_temp, "data_path")
         options = ["--config-file=", "--explicit-package-bases", "--ignore-missing-imports"]
         sources, built = folder / "sources", folder / "built"
-        self.distribution.ext_modules = mypycify(
+        extensions = mypycify(
             [*options, *data_path()],
             group_name=GROUP,
             multi_file=True,
@@ -253,11 +273,26 @@ class BuildExtensions(build_ext):
             debug_level="0",
             target_dir=str(sources),
         )
+        for source in sources.rglob("*.c"):
+            leave_top_level_unoptimised(source)
+        if TRAINING:
+            # gcc keeps the counts beside each object file, so both builds use the same sources and `build_temp`.
+            instrumented = shutil.copytree(self.build_lib, folder / "instrumented")
+            self._build(extensions, instrumented, RECORD_PROFILE)
+            subprocess.run([*TRAINING, instrumented], check=True)
+            self._build(extensions, built, USE_PROFILE)
+            (built / PROFILE_MARK).touch()
+        else:
+            self._build(extensions, built)
+        shutil.copytree(built, self.build_lib, dirs_exist_ok=True)
+
+    def _build(self, extensions: list[Extension], target: Path, profile_options: Sequence[str] = ()) -> None:
+        self.distribution.ext_modules = deepcopy(extensions)  # the command changes them
         command = BuildDataPath(self.distribution)
-        command.build_temp, command.build_lib = self.build_temp, str(built)
+        command.build_temp, command.build_lib = self.build_temp, str(target)
+        command.profile_options = profile_options
         command.ensure_finalized()
         command.run()
-        shutil.copytree(built, self.build_lib, dirs_exist_ok=True)
 
     def get_source_files(self) -> list[str]:
         """What belongs into an archive of the sources."""
