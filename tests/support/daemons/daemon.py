@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -280,11 +280,22 @@ def _stream_writers(pid: int) -> Iterator[str]:
 
 
 def _is_idle(thread: str) -> bool:
-    """The writer waits for lines, is paused, or has ended. Only its wait for lines has no timeout."""
+    """The writer waits for lines, is paused, or has ended. Its wait for lines has no timeout."""
     call = _read(f"{thread}/syscall").split()
-    if not call or (call[0] in _FUTEX and call[4] == b"0x0"):
+    if not call or (call[0] in _FUTEX and call[4] == b"0x0" and not _is_static(thread, int(call[1], 16))):
         return True
     return _read(f"{thread}/stat").rpartition(b")")[2][1:2] in (b"T", b"t", b"Z", b"")
+
+
+@lru_cache
+def _is_static(thread: str, address: int) -> bool:
+    """The address lies in the data of a program file. So do the locks at which a busy thread hands over the GIL."""
+    with suppress(OSError), open(f"{thread}/maps", "rb") as mappings:
+        for line in mappings:
+            start, end = (int(number, 16) for number in line.split()[0].split(b"-"))
+            if start <= address < end:
+                return b"/" in line
+    return False
 
 
 def _read(path: str) -> bytes:
