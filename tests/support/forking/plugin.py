@@ -21,16 +21,23 @@ REAL = (
     # upgrades and releases
     "coordination/test_cluster_upgrade.py",
     "http2/test_http2_programs.py",
+    "http3/test_http3_changes.py",
     "operations/test_replaced_package.py",
     "operations/test_upgrade",
     "releases/test_python_builds.py",
     "releases/test_readme.py",
     "releases/test_socket_layer_fallback.py",
-    # the memory of a supervisor or a member; workers are forks in any case
+    # memory
+    "http/test_large_bodies.py",
+    "http/test_limits.py",
+    "http/test_tunnels.py",
+    "http2/test_http2_floods.py",
+    "http3/test_http3_handshakes.py",
     "logins/test_rate_limits_sizes.py",
     "operations/test_mixed_run.py",
     "operations/test_reload_soak.py",
     "sites/test_visitors.py",
+    "udp/test_flood.py",
     "zookeeper/test_port.py",
     # daemons that must agree although their seeds of `hash` differ
     "balancing/test_sticky_clients.py",
