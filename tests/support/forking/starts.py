@@ -24,7 +24,7 @@ from tests.support.forking.linux import COMMAND_LINE_MAX, fits_command_line
 from tests.support.network.readable import is_readable
 
 PROJECT = Path(__file__).resolve().parents[3]
-HELPERS = ("tests.support.origins.", "tests.support.cluster.", "tests.support.forking.self_report")
+TEST_PROGRAMS = ("tests.support.origins.", "tests.support.cluster.", "tests.support.forking.self_report")
 """How the modules begin that may be forked, besides `balancer`."""
 
 _COMMANDS = commands.list_commands(click.Context(commands))
@@ -106,7 +106,7 @@ def _program_of(request: Request) -> str | None:
         case ["balancer", command, *_] if command in _COMMANDS and folder.is_dir():
             has_package = (folder / "balancer").exists() or (folder / "balancer.py").exists()
             return f"balancer {command}" if folder == PROJECT or not has_package else None
-        case [module, *_] if module.startswith(HELPERS) and folder == PROJECT:
+        case [module, *_] if module.startswith(TEST_PROGRAMS) and folder == PROJECT:
             return module
     return None
 
