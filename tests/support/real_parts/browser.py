@@ -12,6 +12,8 @@ from pathlib import Path
 _OPTIONS = (
     *("--headless", "--disable-gpu", "--no-first-run", "--disable-background-networking"),
     *("--disable-component-update", "--disable-sync", "--ignore-certificate-errors"),
+    # Without this, it also loads the pages of its address bar, which is over a third of the cost of a start.
+    "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup",
     # It can reach nothing but this machine, which is also the site shop.test.
     "--host-resolver-rules=MAP shop.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 )
