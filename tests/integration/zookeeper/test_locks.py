@@ -21,17 +21,23 @@ from typing import NamedTuple
 
 import pytest
 
+from balancer.cluster.engine.log_entry import Membership
+from balancer.cluster.member.backups import backup_of
+from balancer.cluster.member.restored_start import prepare
+from balancer.cluster.storage.disk import OsDisk
+from balancer.cluster.store.state_machine import StateMachine
 from tests.integration.zookeeper.java_programs import java_program
 from tests.integration.zookeeper.three_members import EncryptedMembers, ThreeMembers
 from tests.integration.zookeeper.trusting_lockers import TrustingLockers
 from tests.support.cluster import zookeeper as zk
 from tests.support.cluster.three_balancers import NAMES, PATIENCE
-from tests.support.daemons.daemon import wait_until
+from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.network.certificates import issued, tls_files
 from tests.support.running.tiers import scaled
 
 KILL_EVERY = 6.0  # seconds; a daemon delays the start of a member that dies often
 SESSIONS = 3  # of each program
+SMALL_QUOTA = 4 * 1024 * 1024
 KAZOO = (sys.executable, str(Path(__file__).with_name("kazoo_lockers.py")))
 
 
@@ -127,6 +133,24 @@ def test_locks_have_one_holder_while_leaders_are_killed(tmp_path: Path, seconds:
         print(f"{kills} leaders killed", kazoo.check(), curator.check(), sep="; ")
 
 
+class SmallStore(EncryptedMembers):
+    """The quota is no setting, but a part of the state. So these members begin with a backup that has a small one."""
+
+    def __init__(self, folder: Path) -> None:
+        state = StateMachine(quota=SMALL_QUOTA)
+        state.apply(1, 1, b"")  # a snapshot of no entry would not be loaded
+        self._backup = folder / "backup"
+        self._backup.write_bytes(b"".join(backup_of(state, 1, Membership())))
+        super().__init__(folder)
+
+    def start(self, name: str) -> Daemon:
+        data = self.folder / name / "data"
+        data.mkdir(mode=0o700)
+        with self._backup.open("rb") as backup:
+            prepare(OsDisk(str(data)), name, backup)
+        return super().start(name)
+
+
 def as_root(three: EncryptedMembers, work: Callable[[zk.Client], None]) -> None:
     """Do `work` in a new session, and again if the connection is lost."""
     addresses = cycle(three.addresses.values())
@@ -155,12 +179,18 @@ def clean(client: zk.Client) -> None:
 
 @pytest.mark.timeout(1_800)
 @pytest.mark.parametrize(
-    "seconds", [pytest.param(0, id="once"), pytest.param(scaled(60), id="long", marks=pytest.mark.full)]
+    ("members", "seconds"),
+    [
+        pytest.param(SmallStore, 0, id="once"),
+        pytest.param(EncryptedMembers, scaled(60), id="long", marks=pytest.mark.full),
+    ],
 )
-def test_locks_have_one_holder_with_users_tls_and_a_full_store(tmp_path: Path, seconds: int) -> None:
+def test_locks_have_one_holder_with_users_tls_and_a_full_store(
+    tmp_path: Path, members: type[EncryptedMembers], seconds: int
+) -> None:
     """kazoo keeps its password, and so its sessions. The other lockers are shut out while they hold their lock."""
     shared = tls_files(issued("client.test", common_name="shared")).values()
-    with EncryptedMembers(tmp_path) as three:
+    with members(tmp_path) as three:
         three.add_users(kazoo="of kazoo", app="0")
         three.call("auth/enable")
         with (
