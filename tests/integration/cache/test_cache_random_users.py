@@ -141,7 +141,10 @@ def connect(scene: Scene, stack: ExitStack, user: str, *, by_tls: bool) -> Talk:
     return stack.enter_context(Talk(context.wrap_socket(plain.sock)))
 
 
-@pytest.mark.parametrize(("seed", "workers", "pages"), [(0, 1, 60), pytest.param(1, 2, 600, marks=pytest.mark.ci)])
+@pytest.mark.parametrize(
+    ("seed", "workers", "pages"),
+    [(0, 1, 60), pytest.param(1, 2, 150, marks=pytest.mark.ci), pytest.param(1, 2, 600, marks=pytest.mark.full)],
+)
 def test_no_user_gets_the_data_of_another_user(tmp_path: Path, seed: int, workers: int, pages: int) -> None:
     rng, site, seen, pair = Random(seed), Site(seed), Counter[str](), issued("a")
     routes = [random_route(rng, number) for number in range(pages // 5)]

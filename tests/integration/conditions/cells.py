@@ -78,11 +78,15 @@ def run_cells(cells: Sequence[Cell], folder: Path) -> Iterator[list[Outcome]]:
     """Run all cells. Yields the outcomes of one daemon and one nginx after the other."""
     number = 0
     for workers, group in groupby(sorted(cells, key=lambda cell: cell.workers), key=lambda cell: cell.workers):
-        same = list(group)
+        same = sorted(group, key=_waits_for_timeouts, reverse=True)  # the others run while these wait
         for start in range(0, len(same), _CELLS_OF_A_DAEMON):
             number += 1
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
                 yield runner.run(_run(same[start : start + _CELLS_OF_A_DAEMON], workers, folder / str(number)))
+
+
+def _waits_for_timeouts(cell: Cell) -> bool:
+    return any(server.does.fault == "hang" for server in CONDITIONS[cell.condition].servers.values())
 
 
 async def _run(cells: Sequence[Cell], workers: int, folder: Path) -> list[Outcome]:

@@ -147,10 +147,7 @@ def follows_an_operator(three: Three, origins: Origins) -> None:
     """Drain a backend at one balancer, set its weight at another, and undrain it at the third. No request fails."""
     first, second, third = three.daemons.values()
     with ExitStack() as stack:
-        loads = [
-            stack.enter_context(SteadyLoad(daemon.address("web"), clients=3, pause=0.005))
-            for daemon in three.daemons.values()
-        ]
+        loads = [stack.enter_context(SteadyLoad(daemon.address("web"), clients=3)) for daemon in three.daemons.values()]
         for load in loads:
             load.go_on(20)
         assert "in the whole cluster" in done(first, "drain", "web", "a", "--cluster")
@@ -320,7 +317,7 @@ def test_without_a_quorum_shared_changes_are_refused_and_requests_are_served(thr
     stopped = [pid for name in ("n1", "n2") for pid in members_of(three.daemons[name])]
     assert len(stopped) == 2
     alone = three.daemons["n3"]
-    with SteadyLoad(alone.address("web"), clients=3, body=b"b", pause=0.005) as load:
+    with SteadyLoad(alone.address("web"), clients=3, body=b"b") as load:
         for pid in stopped:
             pause(pid)
         try:

@@ -153,9 +153,9 @@ def serve(daemons: Sequence[Daemon], *names: str) -> bool:
 
 @contextmanager
 def loaded(daemons: Sequence[Daemon]) -> Iterator[Callable[[int], None]]:
-    """Send requests to each balancer without a pause during the block. Check at its end that none of them failed."""
+    """Send requests to each balancer during the block. Check at its end that none of them failed."""
     with ExitStack() as stack:
-        loads = [stack.enter_context(SteadyLoad(each.address("web"), clients=2, pause=0.002)) for each in daemons]
+        loads = [stack.enter_context(SteadyLoad(each.address("web"), clients=2)) for each in daemons]
 
         def go_on(answers: int) -> None:
             for load in loads:

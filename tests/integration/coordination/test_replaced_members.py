@@ -101,13 +101,16 @@ class Machines(Daemons):
 @pytest.mark.ci
 @pytest.mark.both_engines
 @pytest.mark.timeout(600)
-def test_all_members_are_replaced_under_load_without_a_lost_write_or_an_older_token(tmp_path: Path) -> None:
+@pytest.mark.parametrize("pause", [0.2, pytest.param(0.03, marks=pytest.mark.full)])
+def test_all_members_are_replaced_under_load_without_a_lost_write_or_an_older_token(
+    tmp_path: Path, pause: float
+) -> None:
     with Machines(tmp_path) as machines:
         for name in machines.members:
             machines.start(name)
         machines.wait_until_healthy()
         founders = {member["ID"] for member in machines.listed().values()}
-        with SteadyUse([f"http://127.0.0.1:{port}" for port in machines.clients.values()], "load", pause=0.03) as use:
+        with SteadyUse([f"http://127.0.0.1:{port}" for port in machines.clients.values()], "load", pause=pause) as use:
 
             def go_on() -> None:
                 writes, tokens = len(use.acknowledged) + 50, len(use.tokens) + 5

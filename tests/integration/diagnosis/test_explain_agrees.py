@@ -207,12 +207,13 @@ def features_of(found: Explanation, request: Request) -> Iterator[str]:
     "seeds",
     [
         range(1),
-        pytest.param(range(1, 23), marks=pytest.mark.ci),
+        pytest.param((1, 2, 3, 4, 5, 7, 10, 22), marks=pytest.mark.ci),  # each adds an outcome or a feature
+        pytest.param(range(1, 23), marks=pytest.mark.full),
         pytest.param(range(1000, 1000 + scaled(40)), marks=[pytest.mark.full, pytest.mark.timeout(3600)]),
     ],
     ids=lambda seeds: f"{len(seeds)} configurations",
 )
-def test_explain_agrees_with_what_the_daemon_does(bench: Bench, seeds: range) -> None:
+def test_explain_agrees_with_what_the_daemon_does(bench: Bench, seeds: Sequence[int]) -> None:
     outcomes: Counter[str] = Counter()
     features: Counter[str] = Counter()
     for seed in seeds:
@@ -234,4 +235,4 @@ def test_explain_agrees_with_what_the_daemon_does(bench: Bench, seeds: range) ->
     print(f"\n{outcomes.total():,} requests to {len(seeds)} configurations agree, from the file and from the daemon")
     for name, count in (*outcomes.most_common(), *sorted(features.items())):
         print(f"{count:8,}  {name}")
-    assert len(outcomes) >= (6 if len(seeds) < 20 else 13), "the random requests must reach many outcomes"
+    assert len(outcomes) >= (6 if len(seeds) == 1 else 13), "the random requests must reach many outcomes"

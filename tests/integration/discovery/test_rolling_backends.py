@@ -118,7 +118,7 @@ async def play(folder: Path, rounds: int) -> None:
 
 @pytest.mark.timeout(330)
 @pytest.mark.real_part("unshare", "ip")
-@pytest.mark.parametrize("rounds", [2, pytest.param(5, marks=pytest.mark.full)])
+@pytest.mark.parametrize("rounds", [1, pytest.param(5, marks=pytest.mark.full)])
 def test_no_post_fails_while_backends_roll(tmp_path: Path, rounds: int) -> None:
     script = f'ip link set lo up && ip address add 192.0.2.1/24 dev lo && "$0" -m {__name__} "$1" {rounds}'
     namespaces = ["unshare", "--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc"]

@@ -40,6 +40,7 @@ class Service:
         self._folder = folder
         self._stack = stack
         self.program: Sequence[str] = GRPCIO  # of the servers
+        self.options: dict[str, object] = {}  # of that program
         self.log = folder / "access.log"
         self.ports = {name: self._reserve_port() for name in NAMES}
         self.servers: dict[str, subprocess.Popen[str]] = {}
@@ -53,7 +54,7 @@ class Service:
 
     def start_server(self, name: str, dies_at: int = 0) -> None:
         journal = str(self._folder / name)
-        server = started(self.program, "serve", port=self.ports[name], journal=journal, dies_at=dies_at)
+        server = started(self.program, "serve", port=self.ports[name], journal=journal, dies_at=dies_at, **self.options)
         self.servers[name] = self._stack.enter_context(server)
 
     def configuration(self, **pool: object) -> dict[str, Any]:
@@ -129,12 +130,13 @@ def test_each_backend_gets_its_share_of_the_calls(service: Service, calls: int) 
 
 
 @pytest.mark.real_part("node", "npm")
-@pytest.mark.parametrize("calls", SIZES)
+@pytest.mark.parametrize(("calls", "work"), [(SMALL, 0.1), pytest.param(FULL, 0.0, marks=LONG)])
 def test_no_call_fails_in_a_reload_an_upgrade_a_drain_and_a_rolling_restart(
-    service: Service, calls: int, tmp_path: Path
+    service: Service, calls: int, work: float, tmp_path: Path
 ) -> None:
     # A server of grpcio cannot show this. At a graceful stop, it fails the calls that it has read but not begun.
     service.program = grpc_js(tmp_path / "npm")
+    service.options = {"work": work}  # slow answers limit the rate, and keep as many calls in flight
     service.begin(calls)
     daemon, step = service.daemon, calls // 10
     service.let_pass(step)

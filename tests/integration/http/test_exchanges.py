@@ -51,7 +51,7 @@ def _get(url: str) -> bytes:
         return body
 
 
-@pytest.mark.parametrize("count", [20_000, pytest.param(scaled(100_000), marks=FULL)])
+@pytest.mark.parametrize("count", [5_000, pytest.param(scaled(100_000), marks=FULL)])
 def test_wrk_sees_no_error(count: int, tmp_path: Path, require_program: Callable[[str], Path]) -> None:
     """wrk does not report connections that end before an answer. So the counters of the daemon must agree with it."""
     wrk = require_program("wrk")

@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -107,7 +108,8 @@ class Page(Origin):
 
 
 @pytest.fixture
-def page() -> Iterator[Page]:
+def page(part_seconds: float) -> Iterator[Page]:
+    rng = Random(1)
     with Page() as origin:
 
         def wait(talk: Talk, _: Message) -> bool:
@@ -115,7 +117,7 @@ def page() -> Iterator[Page]:
             return bool(talk.send(ok()))
 
         def part(talk: Talk, _: Message) -> bool:
-            time.sleep(0.02)
+            time.sleep(part_seconds * rng.uniform(0.5, 1.5))  # so that the requests do not come in waves
             return bool(talk.send(ok(b"last" if origin.enough.is_set() else b"part")))
 
         origin.on("/part", part)
@@ -125,7 +127,14 @@ def page() -> Iterator[Page]:
 
 @pytest.mark.timeout(300)
 @pytest.mark.real_part("chromium")
-def test_a_browser_notices_neither_reloads_nor_upgrades(tmp_path: Path, page: Page) -> None:
+@pytest.mark.parametrize(
+    ("rounds", "part_seconds"), [(1, 0.2), pytest.param(3, 0.02, marks=pytest.mark.full)], ids=["small", "full"]
+)
+def test_a_browser_notices_neither_reloads_nor_upgrades(tmp_path: Path, page: Page, rounds: int) -> None:
+    def go_on() -> None:
+        goal = len(page.seen("/part")) + 50
+        assert wait_until(lambda: len(page.seen("/part")) > goal, PATIENCE)
+
     new = configuration(ports=[page.port], listeners=listeners())
     new["listeners"]["other"] = {**new["listeners"]["secure"]}
     new["listeners"]["secure"]["http2"] = {"max_age": "1s"}
@@ -136,13 +145,13 @@ def test_a_browser_notices_neither_reloads_nor_upgrades(tmp_path: Path, page: Pa
         load = browser.command(daemon.listening["secure"][0], tmp_path / "browser")
         running = subprocess.Popen(load, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         try:
-            for number in range(3):
-                answered = len(page.seen("/part"))
-                assert wait_until(lambda: len(page.seen("/part")) > answered + 50, PATIENCE)  # noqa: B023
+            for number in range(rounds):
+                go_on()
                 new["listeners"]["secure"]["forwarded"] = number % 2 == 0
                 ConfigFile(daemon).write(daemon.with_defaults(yaml.safe_dump(new)))
                 assert by_request(daemon).ok
                 assert upgrade(daemon)[0] == 200
+            go_on()
             page.enough.set()
             shown = running.communicate(timeout=200)[0]
         finally:

@@ -251,13 +251,13 @@ def before(ports: list[int], marker: int = 0) -> Content:
     }
 
 
-def load_on(daemon: Daemon) -> LongLoad:
+def load_on(daemon: Daemon, pause: float = 0.01) -> LongLoad:
     """Clients that send requests all the time on kept connections, without and with TLS."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     entries = [Entry(daemon.address("web")), Entry(daemon.address("secure"), context)]
-    return LongLoad(entries, Clients(keepalive=8, pause=0.01))
+    return LongLoad(entries, Clients(keepalive=8, pause=pause))
 
 
 def marked(file: ConfigFile, marker: int) -> Content:
@@ -330,12 +330,12 @@ def line_of(path: Path, text: str) -> int | None:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("rounds", [1, pytest.param(4, marks=FULL)])
+@pytest.mark.parametrize(("rounds", "pause"), [(1, 0.1), pytest.param(4, 0.01, marks=FULL)])
 def test_every_kind_of_bad_reload_is_refused_with_its_reason_and_changes_nothing(
-    rounds: int, tmp_path: Path, origins: list[int]
+    rounds: int, pause: float, tmp_path: Path, origins: list[int]
 ) -> None:
     assert len({mistake.name for mistake in MISTAKES}) >= 25
-    with taken_port() as port, Daemon(before(origins), tmp_path) as daemon, load_on(daemon) as clients:
+    with taken_port() as port, Daemon(before(origins), tmp_path) as daemon, load_on(daemon, pause) as clients:
         bench = Bench(ConfigFile(daemon), tmp_path, port)
         assert metric(daemon, "balancer_config_last_reload_success") == 1, "the first one is in use"
         for number in range(rounds * len(MISTAKES)):

@@ -73,7 +73,7 @@ def replaced(release: str, file: dict[str, Any], folder: Path) -> Iterator[tuple
         installation.put_commit(release)
     with (
         Daemon(file, folder, environ=installation.environ, current_folder=folder, ready_within=SOON) as daemon,
-        SteadyLoad(daemon.address("web"), clients=8, target="/?size=100") as load,
+        SteadyLoad(daemon.address("web"), clients=8, target="/?size=100&wait=0.06") as load,
     ):
         old = daemon.pid
         load.go_on(20)

@@ -2,7 +2,7 @@
 
 import resource
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import cycle, islice, product
 from typing import NamedTuple
@@ -21,6 +21,7 @@ WORKER_BYTES = 128 * MIB
 CONNECTION_BYTES = 512 * 1024
 
 SILENT = {ZeroWindow: 480, UnreadSocket: 480, ZeroWindowHttp3: 40}
+FEWER_SILENT = SILENT | {ZeroWindowHttp3: 12}  # QUIC is slow in Python, and these still fill the budget of HTTP/3
 SILENT_REQUESTS = 100  # of each client
 # Files up to 1 MiB are read at once, and larger ones in parts. Neither size fits into the buffers of a socket.
 SILENT_SIZES = (1_000_000, 1_000_000, 1_000_000, 3_000_000)
@@ -35,6 +36,7 @@ class Crowd(NamedTuple):
 
 CROWDS = (Crowd("mobile", 100, 1.6 * MBIT, [150_000] * 10), Crowd("home", 20, 8 * MBIT, [600_000] * 12))
 VERSIONS_AND_SOURCES = list(product(VERSIONS, SOURCES))
+SMALL_CROWDS = [crowd._replace(visitors=len(VERSIONS_AND_SOURCES)) for crowd in CROWDS]
 
 
 @pytest.fixture
@@ -59,12 +61,12 @@ def visitors_of(site: UsualSite, crowds: Sequence[Crowd], mix: Sequence[tuple[st
     return visitors
 
 
-def silent_clients_of(site: UsualSite) -> list[Callable[[], SilentClient]]:
+def silent_clients_of(site: UsualSite, counts: Mapping[type, int]) -> list[Callable[[], SilentClient]]:
     photos = site.publish_photos("unread", SILENT_SIZES)
     names = list(islice(cycle(photos), SILENT_REQUESTS))
     return [
         partial(kind, site.port, SHOP, [f"/{source}/{name}" for name in names])
-        for kind, count in SILENT.items()
+        for kind, count in counts.items()
         for source in islice(cycle(SOURCES), count)
     ]
 
@@ -91,9 +93,16 @@ def test_visitors_of_one_kind_lose_nothing(site: UsualSite, crowd: Crowd, versio
 
 
 @pytest.mark.timeout(600)
-def test_clients_that_read_nothing_take_bounded_memory_and_harm_no_visitor(site: UsualSite) -> None:
-    visitors = visitors_of(site, CROWDS, VERSIONS_AND_SOURCES)
-    factories = silent_clients_of(site)
+@pytest.mark.parametrize(
+    ("silent", "crowds"),
+    [(FEWER_SILENT, SMALL_CROWDS), pytest.param(SILENT, CROWDS, marks=pytest.mark.full)],
+    ids=["small", "full"],
+)
+def test_clients_that_read_nothing_take_bounded_memory_and_harm_no_visitor(
+    site: UsualSite, silent: Mapping[type, int], crowds: Sequence[Crowd]
+) -> None:
+    visitors = visitors_of(site, crowds, VERSIONS_AND_SOURCES)
+    factories = silent_clients_of(site, silent)
     bound = WORKER_BYTES + CONNECTION_BYTES * (len(factories) + len(visitors))
     (worker,) = site.daemon.workers().values()
     reset_peak_memory(worker)

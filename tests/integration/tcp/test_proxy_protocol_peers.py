@@ -164,14 +164,16 @@ def serves(address: tuple[str, int], target: str) -> bool:
         return False
 
 
-@pytest.mark.parametrize("rounds", [1, pytest.param(3, marks=pytest.mark.full)])
-def test_clients_notice_neither_a_reload_nor_an_upgrade(ports: dict[str, int], tmp_path: Path, rounds: int) -> None:
+@pytest.mark.parametrize(("rounds", "clients"), [(1, 1), pytest.param(3, 4, marks=pytest.mark.full)])
+def test_clients_notice_neither_a_reload_nor_an_upgrade(
+    ports: dict[str, int], tmp_path: Path, rounds: int, clients: int
+) -> None:
     new = configuration(ports)
     with Daemon(new, tmp_path) as daemon, ExitStack() as stack:
         addresses = [("127.0.0.1", ports[f"{front}_web"]) for front in FRONTS]
         target, body = "/nginx-v2-tls", b"nginx 127.0.0.1"
         assert eventually(lambda: all(serves(each, target) for each in addresses)), daemon.stderr
-        loads = [stack.enter_context(SteadyLoad(each, clients=4, target=target, body=body)) for each in addresses]
+        loads = [stack.enter_context(SteadyLoad(each, clients=clients, target=target, body=body)) for each in addresses]
         for number in range(rounds):
             for load in loads:
                 load.go_on(50)

@@ -17,7 +17,8 @@ const ECHO = {
 };
 const REFUSAL = "not for you: 100 %";
 
-async function serve({ port = 0, cert, key, journal }) {
+// Each unary call takes `work` seconds.
+async function serve({ port = 0, cert, key, journal, work = 0 }) {
   const server = new grpc.Server(), lines = fs.openSync(journal ?? "/dev/null", "a");
   process.on("SIGTERM", () => server.tryShutdown(() => process.exit(0)));
   server.addService(ECHO, {
@@ -25,7 +26,8 @@ async function serve({ port = 0, cert, key, journal }) {
       fs.writeSync(lines, `${call.request.subarray(0, 20)}\n`);
       const trailers = new grpc.Metadata();
       for (const note of call.metadata.get("note-bin")) trailers.add("note-bin", note);
-      answer(null, call.request, trailers);
+      if (work) setTimeout(answer, 1000 * work, null, call.request, trailers);
+      else answer(null, call.request, trailers);
     },
     repeat(call) {
       for (let i = 0; i < 3; i++) call.write(call.request);
