@@ -101,7 +101,7 @@ def with_python(folder: Path, bare: BareSystem) -> BareSystem:
 
 def release(*arguments: str, **environ: str) -> None:
     """Build release files. An existing wheel is used again."""
-    command = [str(RELEASE), "--python", sys.executable, *arguments]
+    command = [str(RELEASE), "--no-profile", "--python", sys.executable, *arguments]
     done = subprocess.run(command, env=os.environ | environ, capture_output=True, text=True, timeout=1500, check=False)
     assert done.returncode == 0, done.stdout[-5000:] + done.stderr[-5000:]
 
