@@ -106,7 +106,7 @@ def process_microseconds(path: str, count: int) -> tuple[float, float, int]:
     """(of the loop thread, of the whole process) CPU microseconds per line, and lines dropped."""
     dropped: list[int] = []
     before = time.process_time()
-    log = AccessLog(path, dropped.append)
+    log = AccessLog(path, lambda lines, reason: dropped.append(lines))
     loop_thread = thread_microseconds(lambda: log_lines(log, count), count)
     log.close(10.0)
     return loop_thread, (time.process_time() - before) / count * 1e6, sum(dropped)

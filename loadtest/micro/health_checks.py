@@ -26,6 +26,7 @@ import uvloop
 
 from balancer.config.model import HealthCheck
 from balancer.daemon.health.health_schedule import Check, HealthSchedule
+from balancer.health.checks import HealthTracker
 from balancer.transport.probes.probe import Target, Tls
 
 LISTENERS = 4
@@ -90,14 +91,10 @@ def serve(pipe: Connection, pair: Path | None) -> None:
     uvloop.run(main())
 
 
-class _Steady:
-    """The tracker of a healthy backend."""
-
-    def __init__(self, interval: float) -> None:
-        self.interval = interval
-
-    def next_delay(self, rng: Random) -> float:
-        return self.interval * rng.uniform(0.9, 1.1)
+def _healthy(check: HealthCheck) -> HealthTracker:
+    tracker = HealthTracker(check)
+    tracker.result(passed=True)
+    return tracker
 
 
 class _Stalls:
@@ -178,7 +175,7 @@ def checks_for(ports: list[int], kind: str, backends: int, interval: float, tls:
     """One check per slot."""
     check = HealthCheck(type="tcp" if kind == "tcp" else "http", path="/healthz", interval=interval)
     return {
-        slot: Check(slot, Target(("127.0.0.1", ports[slot % LISTENERS], ""), "b"), check, tls, _Steady(interval))
+        slot: Check(slot, Target(("127.0.0.1", ports[slot % LISTENERS], ""), "b"), check, tls, _healthy(check))
         for slot in range(backends)
     }
 

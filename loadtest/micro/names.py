@@ -44,7 +44,7 @@ def serve(sock: socket.socket) -> None:
 async def measure(count: int, seconds: float) -> tuple[float, float, float]:
     """Look-ups per second, the share of a core that they took, and the CPU seconds of the first look-up of all."""
 
-    async def nothing() -> ReloadResult:
+    async def nothing(*pools: object) -> ReloadResult:
         return ReloadResult(True, 1)
 
     backends = tuple(Backend(name=f"n{number}", host=f"n{number}.app.test", port=80) for number in range(count))
@@ -62,7 +62,7 @@ async def measure(count: int, seconds: float) -> tuple[float, float, float]:
         answered(*answer)  # type: ignore[arg-type]
 
     names.answered = count_answer  # type: ignore[method-assign]
-    context = SourceContext(nothing, lambda: nothing(()), asyncio.Event())
+    context = SourceContext(nothing, nothing, asyncio.Event())
     running = asyncio.ensure_future(NameRefresh(names, DeadNames(lambda slot: True), Aggregate()).run(context))
     await asyncio.sleep(1.0)
     answers, cpu, began = 0, time.process_time(), time.monotonic()
