@@ -32,6 +32,9 @@ from balancer.cluster.engine.status import Status
 
 EngineName = Literal["raft", "paxos"]
 
+OVERDUE_TICKS = 2
+"""A heartbeat is overdue after this many further ticks: one because members do not tick in step, and one for jitter."""
+
 
 class Proposed(msgspec.Struct, frozen=True, gc=False):
     """The position of a proposal in the leader's log.
@@ -106,6 +109,13 @@ class Engine(Protocol):
     @property
     def log_bytes(self) -> int:
         """The size in bytes of the applied entries that no snapshot covers yet."""
+
+    def quiet_ticks(self) -> int:
+        """Return how many of the next ticks only count time, unless an input arrives. The driver may delay these.
+
+        On a follower, they end when a heartbeat is overdue, long before the election timeout. A member that sleeps
+        cannot tell for how long it was paused, and such time must not count against the leader.
+        """
 
     def ready(self) -> Ready | None:
         """Return what the driver has to do, or None. Each call returns only the work that is new."""

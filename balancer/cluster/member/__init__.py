@@ -3,5 +3,6 @@
 - `bootstrap` starts a member for the first time. `backups` creates backups, and `restored_start` starts from a backup.
 - `client_api` serves clients, and the balancer of the same machine.
 - `disk_watch` notices a disk that hangs. `peer_survey` asks the other members for their state.
+- `driver` runs the `replica` in the event loop, and `ticker` lets it sleep while it is idle.
 - `release_gate` refuses newer kinds of commands until all members can apply them.
 """

@@ -30,6 +30,12 @@ class AdaptiveTick:
         # For each write to the log: the number of the tick in which it ended, and its duration.
         self._syncs: deque[tuple[int, float]] = deque(maxlen=SEEN)
         self._ticks = 0
+        self._measure_until = 0  # the number of a tick
+
+    @property
+    def is_measuring(self) -> bool:
+        """Whether a recent tick was very late. Then the member must not skip ticks, because only they show delays."""
+        return self._ticks < self._measure_until
 
     @property
     def stretch(self) -> float:
@@ -49,14 +55,24 @@ class AdaptiveTick:
     def ticked(self, late: float) -> None:
         """Record that a tick came `late` seconds later than planned."""
         self._late.append(max(0.0, late))
-        self._ticks += 1
-        if self._ticks % (SEEN // 8) == 0:
-            # Only recent writes count, because old measurements do not describe the disk as it is now.
-            usual = self.loop_lag + _p99(seconds for tick, seconds in self._syncs if tick > self._ticks - SEEN)
-            self.seconds = self.tick * min(MOST, max(1.0, usual / (SHARE * self.election)))
+        if late > SHARE * self.election:
+            self._measure_until = self._ticks + SEEN
+        self._advance(1)
+
+    def skipped(self, ticks: int) -> None:
+        """Record ticks through which the member slept. They count as punctual."""
+        self._late.extend([0.0] * ticks)
+        self._advance(ticks)
 
     def synced(self, seconds: float) -> None:
         self._syncs.append((self._ticks, seconds))
+
+    def _advance(self, ticks: int) -> None:
+        self._ticks += ticks
+        if self._ticks % (SEEN // 8) < ticks:
+            # Only recent writes count, because old measurements do not describe the disk as it is now.
+            usual = self.loop_lag + _p99(seconds for tick, seconds in self._syncs if tick > self._ticks - SEEN)
+            self.seconds = self.tick * min(MOST, max(1.0, usual / (SHARE * self.election)))
 
 
 def _p99(samples: Iterable[float]) -> float:

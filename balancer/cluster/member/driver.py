@@ -20,6 +20,7 @@ from balancer.cluster.member.adaptive_tick import AdaptiveTick
 from balancer.cluster.member.commit_notices import CommitNotices
 from balancer.cluster.member.proposals import Done
 from balancer.cluster.member.replica import Outlet, Replica
+from balancer.cluster.member.ticker import Ticker
 from balancer.cluster.peers.frames import Change, ChangeReply, Forward, Frame
 from balancer.cluster.storage.writer import Storage, Writer
 from balancer.cluster.store.errors import CoordinationError
@@ -102,8 +103,7 @@ class Driver(Outlet):
         self._pumping = False
         self._write_due = False  # whether the next `_pump` wakes the writer
         self._working = False
-        self._timer: asyncio.TimerHandle | None = None
-        self._due = 0.0
+        self._ticker: Ticker | None = None
         self._saving = False
         self._saved_index = 0
         self._closed = False
@@ -135,8 +135,7 @@ class Driver(Outlet):
         """
         self._replica = replica
         self._saved_index = replica.machine.applied_index
-        self._due = monotonic() + self._pace.seconds
-        self._timer = self._loop.call_later(self._pace.seconds, self._tick)
+        self._ticker = Ticker(replica, self._pace, self._tick)
         self._pump()
         while replica.behind and not self._closed:
             self._do(replica.pump, monotonic())
@@ -144,8 +143,8 @@ class Driver(Outlet):
     def close(self) -> None:
         """Stop. Blocks until the log has everything that the replica wanted to write."""
         self._closed = True
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._ticker is not None:
+            self._ticker.stop()
         if self._replica is not None:
             self._replica.close()
         self._notices.reset()
@@ -166,7 +165,7 @@ class Driver(Outlet):
             return
         if type(frame) is Forward:
             self._notices.forwarded(sender, monotonic())
-        self._do(self.replica.receive, sender, frame, monotonic())
+        self._do(self.replica.receive, sender, frame, self._catch_up())
         self.poke()
 
     def lost_link(self, to: NodeId, rng: Random) -> None:
@@ -177,6 +176,7 @@ class Driver(Outlet):
         """
         if self._closed or self.replica.leads or to != self.replica.leader:
             return
+        self._catch_up()
         self.replica.node.forget_leader()
         self.poke()
         self._loop.call_later(rng.uniform(*BEFORE_CAMPAIGN), self._campaign)
@@ -190,16 +190,20 @@ class Driver(Outlet):
         if not self._closed and self._replica is not None and not self.replica.leader:
             self._loop.call_later(rng.uniform(*BEFORE_CAMPAIGN), self._campaign)
 
+    def transfer_leadership(self, to: NodeId) -> None:
+        """Start the transfer. Raises RefusedError."""
+        self._catch_up()
+        self.replica.node.transfer_leadership(to)
+        self.poke()
+
     async def hand_over(self) -> None:
         """Transfer the leadership to the voter with the longest log, so that no election timeout has to pass."""
-        node = self.replica.node
-        status = node.status()
+        status = self.replica.node.status()
         voters = [peer for peer in status.peers if peer.voter and peer.active and peer.id != status.id]
         if not self.replica.leads or not voters:
             return
         with suppress(RefusedError, TimeoutError):
-            node.transfer_leadership(max(voters, key=lambda peer: (peer.written, peer.match)).id)
-            self.poke()
+            self.transfer_leadership(max(voters, key=lambda peer: (peer.written, peer.match)).id)
             async with asyncio.timeout(HAND_OVER):
                 while self.replica.leads:
                     await asyncio.sleep(0.005)
@@ -211,16 +215,17 @@ class Driver(Outlet):
 
     # ---- the clock
 
-    def _tick(self) -> None:
+    def _catch_up(self) -> float:
+        """Bring the engine's clock up to date before an input. Returns the present time."""
         now = monotonic()
-        self._pace.ticked(late=now - self._due)
+        if self._ticker is not None:
+            self._ticker.catch_up(now)
+        return now
+
+    def _tick(self, now: float) -> None:
         self._do(self.replica.tick, now)
         self._write_due = True
         self._pump()
-        if self._closed:
-            return
-        self._due = now + self._pace.seconds
-        self._timer = self._loop.call_later(self._pace.seconds, self._tick)
 
     def _pump(self) -> None:
         self._pumping = False
@@ -229,12 +234,14 @@ class Driver(Outlet):
 
     def _handle_inputs(self) -> None:
         replica = self.replica
-        replica.pump(monotonic())
+        replica.pump(self._catch_up())
         self._links.flush()
         self._save_if_due()
         if replica.behind:
             self.poke()
         self._work_later()
+        if self._ticker is not None:
+            self._ticker.reschedule()
         if self._write_due:  # the last step, because the thread needs the GIL as soon as it wakes
             self._write_due = False
             self._writer.flush()
@@ -274,8 +281,8 @@ class Driver(Outlet):
             log.error(events.MEMBER_FAILED, error=str(error))
             self.failed.set_exception(error)
         self._closed = True
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._ticker is not None:
+            self._ticker.stop()
 
     # ---- snapshots of this member
 
@@ -320,7 +327,7 @@ class Driver(Outlet):
             self._fail(error)
             return
         self._saved_index = mark.index
-        self._do(self.replica.installed, mark, done.result(), monotonic())
+        self._do(self.replica.installed, mark, done.result(), self._catch_up())
         self.poke()
 
     # ---- the interface Outlet

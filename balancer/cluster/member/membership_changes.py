@@ -259,8 +259,7 @@ class MembershipChanges:
         """Try to transfer the leadership to `to`, for at most an election timeout. Returns the leader afterwards."""
         node = self._driver.replica.node
         with _refusals():
-            node.transfer_leadership(to)
-        self._driver.poke()
+            self._driver.transfer_leadership(to)
         while (status := node.status()).leader == status.id and status.transfer_to == to:
             await asyncio.sleep(POLL)
         await self._until(lambda: bool(node.status().leader), deadline)

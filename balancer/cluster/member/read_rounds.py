@@ -40,6 +40,10 @@ class ReadRounds:
     def __len__(self) -> int:
         return sum(map(len, self._groups()))
 
+    @property
+    def is_idle(self) -> bool:
+        return not (self._arrived or self._rounds or self._confirmed)
+
     def join(self, callback: ReadCallback, deadline: float, is_unaffected: Callable[[], bool] | None = None) -> None:
         """`is_unaffected` says whether the read has the same result before and after the entries that wait."""
         self._arrived.append(_Waiter(callback, deadline, is_unaffected))

@@ -9,6 +9,7 @@ simulator.
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from math import ceil
 from typing import Protocol
 
 import msgspec
@@ -218,6 +219,22 @@ class Replica:
             self._revoke_due(now)
             if not self.machine.space.swept and self.machine.full:
                 self._sweep()
+
+    def quiet_ticks(self, first_at: float, seconds: float) -> int:
+        """Return how many of the next ticks only count time in the engine, unless an input arrives.
+
+        They come every `seconds`, from `first_at` on. Each duty of `tick` needs its condition here.
+        """
+        has_callers = self._proposals or self._numbered or self._kept_alive or not self._reads.is_idle
+        if has_callers or self._writing or self.has_work:
+            return 0
+        ticks = self._node.quiet_ticks()
+        if self._lessor_term:
+            if not self.machine.space.swept and self.machine.full:
+                return 0
+            if (check_at := self._lessor.next_check) is not None:
+                return max(0, min(ticks, ceil((check_at - first_at) / seconds)))
+        return ticks
 
     def persisted(self, number: int, now: float) -> None:
         """Continue after a write: the Ready with this number and all earlier ones are durable now."""

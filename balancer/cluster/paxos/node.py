@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from balancer.cluster.engine import refusals
-from balancer.cluster.engine.interface import Proposed
+from balancer.cluster.engine.interface import OVERDUE_TICKS, Proposed
 from balancer.cluster.engine.limits import ENTRY_OVERHEAD, Limits
 from balancer.cluster.engine.log import Log
 from balancer.cluster.engine.log_entry import EntryKind, HardState, Membership, NodeId, Slot, SnapshotMark
@@ -212,6 +212,16 @@ class Node:
         state.unwritten, state.must_sync, state.snapshot_received = {}, False, None
         state.messages, state.messages_after_sync, state.reads_done, state.reads_refused = [], [], [], []
         return ready
+
+    def quiet_ticks(self) -> int:
+        state = self._state
+        if not state.leader or state.proposer.transfer_to or state.open_reads:
+            return 0
+        if state.role is Role.LEADER:
+            heartbeat_at = state.proposer.beat_at + state.heartbeat_ticks
+        else:
+            heartbeat_at = state.waiting_since + state.heartbeat_ticks + OVERDUE_TICKS
+        return max(0, min(heartbeat_at, state.waiting_since + state.election_ticks) - state.now - 1)
 
     def status(self) -> Status:
         state = self._state

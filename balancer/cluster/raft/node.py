@@ -7,7 +7,7 @@ transfer, membership, snapshots. They change the state in `Core` and do not depe
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from balancer.cluster.engine.interface import Proposed
+from balancer.cluster.engine.interface import OVERDUE_TICKS, Proposed
 from balancer.cluster.engine.limits import Limits
 from balancer.cluster.engine.log_entry import Entry, EntryKind, HardState, Membership, NodeId, SnapshotMark
 from balancer.cluster.engine.ready import Ready, SnapshotStore, SoftState
@@ -237,6 +237,16 @@ class Node:
             or snapshot is not None
         )
         return self._make_ready(entries, snapshot, state, soft) if something else None
+
+    def quiet_ticks(self) -> int:
+        core = self._core
+        if not core.leader or core.transfer_to or core.reads.forwarded:
+            return 0
+        if core.role is Role.LEADER:
+            until_heartbeat = core.heartbeat_ticks - core.beat_elapsed
+        else:
+            until_heartbeat = core.heartbeat_ticks + OVERDUE_TICKS - core.elapsed
+        return max(0, min(until_heartbeat, core.election_ticks - core.elapsed) - 1)
 
     def status(self) -> Status:
         core = self._core

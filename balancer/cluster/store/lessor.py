@@ -116,6 +116,11 @@ class Lessor:
     def leads(self) -> bool:
         return self._leases is not None
 
+    @property
+    def next_check(self) -> float | None:
+        """The time before which `due` returns nothing, or None without deadlines."""
+        return self._heap[0][0] if self._heap else None
+
     def promote(self, leases: Granted, now: float, extend: float) -> None:
         """Begin to set the deadlines of all leases, because this member leads now.
 

@@ -57,8 +57,10 @@ IDLE = 2.0
 """If a watch gets no change for this number of seconds, the client checks with a read that the member still works.
 
 Without this read, a member that hangs would stay unnoticed. The time equals the TTL of the balancers' leases, so the
-loss of a lease is noticed in time. These reads put no noticeable load on a cluster.
+watch moves to another member of an etcd in time to see the loss of a lease.
 """
+IDLE_EMBEDDED = 10.0
+"""The same for the embedded member. The watch cannot move, and the balancer's own lease shows a failure earlier."""
 
 CLOSE_WITHIN = 0.8
 """A stopping daemon has this many seconds to give back its leases and duties.
@@ -176,6 +178,7 @@ class ClusterLink:
         all keys are read again after READ_AGAIN seconds. Both functions must return without waiting. Call this method
         from the function that is passed to `keep`.
         """
+        idle = IDLE_EMBEDDED if self.embedded else IDLE
         while True:
             answer = await self.client.get_prefix(prefix)
             read(answer)
@@ -183,7 +186,7 @@ class ClusterLink:
             pause = RETRY_FIRST
             try:
                 async with self.client.watch(
-                    prefix, prefix=True, start_revision=start, idle=IDLE, resume=False
+                    prefix, prefix=True, start_revision=start, idle=idle, resume=False
                 ) as watch:
                     reached()
                     async for event in watch:

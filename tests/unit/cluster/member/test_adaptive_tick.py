@@ -22,3 +22,23 @@ def test_a_single_slow_write_is_forgotten_without_further_writes() -> None:
         pace.ticked(0.0)
     assert pace.stretch == 1.0
     assert pace.sync_p99 == 0.5
+
+
+def test_a_very_late_tick_starts_a_measurement_that_ends_by_itself() -> None:
+    pace = AdaptiveTick(0.01, 0.3)
+    pace.ticked(0.02)
+    assert not pace.is_measuring
+    pace.ticked(0.04)
+    for _ in range(SEEN - 1):
+        assert pace.is_measuring
+        pace.ticked(0.0)
+    assert not pace.is_measuring
+
+
+def test_a_slow_write_also_counts_and_is_forgotten_during_sleep() -> None:
+    pace = AdaptiveTick(0.01, 0.3)
+    pace.synced(0.5)
+    for stretch in (MOST, 1.0):
+        for _ in range(SEEN // 8):
+            pace.skipped(5)
+        assert pace.stretch == stretch

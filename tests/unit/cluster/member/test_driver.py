@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from balancer.clock import monotonic
 from balancer.cluster.engine.log_entry import Entry, HardState, Membership, NodeId, SnapshotMark
 from balancer.cluster.engine.ready import Ready
 from balancer.cluster.engine.refusals import SafetyBrokenError
@@ -194,7 +195,7 @@ def test_a_commit_index_alone_is_written_at_the_next_occasion(occasion: str) -> 
         if occasion == "entries":
             follower.hears_entries(2, 2)
         elif occasion == "tick":
-            follower.driver._tick()
+            follower.driver._tick(monotonic())
         else:
             follower.driver.close()
         await until(lambda: follower.commits[:1] == [1])

@@ -47,6 +47,9 @@ class Undriven:
     def poke(self) -> None:
         return
 
+    def transfer_leadership(self, to: NodeId) -> None:
+        self.replica.node.transfer_leadership(to)
+
     def send(self, to: NodeId, frame: Frame) -> None:
         membership = self.trio[self.id].node.status().membership
         if to in (*membership.voters, *membership.learners):

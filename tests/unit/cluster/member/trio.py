@@ -72,8 +72,8 @@ class Member:
             empty,
             rng=Random(id),
             snapshots=self.snapshots,
-            election_ticks=10,
-            heartbeat_ticks=1,
+            election_ticks=trio.election_ticks,
+            heartbeat_ticks=trio.heartbeat_ticks,
             limits=LIMITS,
         )
         self.replica = Replica(self.node, StateMachine(), self, token=1000 + id, grace=GRACE)
@@ -141,6 +141,9 @@ class Member:
 
 class Trio:
     """Three members and the frames between them. Members in `cut` neither send nor receive."""
+
+    election_ticks = 10
+    heartbeat_ticks = 1
 
     def __init__(self, voters: tuple[NodeId, ...] = (1, 2, 3)) -> None:
         self.now = 0.0
