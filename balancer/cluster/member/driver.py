@@ -106,6 +106,7 @@ class Driver(Outlet):
         self._ticker: Ticker | None = None
         self._saving = False
         self._saved_index = 0
+        self._checked_index = -1  # the last applied index at which the log was too short for a snapshot
         self._closed = False
         self.failed: asyncio.Future[None] = self._loop.create_future()
         self.on_membership: Callable[[Membership], None] = lambda _: None
@@ -236,7 +237,8 @@ class Driver(Outlet):
         replica = self.replica
         replica.pump(self._catch_up())
         self._links.flush()
-        self._save_if_due()
+        if replica.machine.applied_index != self._checked_index:
+            self._save_if_due()
         if replica.behind:
             self.poke()
         self._work_later()
@@ -290,7 +292,11 @@ class Driver(Outlet):
         replica = self.replica
         machine = replica.machine
         few = machine.applied_index - self._saved_index < SNAPSHOT_EVERY
-        if self._saving or (few and replica.node.log_bytes < max(SNAPSHOT_BYTES, machine.size)):
+        if few and replica.node.log_bytes < max(SNAPSHOT_BYTES, machine.size):
+            self._checked_index = machine.applied_index
+            return
+        self._checked_index = -1
+        if self._saving:
             return
         if replica.installing is not None:
             return  # the engine has the new state already, but the state machine does not

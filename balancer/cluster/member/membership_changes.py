@@ -295,11 +295,17 @@ class MembershipChanges:
         while True:
             own = next((member for member in self._members() if member.node_id == node_id), None)
             if own is None or own.client == (url := advertised(client, own.address)):
-                await asyncio.sleep(LOOK)
+                await self._until_membership_changes()
                 continue
             with suppress(CoordinationError):
                 await self.change("publish", member=node_id, address=url, timeout=PUBLISH_TIMEOUT)
             await asyncio.sleep(PUBLISH_AGAIN)
+
+    async def _until_membership_changes(self) -> None:
+        status = self._driver.replica.node.status
+        known = status().membership
+        while status().membership == known:
+            await asyncio.sleep(LOOK)
 
     def _members(self) -> tuple[PublishedMember, ...]:
         return decode_published(self._driver.replica.node.status().membership.context)

@@ -145,6 +145,8 @@ class NumberedProposals:
 
         O(commands in progress).
         """
+        if not self._pending:
+            return
         late: list[Done] = []
         for name, pending in list(self._pending.items()):
             if pending.deadline <= now:
@@ -258,7 +260,8 @@ class Proposals:
 
     def tick(self, now: float) -> None:
         self._numbered.tick(now)
-        self._tick_unsent(now)
+        if self._unsent:
+            self._tick_unsent(now)
 
     def _tick_unsent(self, now: float) -> None:
         for _ in range(len(self._unsent)):

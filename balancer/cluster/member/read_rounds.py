@@ -7,6 +7,7 @@ round is lost or refused, another round with another number follows.
 
 from collections import deque
 from collections.abc import Callable
+from math import inf
 
 from balancer.cluster.member.proposals import timed_out
 from balancer.cluster.store.errors import CoordinationError
@@ -36,6 +37,7 @@ class ReadRounds:
         self._rounds: dict[int, tuple[list[_Waiter], float]] = {}  # the reads of each round, and its start time
         # Confirmed rounds whose index is not applied yet, ordered by index.
         self._confirmed: deque[tuple[int, list[_Waiter]]] = deque()
+        self._due_at = inf  # the earliest deadline or repetition since no read waited
 
     def __len__(self) -> int:
         return sum(map(len, self._groups()))
@@ -44,8 +46,16 @@ class ReadRounds:
     def is_idle(self) -> bool:
         return not (self._arrived or self._rounds or self._confirmed)
 
+    @property
+    def due_at(self) -> float:
+        """The time before which `tick` and `pump` have nothing to do. It may be too early. O(1)."""
+        if self._arrived:
+            return -inf
+        return self._due_at if self._rounds or self._confirmed else inf
+
     def join(self, callback: ReadCallback, deadline: float, is_unaffected: Callable[[], bool] | None = None) -> None:
         """`is_unaffected` says whether the read has the same result before and after the entries that wait."""
+        self._due_at = deadline if self.is_idle else min(self._due_at, deadline)
         self._arrived.append(_Waiter(callback, deadline, is_unaffected))
 
     def pump(self, now: float) -> None:
@@ -54,6 +64,7 @@ class ReadRounds:
             number = self._begin()
             if number:
                 self._rounds[number] = (self._arrived, now)
+                self._due_at = min(self._due_at, now + AGAIN)
                 self._arrived = []
 
     def confirmed(self, number: int, index: int) -> None:
@@ -91,6 +102,8 @@ class ReadRounds:
 
     def tick(self, now: float) -> None:
         """Repeat rounds that are unanswered for too long, and end reads whose deadline has passed. O(waiting reads)."""
+        if self.is_idle:
+            return
         for number in [each for each, (_, since) in self._rounds.items() if now - since >= AGAIN]:
             self.refused(number)
         late: list[_Waiter] = []

@@ -116,6 +116,7 @@ class Replica:
         self._held: list[Entry] = []  # committed entries that wait for the snapshot, or for the next `pump`
         self._changes_left = CHANGES_MAX
         self._kept_alive: dict[int, tuple[KeptAlive, float]] = {}  # by request id, with the deadline
+        self._kept_alive_due_at = 0.0  # none of these deadlines is earlier
         self._requests = token  # a late reply to an earlier process must not match a request of this one
         self._under_way: set[bytes] = set()  # commands in this leader's log that are not applied yet
         self._revoking: dict[bytes, int] = {}  # those of them that revoke a lease, with the lease
@@ -175,6 +176,7 @@ class Replica:
             self._keep_alive_here(lease, deadline, renew, done)
         elif self._leader:
             self._requests += 1
+            self._kept_alive_due_at = min(self._kept_alive_due_at, deadline) if self._kept_alive else deadline
             self._kept_alive[self._requests] = (done, deadline)
             self._outlet.send(self._leader, KeepAlive(self._requests, lease, renew))
         else:
@@ -216,7 +218,8 @@ class Replica:
         for number in [each for each, (_, deadline) in self._kept_alive.items() if deadline <= now]:
             self._kept_alive.pop(number)[0](timed_out())
         if self._lessor_term and not self.congested:
-            self._revoke_due(now)
+            if now >= self._lessor.next_check:
+                self._revoke_due(now)
             if not self.machine.space.swept and self.machine.full:
                 self._sweep()
 
@@ -225,16 +228,18 @@ class Replica:
 
         They come every `seconds`, from `first_at` on. Each duty of `tick` needs its condition here.
         """
-        has_callers = self._proposals or self._numbered or self._kept_alive or not self._reads.is_idle
-        if has_callers or self._writing or self.has_work:
+        if self._writing or self._proposals or self._numbered or self.has_work:
             return 0
-        ticks = self._node.quiet_ticks()
+        due_at = self._reads.due_at
+        if self._kept_alive:
+            due_at = min(due_at, self._kept_alive_due_at)
         if self._lessor_term:
             if not self.machine.space.swept and self.machine.full:
                 return 0
-            if (check_at := self._lessor.next_check) is not None:
-                return max(0, min(ticks, ceil((check_at - first_at) / seconds)))
-        return ticks
+            due_at = min(due_at, self._lessor.next_check)
+        if due_at <= first_at:
+            return 0
+        return ceil(min(self._node.quiet_ticks(), (due_at - first_at) / seconds))
 
     def persisted(self, number: int, now: float) -> None:
         """Continue after a write: the Ready with this number and all earlier ones are durable now."""

@@ -215,13 +215,16 @@ class Node:
 
     def quiet_ticks(self) -> int:
         state = self._state
-        if not state.leader or state.proposer.transfer_to or state.open_reads:
+        if not state.leader or state.proposer.transfer_to:
             return 0
         if state.role is Role.LEADER:
             heartbeat_at = state.proposer.beat_at + state.heartbeat_ticks
         else:
             heartbeat_at = state.waiting_since + state.heartbeat_ticks + OVERDUE_TICKS
-        return max(0, min(heartbeat_at, state.waiting_since + state.election_ticks) - state.now - 1)
+        due_at = min(heartbeat_at, state.waiting_since + state.election_ticks)
+        if state.open_reads:
+            due_at = min(due_at, state.open_reads[0][1])
+        return max(0, due_at - state.now - 1)
 
     def status(self) -> Status:
         state = self._state

@@ -240,13 +240,16 @@ class Node:
 
     def quiet_ticks(self) -> int:
         core = self._core
-        if not core.leader or core.transfer_to or core.reads.forwarded:
+        if not core.leader or core.transfer_to:
             return 0
         if core.role is Role.LEADER:
             until_heartbeat = core.heartbeat_ticks - core.beat_elapsed
         else:
             until_heartbeat = core.heartbeat_ticks + OVERDUE_TICKS - core.elapsed
-        return max(0, min(until_heartbeat, core.election_ticks - core.elapsed) - 1)
+        ticks = min(until_heartbeat, core.election_ticks - core.elapsed)
+        if core.reads.forwarded:
+            ticks = min(ticks, read_index.ticks_until_retry(core))
+        return max(0, ticks - 1)
 
     def status(self) -> Status:
         core = self._core

@@ -142,6 +142,11 @@ def tick(core: Core) -> None:
         _send_request(core)
 
 
+def ticks_until_retry(core: Core) -> int:
+    """Return the ticks until `tick` first repeats or refuses the request. After that, the result is not positive."""
+    return min(2 * core.heartbeat_ticks, core.election_ticks) - core.reads.waited
+
+
 def on_reply(core: Core, message: ReadIndexReply) -> None:
     """Finish all reads up to `read_id`. They can all use `index`, because they began before the request was sent."""
     if message.sender == core.leader and message.read_id <= core.reads.asked_id:

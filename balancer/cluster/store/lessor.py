@@ -12,6 +12,7 @@ The rules are those of etcd's lessor:
 import enum
 import heapq
 from collections.abc import Iterator
+from math import inf
 from typing import Protocol
 
 import msgspec
@@ -117,9 +118,9 @@ class Lessor:
         return self._leases is not None
 
     @property
-    def next_check(self) -> float | None:
-        """The time before which `due` returns nothing, or None without deadlines."""
-        return self._heap[0][0] if self._heap else None
+    def next_check(self) -> float:
+        """The time before which `due` returns nothing."""
+        return self._heap[0][0] if self._heap else inf
 
     def promote(self, leases: Granted, now: float, extend: float) -> None:
         """Begin to set the deadlines of all leases, because this member leads now.
