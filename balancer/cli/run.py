@@ -56,13 +56,15 @@ def command(config: str) -> None:
         with _streams_installed_afterwards(warning) as warnings:
             with redirect_stderr(warnings), python_process.permanent_imports():
                 member = _start_member_early(config) if predecessor is None else None
-                from balancer.daemon.handover.keeper_link import KeeperLink
-                from balancer.daemon.handover.takeover import Predecessor, inherited_sockets
                 from balancer.daemon.preload import MAINS
                 from balancer.daemon.processes import fork_server
+            fork_server.start(MAINS)
+            # Only the supervisor uses this code. If the fork server had it too, each page in use would exist twice.
+            with redirect_stderr(warnings), python_process.permanent_imports():
+                from balancer.daemon.handover.keeper_link import KeeperLink
+                from balancer.daemon.handover.takeover import Predecessor, inherited_sockets
                 from balancer.daemon.processes.process_setup import set_title
                 from balancer.daemon.starting.startup import supervise
-            fork_server.start(MAINS)
     # This happens, for example, if a dependency of the new version is missing. The keeper shows the error to the
     # operator.
     except Exception as error:

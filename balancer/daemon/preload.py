@@ -1,4 +1,4 @@
-"""Imports all code that a supervisor, its workers and its loader may need. The fork server starts after this.
+"""Imports the code of workers and the loader, and what a daemon would import late. Then the fork server starts.
 
 Invariant: a daemon that serves imports no module of this package, because pip may have replaced the files. Large
 libraries that few configurations need are still imported on demand.
@@ -20,6 +20,7 @@ _ON_DEMAND: Final = (
     "balancer.transport.probes.http2_check",
     "balancer.transport.tls.member_tls",
     "ctypes",
+    "encodings.idna",
 )
 
 for _name in _ON_DEMAND:

@@ -1,4 +1,4 @@
-"""The fork server: a copy of the supervisor, made after its imports and before it loads the configuration.
+"""The fork server: a copy of the supervisor, made after `preload` and before it loads the configuration.
 
 Workers and loaders are forked from it. So they start without imports, share the memory of the code, and have the
 supervisor's version even after pip has replaced the package. Without a fork server, `spawn` starts them from the files.
