@@ -3,7 +3,7 @@
 Start with `starting` and `supervisor`, which has the life of a daemon. `components` creates and connects the rest. Each
 other task has a folder, whose `__init__.py` describes it. `pyproject.toml` has their layers.
 
-`preload` imports all code at the start, so modules may move between versions. Only entry points must keep their names,
+A daemon imports all code at its start, so modules may move between versions. Only entry points must keep their names,
 because a running daemon starts them by name after the package was replaced: `worker`, `member`, `load_config`,
 `order_certificates`, `functions/runner.py` and `balancer.protocols.logins.check_keys`.
 

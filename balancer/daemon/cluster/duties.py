@@ -8,10 +8,11 @@ that fails if the balancer is not the leader any more. The transaction then has 
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from functools import partial
 
-from balancer.client.election import Leadership
-from balancer.client.errors import LockLostError, RefusedError
+from balancer.client.election import Election, Leadership
+from balancer.client.errors import LockLostError, NotAcquiredError, NotReachedError, RefusedError
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.refusals import NO_SPACE
 from balancer.cluster.store.requests import Compare
@@ -63,23 +64,37 @@ class Duties:
     async def _campaign(self, duty: str, work: Work, reached: Reached) -> None:
         """Take part in the election for a duty. After winning it, do the work."""
         election = self._link.client.election(PREFIX + duty)
-        # This read shows whether the cluster can be reached. The campaign below may wait for a long time.
-        leader = await election.leader()
-        reached()
         failure: CoordinationError | None = None
         try:
-            async with election.campaign(self._link.name, ttl=TTL, rejoin=False) as leadership:
+            async with AsyncExitStack() as held:
+                leadership = await self._win(election, held, reached)
                 failure = await self._serve(duty, work, leadership)
         except LockLostError:
             pass  # `_serve` has already logged the error
         except RefusedError as error:
             if error.message != NO_SPACE.message:
                 raise
-            if leader is None and duty in self._reliefs:
+            if duty in self._reliefs:
                 await self._reliefs[duty]()
         await asyncio.sleep(REST)
         if failure is not None:
             raise failure
+
+    async def _win(self, election: Election, held: AsyncExitStack, reached: Reached) -> Leadership:
+        """Campaign whenever nobody leads. A place in the queue would cost the cluster two requests per second."""
+        campaign = partial(election.campaign, self._link.name, ttl=TTL, rejoin=False)
+        while True:
+            leader = await election.leader()
+            reached()
+            if leader is not None:
+                await self._link.until_changed(leader.key)
+                continue
+            try:
+                return await held.enter_async_context(campaign(timeout=0))
+            except NotAcquiredError:
+                continue  # another balancer was faster
+            except NotReachedError:  # a single try has only a second, and a busy cluster needs its duties too
+                return await held.enter_async_context(campaign())
 
     async def _serve(self, duty: str, work: Work, leadership: Leadership) -> CoordinationError | None:
         """Do the work as leader.

@@ -17,6 +17,7 @@ from pathlib import Path
 from balancer.backoff import Backoff
 from balancer.client.coordination import Coordination
 from balancer.client.errors import CompactedError, NotReachedError
+from balancer.client.kv import get
 from balancer.client.tls import Tls
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Event, RangeResponse
@@ -59,7 +60,7 @@ IDLE = 2.0
 Without this read, a member that hangs would stay unnoticed. The time equals the TTL of the balancers' leases, so the
 watch moves to another member of an etcd in time to see the loss of a lease.
 """
-IDLE_EMBEDDED = 10.0
+IDLE_EMBEDDED = 30.0
 """The same for the embedded member. The watch cannot move, and the balancer's own lease shows a failure earlier."""
 
 CLOSE_WITHIN = 0.8
@@ -108,6 +109,7 @@ class ClusterLink:
                 etcd.endpoints, user=etcd.user or "", password=password_of(etcd), tls=tls_of(etcd)
             )
         self._starts_until = asyncio.get_running_loop().time() + START_WITHIN
+        self._idle = IDLE_EMBEDDED if self.embedded else IDLE
         self._lives = 0  # the number of calls of `keep` that are running
         self._over = asyncio.Event()  # set while no `keep` call is running
         self._over.set()
@@ -178,7 +180,6 @@ class ClusterLink:
         all keys are read again after READ_AGAIN seconds. Both functions must return without waiting. Call this method
         from the function that is passed to `keep`.
         """
-        idle = IDLE_EMBEDDED if self.embedded else IDLE
         while True:
             answer = await self.client.get_prefix(prefix)
             read(answer)
@@ -186,7 +187,7 @@ class ClusterLink:
             pause = RETRY_FIRST
             try:
                 async with self.client.watch(
-                    prefix, prefix=True, start_revision=start, idle=idle, resume=False
+                    prefix, prefix=True, start_revision=start, idle=self._idle, resume=False
                 ) as watch:
                     reached()
                     async for event in watch:
@@ -204,6 +205,18 @@ class ClusterLink:
             await self.follow(prefix, read=read, apply=apply, reached=reached)
 
         await self.keep(part, life)
+
+    async def until_changed(self, key: bytes) -> None:
+        """Wait until `key` is missing or may have changed. Raises CoordinationError."""
+        answer = await self.client.range(get(key))
+        if not answer.kvs:
+            return
+        start = answer.header.revision + 1
+        with suppress(CompactedError):
+            async with self.client.watch(key, start_revision=start, idle=self._idle, resume=False) as watch:
+                async for _ in watch:
+                    return
+        await asyncio.sleep(RETRY_FIRST)  # the watch has failed
 
     async def close(self) -> None:
         """Give back leases and duties, if the cluster answers within CLOSE_WITHIN. Call this method only once.

@@ -89,6 +89,7 @@ def test_one_of_three_balancers_has_the_duty_and_logs_it() -> None:
             leader = await client.election(PREFIX + "sweep").leader()
             assert leader is not None
             assert leader.value == found.name.encode()
+            assert len((await client.get_prefix(PREFIX)).kvs) == 1, "the others have no lease to renew"
 
     run(scenario)
 
@@ -107,6 +108,41 @@ def test_another_balancer_gets_the_duty_at_once_when_its_owner_stops() -> None:
                 ended = [entry["reason"] for entry in logged if entry["event"] == events.DUTY_ENDED]
                 assert ended == ["this balancer stops"]
                 assert found.shown == 0
+
+    run(scenario)
+
+
+def test_candidates_in_the_queue_come_first_as_those_of_earlier_releases() -> None:
+    async def scenario(store: Store) -> None:
+        client, _ = store.client()
+        async with balancers(store, 2) as made:
+            found = await leading(made)
+
+            async def end_later() -> None:
+                await asyncio.sleep(1)
+                await found.end()
+
+            ending = asyncio.create_task(end_later())
+            async with client.election(PREFIX + "sweep").campaign("earlier"):
+                await ending
+                await asyncio.sleep(5)
+                assert [each.guard for each in made] == [None, None]
+            assert await leading(made, 0.1) is not found
+
+    run(scenario)
+
+
+def test_a_balancer_gets_the_duty_in_a_cluster_that_answers_slowly(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(store: Store) -> None:
+        apply = store.service.apply
+
+        async def apply_slowly(*arguments: object) -> object:
+            await asyncio.sleep(0.7)
+            return await apply(*arguments)
+
+        monkeypatch.setattr(store.service, "apply", apply_slowly)
+        async with balancers(store, 2) as made:
+            await leading(made)
 
     run(scenario)
 

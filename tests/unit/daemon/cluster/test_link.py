@@ -165,11 +165,12 @@ def test_a_prefix_watcher_has_all_keys_after_lost_connections_and_compactions() 
     run(scenario)
 
 
-def test_a_prefix_watcher_probes_a_silent_member_to_notice_a_hang() -> None:
+@pytest.mark.parametrize(("embedded", "least", "most"), [(False, 20, 30), (True, 1, 2)])
+def test_a_prefix_watcher_probes_a_silent_member_to_notice_a_hang(embedded: bool, least: int, most: int) -> None:
     """The member sends nothing, but its connection stays open. After a while, the client asks it."""
 
     async def scenario(store: Store) -> None:
-        link, follower = store.link("n1"), Follower()
+        link, follower = store.link("n1", embedded=embedded), Follower()
 
         async def life(reached: Reached) -> None:
             await link.follow("a/", read=follower.read, apply=follower.apply, reached=reached)
@@ -178,7 +179,7 @@ def test_a_prefix_watcher_probes_a_silent_member_to_notice_a_hang() -> None:
         await until(lambda: follower.reads)
         await asyncio.sleep(60)
         probes = link.wire.requests.count("/v3/kv/range") - 1
-        assert 20 <= probes <= 30
+        assert least <= probes <= most
         task.cancel()
         await link.close()
 
