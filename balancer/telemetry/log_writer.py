@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from queue import Empty, SimpleQueue
+from queue import SimpleQueue
 
 from balancer.clock import monotonic
 from balancer.telemetry.line_queue import LineQueue
@@ -66,7 +66,8 @@ class LogWriter:
         self._reopen = False
         self._only_if_moved = False
         self._stopping = False
-        self._hurry: SimpleQueue[None] = SimpleQueue()  # ends the gathering; an Event takes more CPU time for each wait
+        self._hurry = threading.Lock()  # its release ends the gathering; an Event takes more CPU time for each wait
+        self._hurry.acquire()
         self._give_up_at = inf
         self._released = False
         # The caller changes these numbers.
@@ -147,8 +148,9 @@ class LogWriter:
     def finish(self, deadline: float) -> None:
         """Give the writer `deadline` seconds to write the queued lines and stop. Call `release` afterwards."""
         self._give_up_at = min(self._give_up_at, monotonic() + deadline)
-        self._stopping = True
-        self._hurry.put(None)
+        if not self._stopping:
+            self._stopping = True
+            self._hurry.release()
         self._wake_writer()
 
     def release(self) -> None:
@@ -210,8 +212,7 @@ class LogWriter:
                     self._wake.get()
                 self._queue.idle = False
             if self._gather and not self._stopping:
-                with suppress(Empty):
-                    self._hurry.get(timeout=self._gather * (_BUSY_FACTOR if is_busy else 1))
+                self._hurry.acquire(timeout=self._gather * (_BUSY_FACTOR if is_busy else 1))
             is_busy = len(self._queue.lines) >= _BUSY_LINES and self._queue.room >= _BUSY_ROOM
             if self._queue.lines:
                 self._write_batch()
