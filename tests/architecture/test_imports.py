@@ -125,9 +125,10 @@ def late_imports(path: Path) -> set[str]:
 
 
 @pytest.mark.ci
-def test_a_daemon_that_serves_imports_none_of_our_modules(project: Path) -> None:
+@pytest.mark.parametrize("last", ["preload", "starting.startup"], ids=["fork server", "supervisor"])
+def test_a_daemon_that_serves_imports_none_of_our_modules(project: Path, last: str) -> None:
     """pip may have replaced them. Import such a module at the top of the file, or in balancer/daemon/preload.py."""
-    code = "import sys, balancer.daemon.preload, balancer.daemon.starting.startup; print(*sys.modules)"
+    code = f"import sys, balancer.daemon.preload, balancer.daemon.{last}; print(*sys.modules)"
     loaded = set(subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60).split())
     files = {
         ".".join(path.relative_to(project).with_suffix("").parts): path for path in project.glob("balancer/**/*.py")
