@@ -32,6 +32,7 @@ TESTS = (
     "tests/unit/telemetry/test_line_formats.py",
     "tests/unit/transport/quic/test_streams.py",
     "tests/unit/transport/sockets/test_datagram_calls.py",
+    "tests/unit/transport/sockets/test_direct_waiting.py",
     "tests/unit/transport/sockets/test_spare_sockets.py",
     "tests/unit/transport/sockets/test_transport_contract.py",
 )
