@@ -572,10 +572,12 @@ class PoolStandings:
         known.up = not ejected and (health is None or health is Health.HEALTHY)
         if health is None or health is Health.HEALTHY:
             known.proven = True
+        # A reload has added the checks. The backend serves on, or the first one to pass would get all traffic.
+        serves_on = health is Health.CHECKING and known.proven and self._role is None
         use = use_of(
             weight=wanted.weight,
             drained=known.drained,
-            health=health,
+            health=None if serves_on else health,
             ejected=ejected and not (self._role is not None and health is Health.CHECKING),
             half_open=half_open,
             proven=known.proven,

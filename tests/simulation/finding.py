@@ -5,7 +5,7 @@ import pytest
 from tests.simulation.standings import BrokenLawError, run
 
 SHOWING = (6, 4, 1, 2)  # the seeds that find the most bugs
-RARE = (69, 50, 40, 38)  # these seeds find bugs that need many ejections or early trials
+RARE = (69, 50, 40, 38, 80, 243)  # these seeds find bugs that need many ejections or early trials
 SLOW_START = 22  # in this seed, requests wait during a slow start
 SCHEDULES = (*SHOWING, SLOW_START, *(seed for seed in range(20) if seed not in SHOWING), *RARE)
 

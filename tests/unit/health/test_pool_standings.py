@@ -1191,3 +1191,14 @@ def test_of_the_unhealthy_backends_only_busy_ones_take_overflow() -> None:
     check(standings, "b", False, False, False)
     time_out(standings, "c")
     assert [chr(each.slot) for each in standings.standings() if each.overflow] == ["a"]
+
+
+def test_backends_serve_on_until_their_first_result_if_a_reload_adds_checks() -> None:
+    standings = standings_of(pool_of("abc"))
+    pool = pool_of("abcd", health_check=CHECK)
+    standings.configure(pool, resolved(pool), 1.0, starting=False)
+    check(standings, "a", True)
+    check(standings, "b", True)
+    assert (eligible(standings), state(standings, "c")) == ("abc", State.CHECKING)
+    check(standings, "c", False)
+    assert eligible(standings) == "ab"
