@@ -70,18 +70,22 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
     If a weight was set while the daemon runs, the weight in the file is shown, too. The mark `cluster` means that a
     weight applies at all balancers of the cluster. Exit status: 0 shown, 1 refused, 2 no daemon reached.
     """
-    if as_json:
+    if as_json and not pools:
         body = daemon.ask("/api/v1/status" if only_problems else "/api/v1/pools").body
         sys.stdout.write(body.decode())
         sys.exit(1 if only_problems and msgspec.json.decode(body)["problems"] else 0)
     path = "/api/v1/pools" + _query(pools, only_problems=only_problems, every=every)
-    known = daemon.decoded(daemon.ask(path), _Answer)
+    answer = daemon.ask(path)
+    known = daemon.decoded(answer, _Answer)
     chosen = [pool for pool in _with_removed(known) if not pools or pool.name in pools]
     unknown = set(pools) - {pool.name for pool in chosen}
     if unknown:
         raise RefusedError(f"unknown pool {', '.join(sorted(unknown))}; `balancer status` lists all pools")
     listed = current(known.remarks, known.pools) if known.problems is None else known.problems
     problems = [problem for problem in listed if not pools or any(part.pool in pools for part in problem.parts)]
+    if as_json:
+        _show_json(answer.body, pools, problems)
+        sys.exit(1 if only_problems and problems else 0)
     if only_problems:
         _show_problems(problems, every=every, margin="")
         sys.exit(1 if problems else 0)
@@ -147,6 +151,13 @@ def _with_removed(known: _Answer) -> list[PoolStatus]:
         pool = pools.get(name) or PoolStatus(name=name, strategy=REMOVED)
         pools[name] = msgspec.structs.replace(pool, backends=(*pool.backends, *backends))
     return list(pools.values())
+
+
+def _show_json(body: bytes, pools: Sequence[str], problems: Sequence[Problem]) -> None:
+    document = msgspec.json.decode(body)
+    document["pools"] = [pool for pool in document["pools"] if pool["name"] in pools]
+    document["problems"] = problems
+    click.echo(msgspec.json.encode(document))
 
 
 def _show_problems(problems: Sequence[Problem], *, every: bool, margin: str = "  ") -> None:

@@ -256,6 +256,11 @@ def test_many_pools_get_one_line_each_and_those_with_problems_come_first(token_f
         lines = run("--admin", url, "--token-file", token_file).output.splitlines()
         named = run("--admin", url, "--token-file", token_file, "p7", "bad").output
         unknown = run("--admin", url, "--token-file", token_file, "p7", "worse")
+        fine_json = run("--admin", url, "--token-file", token_file, "--json", "--problems", "p7")
+        bad_json = run("--admin", url, "--token-file", token_file, "--json", "--problems", "bad")
+    assert (fine_json.exit_code, bad_json.exit_code) == (0, 1)
+    assert [pool["name"] for pool in json.loads(fine_json.output)["pools"]] == ["p7"]
+    assert {problem["pool"] for problem in json.loads(bad_json.output)["problems"]} == {"bad"}
     start = lines.index("pool  backends  in flight  req/s    errors  4xx  failed attempts")
     assert lines[start + 1 : start + 3] == [
         "bad   1/2 up            3    3.3  2 (1.0%)    0         2 (1.0%)",
