@@ -1,5 +1,5 @@
 """Each release file can be installed on a new system as docs/how-to/operations.md describes it, and then serves
-requests.
+requests and locks.
 """
 
 import os
@@ -45,6 +45,11 @@ listeners: {web: {bind: "127.0.0.1:0"}}
 routes: [{name: all, respond: {body: "hello"}}]
 """
 WITH_HTTP3 = "tls: {certificates: [{cert: site.pem, key: site.key}]}, http3: on"
+MEMBER = """
+coordination:
+  embedded: {name: n1, members: {n1: "127.0.0.1:7001"}, data_dir: /var/lib/balancer}
+"""
+LOCK_SCRIPT = "balancer cluster status --wait=60 >&2 && balancer cluster lock deploy -- echo held"
 TAKE_LOCK = """
 import importlib.metadata, sys
 from balancer_client import blocking
@@ -176,14 +181,14 @@ def test_the_debian_package_starts_a_service_that_loses_no_request_in_an_upgrade
         assert left == ""
 
 
-def test_the_service_of_the_debian_package_serves_http3(folder: Path, files: Path, bare: BareSystem) -> None:
-    """The recommended packages suffice, and the restrictions of the unit allow it."""
+def test_the_service_of_the_debian_package_serves_http3_and_locks(folder: Path, files: Path, bare: BareSystem) -> None:
+    """The recommended packages suffice, and the restrictions of the unit allow both."""
     system = bare.another(folder / "http3")
     system.run(f"{BACKPORTS}apt-get install -y --no-install-recommends systemd")
     file = system.path("/root/site/balancer.yaml")
     file.write_text(
         f"user: balancer\nworkers: 2\nlisteners: {{web: {{bind: '127.0.0.1:443', {WITH_HTTP3}}}}}\n"
-        "routes: [{name: all, respond: {body: hello}}]\n"
+        "routes: [{name: all, respond: {body: hello}}]\n" + MEMBER
     )
     write_certificate(file.parent)
     installation = f"apt-get install -y {only(files, '*.deb')}; cp /root/site/* /etc/balancer"
@@ -193,6 +198,7 @@ def test_the_service_of_the_debian_package_serves_http3(folder: Path, files: Pat
             systemd.shell(f"systemctl {action} balancer", Path("/"), "/usr/bin")
             with network_of(systemd.process):
                 assert over_http3(443) == (200, b"hello")
+            assert systemd.shell(LOCK_SCRIPT, Path("/"), "/usr/bin").split()[-1] == "held"
 
 
 def install(system: BareSystem, file: Path, packages: Path, **environ: str) -> str:
@@ -282,7 +288,7 @@ def test_both_distributions_serve_the_usual_site_and_take_a_lock(
         assert "Traceback" not in site.daemon.stderr
 
 
-def test_the_image_serves_without_root(files: Path, with_python: BareSystem) -> None:
+def test_the_image_serves_requests_and_locks_without_root(files: Path, with_python: BareSystem) -> None:
     folder = Path(tempfile.mkdtemp(prefix="pod"))  # Podman refuses long paths
     environ = podman.settings(folder)
 
@@ -314,6 +320,10 @@ def test_the_image_serves_without_root(files: Path, with_python: BareSystem) -> 
         (folder / "etc" / "balancer.yaml").write_text(CONFIGURATION.replace("{web: {", f"{{web: {{{WITH_HTTP3}, "))
         assert answer(["podman", "run", *options, image], **environ) == (200, b"hello")
         assert "8443/udp" in run("inspect", "--format", "{{.Config.ExposedPorts}}", image)
+        (folder / "etc" / "balancer.yaml").write_text(CONFIGURATION + MEMBER)
+        volumes = ("--volume", volume, "--volume", "member:/var/lib/balancer")
+        run("run", "--detach", "--name", "member", "--no-healthcheck", "--network", "none", *volumes, image)
+        assert run("exec", "member", "sh", "-c", LOCK_SCRIPT) == "held\n"
     finally:
         run("rm", "--all", "--force", "--time", "0")
         shutil.rmtree(folder)
