@@ -44,11 +44,16 @@ def test_a_failed_check_stops_no_other_and_is_the_only_one_to_be_repeated(tmp_pa
         program.chmod(0o755)
     script = shutil.copy(PROJECT / ".ci/accept", tmp_path / ".ci")
 
-    def accept(failing: str) -> tuple[int, list[str]]:
+    def accept(failing: str, *options: str) -> tuple[int, list[str]]:
         environ = {"PATH": f"{tmp_path}/bin:/usr/bin:/bin", "FAILING": failing}
-        done = subprocess.run([script, "last"], env=environ, capture_output=True, text=True, timeout=60, check=False)
+        command = [script, *options, "last"]
+        done = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=60, check=False)
         return done.returncode, done.stdout.strip().splitlines()
 
-    status, lines = accept("-m tests.mutation")
+    status, lines = accept("-m tests.conformance")
+    assert (status, lines[-1]) == (1, "FAILED: python -m tests.conformance")
+    assert accept("nothing") == (0, ["== python -m tests.conformance", "all checks have passed"])
+
+    status, lines = accept("-m tests.mutation", "--all")
     assert (status, lines[-1]) == (1, "FAILED: python -m tests.mutation")
-    assert accept("nothing") == (0, ["== python -m tests.mutation", "all checks have passed"])
+    assert "== .ci/run" not in lines
