@@ -1,4 +1,4 @@
-"""A real Fail2ban bans and unbans with the manual's recipe."""
+"""A real Fail2ban and curl write address lists with the manual's recipes."""
 
 import re
 import subprocess
@@ -31,6 +31,7 @@ def configure(folder: Path) -> None:
     (folder / "fail2ban.local").write_text(f"[Definition]\n{own}")
     (folder / "cdn.txt").write_text("127.0.0.1\n")
     (folder / "banned.txt").touch()
+    (folder / "banned.txt").chmod(0o644)
 
 
 def test_fail2ban_bans_and_unbans_behind_a_cdn(tmp_path_factory) -> None:
@@ -55,5 +56,17 @@ def test_fail2ban_bans_and_unbans_behind_a_cdn(tmp_path_factory) -> None:
             subprocess.run([programs / "fail2ban-client", "-c", folder, "unban", GUESSER], check=True, timeout=PATIENCE)
             assert wait_until(lambda: status(GUESSER) == 200, PATIENCE)
             assert (folder / "banned.txt").read_text() == ""
+            assert (folder / "banned.txt").stat().st_mode & 0o777 == 0o644  # despite the umask of Fail2ban
         finally:
             server.kill()
+
+
+def test_only_a_download_with_networks_replaces_a_list(tmp_path: Path) -> None:
+    require_program("curl")
+    [recipe] = blocks("sh")
+    answer, in_use = tmp_path / "answer", tmp_path / "country4.txt"
+    for text, is_taken in {"": False, "<html>\n": False, "# DE\n192.0.2.0/24": True, "2001:DB8::/32\n": True}.items():
+        answer.write_text(text)
+        in_use.write_text("old")
+        subprocess.run(["sh", "-c", f"URL={answer.as_uri()}; {recipe}"], cwd=tmp_path, check=False, timeout=PATIENCE)
+        assert in_use.read_text() == (text if is_taken else "old")
