@@ -223,7 +223,7 @@ SECTION: Final = Directives(
 
 OPTION: Final = Directives(
     translated=names(
-        "allbackups dontlog-normal forwarded forwardfor http-buffer-request httpchk redis-check tcp-check"
+        "allbackups dontlog-normal forwarded forwardfor http-buffer-request httpchk mysql-check redis-check tcp-check"
     ),
     needless={
         **with_one_reason(
@@ -246,9 +246,7 @@ OPTION: Final = Directives(
                 "pool prevents this for its backends."
             ),
         ),
-        **with_one_reason(
-            "external-check ldap-check mysql-check pgsql-check smtpchk spop-check ssl-hello-chk", _CHECKS
-        ),
+        **with_one_reason("external-check ldap-check pgsql-check smtpchk spop-check ssl-hello-chk", _CHECKS),
         **with_one_reason(
             "accept-invalid-http-request accept-invalid-http-response accept-unsafe-violations-in-http-request "
             "accept-unsafe-violations-in-http-response h1-case-adjust-bogus-client h1-case-adjust-bogus-server "

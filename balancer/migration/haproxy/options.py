@@ -18,6 +18,7 @@ _FLAGS: Final = re.compile(
 )
 """The options that have no value."""
 _OPPOSITES: Final = {"enabled": "disabled", "disabled": "enabled"}
+PROXY_HEADERS: Final = ("send-proxy", "send-proxy-v2", "send-proxy-v2-ssl", "send-proxy-v2-ssl-cn")
 
 
 class Options:

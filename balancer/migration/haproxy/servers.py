@@ -7,7 +7,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from balancer.migration.haproxy.checks import OF_SERVERS, health_check
-from balancer.migration.haproxy.options import Options, number
+from balancer.migration.haproxy.options import PROXY_HEADERS, Options, number
 from balancer.migration.haproxy.sections import Line, Section, milliseconds
 from balancer.migration.haproxy.tls import TlsReader
 from balancer.migration.http2 import NO_PROXY_HEADER
@@ -24,7 +24,6 @@ _OF_POOLS: Final = (*SERVERS, "balance", "cookie", "stick", "http-check", "tcp-c
 _ADDRESS: Final = re.compile(r"(?i)(?:\w+@)?(?:[\d.]+(?::[+-]?\d*)?|\[?[\da-f]*:[\da-f]*:.*|(?:unix:)?/.*)")
 _STRATEGIES: Final = {"leastconn": "least_connections", "random": "random"}
 _OF_TLS: Final = ("ssl", "verify", "verifyhost", "sni", "ca-file", "crt", "check-sni", "check-ssl")
-_PROXY_HEADERS: Final = ("send-proxy", "send-proxy-v2", "send-proxy-v2-ssl", "send-proxy-v2-ssl-cn")
 _FAILURES: Final[dict[str, list[str | int]]] = {
     "conn-failure": ["connect_failure"],
     **{word: ["reset"] for word in ("empty-response", "junk-response")},
@@ -224,11 +223,10 @@ def _connections(
         if "role" not in check:
             made["panic_threshold"] = "off"  # HAProxy never uses a server whose check fails
     else:
-        section.ignore(
-            ["option", "httpchk"], ["option", "tcp-check"], ["option", "redis-check"], ["http-check"], ["tcp-check"]
-        )
+        options = [["option", name] for name in ("httpchk", "tcp-check", "redis-check", "mysql-check")]
+        section.ignore(*options, ["http-check"], ["tcp-check"])
     for line, words in servers:
-        if any(word in words for word in _PROXY_HEADERS if "-ssl" in word):
+        if any(word in words for word in PROXY_HEADERS if "-ssl" in word):
             plan.omit(line.place, "the PROXY protocol reports only addresses, and nothing about TLS")
         if not words.flag("check"):
             words.take(*OF_SERVERS)
@@ -279,7 +277,7 @@ def _server_protocol(forced: str, offered: set[str]) -> str:
 
 def _protocols(words: Options, tls: TlsReader) -> dict[str, Any]:
     """Return the settings for the PROXY header and the TLS handshake, which come before the first request."""
-    versions = {"v2" if "-v2" in word else "v1" for word in _PROXY_HEADERS if words.flag(word)}
+    versions = {"v2" if "-v2" in word else "v1" for word in PROXY_HEADERS if words.flag(word)}
     made = present(proxy_protocol=max(versions, default=""))
     if not words.flag("ssl"):
         words.take(*(() if "check-ssl" in words and "check" in words else _OF_TLS))  # they have no effect

@@ -1,14 +1,15 @@
-"""Converts the steps of `tcp-check` into one question and one expected answer.
+"""Converts `tcp-check`, `redis-check` and `mysql-check` into one question and one expected answer.
 
 Several steps are joined only for Redis, which answers commands that arrive together. No note shows what is sent.
 """
 
 import re
+import struct
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from balancer.migration.haproxy.options import Options
+from balancer.migration.haproxy.options import PROXY_HEADERS, Options
 from balancer.migration.haproxy.sections import Line, Section
 from balancer.migration.plan import Loss, Plan
 from balancer.migration.words import use
@@ -21,6 +22,14 @@ _ONLY_CONNECTS: Final = (
     "a check sends once and expects one text, so this one only connects; write `send` and `expect_text` of "
     "`health_check`"
 )
+_NO_PROXY_HEADER: Final = (
+    "a check sends a PROXY header only if its pool has `proxy_protocol` and it names no port, so this one only connects"
+)
+_NO_MYSQL_USER: Final = "the check only connects, for which MySQL can block the balancer; add `user`, and import again"
+# The capabilities PROTOCOL_41 and SECURE_CONNECTION, the largest packet, and the character set utf8.
+_MYSQL_LOGIN_HEAD: Final = struct.pack("<IIB23x", 0x8200, 1 << 24, 33)
+_MYSQL_QUIT: Final = b"\1"
+_MYSQL_OK: Final = "000002000000"  # a short packet with the sequence number 2: OK, no rows, no insert ID
 
 Step = tuple[str, str]
 """Our key and its value. The key is "" if the step has no counterpart."""
@@ -28,8 +37,20 @@ Step = tuple[str, str]
 
 def tcp_question(section: Section, lines: list[Line], server: Options, plan: Plan) -> dict[str, Any]:
     """Return the keys for what a check sends and expects. `lines` are those of `tcp-check`."""
+    made = _question(section, lines, server, plan)
+    if made and _lacks_proxy_header(lines, server):
+        plan.omit(section.place, _NO_PROXY_HEADER, Loss.TASK)
+        return {}
+    if "AUTH " in made.get("send", "").upper():
+        plan.advise("`send` of a health check has a password. Let only the balancer's user read the new file.")
+    return made
+
+
+def _question(section: Section, lines: list[Line], server: Options, plan: Plan) -> dict[str, str]:
     if section.option("redis-check") is not None:
         return {"send": "PING\r\n", "expect_text": "+PONG"}
+    if (mysql := section.option("mysql-check")) is not None:
+        return _for_mysql(mysql, plan)
     dialogue = [line for line in lines if line.args and line.args[0].startswith(("send", "expect"))]
     use(*(word for line in dialogue for word in line.args))
     if not dialogue or section.option("tcp-check") is None:  # without the option, HAProxy ignores the steps
@@ -42,9 +63,31 @@ def tcp_question(section: Section, lines: list[Line], server: Options, plan: Pla
     if not made or len(connects) > 1 or lacks_tls:
         plan.omit(replace(dialogue[0].place, text="tcp-check"), _ONLY_CONNECTS, Loss.TASK)
         return {}
-    if "AUTH " in made.get("send", "").upper():
-        plan.advise("`send` of a health check has a password. Let only the balancer's user read the new file.")
     return made
+
+
+def _lacks_proxy_header(lines: list[Line], server: Options) -> bool:
+    """Whether only HAProxy's check sends a PROXY header. A server that waits for one would never answer ours."""
+    connect = [word for line in lines if line.args[:1] == ["connect"] for word in line.args]
+    needs_header = "send-proxy" in connect or "check-send-proxy" in server
+    names_port = "port" in connect or "port" in server
+    return needs_header and (names_port or not any(word in server for word in PROXY_HEADERS))
+
+
+def _for_mysql(option: Line, plan: Plan) -> dict[str, str]:
+    """Log in without a password, and quit. MySQL blocks a host after 100 connections in a row that try no login."""
+    use(*option.args)
+    words = option.args[1:]
+    if len(words) < 2 or words[0] != "user":
+        plan.omit(option.place, _NO_MYSQL_USER, Loss.TASK)
+        return {}
+    login = _MYSQL_LOGIN_HEAD + words[1].encode() + b"\0\0"  # the end of the name, and the length of the password
+    sent = _mysql_packet(login, sequence=1) + _mysql_packet(_MYSQL_QUIT, sequence=0)
+    return {"send_hex": sent.hex(), "expect_hex": _MYSQL_OK}
+
+
+def _mysql_packet(payload: bytes, *, sequence: int) -> bytes:
+    return len(payload).to_bytes(3, "little") + bytes([sequence]) + payload
 
 
 def _step(line: Line) -> Step:

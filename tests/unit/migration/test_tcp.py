@@ -226,6 +226,34 @@ def test_the_steps_of_a_check_become_one_question_or_a_note(tmp_path: Path, step
     assert ("has a password" in made.remarks) == ("role" in keys)
 
 
+@pytest.mark.parametrize(
+    ("connect", "server", "expects"),
+    [
+        ("port 143 send-proxy", "send-proxy-v2", False),
+        ("default", "send-proxy port 144 check-send-proxy", False),
+        ("default", "check-send-proxy", False),
+        ("default", "send-proxy check-send-proxy", True),
+        ("port 144", "send-proxy", True),
+    ],
+)
+def test_a_check_that_loses_its_proxy_header_expects_no_answer(tmp_path: Path, connect, server, expects) -> None:
+    check = f" option tcp-check\n tcp-check connect {connect}\n tcp-check expect string OK\n"
+    text = f"listen imap\n mode tcp\n bind :143\n{check} server one 10.0.0.1:143 check {server}\n"
+    made = imported(text, tmp_path, "haproxy.cfg")
+    assert ("expect_text" in made.pools["imap"]["health_check"]) == expects
+    assert ("only connects" in made.omissions) != expects
+
+
+def test_a_check_of_mysql_logs_in_if_it_has_a_user(tmp_path: Path) -> None:
+    text = "listen db\n mode tcp\n bind :3306\n option mysql-check {}\n server one 10.0.0.1:3306 check\n"
+    made = imported(text.format("user lb post-41"), tmp_path, "haproxy.cfg")
+    check = made.pools["db"]["health_check"]
+    assert bytes.fromhex(check["send_hex"]) == b"\x24\0\0\1\0\x82\0\0\0\0\0\1\x21" + bytes(23) + b"lb\0\0\1\0\0\0\1"
+    assert bytes.fromhex(check["expect_hex"]) in b"\7\0\0\2\0\0\0\2\0\0\0"
+    assert not made.omissions
+    assert "can block the balancer" in imported(text.format(""), tmp_path, "haproxy.cfg").omissions
+
+
 def test_a_plain_tcp_router_of_traefik_keeps_its_check(tmp_path: Path) -> None:
     text = r"""
 entryPoints: {redis: {address: ":6379"}, guarded: {address: ":6380"}}
