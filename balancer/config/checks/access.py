@@ -67,17 +67,23 @@ def _ended_allow(route: Route, file: File, place: Path, source: Source) -> Itera
 
 
 def _ended_bans(route: Route, file: File, place: Path, source: Source) -> Iterator[Problem]:
-    """Warn if a route's `deny` admits the clients in a file that its listener denies."""
-    if not route.deny or route.allow or "all" in route.deny or source.damaged(place):
+    """Warn if a route's lists admit the clients in a file that its listener denies.
+
+    Networks that are written into `allow` are deliberate exceptions, but a file there can have a whole country.
+    """
+    allows_file = any(map(is_file, route.allow))
+    allows_rest = bool(route.deny) and not route.allow and "all" not in route.deny
+    if not (allows_file or allows_rest) or source.damaged(place):
         return
+    key, advice = ("allow", "to its `deny`") if allows_file else ("deny", "here, or write allow: all")
     for name, listener in file.listeners.items():
         ended = [entry for entry in listener.deny if is_file(entry) and entry not in route.deny]
         if ended and listener.is_http and listener.serves(route.name):
             message = (
                 f"replaces the `deny` of listener {shown(name)}, so its banned clients may use this route; add "
-                f"{{file: {ended[0].removeprefix(FILE)}}} here, or write allow: all"
+                f"{{file: {ended[0].removeprefix(FILE)}}} {advice}"
             )
-            yield source.problem((*place, "deny", KEY), message, warning=True)
+            yield source.problem((*place, key, KEY), message, warning=True)
 
 
 def _passwords(part: Listener | Route, place: Path, source: Source) -> Iterator[Problem]:

@@ -106,6 +106,11 @@ def test_routes_are_compared_by_the_names_of_their_files() -> None:
     assert not loaded("match: {client: {file: a}}}, {name: b, pool: a, match: {client: 10.0.0.1}").warnings
 
 
+def test_an_allowed_file_that_ends_the_bans_of_the_listener_causes_a_warning() -> None:
+    assert "add {file: bans} to its `deny`" in problem("allow: {file: country}", "deny: {file: bans}").message
+    assert not loaded("allow: {file: country}, deny: {file: bans}", "deny: {file: bans}").warnings
+
+
 def test_a_deny_that_ends_the_bans_of_the_listener_causes_a_warning() -> None:
     assert "add {file: bans} here" in problem("deny: 10.0.0.6", "deny: {file: bans}").message
     assert not loaded("deny: [10.0.0.6, {file: bans}]", "deny: {file: bans}").warnings
