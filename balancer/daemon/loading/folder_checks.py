@@ -42,6 +42,9 @@ def check_folders(loaded: Loaded) -> Iterator[Finding]:
     for key, folder in internal_folders(loaded):
         if not os.path.isdir(folder):
             yield key, _no_folder(folder), False
+    for route in loaded.config.routes:
+        if message := _missing_prefix(route):
+            yield (*loaded.routes[route.name], "files"), message, True
     private = _folders_with_private(loaded)
     searched: set[str] = set()
     left = _ENTRIES_MAX
@@ -73,6 +76,33 @@ def _folder(place: Path, files: model.FilesAction) -> Iterator[Finding]:
         fallback = files.root + unquote(files.fallback_file)
         if not os.path.isfile(fallback):
             yield (*place, "fallback_file"), f"{fallback} does not exist, so paths without a file get 404", True
+
+
+def _missing_prefix(route: model.Route) -> str:
+    """Return a warning if `files` seems to be meant like nginx's `alias`, or "". It works like `root`."""
+    files = route.action
+    if not isinstance(files, model.FilesAction) or route.rewrite is not None:
+        return ""
+    if files.otherwise or files.fallback_file or files.fallback_root or files.default_extension:
+        return ""
+    prefix = (route.match.path_prefix or "").removesuffix("/*").rstrip("/")
+    if prefix.endswith("*") or prefix.startswith("/.well-known"):  # certbot's folder exists only during a challenge
+        return ""
+    folder = files.root + unquote(prefix)
+    if not os.path.isdir(files.root) or not _is_missing(folder):
+        return ""
+    return (
+        f"{folder} does not exist, so this route answers 404; create it, or add rewrite: {{strip_prefix: {prefix}}} "
+        f"to publish all of {files.root} below {prefix}"
+    )
+
+
+def _is_missing(path: str) -> bool:
+    try:
+        os.stat(path)
+    except (OSError, ValueError) as error:  # the daemon may run as another user, who has the permission
+        return isinstance(error, FileNotFoundError)
+    return False
 
 
 def _no_folder(path: str) -> str:

@@ -120,3 +120,20 @@ def test_files_of_a_folder_that_are_never_sent_are_reported(tmp_path: Path, file
     found = [str(each) for each in check_named_files(load(text.encode(), "f.yaml", {}, base=str(tmp_path)))]
     assert words.format(folder=tmp_path) in "".join(found)
     assert bool(words) == bool(found)
+
+
+@pytest.mark.parametrize(
+    ("keys", "warns"),
+    [
+        *((f"path_prefix: {prefix}", True) for prefix in ("/static", "/static/", "/static/*")),
+        *((f"path_prefix: {prefix}", False) for prefix in ("/", "/a%20b", "/a*", "/.well-known/acme-challenge")),
+        ("path_prefix: /static, rewrite: {strip_prefix: /static}", False),
+        ("path_prefix: /static, pool: app", False),
+    ],
+)
+def test_a_folder_without_the_prefix_of_its_route_causes_a_warning(tmp_path: Path, keys: str, warns: bool) -> None:
+    (tmp_path / "site" / "a b").mkdir(parents=True)
+    text = HEAD.replace("respond: {status: 200}", f"files: site, {keys}") + "pools: {app: [a:1]}"
+    found = check_named_files(load(text.encode(), "f.yaml", {}, base=str(tmp_path)))
+    assert [problem.warning for problem in found] == [True] * warns
+    assert all("rewrite: {strip_prefix: /static}" in problem.message for problem in found)
