@@ -29,6 +29,7 @@ from balancer.config.reading.yaml_nodes import PROBLEMS_MAX, WHOLE_FILE, compose
 from balancer.config.schema.base import OrOff, model_at
 from balancer.config.schema.fields import described, did_you_mean, is_typo
 from balancer.config.schema.file import INSTEAD, File
+from balancer.config.schema.headers import HeaderEdits, RouteHeaders
 from balancer.config.schema.scalars import is_off, shown, with_space
 from balancer.errors import ConfigError, Problem
 
@@ -230,7 +231,7 @@ def _unknown_key(path: Path) -> str:
         return f"unknown key {shown(key)}; {spaced}"
     elsewhere = key_in_section(key, section_of(path)) or _needless_switch(path)
     if not elsewhere and not is_typo(key, names):
-        elsewhere = key_here(key) or _longer(key, names) or right_place(path)
+        elsewhere = key_here(key) or _header_edit(path) or _longer(key, names) or right_place(path)
     letter = "" if key.isascii() or in_value(key) else f", in Latin letters ({_foreign_letter(key)})"
     return f"unknown key {shown(key)}; {elsewhere or did_you_mean(key, names, likeness=_KEY_LIKENESS)}{letter}"
 
@@ -244,6 +245,18 @@ def _needless_switch(path: Path) -> str:
     if field is not None and any(isinstance(each, OrOff) for each in field.metadata):
         return f"remove it, because a section that is written applies; or write {path[-2]}: off"
     return "remove it, because a section that is written applies; or remove the whole section"
+
+
+def _header_edit(path: Path) -> str:
+    """Return advice for the name of a header field that is written without `set`. Otherwise return ""."""
+    name = str(path[-1])
+    if not name[:1].isupper():
+        return ""
+    parent = model_at(File, path[:-1])
+    edit = f"set: {{{name}: VALUE}}"
+    if parent is RouteHeaders:
+        return f"write request: {{{edit}}} for backends, or response: {{{edit}}} for clients"
+    return f"write {edit}" if parent is HeaderEdits else ""
 
 
 def _longer(key: str, names: list[str]) -> str:

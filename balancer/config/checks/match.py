@@ -8,7 +8,7 @@ from balancer.config.checks.circles import check_references, wrong_references
 from balancer.config.checks.foreign_variables import hint
 from balancer.config.checks.headers import nearest, same_name
 from balancer.config.hints.file_names import is_file_name
-from balancer.config.hints.path_patterns import pattern_advice
+from balancer.config.hints.path_patterns import literal_advice, pattern_advice
 from balancer.config.model.value_names import is_known, named
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.schema.addresses import METHODS
@@ -98,6 +98,9 @@ def _paths(match: Match, place: Path, source: Source) -> Iterator[Problem]:
         for index, path in enumerate(paths):
             if advice := pattern_advice(path):
                 message = f"{shown(path)} looks like a pattern, but is compared character by character; {advice}"
+                yield source.problem((*place, key, index), message, warning=True)
+            elif advice := literal_advice(path):
+                message = f"{shown(path)} is compared character by character; {advice}"
                 yield source.problem((*place, key, index), message, warning=True)
     for index, path in enumerate(match.path):
         if path.endswith("*") and not pattern_advice(path):

@@ -318,7 +318,8 @@ _ACCESS = {
         "write forward_auth, with the pool of the login service",
     ),
     **dict.fromkeys(
-        ("throttle", "throttling", "quota"), "write rate_limits, with the rates in rate_limits of the file"
+        ("rate_limit", "throttle", "throttling", "quota"),
+        "write rate_limits: NAME here, and the rate in rate_limits of the file, such as rate_limits: {NAME: 10/s}",
     ),
 }
 _FAILURES = {
@@ -366,7 +367,8 @@ IN_SECTION = {
             "write http2: on or http2: off; it is on by default with tls",
         ),
         **dict.fromkeys(("sni", "ssl_passthrough"), "write tls.passthrough, or tcp.server_names"),
-        "client_max_body_size": "write such as limits: {max_body: 10MiB}",
+        **dict.fromkeys(("client_max_body_size", "max_body_size"), "write such as limits: {max_body: 10MiB}"),
+        "redirect": "write redirect_to_https: true; for other targets, write redirect of a route",
         "default_server": "the first route that matches wins, and one without match.hosts takes every name",
         **dict.fromkeys(("hsts", "strict_transport_security"), "write headers.response.set"),
         "websocket": _WEBSOCKET,
@@ -387,6 +389,11 @@ IN_SECTION = {
         "proxy_pass": "write pool: NAME, without http://; if the URL ends in /, nginx removes the prefix, so add such "
         "as rewrite: {strip_prefix: /api}",
         "proxy_set_header": 'write such as headers: {request: {set: {X-Real-IP: "{client}"}}}',
+        **dict.fromkeys(
+            ("listener", "listeners", "entry_points", "entrypoints"),
+            "remove it, and give each listener the names of its routes, such as routes: [api]; a listener without "
+            "this list serves all `routes` of the file",
+        ),
         "method": "write match.methods of a route",
         **dict.fromkeys(("static", "static_files", "serve", "directory", "folder"), "write files: FOLDER"),
         "pools": "a route has one pool; for shares, put all backends into it, each with a weight, and write "
@@ -450,6 +457,7 @@ IN_SECTION = {
             ("host_regex", "host_regexp", "hostregexp"), "hosts takes names and *.example.com, which is any depth below"
         ),
     },
+    "files": {"spa": "write fallback_file: /index.html"},
     "respond": {
         **dict.fromkeys(("file", "path"), "write the text as body: |, or send the route to a pool that has the page"),
     },
@@ -543,7 +551,10 @@ IN_SECTION = {
     },
     "rate_limits": {
         **_NAMED,
-        **dict.fromkeys(("rate", "average", "events", "limit", "max", "rps"), "write requests, such as requests: 10/s"),
+        **dict.fromkeys(
+            ("rate", "average", "events", "limit", "max", "rps", "requests_per_second"),
+            "write requests, such as requests: 10/s",
+        ),
         **dict.fromkeys(("period", "window", "interval", "unit"), "write it into requests, such as requests: 100/10s"),
         "nodelay": "this is the default; to let requests wait, write wait",
         **dict.fromkeys(("delay", "max_delay"), "write wait, with the longest time that a request may wait"),

@@ -6,6 +6,19 @@ from typing import Final
 _MODIFIER: Final = re.compile(r"(~\*|\^~|=|~) ?(?=[^ ])")  # the sign before the path of a `location` in nginx
 _OF_PATTERNS: Final = re.compile(r"^\^|\\[.dw/]|(?:^|/)\.[*+]|\][+*]|\(\?|\([^()]*\|[^()]*\)|\$$")
 _GLOB: Final = re.compile(r"\*\.[A-Za-z0-9]+")
+_SEPARATOR: Final = re.compile(r"[,;| ]+(?=/)")
+_PARAMETER: Final = re.compile(r"(?<=/)(?::[A-Za-z_]\w*|\{\w+\})(?=/|$)")  # as in Express and OpenAPI
+
+
+def literal_advice(path: str) -> str:
+    """Return advice for a path with punctuation that is syntax in other products, or ""."""
+    if _SEPARATOR.search(path):
+        return f"for several paths, write [{_SEPARATOR.sub(', ', path)}]"
+    if path.endswith((",", ";")):
+        return f"remove the {path[-1]} at its end"
+    if parameter := _PARAMETER.search(path):
+        return f"for any segment, write path_regex with [^/]+ in place of {parameter[0]}"
+    return ""
 
 
 def pattern_advice(text: str) -> str:

@@ -264,6 +264,8 @@ class File(Base):
 # Hints for unknown keys that users often expect, by path. "*" matches any step.
 INSTEAD: dict[tuple[str, ...], str] = {
     ("pools", "*", "backends_from", "dns"): "write srv:NAME as the address of a backend, for SRV records",
+    ("backend_pools",): "write pools",
+    ("logging",): "write such as log: {level: info, access: access.log}",
     ("log_level",): "write log: {level: info}",
     ("loglevel",): "write log: {level: info}",
     ("version",): "the file has no version; remove it",

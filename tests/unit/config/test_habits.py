@@ -45,6 +45,11 @@ def test_a_habit_means_what_the_manual_writes(habit: str, manual: str) -> None:
         ("", "match: {path: /a}, host: a.test", "write match.hosts"),
         ("", "path_prefix: [/a, /b], strip_prefix: true", "write the path itself"),
         ("", "path_prefix: /a, strip_prefix: false", "or remove the key"),
+        ("", "listener: web", "a listener without this list serves all"),
+        ("", "rate_limit: {rps: 5}", "rate_limits: {NAME: 10/s}"),
+        ("", "files: {root: a, spa: true}", "write fallback_file: /index.html"),
+        ("", "headers: {X-A: b}", "write request: {set: {X-A: VALUE}} for backends"),
+        ("", "headers: {response: {X-A: b}}", "write set: {X-A: VALUE}"),
         ("", "match: {x-key: secret}", "unknown key `x-key`"),
         ("", "allow: !reset []", "the tag `!reset` is not supported"),
     ],
@@ -53,6 +58,38 @@ def test_a_habit_without_one_clear_meaning_is_refused(pool: str, route: str, mes
     with pytest.raises(ConfigError) as caught:
         loaded(pool, f"{{pool: app, {route}}}")
     assert any(message in each.message for each in caught.value.problems)
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        ("backend_pools: {}", "write pools"),
+        ("logging: {}", "log: {level: info"),
+        ("listeners: [{port: 80, redirect: https}]", "redirect_to_https: true"),
+        ("listeners: [{port: 80, max_body_size: 10M}]", "limits: {max_body: 10MiB}"),
+        ("rate_limits: {api: {requests_per_second: 5}}", "requests: 10/s"),
+    ],
+)
+def test_a_guessed_key_gets_the_text_to_write(text: str, advice: str) -> None:
+    with pytest.raises(ConfigError) as caught:
+        load(text.encode(), "f.yaml", {})
+    assert any(advice in each.message for each in caught.value.problems)
+
+
+@pytest.mark.parametrize(
+    ("path", "advice"),
+    [
+        *((f"/admin{sign}/private", "write [/admin, /private]") for sign in (", ", ",", " ", "|")),
+        ("/admin;", "remove the ;"),
+        ("/admin,", "remove the ,"),
+        ("/users/:id/edit", "in place of :id"),
+        ("/users/{id}", "in place of {id}"),
+        *((path, "") for path in ("/a,b/c", "/My Files/a", "/v1/jobs:run", "/:/timeline", "/a;v=1/b")),
+    ],
+)
+def test_a_path_with_the_syntax_of_other_products_causes_a_warning(path: str, advice: str) -> None:
+    warnings = loaded(routes=f"{{path_prefix: '{path}', respond: 403}}, {{pool: app}}").warnings
+    assert [advice in each.message for each in warnings] == [True] * bool(advice)
 
 
 def test_a_flat_route_means_what_the_manual_writes() -> None:
