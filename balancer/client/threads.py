@@ -5,7 +5,6 @@ would take the whole application for asynchronous code. So our threads are real 
 """
 
 import math
-import signal
 import sys
 import threading
 import time
@@ -20,7 +19,6 @@ from balancer.client.loop_local import this_process
 # Seconds. A waiting greenlet survives a fork and must notice it. Also, gevent takes a wait without any timer for a
 # deadlock, and Windows delivers Ctrl-C only between waits.
 _WAIT_MAX = 1.0
-_STOP_SIGNALS = ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT")  # names, because Windows lacks some
 
 
 def unpatched(module: str, name: str) -> Any:
@@ -44,14 +42,6 @@ def start_thread(function: Callable[[], None]) -> None:
 def caller_id() -> int:
     """Return the id of the calling thread, or of the greenlet under gevent."""
     return id(import_module("gevent.hub").getcurrent()) if _uses_gevent() else threading.get_ident()
-
-
-def runs_stop_handlers() -> bool:
-    """Whether the program has its own handler for a signal that stops it, and this thread runs the handlers."""
-    if threading.current_thread() is not threading.main_thread():
-        return False
-    handlers = [signal.getsignal(number) for number in signal.Signals if number.name in _STOP_SIGNALS]
-    return any(callable(handler) and handler is not signal.default_int_handler for handler in handlers)
 
 
 class ThreadEvent:

@@ -67,7 +67,7 @@ class Coordination:
     def close(self, grace: float | None = None) -> None:
         """Holders see a loss, and waiters get ClosedError. A lock stays taken until its holder is done, or for its TTL.
 
-        What this thread has taken with `acquire` is released at once, unless a signal may have interrupted its work.
+        What this thread has taken with `acquire` is released at once, unless a signal handler calls this.
         """
         self._portal.close(grace, may_be_in_handler=True)
 

@@ -207,7 +207,7 @@ class Acquisition(Generic[G]):
         has_owner = self._thread_local or block is not None
         caller = Caller(caller_id() if has_owner else None, caller_id(), is_block=is_entered, keeps=self._portal)
         if has_owner and not is_entered:
-            self._portal.note_stop_handlers()
+            self._portal.stop_handlers.note()
 
         async def acquire() -> G:
             place = await self._lock._contend(timeout, caller)

@@ -1,4 +1,4 @@
-"""Finds the grant that a bare `release()` or `lock.grant` means. Nothing else searches the stack.
+"""Finds the grant that a bare `release()` or `lock.grant` means. Nothing else infers an owner from the stack.
 
 A grant's owner is the innermost generator or coroutine on the stack that acquires it, or else the thread. A generator
 may go on in any thread, as FastAPI's dependencies do. Add no rule here: other programs name their grant.

@@ -13,13 +13,14 @@ from typing import Any, NamedTuple, TypeVar
 
 from balancer.client.background import LAST_TRY, cancel_all
 from balancer.client.blocking.loop_thread import Call, Work, is_running
+from balancer.client.blocking.stop_handlers import StopHandlers
 from balancer.client.coordination import Coordination
 from balancer.client.errors import ClosedError, LockLostError
 from balancer.client.lease import Lease
 from balancer.client.loop_local import LoopLocal, Process, this_process
 from balancer.client.program_end import at_program_end, hook_child_exit
 from balancer.client.shutdown import CLIENT_CLOSED, announce_close, release_all
-from balancer.client.threads import caller_id, runs_stop_handlers
+from balancer.client.threads import caller_id
 
 T = TypeVar("T")
 Block = AbstractAsyncContextManager[T]
@@ -38,7 +39,7 @@ class Portal:
     def __init__(self, client: Coordination) -> None:
         self._client = client
         self._closed = False
-        self._signal_thread: int | None = None  # the thread that the program's handler of SIGTERM would interrupt
+        self.stop_handlers = StopHandlers()
         self._blocks: LoopLocal[dict[Block[Any], _Entered]] = LoopLocal(dict)
         self._waits: LoopLocal[set[asyncio.Task[Any]]] = LoopLocal(set)
         finalizer = weakref.finalize(self, _close_unused, client)
@@ -103,19 +104,13 @@ class Portal:
         """Leave a block, unless `close` has done that, or a parent process entered it."""
         self.finish(partial(self._leave, block))
 
-    def note_stop_handlers(self) -> None:
-        """A look in `close` alone is not enough, because a handler may first restore the default."""
-        if runs_stop_handlers():
-            self._signal_thread = caller_id()
-
     def close(self, grace: float | None, *, may_be_in_handler: bool = False) -> None:
         """After a signal handler, this thread goes on working under what it has taken with `acquire`."""
         self._closed = True
         if not is_running():
             return
-        self.note_stop_handlers()
         closer = caller_id()
-        is_interrupted = may_be_in_handler and closer == self._signal_thread
+        is_interrupted = may_be_in_handler and self.stop_handlers.may_be_running()
         call = Call(partial(self._close, grace, closer, None if is_interrupted else closer))
         # A signal handler may have interrupted a log handler, for which the loop's thread then waits. The close goes
         # on once we have returned.
