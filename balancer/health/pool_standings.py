@@ -331,7 +331,7 @@ class PoolStandings:
         became = known.tracker.result(passed, is_needed=is_needed)
         stays_healthy = passed and became is None and known.tracker.in_a_row > 1
         busy = unanswered and self._role is None and now < known.answered_at + known.tracker.timeout + _ANSWERED_WITHIN
-        self._note_check(known, now, passed=passed, busy=busy)
+        self._note_check(known, now, passed=passed, busy=busy, unanswered=unanswered)
         if stays_healthy and known.up:  # nearly all checks end here
             return self._settle(now)
         if not passed:
@@ -455,14 +455,14 @@ class PoolStandings:
         port = known.wanted.entry.check_port or self._check.port
         return not port or port == own_port
 
-    def _note_check(self, known: KnownBackend, now: float, *, passed: bool, busy: bool) -> None:
+    def _note_check(self, known: KnownBackend, now: float, *, passed: bool, busy: bool, unanswered: bool) -> None:
         if self._grace is None:
             return
         is_healthy = known.health is Health.HEALTHY
         if passed:
             self._grace.check_passed(known.slot, now, is_healthy=is_healthy, is_usable=self._is_usable(known.slot))
         else:  # a busy backend still serves its sessions, and is relieved of new ones
-            self._grace.check_failed(known.slot, now, is_unhealthy=not is_healthy and not busy)
+            self._grace.check_failed(known.slot, now, is_unhealthy=not is_healthy and not busy, unanswered=unanswered)
 
     def _slots_in_use(self) -> Iterator[int]:
         return (slot for slot, known in self._known.items() if known.use is not Use.BARRED)

@@ -4,7 +4,8 @@ A session that moves loses its login, and crowds another backend for good. So a 
 sessions until its grace has *expired*, which happens in two ways:
 
 - It has failed every request for SESSION_GRACE, and fails another one.
-- It is unhealthy, and another backend has passed a check since its own checks began to fail.
+- It is unhealthy, and another backend has passed a check since its own checks began to fail. A backend that may be
+  restarting first gets the time for that.
 
 Invariant: no grace expires while all backends are down, or within RECOVERY after that.
 """
@@ -43,6 +44,7 @@ class SessionGrace:
         self._failures: dict[int, _Failures] = {}
         self._checks_failed_at: dict[int, float] = {}  # of the backends whose last check has failed
         self._unhealthy: set[int] = set()  # those of them whose grace is about to expire
+        self._frozen: set[int] = set()  # their last failed check got neither a response nor a refusal
         self._check_passed_at = -inf  # at any usable backend
         self._all_down_at = -inf
         self._expired_by_requests: set[int] = set()
@@ -56,6 +58,7 @@ class SessionGrace:
         self._failures = {slot: each for slot, each in self._failures.items() if slot in slots}
         self._checks_failed_at = {slot: time for slot, time in self._checks_failed_at.items() if slot in checked}
         self._unhealthy &= checked
+        self._frozen &= checked
         self._expired_by_checks &= checked
         self._expired_by_requests &= slots
         self._changed &= slots
@@ -84,7 +87,11 @@ class SessionGrace:
         self._expired_by_requests.discard(slot)
         self._changed.add(slot)
 
-    def check_failed(self, slot: int, now: float, *, is_unhealthy: bool) -> None:
+    def check_failed(self, slot: int, now: float, *, is_unhealthy: bool, unanswered: bool) -> None:
+        if unanswered:
+            self._frozen.add(slot)
+        else:
+            self._frozen.discard(slot)
         if is_unhealthy:
             self._checks_failed_at.setdefault(slot, now)
             self._unhealthy.add(slot)
@@ -123,9 +130,15 @@ class SessionGrace:
         return changed
 
     def _fails_checks_alone(self, slot: int, now: float) -> bool:
+        return self._check_passed_at > self._checks_failed_at[slot] and not self._may_be_restarting(slot, now)
+
+    def _may_be_restarting(self, slot: int, now: float) -> bool:
         failures = self._failures.get(slot)
-        may_be_restarting = failures is not None and failures.is_unreachable and now < self._end_of_grace(failures)
-        return self._check_passed_at > self._checks_failed_at[slot] and not may_be_restarting
+        if failures is not None:
+            return failures.is_unreachable and now < self._end_of_grace(failures)
+        # At a quiet site, the checks notice a slow restart before any request does.
+        restarts_slowly = self._restart_wait > SESSION_GRACE
+        return restarts_slowly and slot not in self._frozen and now < self._checks_failed_at[slot] + self._restart_wait
 
     def _end_of_grace(self, failures: _Failures) -> float:
         wait = self._restart_wait if failures.is_unreachable else 0.0

@@ -179,6 +179,39 @@ def test_a_longer_wait_covers_a_longer_restart(virtual):
     assert shop.errors() == 0
 
 
+@pytest.mark.parametrize("asks_meanwhile", [True, False])
+def test_a_longer_wait_also_covers_a_restart_that_the_checks_notice_first(virtual, asks_meanwhile):
+    shop = Shop(virtual, f"{CHECK}, retry: {{wait: 15s}}")
+    shop.first.backend.crash()
+    virtual.advance(13)
+    assert shop.site.up() == "bc"
+    if asks_meanwhile:
+        shop.browse(1)
+    shop.first.recover()
+    shop.browse(10)
+    shop.assert_nobody_moved()
+    assert shop.errors() == 0
+
+
+@pytest.mark.parametrize(("check_reply", "seconds"), [(Reply(503), 72), (SILENT, 20)], ids=["503", "frozen"])
+def test_a_longer_wait_ends_without_requests_and_is_not_for_a_frozen_backend(virtual, check_reply, seconds):
+    shop = Shop(virtual, f"{CHECK}, retry: {{wait: 60s}}")
+    shop.first.fail(check_reply, checks_too=True)
+    virtual.advance(seconds)
+    shop.browse(1)
+    shop.assert_own_users_moved_once()
+    assert shop.errors() == 0
+
+
+def test_a_longer_wait_ends_when_an_unhealthy_backend_answers_with_an_error(virtual):
+    shop = Shop(virtual, f"{CHECK}, retry: {{wait: 60s}}")
+    shop.first.fail(Reply(503), checks_too=True)
+    virtual.advance(13)
+    shop.browse(2)
+    shop.assert_own_users_moved_once()
+    assert shop.errors() <= 1
+
+
 @pytest.mark.parametrize(("wait", "seconds"), [("3s", 3), ("off", 0)])
 def test_a_session_moves_when_its_wait_ends(virtual, wait, seconds):
     shop = Shop(virtual, f"retry: {{wait: {wait}}}")
