@@ -130,7 +130,7 @@ def _cookie(name: str, options: Mapping[str, str]) -> dict[str, Any]:
         cookie=name,
         domain=options.get("domain", "").removeprefix("."),
         path=options.get("path", "").removeprefix("/") and options["path"],
-        same_site=options.get("samesite", "").lower().replace("lax", ""),  # `lax` is the default
+        same_site=options.get("samesite", "").lower(),
         max_age=age and duration(age, least=1, most=_SECONDS_MAX),
     )
     return {"sticky": made or "cookie"}

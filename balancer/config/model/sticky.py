@@ -32,7 +32,7 @@ class Sticky(Struct, frozen=True, kw_only=True):
     application_cookie: str | None = None
     path: str = "/"
     domain: str | None = None
-    same_site: Literal["lax", "strict", "none", "off"] = "lax"
+    same_site: Literal["auto", "lax", "strict", "none", "off"] = "auto"
     max_age: float | None = None
     secret_file: str | None = None
     ends_after: float = 1800.0

@@ -103,10 +103,10 @@ class Sticky(Base):
         description="Domain whose hosts get the cookie, such as example.com for a.example.com and b.example.com. "
         "Unset: only the host that set it, which is what most sites need.",
     )
-    same_site: Annotated[str, choice("lax", "strict", "none", "off")] = key(
-        "lax",
-        description="The attribute SameSite of the cookie, or off to leave it out. Pages that other sites embed need "
-        "the value none, which browsers accept only with https. lax: browsers assume this value as well.",
+    same_site: Annotated[str, choice("auto", "lax", "strict", "none", "off")] = key(
+        "auto",
+        description="The attribute SameSite of the cookie, or off to leave it out. auto: none with https, so that a "
+        "POST from another site keeps its session; otherwise lax, because browsers accept none only with https.",
     )
     max_age: Annotated[float | None, duration_or_off("1s", "8760h")] = key(
         "off",

@@ -33,17 +33,26 @@ def cookie_name(pool: str) -> str:
     return f"balancer-{sha256(pool.encode('utf-8')).hexdigest()[:6]}"
 
 
+def _attributes_of(settings: model.Sticky, *, secure: bool) -> bytes:
+    same_site: str = settings.same_site
+    if same_site == "auto":
+        # The cookie grants nothing, and a request without it moves the session. Browsers accept None only with Secure.
+        same_site = "none" if secure else "lax"
+    age = "" if settings.max_age is None else f"; Max-Age={round(settings.max_age)}"
+    domain = "" if settings.domain is None else f"; Domain={settings.domain}"
+    only_https = "; Secure" if secure else ""
+    return f"; Path={settings.path}{domain}{age}; HttpOnly{_SAME_SITE[same_site]}{only_https}".encode("ascii")
+
+
 class SessionCookies(SessionCodes):
-    __slots__ = ("_application", "_attributes", "_name")
+    __slots__ = ("_application", "_attributes", "_name", "_secure_attributes")
 
     def __init__(self, pool: str, settings: model.Sticky, state: PoolState, secret: bytes, registry: Registry) -> None:
         super().__init__(pool, state, secret, registry)
         name = (settings.cookie or cookie_name(pool)).encode("ascii")
         self._name = name + b"="
-        age = "" if settings.max_age is None else f"; Max-Age={round(settings.max_age)}"
-        domain = "" if settings.domain is None else f"; Domain={settings.domain}"
-        same_site = _SAME_SITE[settings.same_site]
-        self._attributes = f"; Path={settings.path}{domain}{age}; HttpOnly{same_site}".encode("ascii")
+        self._attributes = _attributes_of(settings, secure=False)
+        self._secure_attributes = _attributes_of(settings, secure=True)
         self._application = None
         if settings.application_cookie is not None:
             self._application = _ApplicationCookie(settings.application_cookie.encode("ascii"))
@@ -69,7 +78,7 @@ class SessionCookies(SessionCodes):
         after `needs_change` returned True. `secure` means that the client uses https.
         """
         code = self._codes[backend]
-        usual = self._attributes + (b"; Secure" if secure else b"")
+        usual = self._secure_attributes if secure else self._attributes
         set_cookie = partial(self._set_cookie, request, sent, code=code, usual=usual, status=status)
         if self._state.takes_session(backend, self._homes.get(sent)):
             return set_cookie

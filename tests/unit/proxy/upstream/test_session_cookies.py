@@ -112,6 +112,12 @@ def test_added_and_removed_backends_do_not_affect_other_cookies() -> None:
     assert pool.home(b"Cookie: %b=%b" % (NAME, code)) is pool.backends[0]
 
 
+def test_over_https_a_post_from_another_site_carries_the_cookie_unless_the_file_forbids_it() -> None:
+    assert Cookies().lines(0, secure=True).endswith(b"; SameSite=None; Secure")
+    assert Cookies().lines(0, secure=False).endswith(b"; SameSite=Lax")
+    assert Cookies(same_site="lax").lines(0, secure=True).endswith(b"; SameSite=Lax; Secure")
+
+
 def test_the_session_cookie_has_the_configured_attributes() -> None:
     pool = Cookies(cookie="lb", path="/shop", domain="example.com", max_age=3600.0, same_site="none")
     line = pool.lines(0, secure=True).rpartition(b"\r\n")[2]
