@@ -18,6 +18,7 @@ from balancer.protocols.http1.target import (
     other_readings,
     split_query,
     url_readings,
+    with_plain_signs,
 )
 
 
@@ -27,6 +28,7 @@ class Kind(Enum):
     SIGNS = auto()  # `/%40admin` as `/@admin`
     UNRESOLVED = auto()  # `/admin/../x` as a path below `/admin`
     URL = auto()  # `//x/admin` as `/admin`
+    WHOLE_NAMES = auto()  # `/a;b.php` as the name of a script, and not as `/a` with a parameter
 
 
 class Reader(Enum):
@@ -44,13 +46,23 @@ class Reading(NamedTuple):
 COUNTED: Final[dict[Reader, tuple[Kind, ...]]] = {
     # The request passes the guards of each reading's route (`path_guards`).
     Reader.ROUTES: tuple(Kind),
-    # The function is called for each reading.
-    Reader.FUNCTION: tuple(Kind),
+    # The function is called for each reading. It sees no parameters, so that it can open `/login;jsessionid=1`.
+    Reader.FUNCTION: (Kind.AS_SENT, Kind.SEPARATORS, Kind.SIGNS, Kind.UNRESOLVED, Kind.URL),
     # The service is asked about each reading that has another route, and about that as a URL.
     Reader.LOGIN_SERVICE: (Kind.AS_SENT, Kind.SEPARATORS, Kind.URL),
     # No reading of the new path may leave its prefix.
     Reader.REWRITE: (Kind.SEPARATORS,),
 }
+
+
+def _with_whole_names(received: bytes) -> Collection[bytes]:
+    """The semicolons are escaped, because routes would ignore what follows them."""
+    plain = with_plain_signs(received)
+    if b";" not in plain:
+        return ()
+    escaped = plain.replace(b";", b"%3B")
+    return {normalise_path(escaped), *other_readings(escaped), *url_readings(escaped)}
+
 
 _FORMS: Final[dict[Kind, Callable[[bytes], Collection[bytes]]]] = {
     Kind.AS_SENT: lambda received: (normalise_path(received),),
@@ -58,6 +70,7 @@ _FORMS: Final[dict[Kind, Callable[[bytes], Collection[bytes]]]] = {
     Kind.SIGNS: decoded_readings,
     Kind.UNRESOLVED: literal_readings,
     Kind.URL: url_readings,
+    Kind.WHOLE_NAMES: _with_whole_names,
 }
 
 

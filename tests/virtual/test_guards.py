@@ -207,6 +207,33 @@ def test_path_info_opens_only_a_script_that_the_route_names(virtual: VirtualDaem
     assert statuses(virtual, "/a/index.php", "/api.php/public/a.php") == [503, 503]  # they reach the empty pool
 
 
+@pytest.mark.parametrize("guard", [REFUSAL, OFFICE])
+def test_a_semicolon_does_not_hide_the_end_of_a_name(virtual: VirtualDaemon, guard: dict[str, Any]) -> None:
+    virtual.start(text_of(at(guard, path_regex=r"/uploads/.*\.php(/.*)?"), APP))
+    targets = "/uploads/a;b.php", "/uploads/a.png;b=c.php/x", "/uploads%2Fa;.php", "//uploads/a;b.php%2Fx"
+    assert statuses(virtual, *targets) == [403] * 4
+    assert statuses(virtual, "/uploads/a;b.png", "/a;b.php") == [200, 200]
+
+
+def test_a_name_with_a_semicolon_is_served_after_its_login(virtual: VirtualDaemon, files: dict[str, Any]) -> None:
+    Path(files["files"]["root"], "a;b.pdf").write_text("whole")
+    virtual.start(text_of(at({"forward_auth": "login", **files}, path_regex=r".*\.pdf"), files))
+    assert virtual.ask("/a;b.pdf").body == b"whole"
+    assert virtual.backend("10.0.0.2:80").requests
+
+
+@pytest.mark.parametrize("others", [[], [OFFICE], [at(OFFICE, **{"not": {"path": "/login"}})]])
+def test_parameters_do_not_close_an_open_page(virtual: VirtualDaemon, others: list[dict[str, Any]]) -> None:
+    virtual.start(text_of(at(APP, path="/login"), *others))
+    assert statuses(virtual, "/login;jsessionid=1A.node1") == [200]
+
+
+def test_a_file_keeps_its_guards_if_a_rewrite_drops_parameters(virtual: VirtualDaemon, files: dict[str, Any]) -> None:
+    moved = at({**files, "rewrite": {"to": "/{1}"}}, path_regex="/app/(.*)")
+    virtual.start(text_of(at(OFFICE, path="/app/notes.html"), moved))
+    assert statuses(virtual, "/app/notes", "/app/notes;s=1", "/app/index;s=1") == [403, 403, 200]
+
+
 def test_an_index_has_its_guards_after_a_rewrite_or_an_exclusion(virtual: VirtualDaemon, files: dict[str, Any]) -> None:
     moved = at({**files, "rewrite": {"strip_prefix": "/app"}}, hosts="a", path_prefix="/app")
     others = {"match": {"not": {"path": "/x/index.html"}}, **files}

@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import unquote_to_bytes
 
-from balancer.protocols.http1.target import normalise_path, split_query
+from balancer.protocols.http1.target import normalise_path, split_query, without_parameters
 from balancer.proxy.exchange.route_entry import pass_gates_and_act
 from balancer.proxy.exchange.route_plan import RoutePlan
 from balancer.proxy.upstream.connections.fastcgi_parameters import script_of
@@ -45,8 +45,15 @@ def guarded_path(exchange: "Exchange", guards: FileGuards, file: bytes) -> bytes
     assert exchange.route is not None
     if exchange.route.rewrite is None:
         return guards.guarded_path(file)
-    own = before_rewrite(file, unquote_to_bytes(exchange.head.path_with_parameters), below_root(exchange))
-    return guards.guarded_path(own) if own.startswith(b"/") else b""
+    requested = exchange.head.path_with_parameters
+    rewritten = below_root(exchange)
+    # A rewrite by a pattern may have dropped the parameters.
+    paths = [without_parameters(requested), requested] if b";" in requested else [requested]
+    for path in paths:
+        own = before_rewrite(file, unquote_to_bytes(path), rewritten)
+        if own.startswith(b"/") and (guarded := guards.guarded_path(own)):
+            return guarded
+    return b""
 
 
 def pass_guards(
