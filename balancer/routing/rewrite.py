@@ -27,6 +27,7 @@ _CUT_ESCAPE: Final = re.compile(rb"%.?\Z").search
 _SLASHES: Final = re.compile(rb"//+")
 _LONE_PERCENT: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _LEAVES_FOLDER: Final = re.compile(rb"[/\\]\.\.?(?:[/\\;?#]|\Z)|[\x00-\x1f]").search  # in a decoded path
+_ASSIGNMENT: Final = re.compile(rb";[^/;=]*=").search  # such as ;jsessionid=1
 _OF_FUNCTION: Final = "python."
 
 Values = Mapping[str, bytes] | None
@@ -89,8 +90,7 @@ class _NewPath:
         raw, own_query = split_query(target)
         if not raw.startswith(b"/"):
             return target  # the target `*` of OPTIONS
-        normal = normalise_path(raw)
-        groups = self._match(normal if self._sees_parameters else without_parameters(normal))
+        groups = self._groups(normalise_path(raw))
         if groups is None:
             if self._must_match:
                 raise ProtocolError(BAD_REQUEST, "the path matches path_regex only with its parameters")
@@ -115,6 +115,18 @@ class _NewPath:
         if own_query and self._keeps_query:
             query = b"%b&%b" % (query, own_query) if query else own_query
         return b"%b?%b" % (path, query) if query else path
+
+    def _groups(self, path: bytes) -> dict[str, bytes] | None:
+        """Groups lose `;jsessionid=1`. But `a;b.txt` stays whole, because `a` would be another file."""
+        if self._sees_parameters or b";" not in path:
+            return self._match(path)
+        groups = self._match(without_parameters(path))
+        if groups is None or _ASSIGNMENT(path):
+            return groups
+        whole = self._match(path)
+        if whole is None:
+            return groups
+        return {name: text.replace(b";", b"%3B") for name, text in whole.items()}
 
     def _path_with_values(self, groups: Mapping[str, bytes], values: Values) -> bytes:
         path = b""

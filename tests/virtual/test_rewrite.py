@@ -19,7 +19,11 @@ TARGETS = {
     "/u/a%0d%0aX:1": "/profile?id=a%0D%0AX:1",
     "/img/a%3Fb": "/public/a%3Fb",
     "/x/../img/%61": "/public/a",
-    "/png/secret.txt;/x?a=1": "/secret.txt.png",
+    "/png/secret.txt;/x?a=1": "/secret.txt%3B.png",
+    "/img/a;b.txt": "/public/a%3Bb.txt",
+    "/u/Steins;Gate": "/profile?id=Steins%3BGate",
+    "/u/7;jsessionid=1": "/profile?id=7",
+    "/a.html;b": "/pages/a",
     "/v1/a/b": "/b/a",
     "/v1/c": "/c",
     "/old/x?y": "/new?y",
@@ -37,5 +41,6 @@ def test_backends_get_the_new_path(virtual: VirtualDaemon) -> None:
 def test_a_group_cannot_leave_its_place(virtual: VirtualDaemon) -> None:
     virtual.start(ROUTES)
     targets = ("/img../secret", "/img%2e%2e/secret", "/img..", "/img..%2fsecret", "/img..%5csecret", "/cut/%20")
+    targets += ("/img..;a/secret", "/img/..;/secret", "/img/a;%2F..%2F..%2Fsecret")
     assert {target: virtual.ask(target).status for target in targets} == dict.fromkeys(targets, 400)
     assert virtual.backends()[0].requests == []
