@@ -290,9 +290,10 @@ class Lookup:
 
     def _named(self, disk: Disk, path: bytes) -> Look:
         """Return the result for exactly this path, without adding the default extension."""
-        hidden = not self._exact and _is_hidden(path)
-        if (path and not path.startswith(b"/")) or hidden or _CONTROLS.search(path):
+        if (path and not path.startswith(b"/")) or _CONTROLS.search(path):
             return Look(Nothing.MISSING, (), path)
+        if not self._exact and _is_hidden(path):
+            return self._hidden(disk, path)
         if self._scripts and b".php" in path:
             script = self._script(disk, path)
             if script is not None:
@@ -322,6 +323,16 @@ class Lookup:
             if descriptor >= 0:
                 disk.close(descriptor)
         return Look(found, (fact,), path) if self._exact else self._with_compressed(disk, path, found, fact, now_ns)
+
+    def _hidden(self, disk: Disk, path: bytes) -> Look:
+        """A hidden name is missing, unless it follows a script, as in `/remote.php/dav/.gitignore`."""
+        stem, separator, _ = path.partition(b".php/")
+        script = stem + b".php"
+        if not self._scripts or not separator or _is_hidden(script) or b"/../" in path + b"/":
+            return Look(Nothing.MISSING, (), path)
+        look = self._named(disk, script)
+        result: Result = Script(script, path[len(script) :]) if isinstance(look.result, Script) else Nothing.MISSING
+        return Look(result, look.facts, path, look.problem)
 
     def _unopened(self, disk: Disk, path: bytes, error: int) -> Look:
         if error in (errno.EACCES, errno.EPERM):

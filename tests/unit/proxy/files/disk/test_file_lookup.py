@@ -129,6 +129,18 @@ def test_scripts_are_run_and_never_sent(root: Path, path: str, result: object) -
     assert find(root, path, scripts=True).result == result
 
 
+def test_a_hidden_name_may_only_follow_a_script(tmp_path: Path) -> None:
+    hidden = (".a/b.php", ".php", "folder.php/.env", "folder.php/.b.php")
+    for name in ("dav.php", *hidden):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    assert find(tmp_path, "/dav.php/a/.git", scripts=True).result == Script(b"/dav.php", b"/a/.git")
+    assert find(tmp_path, "/dav.php/a/.git", scripts=False).result is Nothing.MISSING
+    for name in (*hidden, "dav.php/..", "none.php"):
+        for path in (f"/{name}", f"/{name}/.x"):
+            assert find(tmp_path, path, scripts=True).result is Nothing.MISSING, path
+
+
 def give(*paths: Path) -> None:
     """Give files and links an owner who is not root."""
     if os.geteuid() == 0:
