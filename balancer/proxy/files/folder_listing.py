@@ -23,6 +23,12 @@ if TYPE_CHECKING:
 _ACCEPT: Final = re.compile(rb"\naccept:[ \t]*([^\r]*)", re.IGNORECASE)
 
 
+def _wants_json(accept: list[bytes]) -> bool:
+    """pip prefers its own type that ends in +json. It can read our HTML, but not our JSON."""
+    types = b",".join(accept).lower()
+    return prefers_json(accept) and (b"application/json" in types or b"text/html" not in types)
+
+
 class FolderListing:
     """The listings of one route."""
 
@@ -37,7 +43,7 @@ class FolderListing:
     async def load(self, exchange: "Exchange", path: bytes) -> Entry:
         """Return the page that a request wants of the folder at `path` below the root. Raises OSError."""
         head, files = exchange.head, exchange.server.files
-        as_json = self._format == "json" or (self._format == "auto" and prefers_json(_ACCEPT.findall(head.raw)))
+        as_json = self._format == "json" or (self._format == "auto" and _wants_json(_ACCEPT.findall(head.raw)))
         wanted = Wanted(head.path_with_parameters, path, as_json)
         key = b"\0".join((b"%d" % as_json, wanted.shown, wanted.path))
         asked = monotonic()

@@ -124,6 +124,13 @@ async def test_the_format_follows_the_setting_or_the_client(tmp_path: Path) -> N
     assert (await Site(tmp_path).ask("/", f"{JSON}If-None-Match: {tag}\r\n")).status == 304
 
 
+async def test_pip_gets_html(tmp_path: Path) -> None:
+    accept = "application/vnd.pypi.simple.v1+json, application/vnd.pypi.simple.v1+html; q=0.1, text/html; q=0.01"
+    assert "text/html" in (await Site(tmp_path).ask("/", f"Accept: {accept}\r\n")).head
+    for accept in ("application/hal+json", "application/json, text/html; q=0.5"):
+        assert "application/json" in (await Site(tmp_path).ask("/", f"Accept: {accept}\r\n")).head
+
+
 async def test_names_stay_text_and_their_links_work_behind_a_rewrite(tmp_path: Path) -> None:
     folder = "<i>&{0}"
     names = ['"><script>x<', "a&amp;b", "javascript:alert(1)", "50%2F", "a?b#c;d", "b\\s", "ü", "\udcff", "a\u202eb"]
