@@ -107,6 +107,19 @@ def test_an_unreadable_file_is_kept(tmp_path: Path, content: str) -> None:
     assert Path(event["kept_as"]).read_text() == content
 
 
+def test_an_unreadable_file_is_a_problem_until_it_is_deleted(tmp_path: Path) -> None:
+    (tmp_path / "state").mkdir(0o700)
+    (tmp_path / "state/live-changes.json").touch()
+    kept = tmp_path / "state/live-changes.unreadable"
+    with virtual_daemon(tmp_path) as virtual:
+        virtual.start(file())
+        virtual.advance(10)
+        assert f"delete {kept}" in str(virtual.admin("/api/v1/status")["problems"])
+        kept.unlink()
+        virtual.advance(10)
+        assert "could not be read" not in str(virtual.admin("/api/v1/status")["problems"])
+
+
 @pytest.mark.parametrize(("uptime", "status"), [(0, 3), (61, 0)])
 def test_sessions_from_before_a_restart_are_awaited(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, uptime: int, status: int

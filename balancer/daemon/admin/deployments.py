@@ -134,7 +134,14 @@ class Deployments:
             for pool, each in deployments.items()
             if now > self._ordered_at[pool] + ABANDONED_AFTER
         ]
-        return kept + abandoned + self._unsaved()
+        return kept + abandoned + self._unsaved() + self._lost()
+
+    def _lost(self) -> list[Problem]:
+        damaged = self._state.live_changes.damaged_copy()
+        if damaged is None:
+            return []
+        text = "the saved deployments, drains and weights could not be read, so the daemon has started without them"
+        return [NOT_SAVED.problem(text, remedy=f"Repeat those that you need. Then delete {damaged}.")]
 
     def _unsaved(self) -> list[Problem]:
         texts = []
