@@ -32,13 +32,12 @@ class _Defaults(msgspec.Struct):
 @click.command("upgrade")
 @with_daemon
 def command(daemon: RunningDaemon) -> None:
-    """Start the installed version beside the running one, and let it take over. No connection is refused or
-    interrupted.
+    """Start the installed version beside the running one, and let it take over. No connection is refused, and no
+    request is cut. WebSockets and TCP connections are closed after `tunnel_grace` (default: 60 s).
 
-    The new version reads the configuration file again. The old version finishes its exchanges and tunnels, and then
-    ends. If the new version cannot serve, the old one continues, and the reason is printed. This includes a release
-    that cannot read the data of the cluster member. Exit status: 0 done, 1 refused or the new member is down, 2 no
-    daemon reached.
+    The new version reads the configuration file again. The old version finishes its requests, and then ends. If the new
+    version cannot serve, the old one continues, and the reason is printed. This includes a release that cannot read the
+    data of the cluster member. Exit status: 0 done, 1 refused or the new member is down, 2 no daemon reached.
     """
     result = daemon.decoded(daemon.ask("/api/v1/upgrade", "POST", timeout=_TIMEOUT), _Upgraded)
     member = asyncio.run(final_state(daemon.url, daemon.token))
