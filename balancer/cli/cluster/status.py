@@ -136,17 +136,18 @@ async def examine(client: Coordination) -> Findings:
     if not trouble and any(one.status is not None and not one.status.leader for one in found):
         found = await client.status()  # again, because the members have elected a leader since their first answers
     members = await _published(client, found, members)
-    found += await client.status_at(unasked(found, members))
+    known = members or await _last_known(client, found)
+    found += await client.status_at(unasked(found, known))
     trouble = _without_room(found) or trouble
-    local = {member.ID: member.name for member in local_only(found, members)}
+    local = {member.ID: member.name for member in local_only(found, known)}
     peers: list[PeerState] = []
     try:
-        peers = [peer for peer in await client.peer_states() if peer.ID in local] if local else []
+        peers = [peer for peer in await client.peer_states() if peer.ID in local] if local and members else []
     except CoordinationError as error:
         trouble = trouble or str(error)
     missing = problems(found, members, peers)
     skipped = [name for number, name in local.items() if number not in {peer.ID for peer in peers}]
-    return Findings(found, members, trouble, missing, skipped, REFUSED if trouble or missing or silent else 0)
+    return Findings(found, known, trouble, missing, skipped, REFUSED if trouble or missing or silent else 0)
 
 
 async def _write_failure(client: Coordination) -> str:
@@ -184,6 +185,16 @@ async def _agreed(client: Coordination) -> tuple[str, list[Member]]:
         return "", [*await client.members()]
     except CoordinationError as error:
         return str(error), []
+
+
+async def _last_known(client: Coordination, found: list[ServerStatus]) -> list[Member]:
+    """Without a leader, return the list of one member. It may be old, so it says whom to ask, not who was removed."""
+    if any(one.status is not None and one.status.leader for one in found):
+        return []
+    try:
+        return [*await client.members()]
+    except CoordinationError:  # the failed read is reported already
+        return []
 
 
 async def _published(client: Coordination, found: list[ServerStatus], members: list[Member]) -> list[Member]:

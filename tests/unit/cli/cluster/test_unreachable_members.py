@@ -41,6 +41,30 @@ def test_the_status_names_an_unreachable_address_only_once_in_its_line(wait: tup
     assert result.stdout.splitlines()[-1] == f"  http://{silent}: Connection refused"
 
 
+@pytest.mark.ci
+def test_the_status_shows_the_missing_members_without_a_majority() -> None:
+    async def scenario(silent: str) -> None:
+        async with FakeGateway() as gateway:
+            members = [
+                {"ID": "1", "name": "n1", "clientURLs": [gateway.url]},
+                {"ID": "2", "name": "n2", "clientURLs": [silent]},
+                {"ID": "3", "name": "n3"},
+            ]
+            gateway.on("/v3/maintenance/status", ok(header={"member_id": "1"}))
+            gateway.on("/v3/kv/range", refused(503, 14, "etcdserver: no leader"))
+            gateway.on("/v3/cluster/member/list", ok(members=members))
+            words = ["cluster", "--endpoints", gateway.url, "status"]
+            result = await asyncio.to_thread(CliRunner().invoke, main, words)
+            assert result.exit_code == 1
+            assert result.stdout.splitlines()[1].split()[:2] == [gateway.url, "n1"]
+            assert f"{silent}: Connection refused" in result.stdout
+            assert "reach their client addresses: n3" in result.stdout
+
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        asyncio.run(scenario(f"http://127.0.0.1:{bound.getsockname()[1]}"))
+
+
 def test_the_error_names_the_user_of_a_refused_certificate() -> None:
     """Operators often enable users, but forget to add the users in their client certificates."""
     pair = issued(common_name="deploy", usage="clientAuth")
