@@ -72,6 +72,8 @@ def _with_parts(path: str, value: object) -> Iterator[str]:
         yield from (f"{path} {name}" for name in inspect.signature(value).parameters if name != "self")
     elif inspect.isclass(value):
         for name, member in inspect.getmembers(value):
+            if not hasattr(value, name):  # only the members of an enumeration have `value`
+                continue
             is_constructor = name == "__init__" and value.__name__ in _BUILT_BY_USERS
             if is_constructor or not (name.startswith("_") or _is_built_in(value, name)):
                 yield from _with_parts(f"{path}.{name}", member)
