@@ -198,7 +198,7 @@ def test_the_service_of_the_debian_package_serves_http3_and_locks(folder: Path, 
             systemd.shell(f"systemctl {action} balancer", Path("/"), "/usr/bin")
             with network_of(systemd.process):
                 assert over_http3(443) == (200, b"hello")
-            assert systemd.shell(LOCK_SCRIPT, Path("/"), "/usr/bin").split()[-1] == "held"
+                assert systemd.shell(LOCK_SCRIPT, Path("/"), "/usr/bin").split()[-1] == "held"
 
 
 def install(system: BareSystem, file: Path, packages: Path, **environ: str) -> str:
