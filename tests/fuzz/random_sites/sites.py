@@ -51,7 +51,7 @@ _POOLS: Mapping[str, Settings] = {
     "usual": {},
     "named": {"host": "inner.example"},
     "own": {"host": "backend"},
-    "sticky": {"sticky": {"cookie": "stay", "same_site": "lax"}},  # the default depends on the release
+    "sticky": {"sticky": {"cookie": "stay"}},
     "session": {"sticky": {"cookie": "stay-app", "application_cookie": "a", "max_age": "1h", "same_site": "strict"}},
 }
 _COMMON: Mapping[str, Sequence[object]] = {  # for listeners and routes
