@@ -2,6 +2,8 @@
 
 import shutil
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -37,23 +39,28 @@ class Installation:
 
     def put(self, version: str, *, broken: str = "") -> None:
         """Install today's code with this version. `broken` is code that runs when a supervisor starts."""
-        shutil.rmtree(self.package, ignore_errors=True)
-        shutil.copytree(SOURCES, self.package)
-        with (self.package / "__init__.py").open("a") as file:
-            file.write(f"\n__version__ = {version!r}\n")
-        if broken:
-            path = self.package / "daemon" / "starting" / "startup.py"
-            path.write_text(f"{path.read_text()}\n{broken}\n")
+        with self._replacement() as staged:
+            shutil.copytree(SOURCES, staged.package)
+            with (staged.package / "__init__.py").open("a") as file:
+                file.write(f"\n__version__ = {version!r}\n")
+            if broken:
+                path = staged.package / "daemon" / "starting" / "startup.py"
+                path.write_text(f"{path.read_text()}\n{broken}\n")
 
     def put_commit(self, commit: str) -> None:
         """Install the code of a commit, without the compiled parts."""
         require_commit(commit)
         archive = subprocess.check_output(["git", "archive", commit, "balancer"], cwd=SOURCES.parent)
-        # A running member may import just now, and so write byte code into the package.
+        with self._replacement() as staged:
+            subprocess.run(["tar", "x"], cwd=staged.folder, input=archive, check=True)
+            staged._share_byte_code(_BYTE_CODE / commit)
+
+    @contextmanager
+    def _replacement(self) -> Iterator["Installation"]:
+        """Swap the package by renaming. A running daemon may import just now, and so write byte code into it."""
         with TemporaryDirectory(dir=self.folder) as folder:
             staged = Installation(Path(folder))
-            subprocess.run(["tar", "x"], cwd=folder, input=archive, check=True)
-            staged._share_byte_code(_BYTE_CODE / commit)
+            yield staged
             if self.package.exists():
                 self.package.rename(staged.folder / "replaced")
             staged.package.rename(self.package)
