@@ -9,7 +9,8 @@ import pytest
 from loadtest.harness.source_copies import copy_source
 from tests.fuzz.random_sites.comparison import RandomSite
 from tests.fuzz.random_sites.corrections import CORRECTIONS
-from tests.support.daemons.installation import LAST_RELEASE, require_commit
+from tests.support.daemons.installation import require_commit
+from tests.support.daemons.releases import LAST_RELEASE
 
 
 @pytest.fixture(scope="module")

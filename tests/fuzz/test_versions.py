@@ -4,7 +4,8 @@ import pytest
 
 from tests.fuzz.versions.comparison import running
 from tests.fuzz.versions.site import ROUTES
-from tests.support.daemons.installation import LAST_RELEASE, require_commit
+from tests.support.daemons.installation import require_commit
+from tests.support.daemons.releases import LAST_RELEASE
 from tests.support.running.tiers import scaled
 
 SEED = 20261226

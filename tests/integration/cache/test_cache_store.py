@@ -25,7 +25,7 @@ from tests.support.monitoring.dashboard import open_dashboard
 from tests.support.origins.cached_site import FRESH, Held, Page, last_response
 from tests.support.real_parts.browser_page import Page as Browser
 
-RELEASED = "24526f0"
+WITHOUT_CACHE = "24526f0"  # a commit before release 0.2.0
 MIB = 1024 * 1024
 
 
@@ -246,9 +246,9 @@ def test_the_dashboard_shows_the_cache(daemon: Daemon, origin: Origin, tmp_path:
 
 
 @pytest.mark.full
-def test_upgrades_work_between_the_last_release_and_a_version_with_a_cache(origin: Origin, tmp_path: Path) -> None:
+def test_upgrades_work_between_versions_with_and_without_a_cache(origin: Origin, tmp_path: Path) -> None:
     installation, page = Installation(tmp_path / "site"), changing(origin)
-    installation.put_commit(RELEASED)
+    installation.put_commit(WITHOUT_CACHE)
     without = settings(origin, cache=None)
     with Daemon(without, tmp_path, environ=installation.environ, current_folder=tmp_path) as daemon:
         installation.put("2.0")
@@ -260,7 +260,7 @@ def test_upgrades_work_between_the_last_release_and_a_version_with_a_cache(origi
         assert wait_until(lambda: len(daemon.supervisors()) == 1, 6 * PATIENCE)  # the old workers have no cache
         assert bodies(daemon, page.path) == {b"11"}
         assert metric(daemon, "balancer_cache_entries") == 1
-        installation.put_commit(RELEASED)
+        installation.put_commit(WITHOUT_CACHE)
         daemon.write(without)
         assert upgrade(daemon)[0] == 200
         assert wait_until(lambda: len(daemon.supervisors()) == 1, 6 * PATIENCE)

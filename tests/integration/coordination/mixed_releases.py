@@ -20,11 +20,11 @@ from balancer.cluster.storage.errors import EXIT_SUSPECT
 from tests.support.cluster.three_balancers import NAMES, PATIENCE
 from tests.support.daemons.daemon import wait_until
 from tests.support.daemons.installation import SOURCES, Installation
+from tests.support.daemons.releases import RELEASES
 from tests.support.network.certificates import issued, tls_files
 from tests.support.network.ports import free_ports
 
-RELEASED = "4896d45"
-"""The commit of release 0.1.0."""
+RELEASED = RELEASES["0.1.0"]
 SECRET = "a secret of members of several releases"
 SNAPSHOT_EVERY = 50
 _PROGRAM = Path(__file__).with_name("member_of_any_release.py")

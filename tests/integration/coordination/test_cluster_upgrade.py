@@ -17,11 +17,10 @@ from tests.support.cluster.engines import chosen_engine
 from tests.support.cluster.three_balancers import PATIENCE, Three, configuration, merged, put, value_at
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.installation import Installation
+from tests.support.daemons.releases import LAST_RELEASE, LAST_VERSION
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.ports import free_ports
 from tests.support.origins.echo_origin import running_origins
-
-LAST_RELEASED = "ff1f140"
 
 
 @pytest.mark.ci
@@ -134,7 +133,7 @@ def test_daemons_of_release_0_1_become_an_encrypted_cluster_under_load(tmp_path:
 
 
 class Released(Three):
-    """Three daemons of the last released state in front of one origin. Each has its own installation."""
+    """Three daemons of the last release in front of one origin. Each has its own installation."""
 
     def __init__(self, folder: Path, origin: int) -> None:
         self.installations: dict[str, Installation] = {}
@@ -145,7 +144,7 @@ class Released(Three):
     def start(self, name: str) -> Daemon:
         folder = self.folder / name
         installed = self.installations[name] = Installation(folder / "site")
-        installed.put_commit(LAST_RELEASED)
+        installed.put_commit(LAST_RELEASE)
         self.daemons[name] = Daemon(self.configuration(name), folder, environ=installed.environ, current_folder=folder)
         return self.daemons[name]
 
@@ -170,7 +169,7 @@ class Released(Three):
             assert connection.recv(1)
 
 
-@pytest.mark.full
+@pytest.mark.ci
 @pytest.mark.timeout(900)
 def test_a_rolling_upgrade_from_the_last_release_fails_no_request(tmp_path: Path) -> None:
     with running_origins(1) as (origin,), Released(tmp_path, origin) as three, ExitStack() as clients:
@@ -184,8 +183,7 @@ def test_a_rolling_upgrade_from_the_last_release_fails_no_request(tmp_path: Path
         ]
         for name in three.daemons:
             printed = three.upgrade(name)
-            assert f"+g{LAST_RELEASED}" in printed
-            assert printed.endswith("and reload:\n  panic_threshold: 50%  # pool web\n")
+            assert LAST_VERSION in printed
             for load in loads:
                 load.go_on(5)
         clients.close()

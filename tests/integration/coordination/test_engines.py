@@ -22,11 +22,12 @@ from balancer.cluster.storage.wal_record import Identity
 from tests.integration.coordination.mixed_releases import RELEASED, SNAPSHOT_EVERY, MixedReleases
 from tests.support.cluster.three_balancers import NAMES, PATIENCE
 from tests.support.daemons.installation import Installation
+from tests.support.daemons.releases import RELEASES
 
 pytestmark = pytest.mark.ci
 
 BOTH_WAYS = pytest.mark.parametrize(("engine", "other"), [("raft", "paxos"), ("paxos", "raft")])
-RELEASES = pytest.mark.parametrize("commit", [RELEASED, "dbb73f4"])
+RAFT_RELEASES = pytest.mark.parametrize("commit", [RELEASED, RELEASES["0.2.0"]])
 ADVICE = "all members need the same `coordination.embedded.engine`"
 
 
@@ -104,7 +105,7 @@ def empty_the_log(disk: OsDisk) -> None:
     Storage.create(disk, identity, SnapshotMark(0, 0, membership_of(origin.members))).close()
 
 
-@RELEASES
+@RAFT_RELEASES
 def test_an_older_release_refuses_the_data_of_paxos_even_if_the_log_is_empty(
     cluster: MixedReleases, commit: str
 ) -> None:
@@ -160,7 +161,7 @@ def test_a_member_is_added_only_with_the_engine_of_the_cluster(cluster: MixedRel
     cluster.serve("n2")
 
 
-@RELEASES
+@RAFT_RELEASES
 def test_an_older_release_neither_founds_nor_joins_a_cluster_with_paxos(cluster: MixedReleases, commit: str) -> None:
     install(cluster, commit)
     both = listed(cluster, "n1", "n2")
@@ -180,7 +181,7 @@ def test_an_older_release_neither_founds_nor_joins_a_cluster_with_paxos(cluster:
     assert len(output_of(cluster, "members", "--json").splitlines()) == 1
 
 
-@RELEASES
+@RAFT_RELEASES
 def test_an_older_release_can_form_a_cluster_with_raft(cluster: MixedReleases, commit: str) -> None:
     install(cluster, commit)
     both = listed(cluster, "n1", "n2")

@@ -13,6 +13,7 @@ from tests.support.cluster.three_balancers import PATIENCE, configuration, merge
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.queries import get
+from tests.support.daemons.releases import RELEASES
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.ports import free_ports
 
@@ -93,9 +94,9 @@ def test_a_restart_founds_an_empty_cluster_only_on_purpose(alone: Alone, tmp_pat
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("commit", ["dbb73f4", "776e46a"])
+@pytest.mark.parametrize("commit", [RELEASES["0.2.0"], RELEASES["0.3.0"]])
 def test_the_member_of_a_released_version_is_protected(alone: Alone, tmp_path: Path, commit: str) -> None:
-    if commit == "dbb73f4" and chosen_engine() != "raft":
+    if commit == RELEASES["0.2.0"] and chosen_engine() != "raft":
         pytest.skip("this release has only Raft")
     installed = Installation(tmp_path / "installed")
     installed.put_commit(commit)

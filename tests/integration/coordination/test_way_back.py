@@ -18,6 +18,7 @@ from tests.support.cluster import zookeeper as zk
 from tests.support.cluster.three_balancers import PATIENCE, configuration, members_of, merged, put
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.installation import Installation
+from tests.support.daemons.releases import RELEASES
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.ports import free_ports
 
@@ -56,10 +57,10 @@ def checked(daemon: Daemon) -> str:
 @pytest.mark.parametrize(
     ("release", "engine", "operations", "reason"),
     [
-        pytest.param("461462e", "raft", 2001, "releases up to 0.4 cannot run", marks=CI),
-        pytest.param("776e46a", "raft", 1, "releases up to 0.3 cannot run", marks=FULL),
-        pytest.param("dbb73f4", "paxos", 0, "releases up to 0.2 cannot run", marks=FULL),
-        pytest.param("4896d45", "raft", 1, "the new version ended", marks=FULL),
+        pytest.param(RELEASES["0.4.0"], "raft", 2001, "releases up to 0.4 cannot run", marks=CI),
+        pytest.param(RELEASES["0.3.0"], "raft", 1, "releases up to 0.3 cannot run", marks=FULL),
+        pytest.param(RELEASES["0.2.0"], "paxos", 0, "releases up to 0.2 cannot run", marks=FULL),
+        pytest.param(RELEASES["0.1.0"], "raft", 1, "the new version ended", marks=FULL),
     ],
 )
 def test_a_release_that_cannot_read_the_data_is_refused_and_the_member_stays(
@@ -89,9 +90,9 @@ def test_a_release_that_cannot_read_the_data_is_refused_and_the_member_stays(
 @pytest.mark.parametrize(
     ("release", "kind"),
     [
-        pytest.param("461462e", EntryKind.TREE_COMMAND, marks=CI),
-        pytest.param("776e46a", EntryKind.USER_COMMAND, marks=FULL),
-        pytest.param("dbb73f4", EntryKind.USER_COMMAND, marks=FULL),
+        pytest.param(RELEASES["0.4.0"], EntryKind.TREE_COMMAND, marks=CI),
+        pytest.param(RELEASES["0.3.0"], EntryKind.USER_COMMAND, marks=FULL),
+        pytest.param(RELEASES["0.2.0"], EntryKind.USER_COMMAND, marks=FULL),
     ],
 )
 def test_a_release_that_reads_the_data_takes_over_and_the_command_checks_its_successor(
@@ -114,7 +115,10 @@ def test_a_release_that_reads_the_data_takes_over_and_the_command_checks_its_suc
 
 @pytest.mark.parametrize(
     "release",
-    [pytest.param("", marks=CI), *(pytest.param(each, marks=FULL) for each in ("461462e", "776e46a", "dbb73f4"))],
+    [
+        pytest.param("", marks=CI),
+        *(pytest.param(each, marks=FULL) for each in (RELEASES["0.4.0"], RELEASES["0.3.0"], RELEASES["0.2.0"])),
+    ],
 )
 def test_the_daemon_reports_that_the_member_of_its_successor_is_down(release: str, tmp_path: Path) -> None:
     alone = Alone(tmp_path)

@@ -15,6 +15,7 @@ from tests.support.daemons.daemon import Daemon, is_alive, wait_until
 from tests.support.daemons.http3_site import announced, configuration, connect, listener, tls_for
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.queries import PATIENCE
+from tests.support.daemons.releases import RELEASES
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.systemd import Systemd
 from tests.support.daemons.upgrades import upgrade
@@ -24,7 +25,7 @@ from tests.support.origins.echo_origin import running_origins
 pytestmark = [needs_http3, pytest.mark.timeout(300)]
 PATIENT = {"body_idle": "5m", "keepalive_idle": "5m"}
 CONNECTION_REFUSED = 2
-WITHOUT_HTTP3 = "461462e"
+WITHOUT_HTTP3 = RELEASES["0.4.0"]
 # The first successor dies when its workers serve. They keep their sockets for some seconds, and `sleep` for longer.
 DIES_LATE = """
 import os, pathlib, subprocess

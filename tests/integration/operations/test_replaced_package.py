@@ -17,6 +17,7 @@ from tests.support.daemons.daemon import Daemon, children_of, wait_until
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.pausing import pause, resume
 from tests.support.daemons.queries import get
+from tests.support.daemons.releases import LAST_RELEASE
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.ports import free_ports
@@ -24,7 +25,7 @@ from tests.support.origins.echo_origin import running_origins
 
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"), pytest.mark.timeout(300)]
 
-RELEASED = "24526f0"
+BEFORE_0_2 = "24526f0"
 STARTS_WITHIN = 60.0
 
 
@@ -56,8 +57,10 @@ def member_of(daemon: Daemon) -> int:
 
 
 @pytest.mark.ci
-@pytest.mark.raft_only("the last release has no other engine")
-def test_a_daemon_of_the_last_release_can_start_new_processes_of_this_version(tmp_path: Path, origin: int) -> None:
+@pytest.mark.parametrize(
+    "release", [LAST_RELEASE, pytest.param(BEFORE_0_2, marks=pytest.mark.raft_only("it has no other engine"))]
+)
+def test_a_released_daemon_can_start_new_processes_of_this_version(release: str, tmp_path: Path, origin: int) -> None:
     peer, client = free_ports(2)
     embedded = {
         "name": "n1",
@@ -67,7 +70,7 @@ def test_a_daemon_of_the_last_release_can_start_new_processes_of_this_version(tm
     }
     coordination = {"coordination": {"embedded": embedded}}
     installation = Installation(tmp_path / "site")
-    installation.put_commit(RELEASED)
+    installation.put_commit(release)
     environ, folder = installation.environ, tmp_path
     with Daemon(
         configuration(origin, **coordination),

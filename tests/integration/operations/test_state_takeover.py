@@ -16,12 +16,13 @@ from balancer.cli.main import main
 from balancer.daemon.privileges import runtime_dir
 from tests.support.daemons.daemon import Daemon, DaemonFailedError, wait_until
 from tests.support.daemons.installation import Installation
+from tests.support.daemons.releases import LAST_VERSION, RELEASES
 from tests.support.daemons.upgrades import upgrade
 from tests.support.origins.echo_origin import running_origins
 
 pytestmark = pytest.mark.timeout(300)
 
-RELEASES = {"0.5.0": "de44315", "0.6.0": "e2cc12c"}
+OLD_FOLDERS = ["0.5.0", "0.6.0"]  # these releases save their state in other places
 SOON = 60.0
 DIES_WHEN_PREPARED = "Predecessor.prepared = lambda *_: os.kill(os.getpid(), 9)"
 DIES_AFTER_ONE_STEP = """
@@ -113,13 +114,14 @@ def site(tmp_path: Path) -> Iterator[Site]:
     [
         ("0.5.0", False, "restart"),
         ("0.6.0", False, "upgrade"),
+        (LAST_VERSION, False, "upgrade"),
         *(
             pytest.param(*case, marks=pytest.mark.full)
             for case in (
                 ("0.5.0", False, "upgrade"),
                 ("0.6.0", False, "restart"),
                 ("0.6.0", False, "reboot"),
-                *product(RELEASES, [True], ["restart", "upgrade"]),
+                *product(OLD_FOLDERS, [True], ["restart", "upgrade"]),
             )
         ),
     ],
@@ -167,7 +169,7 @@ def test_a_downgrade_names_its_step_and_then_loses_nothing(site: Site, release: 
 
 
 @pytest.mark.full(small="test_all_is_taken_over")
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", OLD_FOLDERS)
 def test_a_failed_upgrade_and_kills_during_the_takeover_lose_nothing(site: Site, release: str) -> None:
     site.installation.put_commit(RELEASES[release])
     site.start()

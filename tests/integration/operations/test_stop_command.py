@@ -11,6 +11,7 @@ import pytest
 from tests.support.daemons.daemon import Daemon, DaemonFailedError, wait_until
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.queries import PATIENCE, configuration, get
+from tests.support.daemons.releases import RELEASES
 
 
 def begin_stop(daemon: Daemon) -> subprocess.Popen[str]:
@@ -21,7 +22,7 @@ def begin_stop(daemon: Daemon) -> subprocess.Popen[str]:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("release", [pytest.param("", id="this"), "71e515a"])
+@pytest.mark.parametrize("release", [pytest.param("", id="this"), RELEASES["0.6.0"]])
 def test_stop_waits_for_requests_even_if_it_is_repeated(tmp_path: Path, release: str) -> None:
     environ = {}
     if release:

@@ -24,6 +24,7 @@ from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.pausing import pause
 from tests.support.daemons.queries import client_ports_of
+from tests.support.daemons.releases import LAST_RELEASE, RELEASES
 from tests.support.daemons.reloads import by_signal
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.dns_server import DnsServer
@@ -33,11 +34,13 @@ from tests.support.real_parts.pebble import Pebble
 
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"), pytest.mark.timeout(300)]
 
-THIS, LAST = "this", "461462e"
-OTHER_PATHS = ["776e46a", "dbb73f4"]  # the releases whose modules have other paths
+THIS = "this"
+RELEASE_0_4 = RELEASES["0.4.0"]
+OTHER_PATHS = [RELEASES["0.3.0"], RELEASES["0.2.0"]]  # the releases whose modules have other paths
 EARLIER = [pytest.param(OTHER_PATHS[0], marks=pytest.mark.ci), pytest.param(OTHER_PATHS[1], marks=pytest.mark.full)]
-RELEASES = [pytest.param(LAST, marks=pytest.mark.ci), *EARLIER]
-ALL_RELEASES = [*RELEASES, *(pytest.param(each, marks=pytest.mark.ci) for each in ("ff1f140", "de44315"))]
+UP_TO_0_4 = [pytest.param(RELEASE_0_4, marks=pytest.mark.ci), *EARLIER]
+SINCE_0_5 = list(RELEASES.values())[list(RELEASES).index("0.5.0-preview") :]
+ALL_RELEASES = [*UP_TO_0_4, *(pytest.param(each, marks=pytest.mark.ci) for each in SINCE_0_5)]
 SOON = 60.0
 
 
@@ -117,7 +120,7 @@ def test_a_new_worker_and_a_reload_and_the_upgrade_lose_no_request(release: str,
 
 
 @pytest.mark.parametrize(
-    "release", [*EARLIER, pytest.param(LAST, marks=pytest.mark.full), pytest.param(THIS, marks=pytest.mark.ci)]
+    "release", [*EARLIER, pytest.param(RELEASE_0_4, marks=pytest.mark.full), pytest.param(THIS, marks=pytest.mark.ci)]
 )
 def test_a_reload_can_add_logins_and_dns_servers_but_no_containers_to_earlier_releases(
     release: str, tmp_path: Path, origin: int, api: ContainerApi
@@ -147,10 +150,10 @@ def test_a_reload_can_add_logins_and_dns_servers_but_no_containers_to_earlier_re
     assert load.failures == []
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", UP_TO_0_4)
 def test_the_upgrade_names_the_lines_for_the_defaults_of_the_release(release: str, tmp_path: Path, origin: int) -> None:
     lines = ["slow_start: 30s  # pool web", "outlier_detection: {latency: true}  # pool web"]
-    lines += ["adaptive_concurrency: true  # pool web"] if release == LAST else []
+    lines += ["adaptive_concurrency: true  # pool web"] if release == RELEASE_0_4 else []
     file = configuration(origin, workers=1)
     file["pools"]["decided"] = file["pools"]["web"] | {"slow_start": "off", "outlier_detection": {"latency": True}}
     file["pools"]["decided"] |= {"queue_timeout": "off"}
@@ -166,7 +169,7 @@ def test_the_upgrade_names_the_lines_for_the_defaults_of_the_release(release: st
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("release", [LAST, *OTHER_PATHS])
+@pytest.mark.parametrize("release", [LAST_RELEASE, RELEASE_0_4, *OTHER_PATHS])
 def test_routes_still_follow_containers(release: str, tmp_path: Path, origin: int, api: ContainerApi) -> None:
     with replaced(release, configuration(origin, containers={"api": f"unix:{api.path}"}), tmp_path) as (daemon, load):
         run_shop(api, origin)
@@ -175,7 +178,7 @@ def test_routes_still_follow_containers(release: str, tmp_path: Path, origin: in
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("release", [LAST, *OTHER_PATHS])
+@pytest.mark.parametrize("release", [LAST_RELEASE, RELEASE_0_4, *OTHER_PATHS])
 def test_certificates_are_still_renewed(release: str, tmp_path: Path, origin: int) -> None:
     (port,) = free_ports(1)
     with Pebble(tmp_path, http=port, settings={"certificateValidityPeriod": 20}) as pebble:

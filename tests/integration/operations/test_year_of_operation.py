@@ -33,6 +33,7 @@ from tests.support.daemons.installation import Installation
 from tests.support.daemons.moved_clock import MovedClock
 from tests.support.daemons.pausing import pause
 from tests.support.daemons.queries import client_ports_of, event_time, get
+from tests.support.daemons.releases import LAST_RELEASE
 from tests.support.daemons.reloads import by_command, by_request, by_signal
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.certificates import issued
@@ -49,7 +50,6 @@ pytestmark = [
 ]
 
 PATIENCE = 120.0  # seconds; a busy machine must not lose a request
-RELEASE = "ff1f140d"  # not 0.1.0, whose workers end without waiting for TLS handshakes
 BODY = b"b" * 512
 EACH = 2  # clients of each kind
 HOUR, DAY = 3600, 86400
@@ -425,13 +425,13 @@ def test_an_upgrade_from_the_last_release_and_back_loses_no_request(
     tmp_path: Path, origins: list[FaultyOrigin]
 ) -> None:
     installation = Installation(tmp_path / "site")
-    installation.put_commit(RELEASE)
+    installation.put_commit(LAST_RELEASE)
     more = {"environ": installation.environ, "current_folder": tmp_path}
     with visited(configuration(origins), tmp_path, **more) as (daemon, visitors):
         installation.put("2.0")
         assert upgrade(daemon)[0] == 200, daemon.stderr
         visitors.go_on()
-        installation.put_commit(RELEASE)
+        installation.put_commit(LAST_RELEASE)
         assert upgrade(daemon)[0] == 200, daemon.stderr
         visitors.go_on()
     assert not visitors.lost()

@@ -11,6 +11,7 @@ import pytest
 
 from balancer.client import NotAcquiredError, blocking
 from tests.support.daemons.installation import Installation
+from tests.support.daemons.releases import LAST_RELEASE, RELEASES
 from tests.support.etcd.etcd_thread import ThreadedEtcd
 from tests.support.network.certificates import issued, tls_files
 
@@ -62,14 +63,14 @@ def test_the_client_has_the_lower_bounds_of_the_daemon(project: Path) -> None:
     assert set(client["project"]["dependencies"]) < set(daemon["project"]["dependencies"])
 
 
-@pytest.mark.parametrize("commit", ["ff1f140", "de44315"])
+@pytest.mark.parametrize("commit", [RELEASES["0.5.0-preview"], RELEASES["0.5.0"], LAST_RELEASE])
 def test_the_released_client_and_this_one_exclude_each_other(tmp_path: Path, commit: str) -> None:
     Installation(tmp_path).put_commit(commit)
     code = """
-import asyncio, sys
+import asyncio, os, sys
 import balancer.client
 from balancer.client.errors import NotAcquiredError
-assert not hasattr(balancer.client.Coordination, "semaphore")
+assert os.path.samefile(balancer.__path__[0], "balancer")
 async def main():
     async with balancer.client.Coordination(sys.argv[1]) as client, client.lock("old", ttl=600):
         for name in ("new", "shared", "semaphore"):

@@ -24,16 +24,21 @@ from tests.released.interfaces import FOLDER, LISTS, promised
 from tests.support.cluster import zookeeper as zk
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import PATIENCE, get
+from tests.support.daemons.releases import RELEASES
 from tests.support.network.ports import free_ports
 
-RELEASES = sorted(store.parent for store in FOLDER.glob("*/store.tar.xz"))
+RELEASE_FOLDERS = [FOLDER / commit for commit in RELEASES.values()]
 # A store of Raft is in the folder of its release, and a store of Paxos in the subfolder `paxos`.
 STORES = [
     pytest.param(folder, engine, id=f"{release.name}-{engine}")
-    for release in RELEASES
+    for release in RELEASE_FOLDERS
     for engine, folder in (("raft", release), ("paxos", release / "paxos"))
     if folder.is_dir()
 ]
+
+
+def test_the_table_of_releases_has_each_release_that_left_a_store() -> None:
+    assert {store.parent for store in FOLDER.glob("*/store.tar.xz")} == set(RELEASE_FOLDERS)
 
 
 def test_released_configurations_are_accepted() -> None:
@@ -115,7 +120,7 @@ def test_a_new_release_keeps_stored_keys_nodes_users_and_live_changes(
 
 
 @pytest.mark.parametrize(
-    "release", [release for release in RELEASES if (release / "deployment").is_dir()], ids=lambda path: path.name
+    "release", [release for release in RELEASE_FOLDERS if (release / "deployment").is_dir()], ids=lambda path: path.name
 )
 def test_a_new_release_keeps_a_finished_deployment(release: Path, tmp_path: Path) -> None:
     shutil.copytree(release / "deployment/run", tmp_path / "run")

@@ -14,10 +14,11 @@ from balancer.cluster.store.snapshot import View
 from balancer.cluster.store.tree import acls
 from balancer.cluster.store.tree import commands as tree
 from tests.support.daemons.installation import SOURCES, Installation
+from tests.support.daemons.releases import RELEASES
 from tests.unit.cluster.store.machine import Machine
 from tests.unit.cluster.store.tree.test_tree import ANN, LOGINS, create
 
-RELEASED = "461462e"
+RELEASED = RELEASES["0.4.0"]
 X509 = (tree.Acl(31, "x509", "CN=deploy"),)
 REPLAY = """
 import sys

@@ -15,13 +15,14 @@ from tests.support.cluster import zookeeper as zk
 from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, ask, put
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.installation import SOURCES, Installation
+from tests.support.daemons.releases import RELEASES
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.ports import free_ports
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(900)]
 
-RELEASED = "776e46a"
-FIRST_RULES = "461462e"
+RELEASED = RELEASES["0.3.0"]
+FIRST_RULES = RELEASES["0.4.0"]
 
 
 class Upgrading(Three):

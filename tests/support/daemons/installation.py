@@ -12,7 +12,6 @@ import pytest
 import balancer
 from tests.support.real_parts.programs import in_ci
 
-LAST_RELEASE = "b10aa4d"  # 0.7.0
 SOURCES = Path(balancer.__file__).parent
 _BYTE_CODE = Path(__file__).with_name("__pycache__") / "commits"
 

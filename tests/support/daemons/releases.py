@@ -1,0 +1,17 @@
+"""The commit of each release, oldest first.
+
+General tests of upgrades take `LAST_RELEASE`, so a new row moves them all. A test of an old quirk names its release.
+"""
+
+RELEASES = {
+    "0.1.0": "4896d45",
+    "0.2.0": "dbb73f4",
+    "0.3.0": "776e46a",
+    "0.4.0": "461462e",
+    "0.5.0-preview": "ff1f140",
+    "0.5.0": "de44315",
+    "0.6.0": "71e515a",
+    "0.7.0": "b10aa4d",
+}
+LAST_VERSION = list(RELEASES)[-1]
+LAST_RELEASE = RELEASES[LAST_VERSION]
