@@ -77,8 +77,8 @@ class Aggregate:
         found = (by_pool.get(self._pool_of(family, labels), {}).get(labels) for labels in wanted)
         return sorted(filter(None, found), key=lambda series: series.number)
 
-    def has(self, family: str, labels: tuple[str, ...]) -> bool:
-        return labels in self._series[family].get(self._pool_of(family, labels), ())
+    def find(self, family: str, labels: tuple[str, ...]) -> Series | None:
+        return self._series[family].get(self._pool_of(family, labels), {}).get(labels)
 
     def add(self, worker: int, samples: list[Sample]) -> None:
         """Add the changes that a worker has reported. O(samples); pass at most a few thousand samples per call.
@@ -104,7 +104,7 @@ class Aggregate:
 
     def keep_exemplar(self, family: str, labels: tuple[str, ...], exemplar: Exemplar) -> None:
         """Keep `exemplar` if its histogram exists, and if its bucket has no later one."""
-        series = self._series[family].get(self._pool_of(family, labels), {}).get(labels)
+        series = self.find(family, labels)
         if series is None:
             return
         kept = series.exemplars = series.exemplars or {}
@@ -181,12 +181,12 @@ class Aggregate:
         """Return the values of one series, in the layout that `telemetry.registry` describes. They are 0 if nothing was
         reported.
         """
-        found = self._series[family].get(self._pool_of(family, labels), {}).get(labels)
+        found = self.find(family, labels)
         return found.current() if found is not None else [0.0] * CELL_COUNTS[FAMILIES[family].kind]
 
     def of_workers(self, family: str, labels: tuple[str, ...]) -> float:
         """Return the sum of a gauge over all workers, but without the value that the supervisor set itself."""
-        found = self._series[family].get(self._pool_of(family, labels), {}).get(labels)
+        found = self.find(family, labels)
         return 0.0 if found is None else sum(found.by_worker.values()) - found.by_worker.get(SUPERVISOR, 0.0)
 
     def totals(self) -> list[Sample]:

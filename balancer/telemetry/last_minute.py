@@ -2,12 +2,16 @@
 
 After each period of SECONDS, the new totals are compared with the earlier totals, and the differences are kept for a
 minute. With 10,000 busy backends this takes 1 % of a core and 20 MB. Idle backends cost nothing.
+
+Invariant: totals are subtracted only from the series that they came from. One that returns after its removal is new.
 """
 
 from array import array
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate, pairwise
 from operator import add, sub
+from typing import NamedTuple
 
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.metrics import FAMILIES
@@ -18,6 +22,11 @@ _PARTS = 4
 _PER_PAUSE = 200  # after this many metric series (2 ms), other tasks can run
 
 _Labels = tuple[str, ...]
+
+
+class _Totals(NamedTuple):
+    numbers: tuple[int | None, ...]  # for each family, the `Series.number` from which its cells came
+    cells: list[float]
 
 
 class LastMinute:
@@ -34,7 +43,8 @@ class LastMinute:
         sizes = [CELL_COUNTS[FAMILIES[family].kind] for family in families]
         self._first = sizes[0]  # the number of cells of the first family
         self._nothing = [0.0] * sum(sizes)
-        self._totals: dict[_Labels, list[float]] = {}  # the totals when the current period began
+        self._spans = [slice(*ends) for ends in pairwise(accumulate(sizes, initial=0))]  # the cells of each family
+        self._totals: dict[_Labels, _Totals] = {}  # the totals when the current period began
         self._parts: deque[dict[_Labels, array[float]]] = deque()
         self._began = deque([now])  # the times when the periods began, including the current period
 
@@ -52,12 +62,13 @@ class LastMinute:
             self._began.popleft()
         for place, labels in enumerate(sorted(self._changed), start=1):
             self._changed.discard(labels)
-            before, totals = self._totals.get(labels, self._nothing), self._now(labels)
-            if not self._counted.has(self._families[0], labels):
+            totals = self._now(labels)
+            increase = self._increase(labels, totals)
+            if totals.numbers[0] is None:
                 self._totals.pop(labels, None)
-            elif totals[: self._first] != before[: self._first]:
+            elif any(increase[: self._first]):
                 self._totals[labels] = totals
-                part[labels] = array("f", map(sub, totals, before))
+                part[labels] = array("f", increase)
             if place % _PER_PAUSE == 0:
                 yield
         if not self._changed:
@@ -77,7 +88,7 @@ class LastMinute:
         """Return one list with the cells of all families for the last minute, or None if nothing was counted."""
         parts = [part[labels] for part in self._parts if labels in part]
         if labels in self._changed:
-            cells = list(map(sub, self._now(labels), self._totals.get(labels, self._nothing)))
+            cells = self._increase(labels, self._now(labels))
             if not parts and not any(cells[: self._first]):
                 return None
         elif parts:
@@ -90,11 +101,11 @@ class LastMinute:
 
     def since_start(self, *labels: str) -> list[float]:
         """Like the method `of`, for the whole time since the start."""
-        return self._now(labels)
+        return self._now(labels).cells
 
     def newest(self, least: int, *labels: str) -> list[float]:
         """Like the method `of`, but go back only as many periods as the first family needs to reach `least` counts."""
-        cells = list(map(sub, self._now(labels), self._totals.get(labels, self._nothing)))
+        cells = self._increase(labels, self._now(labels))
         for part in reversed(self._parts):
             if labels in part and sum(cells[: self._first]) < least:
                 cells = list(map(add, cells, part[labels]))
@@ -119,8 +130,21 @@ class LastMinute:
         """Return the cells of the series that changed in the last complete period."""
         return self._parts[-1] if self._parts else {}
 
-    def _now(self, labels: _Labels) -> list[float]:
+    def _now(self, labels: _Labels) -> _Totals:
+        numbers = []
         cells: list[float] = []
-        for family in self._families:
-            cells += self._counted.values(family, labels)
+        for family, span in zip(self._families, self._spans, strict=True):
+            series = self._counted.find(family, labels)
+            numbers.append(None if series is None else series.number)
+            cells += self._nothing[span] if series is None else series.current()
+        return _Totals(tuple(numbers), cells)
+
+    def _increase(self, labels: _Labels, totals: _Totals) -> list[float]:
+        """Return the counts of the current period."""
+        before = self._totals.get(labels)
+        cells = totals.cells.copy()
+        if before is not None:
+            for span, number, earlier in zip(self._spans, totals.numbers, before.numbers, strict=True):
+                if number == earlier:
+                    cells[span] = map(sub, cells[span], before.cells[span])
         return cells

@@ -29,14 +29,17 @@ def turn(minute: LastMinute, now: float) -> None:
         pass
 
 
-@given(st.lists(st.integers(0, 50), max_size=30))
-def test_the_count_covers_the_last_minute_and_at_most_one_more_period(requests: list[int]) -> None:
-    """Each of two workers counts `requests[n]` requests in the period n."""
+@given(st.lists(st.tuples(st.booleans(), st.integers(0, 50)), max_size=30))
+def test_the_count_covers_the_last_minute_and_at_most_one_more_period(periods: list[tuple[bool, int]]) -> None:
+    """In each period, the series may be removed, one after the other. Then two workers count requests."""
     aggregate = Aggregate()
     minute = LastMinute(aggregate, 0.0, metrics.BACKEND_REQUESTS, metrics.BACKEND_DURATION)
     recent = deque([0], maxlen=5)
     now = 0.0
-    for number in requests:
+    for is_removed, number in periods:
+        for family in (metrics.BACKEND_DURATION, metrics.BACKEND_REQUESTS) if is_removed else ():
+            aggregate.remove(family, LABELS)
+            assert min(minute.newest(1, *LABELS)) >= 0
         for worker in (0, 1):
             counted(aggregate, number, worker)
         recent[-1] += 2 * number
