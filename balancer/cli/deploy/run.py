@@ -7,6 +7,7 @@ flag, so it never cuts an order in half.
 """
 
 import secrets
+import traceback
 from collections.abc import Iterable, Iterator, Sequence
 from time import sleep
 from typing import Any
@@ -164,10 +165,17 @@ class Run:
                     self._order(target, "begin", addresses=target.addresses, back=self._options.back)
             if self._targets:
                 self._try_version()
-        except (_StopError, RefusedError) as error:
+        except NoDaemonError:
+            raise  # a rollback would not reach it either
+        except Exception as error:  # without its last verdict, a version must not keep the traffic
             if not self._has_begun:
                 raise
-            return self._undo("rolled_back", f"rolled back: {error}")
+            if isinstance(error, _StopError | RefusedError):
+                return self._undo("rolled_back", f"rolled back: {error}")
+            try:
+                return self._undo("rolled_back", f"rolled back after an internal error: {error!r}")
+            finally:
+                traceback.print_exception(error)
         self._targets += final
         try:
             if work := self._drain():
