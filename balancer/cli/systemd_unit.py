@@ -22,7 +22,7 @@ _UNIT = """\
 Description=balancer ({config})
 After=network-online.target nss-lookup.target
 Wants=network-online.target
-# A network address may become available late, so systemd tries again without a limit.
+# A file, a mount or an address may become available late, so systemd tries again without a limit.
 StartLimitIntervalSec=0
 
 [Service]
@@ -35,8 +35,6 @@ TimeoutStartSec=infinity
 TimeoutStopSec={stop}
 Restart=on-failure
 RestartSec=1
-# Status 1: the configuration cannot be used.
-RestartPreventExitStatus=1
 
 # No connection is refused during a restart: systemd keeps the listening sockets, one per address and worker, and the
 # old processes finish their requests beside the new ones.

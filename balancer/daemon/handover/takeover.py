@@ -9,6 +9,7 @@ import os
 import socket
 import struct
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import get_args
 
 import msgspec
@@ -97,8 +98,9 @@ class Predecessor:
         return asyncio.run(self._take_offer())
 
     def refuse(self, problems: Sequence[str]) -> None:
-        """Report that this process cannot serve and will end."""
-        asyncio.run(self._refuse(problems))
+        """Report that this process cannot serve and will end, unless the predecessor has ended."""
+        with suppress(OSError, ChannelError):
+            asyncio.run(self._refuse(problems))
 
     async def _take_offer(self) -> Inheritance:
         inheritance = Inheritance()
