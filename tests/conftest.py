@@ -22,6 +22,7 @@ import structlog
 import uvloop
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
+from balancer.transport.scheduling.containment import FAILED_TASK
 from loadtest.private_state import private_state
 from tests.support.cluster.engines import DEFAULT, ENGINES, VARIABLE, chosen_engine
 from tests.support.real_parts.programs import require_program as _require_program
@@ -66,6 +67,25 @@ def pytest_runtest_logfinish() -> None:
     if structlog.is_configured():
         structlog.reset_defaults()
     logging.getLogger("balancer.client").setLevel(logging.NOTSET)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call() -> Iterator[None]:
+    """A task that is started again after an error still fails the test, unless its loop has an exception handler."""
+    failures = []
+
+    def record(line: logging.LogRecord) -> bool:
+        if f"\n{FAILED_TASK}: " in line.getMessage():
+            failures.append(line.exc_info[1])
+        return True
+
+    logging.getLogger("asyncio").addFilter(record)
+    try:
+        yield
+    finally:
+        logging.getLogger("asyncio").removeFilter(record)
+    if failures:
+        raise failures[0]
 
 
 @pytest.fixture

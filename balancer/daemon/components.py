@@ -6,6 +6,7 @@ Invariant: a component gets the objects or callbacks that it needs, and never kn
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from random import Random
@@ -44,6 +45,7 @@ from balancer.daemon.loading.network_watch import NetworkWatch
 from balancer.daemon.loading.replaced_files import ReplacedFiles
 from balancer.daemon.logins.providers import Providers
 from balancer.daemon.privileges import runtime_dir
+from balancer.daemon.processes.task_failures import TaskFailures
 from balancer.daemon.reloading.apply import Applier
 from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.reload import Reloader
@@ -70,10 +72,16 @@ from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import logs
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.exemplars import add_exemplars
-from balancer.telemetry.metrics import BACKEND_IN_FLIGHT
+from balancer.telemetry.metrics import BACKEND_IN_FLIGHT, TASK_FAILURES
 from balancer.telemetry.recent_events import RECENT
 from balancer.telemetry.registry import Sample
 from balancer.transport.api.http_server import Request, Response
+from balancer.transport.scheduling.containment import (
+    Work,
+    contained,
+    keep_all_running,
+    keep_running,
+)
 
 
 class Components:
@@ -96,6 +104,7 @@ class Components:
         self._state = opened.state
         folder, rng, counted = opened.runtime.path, Random(), Aggregate()
         self._counted, self.metrics = counted, MetricsRelay(counted)
+        self.failures = TaskFailures(lambda task: counted.increment(TASK_FAILURES, (task,)), callbacks=True)
         self._make_workers(opened, config_path, rng, accept=not has_predecessor)
         self.member = member_of(config, counted, opened, bind=not has_predecessor)
         self.member_upgrade = None
@@ -232,11 +241,11 @@ class Components:
             self.standings,
             operator=self.operator,
             warnings=lambda: self._certificates.warnings() + self._replaced_files.problems + self.tokens.problems,
-            further_problems=lambda: (
-                self.providers.problems()
-                + self._deployments.problems()
-                + self.functions.problems()
-                + [ADDRESS_LIST_UNUSABLE.problem(text) for text in self._network_watch.problems]
+            further_problems=(
+                self.providers.problems,
+                lambda: self._deployments.problems(),
+                self.functions.problems,
+                lambda: [ADDRESS_LIST_UNUSABLE.problem(text) for text in self._network_watch.problems],
             ),
             automatic=self._automatic,
             names=self._names,
@@ -276,12 +285,15 @@ class Components:
         """Run all tasks. Backends are followed as long as the daemon has workers, also before and after an upgrade."""
         reloader = self.reloader
         context = SourceContext(reloader.update_pools, reloader.update_containers, is_sole_daemon, self._retired)
+        always: dict[str, Work] = {
+            "slots": partial(self._slots.tidy, self._current, self.workers.oldest_in_use),
+            "found backends": partial(self._found.run, reloader.update_pools),
+        }
         async with asyncio.TaskGroup() as tasks:
             self._in_charge = tasks.create_task(self._run_in_charge(is_sole_daemon))
-            tasks.create_task(self._slots.tidy(self._current, self.workers.oldest_in_use))
-            tasks.create_task(self._found.run(reloader.update_pools))
+            tasks.create_task(keep_all_running(always))
             for source in self._sources:
-                tasks.create_task(source.run(context))
+                tasks.create_task(keep_running("sources of backends", source.run, context))
             await asyncio.wait([self._in_charge])
             tasks.create_task(self.health.run_for_roles())
 
@@ -300,21 +312,27 @@ class Components:
 
     async def _run_in_charge(self, is_sole_daemon: asyncio.Event) -> None:
         """Run the tasks that end with `retire`. Some wait until no other daemon runs."""
+        at_once: dict[str, Work] = {"statistics": self._traffic.run, "session tickets": self.workers.tickets.run}
+        when_sole: dict[str, Work] = {
+            "identity providers": self.providers.keep_saved,
+            "saved state": self._state.keep_saved,
+            "deployments": partial(self._deployments.watch_guards, self._names),
+            "configuration watch": self._watch.run,
+            "replaced files": self._replaced_files.run,
+            "address lists": self._network_watch.run,
+            "certificate expiry": self._certificates.run,
+            "automatic certificates": self._automatic.run,
+        }
+        with_workers: dict[str, Work] = {"statistics": self._traffic.record_start, "log rotation": self._rotation.run}
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.health.run())
-            tasks.create_task(self._traffic.run())
-            tasks.create_task(self.workers.tickets.run())
+            tasks.create_task(keep_all_running(at_once))
             await is_sole_daemon.wait()
-            tasks.create_task(self.providers.keep_saved())
-            tasks.create_task(self._state.keep_saved())
-            tasks.create_task(self._deployments.watch_guards(self._names))
-            for part in (self._watch, self._replaced_files, self._network_watch, self._certificates, self._automatic):
-                tasks.create_task(part.run())
+            tasks.create_task(keep_all_running(when_sole))
             if self.coordination is not None:
                 tasks.create_task(self.coordination.run())
             await self.workers.started.wait()
-            tasks.create_task(self._traffic.record_start())
-            tasks.create_task(self._rotation.run())
+            tasks.create_task(keep_all_running(with_workers))
 
     # ---- the configuration
 
@@ -328,7 +346,8 @@ class Components:
         log_before, self.config = self.config.log, config
         self._live.configure(config)
         self._rotation.configure(config)
-        self.traces.configure(config.tracing, generation.files.get(SYSTEM_AUTHORITIES))
+        with contained("traces"):
+            self.traces.configure(config.tracing, generation.files.get(SYSTEM_AUTHORITIES))
         self.workers.cache.configure(config)
         self.view.serve_generation(generation.generation, config, backends)
         self.operator.removed.configure(backends, wall())
@@ -341,7 +360,8 @@ class Components:
         yield
         self.health.configure(config, backends, generation.files)
         self.providers.configure(generation)
-        yield from self._certificates.configure(config, generation.files)
+        with contained("certificate expiry"):
+            yield from self._certificates.configure(config, generation.files)
         if self.coordination is not None:
             yield from self.coordination.configure(config)
         level = config.log.level
@@ -376,7 +396,8 @@ class Components:
     # ---- reports of the workers
 
     def _worker_reported(self, slot: int, report: Counters) -> None:
-        self.metrics.add(slot, report.samples)
+        with contained("statistics"):
+            self.metrics.add(slot, report.samples)
         self.standings.results(report.results)
         RECENT.add(report.events)
         if report.retiring is not None:
@@ -388,7 +409,8 @@ class Components:
 
     def _worker_exited(self, slot: int) -> None:
         """Forget the gauges of the worker. Other workers take over its trial requests."""
-        self.metrics.worker_gone(slot)
+        with contained("statistics"):
+            self.metrics.worker_gone(slot)
         self.standings.worker_gone(slot)
         if slot not in self.workers.slots:
             self.view.forget_worker(slot)
@@ -417,6 +439,7 @@ class Components:
         self._live.correct_renames(self.standings.remember(known.backends))
         self.workers.tickets.inherit(known.tickets, known.tickets_since)
 
+    @contained("statistics")
     def _inherit_counts(self, worker: int, samples: list[Sample]) -> None:
         self.metrics.add_old(worker, samples)
         if any(sample.family == BACKEND_IN_FLIGHT for sample in samples):
@@ -425,6 +448,7 @@ class Components:
             self.view.counted_earlier(samples)
             self._slots.check_series()
 
+    @contained("statistics")
     def _inherit_past(self, past: Past) -> None:
         self._traffic.remember(past)
         self._requests.kept.add(past.requests)

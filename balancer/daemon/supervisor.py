@@ -37,6 +37,7 @@ from balancer.daemon.handover.upgrade import Successor, UpgradeFailedError
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CRASHED, OK, UnableError
 from balancer.daemon.processes.process_setup import settle_memory
+from balancer.daemon.processes.task_failures import crash
 from balancer.daemon.reloading.plan import NotUsableError
 from balancer.daemon.starting.announcement import print_addresses
 from balancer.daemon.starting.opened import Opened
@@ -49,6 +50,11 @@ from balancer.daemon.workers.worker_process import RefusedError, WorkerError
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import HttpServer
+from balancer.transport.scheduling.containment import (
+    contained,
+    keep_running,
+    report_failure,
+)
 from balancer.transport.scheduling.races import first_of
 
 log = get_logger()
@@ -113,14 +119,19 @@ class Supervisor:
 
     async def serve(self) -> int:
         """Run the daemon until it ends. Returns the exit code. Raises UnableError if the daemon cannot serve."""
+        asyncio.get_running_loop().set_exception_handler(self._components.failures)
         self._install_signals()
         self._keeper.watch()
         began = monotonic()
-        self._in_background(self._components.traces.run())  # it goes on after an upgrade, while our workers finish
+        self._in_background(keep_running("traces", self._components.traces.run))  # also while we retire
         try:
             if self._predecessor is None:
                 await self._take_sole_resources()
             return await self._run()
+        except Exception as error:
+            if self.phase < Phase.SERVING:
+                raise
+            crash(error)
         finally:
             if self._watching is not None:
                 self._watching.cancel()
@@ -174,10 +185,7 @@ class Supervisor:
         self._announce()
         settle_memory()
         assert self._watching is not None  # set by _start
-        await first_of(self._stop.in_order, self._replaced, self._workers.failed, self._watching)
-        if self._workers.failed.done():
-            # This raises the error that ended the daemon. It is a bug in our code, so its traceback must be logged.
-            self._workers.failed.result()
+        await first_of(self._stop.in_order, self._replaced, self._watching)
         if self._watching.done():
             self._watching.result()  # raises the error of the task that failed
         if self._replaced.done():
@@ -202,7 +210,7 @@ class Supervisor:
 
     def _start_member(self) -> None:
         if self._member is not None:
-            self._member_task = asyncio.create_task(self._member.run())
+            self._member_task = asyncio.create_task(keep_running("member", self._member.run))
         else:
             self._state_folder.member_data_dir.save(None)
 
@@ -307,9 +315,11 @@ class Supervisor:
         await step_down(self._workers, self._bindings, BUSY_AFTER_UPGRADE)
         if self._components.coordination is not None:
             await self._components.coordination.drained_work.announce_successor()
-        await successor.pass_on(self._components.past())
+        with contained("statistics"):
+            await successor.pass_on(self._components.past())
         await self._let_go(keep_folder=successor.has_folder)
-        self._components.metrics.send_totals()
+        with contained("statistics"):
+            self._components.metrics.send_totals()
         report.send()
         successor.left(reload=self._reload_pending)
         await self._finish(EXCHANGES_AFTER_UPGRADE, self._config.tunnel_grace)
@@ -366,8 +376,8 @@ class Supervisor:
 
     def _task_ended(self, task: "asyncio.Task[object]") -> None:
         self._tasks.discard(task)
-        if not task.cancelled() and task.exception() is not None and not self._workers.failed.done():
-            self._workers.failed.set_exception(task.exception() or RuntimeError("unknown"))
+        if not task.cancelled() and (error := task.exception()):
+            report_failure("supervisor", error, is_vital=True)  # an upgrade may have stopped halfway
 
     def _announce(self) -> None:
         if self._reload_pending:

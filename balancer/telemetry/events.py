@@ -108,6 +108,12 @@ WORKER_ORPHANED = _event(
 DAEMON_CRASHED = _event(
     "daemon.crashed", "The supervisor ended because of an internal error. The field `exception` shows the place."
 )
+TASK_FAILED = _event(
+    "task.failed",
+    "An internal error interrupted a task, which starts again, or a report. Please report it, with the field "
+    "`exception`. Each error is logged at most once a minute; `unlogged` counts the cases in between.",
+    *("task", "error", "unlogged"),
+)
 UPGRADE_BEGAN = _event("daemon.upgrade_began", "The installed version was started beside the running one.", "version")
 UPGRADE_FAILED = _event(
     "daemon.upgrade_failed", "The installed version could not take over. The running version continues.", "error"
@@ -179,11 +185,6 @@ CERTIFICATE_RECEIVED = _event(
     "certificate.received",
     "Another balancer ordered an automatic certificate, which is now in use here as well.",
     *("host", "expires"),
-)
-ORDERS_INTERRUPTED = _event(
-    "certificate.orders_interrupted",
-    "An internal error interrupted the work on automatic certificates for a minute. Certificates stay in use. Please "
-    "report it.",
 )
 CERTIFICATE_ORDER_FAILED = _event(
     "certificate.order_failed",
@@ -657,10 +658,6 @@ ETCD_OUTDATED = _event(
     "fixed_in",
     "endpoints",
 )
-CLUSTER_LEFT = _event(
-    "cluster.was_left",
-    "An internal error ended the work with the cluster until the next start of the daemon. Please report it.",
-)
 CLUSTER_REACHED = _event("cluster.was_reached", "A part of the balancer can reach the cluster again.", "part")
 CACHE_UNAVAILABLE = _event(
     "cache.open_failed",
@@ -791,6 +788,8 @@ CONTAINERS_UNREADABLE = _event("containers.unreadable", "The saved containers ca
 LIBRARY_LOGGED = _event("library.logged", "A library or the event loop wrote a message.", "logger", "message")
 
 RETIRED = (
+    _event("certificate.orders_interrupted", "No longer logged: such an error is now `task.failed`."),
+    _event("cluster.was_left", "No longer logged: after an internal error (`task.failed`), the work goes on."),
     _event("checks.fell_back", "No longer logged: balancers do not share health checks any more.", "backends", "of"),
     _event("checks.were_shared_again", "No longer logged: balancers do not share health checks any more.", "of"),
 )

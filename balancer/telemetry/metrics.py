@@ -483,6 +483,12 @@ REGISTERED_BACKENDS = _family(
     "state",
 )
 WORKER_UP = _family("balancer_worker_up", Kind.GAUGE, "1 if a worker is ready, else 0.", "worker")
+TASK_FAILURES = _family(
+    "balancer_task_failures_total",
+    Kind.COUNTER,
+    "Internal errors that interrupted a task or a report of the daemon.",
+    "task",
+)
 WORKER_RESTARTS = _family(
     "balancer_worker_restarts_total",
     Kind.COUNTER,

@@ -28,7 +28,7 @@ Value = str | int | float | bool | list[str] | None
 # These fields name what an event is about. Other fields, such as the number of a worker or a client, vary in repeats.
 _SUBJECT_FIELDS = (
     *("listener", "pool", "backend", "address", "host", "file", "path", "rate_limit", "container", "key"),
-    *("peer", "node", "part", "duty", "reason"),
+    *("peer", "node", "part", "duty", "task", "reason"),
 )
 Subject = tuple[str, ...]
 

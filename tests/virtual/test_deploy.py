@@ -23,7 +23,7 @@ PATH = "/api/v1/pools/app/deployment"
 SHORT_STEPS = ("--steps", "5,25", "--step-time", "1", "--step-timeout", "1")
 
 
-class KilledError(Exception):
+class KilledError(BaseException):
     pass
 
 

@@ -5,7 +5,7 @@ and `balancer status` prints it.
 
 To add a problem, add its kind to `kinds`. If the problem follows from the state of a pool, return it from
 `_of_pool` or `_of_backend`. If it follows from an event, add a row to `event_problems`. Otherwise, add a
-`KIND.problem(...)` to the result of `AdminView.problems`. If another problem explains it, add a rule to `effects`.
+`KIND.problem(...)` to one of `AdminView._finders`. If another problem explains it, add a rule to `effects`.
 
 Scrapes and the periodic survey skip pools without a sign of trouble. So a new problem of a pool needs its sign in
 `may_stand_out` or `Standings.troubled_pools`.
@@ -47,6 +47,7 @@ from balancer.errors import COMPLETED
 from balancer.health.retry import UNREACHABLE
 from balancer.telemetry.metrics import BOUNDS, CODES, ERROR_RESPONSE
 from balancer.telemetry.request_record import AttemptRecord
+from balancer.transport.scheduling.containment import contained
 
 # In these states, a backend has no share of the requests, although the operator has not drained it.
 OUT = (UNRESOLVED, "unhealthy", "ejected", MIXED)
@@ -98,7 +99,9 @@ def find(
     """
     work = 0
     for pool in pools:
-        found = _of_pool(pool)
+        found: list[Problem] = []
+        with contained("problems"):
+            found = _of_pool(pool)
         failing = {each.backend for each in found if each.kind in BACKEND_FAILS}
         addresses |= {(pool.name, each.name): each.address for each in pool.backends if each.name in failing}
         into += found
@@ -111,7 +114,10 @@ def find(
         if problem.kind in _OF_EVENTS and not _is_wanted(problem.backend, by_name.get(problem.pool or "")):
             continue
         of = by_name.get(problem.pool or "") if problem.kind in ATTEMPTS_FAIL else None
-        into.append(problem if of is None else _with_backend(problem, of, addresses))
+        if of is not None:
+            with contained("problems"):
+                problem = _with_backend(problem, of, addresses)
+        into.append(problem)
         work += 1 if of is None else len(of.backends)
         if work >= _PER_TURN:
             work = 0

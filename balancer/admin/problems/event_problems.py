@@ -16,6 +16,7 @@ from balancer.admin.problems.kinds import Kind, Problem
 from balancer.admin.status import time_text
 from balancer.telemetry import events
 from balancer.telemetry.recent_events import LoggedEvent, RecentEvents, Value
+from balancer.transport.scheduling.containment import contained
 
 EACH_MAX = 10  # the maximum number of problems per row of the table; more would only repeat the same cause
 REPEATED = 75.0  # a problem's duration in seconds, if its event is logged once a minute while the cause lasts
@@ -189,6 +190,7 @@ _ROWS = (
         ended_by=events.TRACE_EXPORT_RECOVERED,
     ),
     _Row(events.TRACES_LOST, kinds.TRACES_LOST, REPEATED, _traces_lost, by=("reason",)),
+    _Row(events.TASK_FAILED, kinds.TASK_FAILED, LONG, "an internal error ({error}) interrupted: {task}", by=("task",)),
     _Row(
         events.REQUEST_FAILED,
         kinds.INTERNAL_ERROR,
@@ -205,7 +207,11 @@ def event_problems(recent: RecentEvents, started: float, now: float, longest: _L
     `started` and `now` are Unix times. `longest(pool)` returns the duration in seconds of the slowest recent successful
     answer in a pool. O(rows * recent_events.EACH_MAX).
     """
-    return [problem for row in _ROWS for problem in _of_row(row, recent, started, now, longest)]
+    found: list[Problem] = []
+    for row in _ROWS:
+        with contained("problems"):
+            found += _of_row(row, recent, started, now, longest)
+    return found
 
 
 def _of_row(row: _Row, recent: RecentEvents, started: float, now: float, longest: _LongestAnswer) -> Iterator[Problem]:

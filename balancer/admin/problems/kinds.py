@@ -621,6 +621,12 @@ INTERNAL_ERROR = _kind(
     "A fault of the balancer ended a request.",
     "Please report it, with the field `exception` from the log.",
 )
+TASK_FAILED = _kind(
+    "task_failed",
+    "daemon",
+    "A fault of the balancer interrupted one of its tasks or reports in the last 10 minutes.",
+    "The task starts again by itself. Please report the event `task.failed`, with its field `exception` from the log.",
+)
 TRACES_LOST = _kind(
     "traces_lost",
     "tracing",

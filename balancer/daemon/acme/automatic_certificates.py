@@ -40,8 +40,7 @@ PLACEHOLDER: Final = "placeholder"
 """The key under which a generation stores the placeholder among its files. All other files are stored by path."""
 _KEEPS_FAILING: Final = 3
 """If this many orders fail in a row, the status shows a warning, even if the old certificate is still valid."""
-_AFTER_ERROR: Final = 60.0
-"""After an internal error, the work on certificates pauses for this many seconds."""
+_AFTER_ERROR: Final = 60.0  # seconds; each restart may place an order, and authorities limit their number
 
 
 class AutomaticCertificates:
@@ -51,6 +50,7 @@ class AutomaticCertificates:
 
     def __init__(self, workers: Workers, counted: Aggregate, rng: Random, parts: "ClusterParts | None" = None) -> None:
         self._rng = rng
+        self._has_run = False
         self._process = CertificateProcess()
         # Placeholders are made in a separate process: an order can take minutes, and a reload must not wait for it.
         self._placeholders = CertificateProcess()
@@ -71,17 +71,16 @@ class AutomaticCertificates:
         self._orders.reapply = reapply
 
     async def run(self) -> None:
-        """Order and renew certificates, until cancelled. Traffic continues after an unexpected error."""
-        while True:
-            try:
-                async with asyncio.TaskGroup() as tasks:
-                    for work in self._orders.tasks():
-                        tasks.create_task(work)
-            except Exception:
-                log.exception(events.ORDERS_INTERRUPTED)
-            finally:
-                self._process.close()
+        """Order and renew certificates, until cancelled."""
+        if self._has_run:
             await asyncio.sleep(_AFTER_ERROR)
+        self._has_run = True
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                for work in self._orders.tasks():
+                    tasks.create_task(work)
+        finally:
+            self._process.close()
 
     # ---- the configuration
 

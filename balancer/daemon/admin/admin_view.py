@@ -2,7 +2,7 @@
 
 import asyncio
 import platform
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
@@ -71,6 +71,9 @@ from balancer.telemetry import metrics, standard_streams
 from balancer.telemetry.aggregate import SUPERVISOR, Aggregate
 from balancer.telemetry.recent_events import RECENT
 from balancer.telemetry.registry import Sample
+from balancer.transport.scheduling.containment import (
+    contained,
+)
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
     from balancer.daemon.cluster.parts import ClusterParts
@@ -82,6 +85,8 @@ PROBLEMS_MAX = 5  # the status shows at most this many problems of a refused fil
 # One turn of the event loop sets the gauges of this many backends, which takes about 4 ms.
 BACKENDS_PER_TURN = 500
 SUMMARIES_PER_TURN = 100
+
+Finder = Callable[[], Iterable[Problem] | Awaitable[Iterable[Problem]]]
 
 
 class AdminView:
@@ -102,7 +107,7 @@ class AdminView:
         operator: Operator,
         names: BackendNames,
         warnings: Callable[[], list[str]],
-        further_problems: Callable[[], list[Problem]],
+        further_problems: Sequence[Finder],
         automatic: AutomaticCertificates,
         sources: Sequence[Source],
         containers: ContainerRoutes,
@@ -217,6 +222,7 @@ class AdminView:
                 self._unresolved[pool.name] = unresolved
         self._reaches = self._reaches or bool(backends) or not self._unresolved
 
+    @contained("problems")
     def _examine_pools(self) -> None:
         """Update what the search for problems knows about the backends of all pools. O(pools) after a change."""
         if self._examined is not self.config:
@@ -254,7 +260,9 @@ class AdminView:
         return monotonic() - self._probed_at < PROBED
 
     def remark(self) -> str:
-        full = (problem.text for problem in self._full.problems())
+        full: list[str] = []
+        with contained("problems"):
+            full = [problem.text for problem in self._full.problems()]
         return "\n".join(filter(None, (self._member_remark(), self._names_unresolved(), *full)))
 
     def _names_unresolved(self) -> str:
@@ -277,8 +285,10 @@ class AdminView:
         return self._operator.removed.statuses()
 
     async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
-        listed = self._udp.reworded(await self.problem_view.listed(own, pools))
-        return [self._kubernetes.reworded(problem) for problem in listed]
+        listed = await self.problem_view.listed(own, pools)
+        with contained("problems"):
+            return [self._kubernetes.reworded(problem) for problem in self._udp.reworded(listed)]
+        return listed
 
     async def survey(self) -> list[Problem]:
         """Return the problems as the status lists them, from the counts that the workers have reported so far."""
@@ -295,21 +305,40 @@ class AdminView:
 
     async def problems(self) -> list[Problem]:
         self._examine_pools()
-        found = self._full.problems() + await self._failing.problems() + self._load.problems + self._udp.problems()
-        found += self._silent.problems() + self._full.stream_problems() + self._further_problems()
-        found += await self._refusals.problems(RECENT, wall())
-        found += await rejected_requests(self.traffic.requests, self.kept, wall())
-        found += event_problems(RECENT, self._started, wall(), self._longest_answer)
-        found += overloads(RECENT, self._started, wall())
-        found += wasted_attempts(RECENT, self.config.pools, self._started, wall())
-        found += [problem_kinds.STOPPING.problem("it is stopping")] if self.draining else []
-        found += [] if self._refused is None else [self._refused]
         self._count_lost_events()
-        found += self._lost_logs.problems(standard_streams.stalled_for())
-        found += [_not_ordered(text) for text in self._automatic.warnings()]
-        found += [problem_kinds.FILE_NEEDS_CARE.problem(text) for text in self._file_warnings()]
-        found += [problem for source in self._sources for problem in source.problems()]
-        found += self._http3.problems(self.config)
+        found: list[Problem] = []
+        for find in self._finders():
+            with contained("problems"):
+                result = find()
+                found += await result if isinstance(result, Awaitable) else result
+        return found
+
+    def _finders(self) -> Sequence[Finder]:
+        return (
+            self._full.problems,
+            self._failing.problems,
+            lambda: self._load.problems,
+            self._udp.problems,
+            self._silent.problems,
+            self._full.stream_problems,
+            *self._further_problems,
+            lambda: self._refusals.problems(RECENT, wall()),
+            lambda: rejected_requests(self.traffic.requests, self.kept, wall()),
+            lambda: event_problems(RECENT, self._started, wall(), self._longest_answer),
+            lambda: overloads(RECENT, self._started, wall()),
+            lambda: wasted_attempts(RECENT, self.config.pools, self._started, wall()),
+            lambda: self._lost_logs.problems(standard_streams.stalled_for()),
+            lambda: [_not_ordered(text) for text in self._automatic.warnings()],
+            lambda: [problem_kinds.FILE_NEEDS_CARE.problem(text) for text in self._file_warnings()],
+            *(source.problems for source in self._sources),
+            lambda: self._http3.problems(self.config),
+            self._daemon_problems,
+            self._cluster_problems,
+        )
+
+    def _daemon_problems(self) -> list[Problem]:
+        found = [problem_kinds.STOPPING.problem("it is stopping")] if self.draining else []
+        found += [] if self._refused is None else [self._refused]
         if http2.MISSING and any(listener.http2 is not None for listener in self.config.listeners):
             found.append(problem_kinds.HTTP2_MISSING.problem(f"clients can only use HTTP/1.1, because {http2.MISSING}"))
         found += [
@@ -317,9 +346,12 @@ class AdminView:
         ]
         if is_root_by_default(self.config.user):
             found.append(problem_kinds.RUNS_AS_ROOT.problem("the workers run as root, because `user` is not set"))
+        return found
+
+    def _cluster_problems(self) -> list[Problem]:
         if member := self._member_remark():
-            return [*found, problem_kinds.MEMBER_DOWN.problem(member)]
-        return found if self._parts is None or self.draining else found + self._parts.membership.problems()
+            return [problem_kinds.MEMBER_DOWN.problem(member)]
+        return [] if self._parts is None or self.draining else self._parts.membership.problems()
 
     def _longest_answer(self, pool: str) -> float:
         return max((self._standings.longest_answer(one.slot) for one in self._by_pool.get(pool, ())), default=0.0)
@@ -363,8 +395,10 @@ class AdminView:
         counted.set(metrics.WORKER_RESTARTS, (), float(self._workers.restarts_total))
         counted.set(metrics.CONFIG_GENERATION, (), float(self._generation))
         await self._set_backends()
-        await self.problem_view.set_metrics(await self.survey())
-        self.cache.set_metrics()
+        with contained("problems"):
+            await self.problem_view.set_metrics(await self.survey())
+        with contained("cache"):
+            self.cache.set_metrics()
         self._count_lost_events()
         return counted
 

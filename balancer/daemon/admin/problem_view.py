@@ -21,6 +21,7 @@ from balancer.config.model import Config
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.last_minute import SECONDS
+from balancer.transport.scheduling.containment import contained
 
 # Without readers, the problems are looked for once per period and this many examined backends (1 % of a core).
 BACKENDS_PER_PERIOD = 3000
@@ -62,9 +63,11 @@ class ProblemView:
             fold(found, links, folded),
             self._aftermath.drop(found, folded, wall()),
         )
-        for _ in chain(*steps):
-            await asyncio.sleep(0)
-        return folded
+        with contained("problems"):
+            for _ in chain(*steps):
+                await asyncio.sleep(0)
+            return folded
+        return found or [*own]  # unfolded problems are better than none
 
     def _add_evidence(self, found: list[Problem]) -> Iterator[None]:
         """Add the exact error of the latest failed attempt to each problem that has the same place and reason."""

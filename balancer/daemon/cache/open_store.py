@@ -23,6 +23,7 @@ from balancer.cache.store.space import Space
 from balancer.clock import monotonic
 from balancer.config import model
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, pair
+from balancer.transport.scheduling.containment import keep_running
 
 TICK: Final = 0.1  # seconds; how often the index looks for slow fills that must be replaced
 _PER_TURN: Final = 1000  # the number of keys or records per turn of the event loop; they take a few milliseconds
@@ -78,7 +79,7 @@ class OpenStore:
         return count
 
     def purge_in_background(self, matches: Callable[[bytes], bool]) -> None:
-        task = self._loop.create_task(self.purge(matches))
+        task = self._loop.create_task(keep_running("cache", self.purge, matches))
         self._removals.add(task)
         task.add_done_callback(self._removals.discard)
 
@@ -153,6 +154,7 @@ class OpenStore:
                     self._channels[worker].send(batch)
 
     def _tick(self) -> None:
+        self._timer = self._loop.call_later(TICK, self._tick)  # first, so that an error does not end the eviction
         now = monotonic()
         is_behind = self.has_index and self._index.tick(now)
         if self._ending:
@@ -162,5 +164,7 @@ class OpenStore:
             for key in list(itertools.islice(self.space.stored, _PER_TURN)):
                 self._index.purge(key, now)
             is_behind = bool(self.space.stored)
-        self._timer = self._loop.call_later(0.001 if is_behind else TICK, self._tick)
+        if is_behind:
+            self._timer.cancel()
+            self._timer = self._loop.call_later(0.001, self._tick)
         self._flush()

@@ -186,7 +186,8 @@ class ClusterLiveChanges:
 
     async def _put_to_use(self) -> None:
         while True:
-            await self._stirred.wait()
+            if not self._to_use:
+                await self._stirred.wait()
             self._stirred.clear()
             while self._to_use:
                 for place in [*self._to_use][:IN_ONE_TURN]:
@@ -200,7 +201,11 @@ class ClusterLiveChanges:
         log.info(
             events.CHANGE_TAKEN, pool=pool, backend=name, weight=change.weight, drained=change.drained, by=change.by
         )
-        self._changed(pool, name)
+        try:
+            self._changed(pool, name)
+        except Exception:
+            self._to_use[place] = None  # for the next run, behind the others
+            raise
 
     # ---- writing
 

@@ -33,6 +33,7 @@ from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, pair
+from balancer.transport.scheduling.containment import keep_running
 from balancer.transport.sockets.listening import BindError, bind_sockets, bound, url
 
 log = get_logger()
@@ -187,9 +188,9 @@ class MemberProcess:
         self._proposals, self._reports = (0, 0, 0), 0
         if self._stopping:
             self._send(MemberStop())
-        watching = asyncio.ensure_future(self._watch(process))
+        watching = asyncio.ensure_future(keep_running("member", self._watch, process))
         try:
-            return await until_ended(process)
+            return await keep_running("member", until_ended, process)
         finally:
             watching.cancel()
             self.serves = False

@@ -70,6 +70,7 @@ class Membership:
 
     async def run(self) -> None:
         """Look for problems until cancelled."""
+        self._began = {}  # the looks count from 0 in each run
         async with asyncio.TaskGroup() as tasks:
             if self._link.member is None:
                 tasks.create_task(self._ask_etcd())
@@ -77,12 +78,6 @@ class Membership:
             for looks in count():
                 self._look(looks * LOOK_EVERY)
                 await asyncio.sleep(LOOK_EVERY)
-
-    def left(self) -> None:
-        """Report that an internal error has ended the work with the cluster."""
-        remedy = "Run `balancer upgrade`, and please report the event `cluster.was_left` in the log."
-        text = "an internal error ended the work of this balancer with the cluster"
-        self._problems = [problem_kinds.CUT_OFF.problem(text, remedy=remedy, since=time_text(wall()))]
 
     async def _ask_etcd(self) -> None:
         while True:

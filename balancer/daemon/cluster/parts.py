@@ -1,7 +1,7 @@
 """All cluster functions of a balancer in one object, which the supervisor starts, configures and ends."""
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 from balancer.admin.changes import ReloadResult
@@ -22,11 +22,8 @@ from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.daemon.sources.registered.discovery import Discovery
-from balancer.telemetry import events
 from balancer.telemetry.aggregate import Aggregate
-from balancer.telemetry.logs import get_logger
-
-log = get_logger()
+from balancer.transport.scheduling.containment import Work, keep_all_running
 
 
 class ClusterParts:
@@ -68,25 +65,21 @@ class ClusterParts:
         self.session_secret.configure(config)
 
     async def run(self) -> None:
-        """Run all functions until cancelled. An unexpected error ends all of them, but traffic continues."""
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self.nodes.run())
-                tasks.create_task(self.membership.run())
-                tasks.create_task(self.duties.run())
-                tasks.create_task(self.changes.run())
-                tasks.create_task(self.discovery.watch())
-                tasks.create_task(self.drained_work.run())
-                tasks.create_task(self.limits.run())
-                tasks.create_task(self.purges.run())
-                tasks.create_task(self.orders.run())
-                tasks.create_task(self.session_secret.run())
-                if not self.link.embedded:
-                    tasks.create_task(warn_of_faults(self.link))
-        # Do not restart the daemon. The cause may be a value in the cluster, and a new daemon would read it again.
-        except Exception:
-            log.exception(events.CLUSTER_LEFT)
-            self.membership.left()
+        works: dict[str, Work] = {
+            "cluster nodes": self.nodes.run,
+            "cluster problems": self.membership.run,
+            "cluster duties": self.duties.run,
+            "cluster changes": self.changes.run,
+            "cluster registrations": self.discovery.watch,
+            "cluster drains": self.drained_work.run,
+            "cluster rate limits": self.limits.run,
+            "cluster purges": self.purges.run,
+            "cluster deployments": self.orders.run,
+            "cluster sessions": self.session_secret.run,
+        }
+        if not self.link.embedded:
+            works["etcd version"] = partial(warn_of_faults, self.link)
+        await keep_all_running(works)
 
     async def close(self) -> None:
         self.changes.close()

@@ -26,6 +26,7 @@ from balancer.daemon.functions.process import FunctionError, FunctionProcess, Ne
 from balancer.daemon.workers.messages import Prepare
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.containment import keep_running
 
 log = get_logger()
 
@@ -51,6 +52,7 @@ class SupervisedFunction:
         self._sources: Sources = {}
         self._in_loop = False
         self._processes: set[FunctionProcess] = set()
+        self._serving: FunctionProcess | None = None
         self._supervising: asyncio.Task[None] | None = None
         self._tried = asyncio.Event()
 
@@ -64,12 +66,12 @@ class SupervisedFunction:
             self._listener = self._opened.enter_context(socket.socket(socket.AF_UNIX))
             self._listener.bind(self.address)
             self._listener.listen(socket.SOMAXCONN)
-            process = None if may_fail else await self._new_process()
+            self._serving = None if may_fail else await self._new_process()
         except OSError as error:
             return f"{self.function.label}: its socket cannot be opened: {error}"
         except FunctionError as error:
             return str(error)
-        self._supervising = asyncio.create_task(self._supervise(process))
+        self._supervising = asyncio.create_task(keep_running("functions", self._supervise))
         if may_fail:
             self.start_error = "the import has not finished yet"
             with suppress(TimeoutError):
@@ -98,20 +100,20 @@ class SupervisedFunction:
             return await self._new_process()
         return process
 
-    async def _supervise(self, process: FunctionProcess | None) -> None:
-        process = process or await self._start_persistently()
+    async def _supervise(self) -> None:
+        self._serving = self._serving or await self._start_persistently()
         backoff = Backoff(0.01, 0.5)  # short, or a client that can crash the function could keep its route down
         async with asyncio.TaskGroup() as draining:
             while True:
                 began = monotonic()
-                problem = await process.until_broken()
+                problem = await self._serving.until_broken()
                 log.error(events.FUNCTION_FAILED, function=self.function.label, error=problem)
                 if monotonic() - began > STABLE_AFTER:
                     backoff.reset()
                 await asyncio.sleep(backoff.next_pause())
                 replacement = await self._start_persistently()
-                draining.create_task(self._drain(process))
-                process = replacement
+                draining.create_task(self._drain(self._serving))
+                self._serving = replacement
 
     async def _start_persistently(self) -> FunctionProcess:
         backoff = Backoff(0.5, 4.0)
@@ -205,7 +207,7 @@ class Functions:
         named = [each for each in known if in_use.files.get(each.function.key) == each.address]
         if replaced := [each for each in self._in_use if each not in named]:
             self._retired.append(replaced)
-            task = asyncio.create_task(self._retire(replaced, in_use.generation))
+            task = asyncio.create_task(keep_running("functions", self._retire, replaced, in_use.generation))
             self._retiring.add(task)
             task.add_done_callback(self._retiring.discard)
         self._in_use = named

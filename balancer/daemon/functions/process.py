@@ -25,6 +25,7 @@ from balancer.daemon.workers.worker_process import describe_end, until_ended
 from balancer.errors import BalancerError
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.containment import keep_running
 
 log = get_logger()
 
@@ -113,7 +114,7 @@ class FunctionProcess:
         fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGKILL)
         fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC)
         self._opened.callback(self._process.kill)
-        self._exit = asyncio.create_task(until_ended(self._process))
+        self._exit = asyncio.create_task(keep_running("functions", until_ended, self._process))
         assert self._process.stdout is not None
         output = self._opened.enter_context(self._process.stdout).fileno()
         self._opened.callback(Output(self._function.label, output).close)

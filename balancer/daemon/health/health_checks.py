@@ -15,6 +15,7 @@ from balancer.daemon.health.standings import Standings
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.probes.probe import ProbeResult, Target, Tls, probe
+from balancer.transport.scheduling.containment import keep_all_running
 from balancer.transport.tls.contexts import ClientKey, Digests, client_context, client_key, requested_name
 
 log = get_logger()
@@ -113,9 +114,7 @@ class HealthChecks:
 
     async def run(self) -> None:
         """Probe until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._schedule.run())
-            tasks.create_task(self._tick())
+        await keep_all_running({"health checks": self._schedule.run, "ejections": self._tick})
 
     async def run_for_roles(self) -> None:
         """Probe only the pools with a role until cancelled. Call this after `run` was cancelled.

@@ -58,6 +58,7 @@ class ReplacedFiles:
         self._read = read
         self._last: dict[str, Look] = {}
         self._known: dict[str, Look] = {}  # the state of each file when its content was last read
+        self._examining: set[str] = set()  # the files that changed last
         self._unused: set[str] = set()  # the files whose new contents are unusable or do not fit together
         self._since: dict[str, float] = {}  # for each problem, the time when it was first found
         self._logged: set[str] = set()
@@ -69,6 +70,7 @@ class ReplacedFiles:
 
     async def run(self) -> None:
         """Check the files regularly, until cancelled."""
+        self._known |= dict.fromkeys(self._examining, _ANOTHER)  # an error has interrupted the last run
         config = None
         paths: list[str] = []
         while True:
@@ -90,6 +92,7 @@ class ReplacedFiles:
         self._known = {path: look for path, look in self._known.items() if path in found}
         if changed:
             self._known |= {path: found[path] for path in changed}
+            self._examining = changed
             await self._examine(changed)
         self._log_what_lasts()
 

@@ -112,7 +112,7 @@ class KnownProvider:
             self._reconfigured.clear()
             self._begun += 1
             await self._renew()
-            self._ended += 1
+            self._ended = self._begun
             self._fetched(self)
             async with self._progress:
                 self._progress.notify_all()

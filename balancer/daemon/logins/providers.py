@@ -22,6 +22,7 @@ from balancer.daemon.logins.saved_providers import SavedProviders
 from balancer.daemon.workers.messages import Message, Prepare
 from balancer.protocols.logins.messages import LoginReport, ProviderState, RedeemCode, WantProvider
 from balancer.transport.ipc.message_channel import ChannelError, Received
+from balancer.transport.scheduling.containment import keep_running
 
 KEPT_FOR = 120.0  # seconds for which a removed provider or client still serves the requests of older generations
 _UNKNOWN: Final = "the provider is not in the configuration"
@@ -77,7 +78,7 @@ class Providers:
         known = self._known[provider] = KnownProvider(provider, ProviderHttp(provider, self._standing), self._fetched)
         if provider.keys_file is None:  # the others can only have a problem with their clock
             self._saved.restore(known)
-            self._fetching[provider] = self._start(known.run())
+            self._fetching[provider] = self._start(keep_running("identity providers", known.run))
         return known
 
     def _client(self, logins: list[Oidc], files: Mapping[str, bytes]) -> OidcClient:

@@ -1,6 +1,7 @@
 """The last step of a change: brings a plan into use by a two-phase commit, in which all workers switch, or none.
 
-Invariant: a change that fails before the first Commit leaves everything as it was.
+Invariant: a change that fails before the first Commit leaves everything as it was. An internal error after that
+would leave half a change, so it ends the supervisor.
 """
 
 import asyncio
@@ -27,6 +28,7 @@ from balancer.daemon.workers.worker_process import RefusedError
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.containment import vital
 from balancer.transport.sockets.listening import BindError, url
 
 log = get_logger()
@@ -134,6 +136,7 @@ class Applier:
                         raise NotUsableError(*problems, passing=passing)
                     # The change cannot be undone from here on. Workers that start later prepare this generation.
                     opened.pop_all()
+                    opened.enter_context(vital("reload"))
                     self._generation = Generation(generation)
                     self._slots.rename(plan.renames)
                     for _ in self._configure(generation):
@@ -163,6 +166,7 @@ class Applier:
                 except RefusedError as error:
                     raise NotUsableError(*error.problems) from error
                 opened.pop_all()
+                opened.enter_context(vital("reload"))
                 self.in_use.update(new)
                 self._slots.update_pools(old, new)
                 for _ in self._configure_pools(old, new):

@@ -33,6 +33,7 @@ from balancer.daemon.workers.backend_slots import is_name
 from balancer.daemon.workers.messages import Prepare
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.containment import contained, report_failure, vital
 
 log = get_logger()
 
@@ -214,6 +215,9 @@ class Reloader:
                 return await self._read_and_change(change)
             except NotUsableError as error:
                 return self._refuse(change.cause, error)
+            except Exception as error:  # noqa: BLE001 - it is reported
+                report_failure("reload", error)
+                return self._refuse(change.cause, NotUsableError("an internal error; see `task.failed` in the log"))
 
     async def _read_and_change(self, change: Change) -> ReloadResult:
         file = await self._gatherer.read()
@@ -280,6 +284,7 @@ class Reloader:
         self._log_change(words, began)
         return ReloadResult(True, self.in_use.number, words, [])
 
+    @vital("reload")
     def _use(self, target: Target) -> None:
         """Record that the workers use the configuration of `target`."""
         self._as_read = target.as_read
@@ -289,16 +294,19 @@ class Reloader:
 
     # ---- results
 
+    @contained("reload")
     def _report_reload(self, result: ReloadResult) -> None:
         if not result.changes:
             log.info(events.RELOAD_UNNEEDED, generation=result.generation)
         self._log_overrides()
         self._on_result(result)
 
+    @contained("reload")
     def _log_overrides(self) -> None:
         if overrides := self._gatherer.live.overrides():
             log.warning(events.FILE_OVERRIDDEN, overrides=_shortened([str(each) for each in overrides]))
 
+    @contained("reload")
     def _log_change(self, words: list[str], began: float) -> None:
         if words:
             duration_ms = round((monotonic() - began) * 1000)

@@ -19,6 +19,7 @@ from balancer.daemon.workers.shared_memory import REGISTERED_MAX
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.containment import contained
 
 log = get_logger()
 
@@ -148,7 +149,7 @@ class FoundBackends:
             pause = 0.0
             pools = {pool for pool in self._changed if pool in self._in_use}  # the others wait for their reload
             self._changed -= pools
-            if pools and (await update(pools)).ok:
+            if pools and await _is_applied(update, pools):
                 backoff.reset()
                 self._unreported |= pools
                 for callback in self._on_applied:
@@ -203,3 +204,9 @@ class FoundBackends:
             self._full.add(pool)
         elif not left_out:
             self._full.discard(pool)
+
+
+async def _is_applied(update: UpdatePools, pools: set[str]) -> bool:
+    with contained("found backends"):  # a restart of the task would forget these pools
+        return (await update(pools)).ok
+    return False

@@ -49,6 +49,7 @@ class RotationWatch:
 
     async def run(self) -> None:
         watches: dict[str, asyncio.Task[None]] = {}
+        self._configured.set()
         async with asyncio.TaskGroup() as tasks:
             while True:
                 await self._configured.wait()

@@ -11,6 +11,7 @@ import socket
 import sys
 import warnings
 from collections.abc import Callable, Coroutine, Mapping
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -24,6 +25,7 @@ from balancer.config.model.effective_access_log import log_places
 from balancer.config.model.private_files import private_files
 from balancer.daemon.privileges.privileges import connection_budget
 from balancer.daemon.processes.process_setup import Settling, ignore_signals, keep_freed_memory, settle_memory
+from balancer.daemon.processes.task_failures import TaskFailures
 from balancer.daemon.workers import limit_memory, queue_memory
 from balancer.daemon.workers.messages import (
     PROTOCOL_VERSION,
@@ -75,11 +77,14 @@ from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.log_writer import QUEUE_FULL
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.recent_events import RECENT
-from balancer.telemetry.registry import Known, Registry, earlier_families
+from balancer.telemetry.registry import Known, Registry, Sample, earlier_families
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received
+from balancer.transport.scheduling.containment import (
+    contained,
+    keep_running,
+)
 from balancer.transport.scheduling.repetition import repeat
 from balancer.transport.sockets.connection_balancing import ConnectionBalancing, Loads
-from balancer.transport.sockets.loop_transports import report_loop_error
 
 log = get_logger()
 
@@ -142,8 +147,8 @@ class Worker:
         """Serve until the supervisor ends this worker. Returns the exit code."""
         self._channel.send(Hello(PROTOCOL_VERSION, self._start.worker, os.getpid(), calls_functions=True))
         self._begin(self._run_commands())
-        self._begin(self._push_counters())
-        self._begin(repeat(self._measure_lag, after=0.0))
+        self._begin(keep_running("worker reports", self._push_counters))
+        self._begin(keep_running("loop lag", partial(repeat, self._measure_lag, after=0.0)))
         try:
             return await self._ended
         finally:
@@ -207,7 +212,8 @@ class Worker:
             case LogLevel(level):
                 logs.set_level(level)
             case ReopenLogs(if_moved, path):
-                self._logs.reopen(if_moved=if_moved, only=path)
+                with contained("log rotation"):
+                    self._logs.reopen(if_moved=if_moved, only=path)
             case BackendStates() as states:
                 self._use_states(states)
             case Drain("finish", grace, tunnel_grace) if self._finishing and self._server is not None:
@@ -316,7 +322,7 @@ class Worker:
             server.rate_limits.shared_use.send = self._report_limit_use
         server.providers.channel = self._channel
         server.reports.send = self._report_outcomes
-        self._begin(server.silence_watch.run())
+        self._begin(keep_running("silent backends", server.silence_watch.run))
         if self._start.rows > 1:
             server.handover = self._handover = self._new_handover(server)
             self._handover.rung = server.live.look_again
@@ -482,6 +488,11 @@ class Worker:
         if not self._channel.closed:
             self._channel.send(SharedLimitUse(dict(used)))
 
+    def count_failure(self, task: str) -> None:
+        """This bypasses the periodic report, which may be the task that fails."""
+        if not self._channel.closed and metrics.TASK_FAILURES in self._start.families:
+            self._channel.send(Counters([Sample(metrics.TASK_FAILURES, (task,), [1.0])], tuple(RECENT.take())))
+
     def _lines_dropped(self, path: str, count: int, reason: str) -> None:
         self._registry.cells(metrics.ACCESS_LOG_DROPPED)[0] += count
         self._registry.cells(metrics.ACCESS_LOG_LOST, path, reason)[0] += count
@@ -509,7 +520,8 @@ class Worker:
             self._channel.send(Counters([], tuple(logged), recorded))
 
     async def _answer_pull(self, received: Received[Message]) -> None:
-        await self._send_counters()
+        with contained("worker reports"):
+            await self._send_counters()
         received.reply(Counters([]))
 
     async def _push_counters(self) -> None:
@@ -588,7 +600,9 @@ def _report_other_version(orders: str, error: msgspec.ValidationError) -> None:
 
 
 async def _run(start: Start) -> int:
-    return await Worker(start).run()
+    worker = Worker(start)
+    asyncio.get_running_loop().set_exception_handler(TaskFailures(worker.count_failure))
+    return await worker.run()
 
 
 def main(arguments: list[str], new_loop: Callable[[], asyncio.AbstractEventLoop] = uvloop.new_event_loop) -> int:
@@ -606,5 +620,4 @@ def main(arguments: list[str], new_loop: Callable[[], asyncio.AbstractEventLoop]
     # awaited. This is no error.
     warnings.filterwarnings("ignore", "coroutine .* was never awaited", RuntimeWarning)
     with asyncio.Runner(loop_factory=new_loop) as runner:
-        runner.get_loop().set_exception_handler(report_loop_error)
         return runner.run(_run(start))

@@ -31,6 +31,7 @@ from balancer.daemon.workers.messages import (
 from balancer.errors import BalancerError
 from balancer.protocols.logins.messages import LoginMessage
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, RequestTimeoutError, pair
+from balancer.transport.scheduling.containment import contained
 from balancer.transport.sockets.linux import exit_descriptor
 
 ENTRY = "balancer.daemon.worker"
@@ -47,6 +48,7 @@ SILENCE_MAX = 5.0  # seconds; a worker that has not answered for this time is ki
 _SECOND_TIMEOUT = 0.5
 # After the end of the process, the supervisor reads the rest of its channel for at most this many seconds.
 _READ_REST = 1.0
+_LAST_WORDS = 0.2  # seconds in which a worker that has closed its channel can log the reason
 
 
 class WorkerError(BalancerError):
@@ -200,6 +202,7 @@ class WorkerProcess:
 
     # ---- messages from the worker
 
+    @contained("reports of workers")  # our own error must not cost a healthy worker its channel
     def received(self, received: Received[Message]) -> None:
         received.close_descriptors()
         message = received.message
@@ -215,10 +218,12 @@ class WorkerProcess:
             self._hello.set_result(message)
 
     def lost(self, reason: str) -> None:
-        """Record the end of the channel. After an error, the worker cannot be controlled any more, so it is killed."""
+        """A worker without a channel cannot be controlled, so it is killed and replaced."""
         self._channel_ended.set()
         if reason:
             self.kill()
+        elif not self.asked_to_end:
+            asyncio.get_running_loop().call_later(_LAST_WORDS, self.kill)
 
     def _exited(self) -> None:
         asyncio.get_running_loop().remove_reader(self._exit_descriptor)

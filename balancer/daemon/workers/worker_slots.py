@@ -37,6 +37,7 @@ from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.metrics import BOUNDS, FAMILIES
 from balancer.transport.ipc.message_channel import ChannelError, Received
+from balancer.transport.scheduling.containment import keep_running, report_failure
 from balancer.transport.sockets import connection_balancing
 
 log = get_logger()
@@ -106,8 +107,6 @@ class Workers:
         self._all_prepared = asyncio.Event()
         if not count:
             self._all_prepared.set()  # without listeners, there are no workers to wait for
-        # If a task of this object fails, this future gets the exception.
-        self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     # ---- state of the workers
 
@@ -248,7 +247,7 @@ class Workers:
             async with self.gate.together():
                 await self._let_serve(child)
         self._restarts[slot].ready(monotonic())
-        self._start_task(self._watch(child))
+        self._start_task(keep_running("worker pings", self._watch, child))
         await self.lending.lend_all()
 
     def _orders(self, slot: int, channel: int) -> Start:
@@ -504,5 +503,5 @@ class Workers:
 
     def _task_ended(self, task: "asyncio.Task[None]") -> None:
         self._tasks.discard(task)
-        if not task.cancelled() and task.exception() is not None and not self.failed.done():
-            self.failed.set_exception(task.exception() or RuntimeError("unknown"))
+        if not task.cancelled() and (error := task.exception()):
+            report_failure("workers", error, is_vital=True)  # a socket might stay without a worker

@@ -39,6 +39,8 @@ class Daemon:
     `descriptors` what that inherits. `output` is a descriptor that replaces the files for stdout and stderr.
     """
 
+    expects_internal_errors = False
+
     def __init__(
         self,
         configuration: Mapping[str, Any] | str,
@@ -225,6 +227,16 @@ class Daemon:
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
         wait_until(lambda: not any(map(is_alive, processes)), _KILL_SECONDS)  # the next daemon may need their ports
+        self._assert_no_internal_error()
+
+    def _assert_no_internal_error(self) -> None:
+        """The daemon survives these errors, so nothing else would fail the test."""
+        if not self.expects_internal_errors and self._err.is_file():
+            lines = self._err.read_bytes().splitlines()
+            errors = [
+                line for line in lines if b'"event": "task.failed"' in line or b'"event": "daemon.crashed"' in line
+            ]
+            assert not errors, errors[0].decode()
 
     def __enter__(self) -> "Daemon":
         return self

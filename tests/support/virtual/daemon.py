@@ -16,6 +16,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from textwrap import dedent
 from typing import Any, TypeVar
+from urllib.parse import quote
 
 from balancer.admin.tokens import Tokens
 from balancer.daemon.components import Components
@@ -36,6 +37,8 @@ from tests.support.virtual.transitions import checked_transitions
 T = TypeVar("T")
 
 CLIENT = "198.51.100.7"
+_REPORTS = ("pools", "overview", "events")
+_NEGATIVE = re.compile(r'[ :,\["(]-\d.{0,60}')  # as a value, or within a text
 _DEFAULTS = {
     "user": "root",  # the test keeps its user; if that is root, this avoids the problem `runs_as_root`
     "workers": "1",
@@ -147,7 +150,6 @@ class VirtualDaemon:
         await parts.reloader.start(loaded.config, dict(loaded.files), parts.workers.slots)
         is_sole = asyncio.Event()
         self._background(parts.run(is_sole))
-        parts.workers.failed.add_done_callback(asyncio.Future.result)
         if has_predecessor:
             self._background(parts.workers.start())
             await parts.workers.all_prepared()
@@ -308,7 +310,9 @@ class VirtualDaemon:
     def admin(self, path: str, method: str = "GET", body: object = None, *, error: int = 0) -> Any:
         """Call the admin API, for example `/api/v1/status`, and return its JSON. `error` is an expected status."""
         data = b"" if body is None else json.dumps(body).encode()
-        return json.loads(self.run(self._admin(method, path, data, error)))
+        text = self.run(self._admin(method, path, data, error))
+        assert error or not (negative := _NEGATIVE.search(text)), f"{path} has a negative figure: {negative[0]}"
+        return json.loads(text)
 
     async def _admin(self, method: str, path: str, body: bytes, error: int = 0) -> str:
         headers = {"host": "localhost", "content-type": "application/json"}
@@ -318,6 +322,16 @@ class VirtualDaemon:
             content = b"".join(content if isinstance(content, tuple) else [piece async for piece in content])
         assert response.status == error if error else response.status < 400, f"{response.status}: {content!r}"
         return content.decode()
+
+    def read_all_reports(self) -> None:
+        """None may fail, or have a negative figure."""
+        if not self.processes.workers:
+            return
+        for name in _REPORTS:
+            self.admin(f"/api/v1/{name}")
+        for pool in self.components.config.pools[:3]:
+            self.admin(f"/api/v1/history?kind=pool&name={quote(pool.name)}")
+        assert not re.findall(r"(?m)^\w.* -[\d.]+$", self.run(self._admin("GET", "/metrics", b"")))
 
     def assert_nothing_skipped(self) -> None:
         """Reports visit only what has changed. A visit of everything must find no further count."""
@@ -353,3 +367,4 @@ def virtual_daemon(folder: Path, seed: int = 0) -> Iterator[VirtualDaemon]:
         yield daemon
         daemon.assert_nothing_skipped()
         daemon.assert_at_rest()
+        daemon.read_all_reports()

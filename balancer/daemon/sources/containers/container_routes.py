@@ -72,6 +72,7 @@ class ContainerRoutes(Source):
         self._lost = ""  # the reason why the API does not answer, or "" if it answers
         self._ports = OpenPorts(self._port_opened)
         self._file: Config | None = None  # the file in use, without the routes of containers
+        self._is_applying = False
         self._wake, self._settings_changed = asyncio.Event(), asyncio.Event()
         self._translating = asyncio.Lock()
 
@@ -223,9 +224,9 @@ class ContainerRoutes(Source):
                 await follower.follow(reached)
             except (HttpClientError, TimeoutError) as error:
                 self._lose(settings.api, error)
-            except Exception as error:  # the API can send anything, and no answer may end the daemon
-                log.exception(events.CONTAINERS_LOST, api=settings.api, error=repr(error))
+            except Exception as error:
                 self._lost = repr(error)
+                raise
             finally:
                 close()
             await asyncio.sleep(backoff.next_pause())
@@ -240,6 +241,9 @@ class ContainerRoutes(Source):
     async def _apply_changes(self, context: SourceContext) -> None:
         """Apply changes as soon as possible. The longer a change takes, the longer the pause after it."""
         await context.took_charge.wait()
+        if self._known is not None and self._is_applying:  # an error has interrupted the last change
+            self._known.changed = True
+            self._wake.set()
         now = asyncio.get_running_loop().time
         backoff = Backoff(BACKOFF_FIRST, BACKOFF_MAX)
         while True:
@@ -256,9 +260,11 @@ class ContainerRoutes(Source):
             if not known.changed:
                 continue
             known.changed = self._holds_back = False
+            self._is_applying = True
             await self._translate(self._file)
             await self._ports.follow(self._all_ports())
             is_applied = (await context.update_routes()).ok
+            self._is_applying = False
             # During this change, a reload has removed the section `containers`, or has named another API.
             if self._known is not known:
                 continue

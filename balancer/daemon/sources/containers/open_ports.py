@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from balancer.backoff import Backoff
 from balancer.daemon.sources.names.connection_test import accepts
+from balancer.transport.scheduling.containment import keep_running
 
 TIMEOUT: Final = 1.0  # seconds for one connection
 PAUSE_FIRST, PAUSE_MAX = 0.02, 1.0  # the first and the longest pause in seconds between two attempts to connect
@@ -52,7 +53,8 @@ class OpenPorts:
         self._open &= wanted
         for gone in self._tests.keys() - wanted:
             self._tests.pop(gone).cancel()
-        new = {port: asyncio.create_task(self._test(port)) for port in wanted - self._open - self._tests.keys()}
+        untested = wanted - self._open - self._tests.keys()
+        new = {port: asyncio.create_task(keep_running("container ports", self._test, port)) for port in untested}
         self._tests |= new
         if new:
             await asyncio.wait(new.values(), timeout=AT_ONCE)

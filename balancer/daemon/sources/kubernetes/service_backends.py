@@ -26,6 +26,7 @@ from balancer.daemon.sources.kubernetes.slices import Selection, Slice, select, 
 from balancer.daemon.sources.source import Source, SourceContext
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.containment import keep_running
 
 log = get_logger()
 
@@ -94,6 +95,8 @@ class ServiceBackends(Source):
 
     async def run(self, context: SourceContext) -> None:
         running: dict[Scope, asyncio.Task[None]] = {}
+        self._watches.clear()  # those of an interrupted run have ended
+        self._wake.set()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._last.keep_saved(context))
             while True:
@@ -104,7 +107,7 @@ class ServiceBackends(Source):
                     del self._watches[scope]
                 for scope in self._pools.keys() - running.keys():
                     self._watches[scope] = SliceWatch(scope, self._rng, partial(self._mark_changed, scope))
-                    running[scope] = tasks.create_task(self._watches[scope].run())
+                    running[scope] = tasks.create_task(keep_running("kubernetes", self._watches[scope].run))
                 changed, self._changed = self._changed, set()
                 for scope, service in changed:
                     self._publish(scope, service)

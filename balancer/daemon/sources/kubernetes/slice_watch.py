@@ -94,8 +94,8 @@ class SliceWatch:
             except (HttpClientError, CredentialsError) as error:
                 self._report(error)
             except Exception as error:
-                log.exception(events.KUBERNETES_LOST, namespace=self.namespace, error=repr(error))
                 self.error = f"internal error: {error!r}"
+                raise
             await asyncio.sleep(retry_after + self._backoff.next_pause())
 
     async def _follow(self) -> None:

@@ -48,6 +48,9 @@ class NameRefresh(Source):
 
     async def run(self, context: SourceContext) -> None:
         news, loop = self._names.news, asyncio.get_running_loop()
+        self._schedule = LookUpSchedule()  # that of an interrupted run still counts its lookups as running
+        for name, known in self._names.known().items():
+            self._plan(name, known, monotonic())
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._put_into_use(context.update_pools))
             tasks.create_task(self._try_servers())

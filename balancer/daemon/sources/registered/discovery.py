@@ -103,6 +103,7 @@ class Discovery(Source):
     async def watch(self) -> None:
         """Follow the cluster. This begins and ends with the other functions that use the link."""
         self._use_saved()  # the predecessor's last changes
+        self._followed.clear()  # the tasks of an interrupted run have ended
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._report_problems())
             while True:

@@ -73,7 +73,7 @@ def view_of(
         ),
         names=BackendNames(),
         warnings=list,
-        further_problems=list,
+        further_problems=(),
         automatic=cast(AutomaticCertificates, SimpleNamespace(warnings=list)),
         containers=cast(ContainerRoutes, None),
         sources=(),
