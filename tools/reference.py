@@ -27,7 +27,8 @@ _SHARED_BY = 4  # an option that so many commands have is described once
 
 _METRICS = """# Metrics
 
-`GET /metrics` at the admin address returns these metrics. [Monitoring](../how-to/monitoring.md) shows how to use them.
+`GET /metrics` at the metrics port or the admin address returns these metrics. \
+[Monitoring](../how-to/monitoring.md) shows how to use them.
 
 - The values are sums over all workers. When a worker ends, the supervisor keeps its counts, so counters never decrease.
   A worker that crashes or is killed loses what it has counted since its last report, which it sends every second.

@@ -128,10 +128,13 @@ class AdminApi:
         self._hosts = HostCheck(hosts)
         self._changes = changes
         requests = ChangeRequests(changes)
-        self._addresses: Paths = {
+        self.monitoring_paths: Paths = {  # the metrics port serves these to everybody
             "/metrics": reading(Scrapes(view.aggregate).answer),
             "/livez": reading(self._livez),
             "/readyz": reading(self._readyz),
+        }
+        self._addresses: Paths = {
+            **self.monitoring_paths,
             "/api/v1/pools": reading(self._pools),
             "/api/v1/status": reading(self._status),
             "/api/v1/containers": reading(self._containers),

@@ -37,6 +37,12 @@ def plain_bind(form: BindForm, base: str, mode: int = 0o666, *, udp: bool = Fals
     return model.Bind(host=host, port=port, udp=udp)
 
 
+def _metrics(file: File, base: str) -> model.Metrics | None:
+    if file.metrics is None:
+        return None
+    return model.Metrics(bind=tuple(plain_bind(form, base) for form in file.metrics.bind))
+
+
 def _admin(file: File, base: str) -> model.Admin:
     first, *further = (plain_bind(form, base, 0o600) for form in file.admin.bind)
     return same(file.admin, model.Admin, base, bind=first, further_binds=tuple(further))
@@ -266,6 +272,7 @@ def convert(file: File, cores: int, base: str) -> model.Config:
         workers=_workers(file, cores),
         log=same(file.log, model.Log, access=log_path(file.log.access, base)),
         admin=_admin(file, base),
+        metrics=_metrics(file, base),
         tracing=same(file.tracing, model.Tracing, base),
         include=tuple(located(pattern, base) for pattern in file.include),
         cache=plain_store(file.cache),

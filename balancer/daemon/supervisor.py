@@ -27,6 +27,7 @@ from balancer.admin.changes import RefusedChangeError
 from balancer.admin.compiled_parts import COMPILED_PARTS
 from balancer.clock import monotonic
 from balancer.config.model import Config
+from balancer.daemon.admin.servers import AdminServers
 from balancer.daemon.components import Components
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.stop_request import SIGNALS, StopRequest
@@ -34,12 +35,11 @@ from balancer.daemon.handover.successor_member import final_state
 from balancer.daemon.handover.takeover import Predecessor, TakeoverError
 from balancer.daemon.handover.takeover_messages import Hello, KnownBackend
 from balancer.daemon.handover.upgrade import Successor, UpgradeFailedError
-from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CRASHED, OK, UnableError
 from balancer.daemon.processes.process_setup import settle_memory
 from balancer.daemon.processes.task_failures import crash
 from balancer.daemon.reloading.plan import NotUsableError
-from balancer.daemon.starting.announcement import print_addresses
+from balancer.daemon.starting.announcement import print_addresses, tell_commands
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.workers import log_rotation
 from balancer.daemon.workers.in_flight_report import InFlightReport
@@ -49,7 +49,6 @@ from balancer.daemon.workers.shutdown import finish, longest, shut_down, step_do
 from balancer.daemon.workers.worker_process import RefusedError, WorkerError
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.transport.api.http_server import HttpServer
 from balancer.transport.scheduling.containment import (
     contained,
     keep_running,
@@ -84,6 +83,7 @@ class Supervisor:
         keeper: KeeperLink,
         predecessor: Predecessor | None = None,
     ) -> None:
+        self._config_path = config_path
         self._bindings = opened.bindings
         self._admin_bindings = opened.admin
         self._runtime = opened.runtime
@@ -111,7 +111,7 @@ class Supervisor:
         )
         self._workers, self._reloader = self._components.workers, self._components.reloader
         self._view, self._member = self._components.view, self._components.member
-        self._admin = HttpServer(self._components.admin_api)
+        self._admin = AdminServers(self._components.admin_api)
 
     @property
     def _config(self) -> Config:
@@ -154,8 +154,8 @@ class Supervisor:
         self._state_folder.own()
         self._keeper.own_sockets()
         for listening in self._admin_bindings.of_slot(0):
-            await self._admin.start(listening.sock)
-        self._runtime.write(runtime_dir.ADMIN_URL, f"{self._admin_url}\n")
+            await self._admin.start(listening)
+        tell_commands(self._runtime, self._admin_url, self._config_path, self._config.admin)
         self._is_sole_daemon.set()
 
     def _enter(self, phase: Phase) -> None:
@@ -391,7 +391,7 @@ class Supervisor:
             generation=1,
         )
         member = None if self._member is None else self._member.url
-        count = print_addresses(self._bindings.announced, member, self._admin_url)
+        count = print_addresses(self._bindings.announced, member, self._admin_bindings.announced)
         self._keeper.ready(f"version {__version__} serves, {count} addresses")
 
     async def _end_in_order(self) -> None:

@@ -232,6 +232,12 @@ FILE_OVERRIDDEN = _event(
     "After a start or reload, deployments, drains, weights or added backends still override the file.",
     "overrides",
 )
+RECORD_NOT_SAVED = _event(
+    "daemon.record_not_saved",
+    "The paths of the token files could not be written to the runtime folder, so commands may need `--token-file`.",
+    "path",
+    "error",
+)
 STATE_NOT_SAVED = _event(
     "state.not_saved",
     "The state folder cannot be used. A reboot would end deployments, live changes and the sessions of clients.",

@@ -89,6 +89,8 @@ def _whole(file: File, source: Source) -> Iterator[Problem]:
         yield from _traffic(file, source)
     if not file.admin.bind:
         yield source.problem(("admin", "bind"), "needs an address, such as 127.0.0.1:9901")
+    if file.metrics is not None and not file.metrics.bind:
+        yield source.problem(("metrics", "bind"), "needs an address, such as 0.0.0.0:9100")
     if file.admin.read_token_file is not None and not source.given(("admin", "token_file")):
         yield source.problem(
             ("admin", "read_token_file"), "needs token_file as well, with another token for commands that make changes"
@@ -100,7 +102,7 @@ def _whole(file: File, source: Source) -> Iterator[Problem]:
             yield source.problem(
                 ("admin", "bind"),
                 f"{bind.address} can be reached from other machines, so token_file is required; add it, "
-                "or bind to 127.0.0.1",
+                'or bind to 127.0.0.1. For Prometheus and probes, metrics: {bind: "0.0.0.0:9100"} is enough',
             )
 
 
@@ -184,6 +186,8 @@ def _binds(file: File, source: Source, base: str) -> Iterator[Problem]:
         for form in listener.bind
         if listener.http3 is not None and listener.is_http and form.address is not None
     ]
+    if file.metrics is not None:
+        forms += [(form, _Claim("the metrics port", ("metrics", "bind"))) for form in file.metrics.bind]
     forms += [(form, _Claim("the admin API", ("admin", "bind"))) for form in file.admin.bind]
     for address, what, path in member_binds(file.coordination):
         forms.append((BindForm(address=address), _Claim(what, path)))
@@ -204,7 +208,7 @@ def _binds(file: File, source: Source, base: str) -> Iterator[Problem]:
 
 
 def _taken_twice(bind: model.Bind, claim: _Claim, other: _Claim, source: Source) -> Problem:
-    if source.given(claim.path[:2]):
+    if claim.path != ("admin", "bind") or source.given(claim.path):
         line = source.line(other.path, seen_from=claim.path)
         message = f"{bind.text} is already bound by {other.owner} in {line}; use another port or address"
         return source.problem(claim.path, message)

@@ -245,8 +245,8 @@ TRAEFIK = {
     "errors": _PAGES,
     "ratelimit": _RATES,
     "api": "admin of the file",
-    "ping": "admin of the file",
-    "metrics": "admin of the file",
+    "ping": "metrics of the file",
+    "metrics": "metrics of the file",
 }
 CADDY = {
     "reverse_proxy": "pool of a route",

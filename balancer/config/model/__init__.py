@@ -11,7 +11,7 @@ from balancer.config.model.acme import Acme
 from balancer.config.model.base import Struct
 from balancer.config.model.cache import Cache, CacheStore
 from balancer.config.model.compression import Compression
-from balancer.config.model.config import Admin, Config, Dns, Log
+from balancer.config.model.config import Admin, Config, Dns, Log, Metrics
 from balancer.config.model.containers import Containers
 from balancer.config.model.coordination import ClusterTls, Coordination, EmbeddedCluster, Etcd, ZooKeeper
 from balancer.config.model.cors import Cors
@@ -113,6 +113,7 @@ __all__ = [
     "Log",
     "LookupTable",
     "Match",
+    "Metrics",
     "Mirror",
     "Oidc",
     "OutlierDetection",

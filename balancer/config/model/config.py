@@ -44,6 +44,10 @@ class Admin(Struct, frozen=True, kw_only=True):
         return (self.bind, *self.further_binds)
 
 
+class Metrics(Struct, frozen=True, kw_only=True):
+    bind: tuple[Bind, ...]
+
+
 class Config(Struct, frozen=True, kw_only=True):
     workers: int = 1  # validation replaces `auto` by a number; 0 if there are no listeners
     user: str | None = None
@@ -54,6 +58,7 @@ class Config(Struct, frozen=True, kw_only=True):
     max_connections: int | None = None
     log: Log = Log()
     admin: Admin = Admin()
+    metrics: Metrics | None = None
     dns: Dns = Dns()
     tracing: Tracing | None = None
     watch: bool = False  # reload when the file changes

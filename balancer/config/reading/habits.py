@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from balancer.config.reading.key_aliases import folded, our_key
 from balancer.config.reading.yaml_nodes import Entries, Mapping, Node, Scalar, Sequence
 from balancer.config.schema.base import Base
-from balancer.config.schema.file import File
+from balancer.config.schema.file import File, Metrics
 from balancer.config.schema.listeners import Certificate, Listener, ListenerTls
 from balancer.config.schema.match import Match
 from balancer.config.schema.pool_tls import PoolTls
@@ -47,7 +47,7 @@ def spelled_twice(key: Scalar, other: Scalar) -> str:
 
 
 def _listener_address(entries: Entries, report: Report) -> None:
-    """A port alone means all addresses. This holds only for listeners: the admin API must not open by a habit."""
+    """A port alone means all addresses. The admin API has no such habit, because it must not open by one."""
     port = _find(entries, "port")
     if _text(entries, port) and not _find(entries, "bind", *_HOST_KEYS):
         key, value = entries[port]
@@ -309,6 +309,7 @@ def _set_text(entries: Entries, name: str, text: str) -> None:
 
 HABITS: Final[dict[type[Base], tuple[Callable[[Entries, Report], None], ...]]] = {
     File: (_version,),
+    Metrics: (_enabled, _listener_address),
     Listener: (_listener_address, _listener_protocol, _locations, _websocket),
     ListenerTls: (_enabled, _only_certificate),
     Route: (_only_status, _websocket, _route_host, _route_path, _strip_matched_prefix),

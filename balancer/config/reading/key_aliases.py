@@ -10,7 +10,7 @@ from balancer.config.schema.access import BasicAuth
 from balancer.config.schema.access_log import Skipped
 from balancer.config.schema.acme import Acme
 from balancer.config.schema.base import Base
-from balancer.config.schema.file import Admin, File
+from balancer.config.schema.file import Admin, File, Metrics
 from balancer.config.schema.forward_auth import ForwardAuth
 from balancer.config.schema.listeners import Certificate, Http2, Listener, Tcp
 from balancer.config.schema.match import Match
@@ -32,6 +32,7 @@ _MATCH: Final[dict[str, tuple[str, ...]]] = {
 ALIASES: Final[dict[type[Base], dict[str, tuple[str, ...]]]] = {
     File: {"listeners": ("frontends",), "routes": ("rules",), "pools": ("upstreams", "clusters")},
     Admin: {"bind": _BIND},
+    Metrics: {"bind": _BIND},
     Listener: {
         "bind": _BIND,
         "pool": ("default_pool", "default_backend", "reverse_proxy", *_POOL),

@@ -5,7 +5,7 @@ These pydantic models check the file and provide the JSON Schema. `convert` turn
 """
 
 from functools import cached_property
-from typing import Annotated, Any
+from typing import Annotated, Any, ClassVar
 
 from balancer.config import model
 from balancer.config.schema import addresses
@@ -104,6 +104,18 @@ class Admin(Base):
     )
 
 
+class Metrics(Base):
+    """A port that serves only `/metrics`, `/livez` and `/readyz`, without a token. A single value is the address."""
+
+    short: ClassVar[str] = "bind"
+
+    bind: Annotated[list[BindForm], OneOrMany()] = key(
+        description="Address or list of addresses: host:port, [v6]:port, unix:/path, or {path, mode}. Everybody who "
+        "reaches it can read the names of routes and the addresses of backends.",
+        example='"0.0.0.0:9100"',
+    )
+
+
 class Dns(Base):
     """DNS lookups of the host names of backends."""
 
@@ -171,6 +183,11 @@ class File(Base):
         "need a collector.",
     )
     admin: Admin = key(Admin, description="The admin API.")
+    metrics: Annotated[Metrics | None, OrOff()] = key(
+        "off",
+        description="A port for Prometheus and for probes from other machines. off: only the admin API serves the "
+        "metrics, because they reveal the structure of the site.",
+    )
     dns: Dns = key(Dns, description="DNS lookups of backends.")
     watch: Boolean = key(
         False,
@@ -270,10 +287,9 @@ INSTEAD: dict[tuple[str, ...], str] = {
     ("loglevel",): "write log: {level: info}",
     ("version",): "the file has no version; remove it",
     ("backends",): 'they belong to a pool; write such as pools: {app: {backends: ["127.0.0.1:9001"]}}',
-    **dict.fromkeys(
-        (("metrics",), ("prometheus",)),
-        'write such as admin: {bind: "127.0.0.1:9090"}; the admin API always serves the metrics at /metrics',
-    ),
+    ("prometheus",): 'write such as metrics: {bind: "0.0.0.0:9100"}',
+    ("metrics", "path"): "the path is always /metrics; remove it",
+    ("metrics", "token_file"): "this port has no token; for metrics behind one, use admin.read_token_file",
     ("strategy",): "move it into each pool, beside `backends`",
     ("health_check",): "move it into each pool, beside `backends`",
     ("pools", "*", "timeouts", "idle"): "for TCP and WebSocket, write such as tunnel_idle: 30m beside `timeouts`; "

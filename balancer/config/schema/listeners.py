@@ -122,7 +122,7 @@ class BindForm(Base):
     path: FilePath | None = key(None, description="Path of a Unix socket. Unset: `address` is used instead.")
     mode: Mode | None = key(
         None,
-        description="File mode of the Unix socket, in octal. Unset: 0666 for a listener, because clients need write "
+        description="File mode of the Unix socket, in octal. Unset: 0666, because clients need write "
         "permission, and the mode of the folder can restrict access; 0600 for the admin API.",
     )
 

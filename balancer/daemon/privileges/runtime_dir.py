@@ -21,6 +21,7 @@ from balancer.errors import BalancerError
 
 LOCK = "lock"
 ADMIN_URL = "admin.url"
+RECORD = "daemon.json"  # see `daemon_record`
 # If root starts the daemon, the runtime folder is created here. Only root can create a folder in this place.
 SYSTEM = "/run"
 # This file exists while a daemon runs. If a starting daemon finds the file, the previous daemon did not end in an
@@ -184,7 +185,7 @@ class RuntimeDir:
     def close(self) -> None:
         """Remove this daemon's files and unlock the folder. The folder stays if the configuration names it."""
         if self.lock >= 0 and not self.inherited:
-            for name in (ADMIN_URL, RUNNING):
+            for name in (ADMIN_URL, RECORD, RUNNING):
                 (self.path / name).unlink(missing_ok=True)
             if self.temporary:
                 (self.path / KNOWN_NAMES).unlink(missing_ok=True)

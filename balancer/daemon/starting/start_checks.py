@@ -69,6 +69,8 @@ class StartChecks:
             (("listeners", each.name, "bind"), bind) for each in config.listeners for bind in each.bind
         ]
         places += [(("admin", "bind"), bind) for bind in config.admin.binds]
+        if config.metrics is not None:
+            places += [(("metrics", "bind"), bind) for bind in config.metrics.bind]
         closed = []
         for place, bind in places:
             code, why = bind_problem(bind)

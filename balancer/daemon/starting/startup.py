@@ -16,7 +16,8 @@ from pathlib import Path
 import uvloop
 
 from balancer.admin.tokens import Tokens
-from balancer.config.model import Config, Listener
+from balancer.config.model import Config
+from balancer.daemon.admin.servers import as_listeners
 from balancer.daemon.admin.token_files import token_in
 from balancer.daemon.cluster import early_member
 from balancer.daemon.cluster.early_member import EarlyMember
@@ -158,9 +159,11 @@ def _supervise(
 
 def _open_admin(config: Config, patience: float, inheritance: Inheritance) -> ListeningSockets:
     try:
-        return ListeningSockets.open(_only_admin(config), patience=patience, inherited=inheritance.admin)
+        return ListeningSockets.open(as_listeners(config), patience=patience, inherited=inheritance.admin)
     except BindError as error:  # most files do not name this address, so their authors do not know it
         advice = 'this is the admin API; set another `admin.bind`, such as admin: {bind: "127.0.0.1:9902"}'
+        if error.bind not in config.admin.binds:
+            advice = "this is the metrics port; set another `metrics.bind`"
         raise UnableError(f"{error}; {advice}", CANNOT_BIND) from error
 
 
@@ -193,9 +196,3 @@ def _runtime_folder(path: str, inheritance: Inheritance, pid: int) -> RuntimeDir
             return RuntimeDir.inherit(Path(path), lock)
         os.close(lock)
     return RuntimeDir.take(Path(path), pid)
-
-
-def _only_admin(config: Config) -> Config:
-    """Return a configuration that has only the admin address. The code for listeners can then bind this address."""
-    admin = Listener(name="admin", bind=config.admin.binds)
-    return Config(listeners=(admin,), routes=(), pools=())

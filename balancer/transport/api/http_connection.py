@@ -65,7 +65,7 @@ class Connection(asyncio.Protocol):
         self._client = UNKNOWN_CLIENT
         self._encrypted = False
         self._opened = 0.0  # when the connection was opened; 0 after its first data
-        self._used_at = loop.time()  # when the last answer began or ended
+        self.used_at = loop.time()  # when the last answer began or ended
         self._answering: Request | None = None
         self._input = bytearray()
         self._stage = _IDLE
@@ -152,6 +152,14 @@ class Connection(asyncio.Protocol):
 
     # ---- called by the server
 
+    @property
+    def address(self) -> str:
+        return self._client.address
+
+    def cancel_answer(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
     def refuse(self, refused: RefusedError) -> None:
         response = self._rules.refusal(refused.status, str(refused))
         if self._transport is not None and isinstance(response.body, bytes):
@@ -163,7 +171,7 @@ class Connection(asyncio.Protocol):
         self._closing = True
         if self._http2 is not None:
             return self._http2.drain()
-        if self._stage in (_HEAD, _BODY) or self._loop.time() < self._used_at + QUIET:
+        if self._stage in (_HEAD, _BODY) or self._loop.time() < self.used_at + QUIET:
             return True
         return self._answering is not None and not open_ended(self._answering)
 
@@ -209,7 +217,7 @@ class Connection(asyncio.Protocol):
         request, self._request = self._request, None
         assert request is not None
         self._stage = _ANSWERING
-        self._answering, self._used_at = request, self._loop.time()
+        self._answering, self.used_at = request, self._loop.time()
         self._task = self._loop.create_task(self._answer(request))
         self._owner.tasks.add(self._task)
         self._task.add_done_callback(self._answered)
@@ -364,7 +372,7 @@ class Connection(asyncio.Protocol):
         """Called when a request was answered. Continue with the next request, or close the connection."""
         self._owner.tasks.discard(task)
         self._task = self._answering = None
-        self._used_at = self._loop.time()
+        self.used_at = self._loop.time()
         self._stream = None
         self._drop_body()
         if task.cancelled():
@@ -396,8 +404,8 @@ class Connection(asyncio.Protocol):
         """Called when the client has closed the connection, so that no more data arrives."""
         if self._stream is not None:
             self._stream.end()
-        if self._task is not None and self._rules.cancel_when_gone:
-            self._task.cancel()
+        if self._rules.cancel_when_gone:
+            self.cancel_answer()
 
     def _drop_body(self) -> None:
         self._received = bytearray()

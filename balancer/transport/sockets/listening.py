@@ -44,6 +44,7 @@ class BindError(BalancerError):
 
     def __init__(self, bind: Bind, why: str, *, in_use: bool = False) -> None:
         super().__init__(f"cannot bind {bind.text}: {why}")
+        self.bind = bind
         self.in_use = in_use
 
 

@@ -16,16 +16,13 @@ from tests.support.real_parts.programs import require_program
 
 
 class Prometheus:
-    """A running server that reads the metrics of `target` (HOST:PORT) every 2 seconds."""
+    """A running server that reads the metrics of `target` (HOST:PORT) at intervals of `seconds`."""
 
-    def __init__(self, folder: Path, target: str, token_file: Path) -> None:
+    def __init__(self, folder: Path, target: str, token_file: Path | None = None, seconds: int = 2) -> None:
         text = (FOLDER / "prometheus.yaml").read_text(encoding="utf-8")
-        changes = {
-            "127.0.0.1:9901": target,
-            "15s": "2s",
-            "# authorization:": "authorization:",
-            "/etc/prometheus/balancer.token": str(token_file),
-        }
+        changes = {"127.0.0.1:9901": target, "15s": f"{seconds}s"}
+        if token_file is not None:
+            changes |= {"# authorization:": "authorization:", "/etc/prometheus/balancer.token": str(token_file)}
         for old, new in changes.items():
             assert old in text
             text = text.replace(old, new)

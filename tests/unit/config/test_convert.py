@@ -15,6 +15,7 @@ via: lb-1
 max_connections: 50000
 watch: true
 log: {level: debug, format: json, access: logs/access.log}
+metrics: {port: 9100}
 admin: {bind: unix:admin.sock, token_file: token, hosts: [Admin.Example.com]}
 shutdown_delay: 0s
 shutdown_grace: 1m
@@ -129,6 +130,10 @@ def test_all_sections_of_a_file_are_converted(config: model.Config) -> None:
     assert (config.shutdown_delay, config.shutdown_grace, config.tunnel_grace) == (0.0, 60.0, 120.0)
     assert config.runtime_dir == "/etc/balancer/run"
     assert config.log == model.Log(level="debug", format="json", access="/etc/balancer/logs/access.log")
+
+
+def test_a_metrics_port_alone_means_all_addresses(config: model.Config) -> None:
+    assert config.metrics == model.Metrics(bind=(model.Bind(host="0.0.0.0", port=9100),))
 
 
 def test_the_admin_section_is_converted(config: model.Config) -> None:

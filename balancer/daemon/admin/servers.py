@@ -1,0 +1,48 @@
+"""The supervisor's two HTTP servers: the admin API and the metrics port.
+
+Their sockets are opened, inherited and closed together. Each server has its own limit of connections, so clients of the
+metrics port cannot lock out an operator.
+"""
+
+import asyncio
+
+from balancer.admin.api import AdminApi
+from balancer.admin.metrics_port import MetricsPort
+from balancer.config.model import Config, Listener
+from balancer.daemon.workers.listening_sockets import ListeningSocket
+from balancer.transport.api.http_server import HttpServer
+from balancer.transport.api.public_server import PublicServer
+
+_ADMIN = "admin"
+_METRICS = "metrics"
+_METRICS_BODY_MAX = 1024  # bytes; no path there reads a body, but a misdirected command should learn its mistake
+
+
+def as_listeners(config: Config) -> Config:
+    """Return a configuration with only these addresses, for `ListeningSockets`. The admin address is the first."""
+    listeners = [Listener(name=_ADMIN, bind=config.admin.binds)]
+    if config.metrics is not None:
+        listeners.append(Listener(name=_METRICS, bind=config.metrics.bind))
+    return Config(listeners=tuple(listeners), routes=(), pools=())
+
+
+class AdminServers:
+    def __init__(self, api: AdminApi) -> None:
+        self._servers = {
+            _ADMIN: HttpServer(api),
+            _METRICS: PublicServer(MetricsPort(api.monitoring_paths), body_max=_METRICS_BODY_MAX),
+        }
+
+    async def start(self, listening: ListeningSocket) -> None:
+        await self._servers[listening.listener].start(listening.sock)
+
+    def stop_accepting(self) -> None:
+        for server in self._servers.values():
+            server.stop_accepting()
+
+    def end_soon(self) -> None:
+        for server in self._servers.values():
+            server.end_soon()
+
+    async def close(self) -> None:
+        await asyncio.gather(*(server.close() for server in self._servers.values()))
