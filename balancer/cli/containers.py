@@ -7,7 +7,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from balancer.admin.containers import ContainerList
-from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon
+from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon_to_read
 from balancer.cli.terminal import print_table, printable, table_console
 
 _NONE = "no containers found: they need the label traefik.enable=true, unless `expose_all` is set in `containers`"
@@ -15,7 +15,7 @@ _NONE = "no containers found: they need the label traefik.enable=true, unless `e
 
 @click.command("containers")
 @click.option("--json", "as_json", is_flag=True, help="Print the daemon's answer as JSON.")
-@with_daemon
+@with_daemon_to_read
 def command(daemon: RunningDaemon, as_json: bool) -> None:
     """Show the routers that a running daemon has created from the labels of containers, in the order in which they are
     tried. The state of each container and all problems are shown, too.

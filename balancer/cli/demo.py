@@ -22,7 +22,8 @@ import click
 
 from balancer import python_process
 from balancer.cli.demo_clients import FAILED, TARGET, Clients
-from balancer.cli.running_daemon import NoDaemonError, RefusedError, RunningDaemon
+from balancer.cli.local_daemons import NoDaemonError
+from balancer.cli.running_daemon import RefusedError, RunningDaemon
 from balancer.cli.temporary_daemon import (
     LOOPBACK,
     Child,

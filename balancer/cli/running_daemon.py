@@ -1,9 +1,8 @@
-"""Lets commands find the admin address of the running daemon, and send requests to that address."""
+"""The options with which commands name a daemon, and their requests to its admin address."""
 
 import asyncio
 import functools
 import os
-import stat
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,8 +12,9 @@ from urllib.parse import quote, urlsplit
 import click
 import msgspec
 
+from balancer.cli.local_daemons import LocalDaemons, NoDaemonError
 from balancer.client.http import Server
-from balancer.daemon.privileges.runtime_dir import ADMIN_URL, LOCK, SYSTEM, is_guarded, temporary_folder
+from balancer.daemon.privileges.runtime_dir import SYSTEM, temporary_folder
 from balancer.errors import BalancerError
 from balancer.text_encoding import EncodingError, decoded
 from balancer.transport.api.http_client import HttpClientError, Response
@@ -22,13 +22,8 @@ from balancer.transport.api.http_client import HttpClientError, Response
 REFUSED = click.ClickException.exit_code
 NOT_REACHED = 2
 _TIMEOUT = 10.0
-_LINE_MAX = 4096  # the maximum number of bytes to read from an address file; no address is that long
 
 T = TypeVar("T")
-
-
-class NoDaemonError(BalancerError):
-    """No daemon was found or reached, or more than one was found."""
 
 
 class RefusedError(BalancerError):
@@ -57,11 +52,15 @@ class _Changed(msgspec.Struct):
 
 
 class RunningDaemon:
-    """The daemon with the admin address `url`. Raises NoDaemonError if this is not a valid address."""
+    """The daemon with the admin address `url`. Raises NoDaemonError if this is not a valid address.
 
-    def __init__(self, url: str, token: str | None = None) -> None:
+    If the daemon asks for a token, `local` looks for it.
+    """
+
+    def __init__(self, url: str, token: str | None = None, local: LocalDaemons | None = None) -> None:
         self.url = _normal(url)
         self.token = token
+        self._local = local
 
     def ask(
         self,
@@ -80,6 +79,8 @@ class RunningDaemon:
         body = b"" if change is None else msgspec.json.encode(change)
         try:
             answer = asyncio.run(self._exchange(method, path, body, timeout))
+            if answer.status == 401 and self._find_token():
+                answer = asyncio.run(self._exchange(method, path, body, timeout))
         except HttpClientError as error:
             raise NoDaemonError(f"{error}; is the daemon running, and is this its admin address?") from None
         except KeyboardInterrupt:
@@ -88,13 +89,22 @@ class RunningDaemon:
             raise RefusedError(
                 "interrupted, but the balancer may still carry out this command; `balancer status` shows the result"
             ) from None
-        if answer.status == 401 and self.token is not None:
+        if answer.status == 401 and self.token is not None and self._local is None:
             raise RefusedError(f"{self.url} refused the token; check that --token-file names the file of this daemon")
         if answer.status == 401:
-            raise RefusedError(f"{self.url} requires a token; add --token-file FILE")
+            raise RefusedError(
+                f"{self.url} requires a token; add --token-file FILE, or use an account that may read its token_file"
+            )
         if answer.status not in good:
             raise _refusal(self.url, answer)
         return answer
+
+    def _find_token(self) -> bool:
+        """Return whether there is a new token. It can be rotated during a long command."""
+        refused = self.token
+        if self._local is not None:
+            self.token = self._local.token_for(self.url)
+        return self.token not in (None, refused)
 
     def decoded(self, answer: Response, kind: type[T]) -> T:
         try:
@@ -151,7 +161,7 @@ token_option = click.option(
     "--token-file",
     type=click.Path(dir_okay=False, path_type=Path),
     envvar="BALANCER_ADMIN_TOKEN_FILE",
-    help="File with the admin token, if the daemon requires one.",
+    help="File with the admin token. Default: the local daemon's own file, if you may read it.",
 )
 
 
@@ -166,7 +176,7 @@ def admin_option(parameter: str) -> Callable[[Callable[..., None]], Callable[...
     )
 
 
-def with_daemon(function: Callable[..., None]) -> Callable[..., None]:
+def with_daemon(function: Callable[..., None], *, for_change: bool = True) -> Callable[..., None]:
     """Add the options for the address of the daemon to a command, and pass the daemon to the command as its first
     argument. Errors are handled as in `daemon_at`.
     """
@@ -175,79 +185,34 @@ def with_daemon(function: Callable[..., None]) -> Callable[..., None]:
     @token_option
     @functools.wraps(function)
     def found(url: str | None, token_file: Path | None, **rest: Any) -> None:
-        with daemon_at(url, token_file) as daemon:
+        with daemon_at(url, token_file, for_change=for_change) as daemon:
             function(daemon, **rest)
 
     return found
 
 
+def with_daemon_to_read(function: Callable[..., None]) -> Callable[..., None]:
+    """Like `with_daemon`, for a command that changes nothing. It takes the only daemon even if there is doubt."""
+    return with_daemon(function, for_change=False)
+
+
 @contextmanager
-def daemon_at(admin: str | None, token_file: Path | None, *, instead: str = "") -> Iterator[RunningDaemon]:
+def daemon_at(
+    admin: str | None, token_file: Path | None, *, for_change: bool = False, instead: str = ""
+) -> Iterator[RunningDaemon]:
     """Yield the daemon at the address `admin`, or else the local daemon.
 
     Errors are printed as messages. The exit status is 1 if the daemon refused the request, and 2 if the daemon was not
     reached. `instead` is further advice for the second case.
     """
+    local = LocalDaemons(os.environ, os.geteuid(), _bases())
     try:
-        yield RunningDaemon(admin or find_admin(os.environ, os.geteuid(), _bases()), _token_of(token_file))
+        url = admin or local.choose(for_change=for_change)
+        yield RunningDaemon(url, _token_of(token_file), None if token_file else local)
     except NoDaemonError as error:
         raise _NotReachedError(f"{error}\nOr {instead}." if instead else str(error)) from None
     except RefusedError as error:
         raise click.ClickException(str(error)) from None
-
-
-def find_admin(environ: Mapping[str, str], uid: int, bases: Iterable[str]) -> str:
-    """Return the admin address of the only daemon of this user on this machine.
-
-    Raises NoDaemonError if there is no daemon, or more than one.
-
-    A daemon writes its address into its runtime folder, which is in XDG_RUNTIME_DIR or in one of `bases`. If root
-    started the daemon as another user, the folder belongs to that user. A runtime folder is ignored if other users may
-    write to its parent folder, because one of them could have faked the runtime folder.
-    """
-    urls = {}
-    for base in dict.fromkeys(base for base in (environ.get("XDG_RUNTIME_DIR", ""), *bases) if base):
-        for file in sorted(Path(base).glob(f"balancer*/{ADMIN_URL}")):
-            try:
-                if is_guarded(base, uid) or {file.stat().st_uid, file.parent.lstat().st_uid} <= {uid, 0}:
-                    urls[file] = _line_in(file)
-            # The file is gone, or this user may not read it. In both cases, this is not the daemon that the user wants.
-            except OSError:
-                continue
-    if not urls:
-        raise NoDaemonError(
-            "no running balancer found; start one with `balancer run CONFIG`. If its file has `runtime_dir`, add "
-            "--admin URL, with the address in `admin.bind`"
-        )
-    if len(set(urls.values())) > 1:
-        urls = {file: url for file, url in urls.items() if _may_run(file.parent)} or urls
-    if len(set(urls.values())) > 1:
-        listed = "\n".join(f"  --admin {url}  ({file.parent})" for file, url in urls.items())
-        raise NoDaemonError(f"several balancers run here; choose one:\n{listed}")
-    return next(iter(urls.values()))
-
-
-def _may_run(folder: Path) -> bool:
-    """Whether the daemon of a runtime folder may still be running. A killed daemon leaves its folder behind."""
-    try:
-        process = _line_in(folder / LOCK)
-    except OSError:
-        return True
-    return not process.isdigit() or Path("/proc", process).exists()
-
-
-def _line_in(file: Path) -> str:
-    """Return the line that a daemon wrote to a file.
-
-    Raises OSError if this is not a regular file: the user of the daemon may have put a FIFO or a link there.
-    """
-    descriptor = os.open(file, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
-    try:
-        if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-            raise OSError("not a file")
-        return os.read(descriptor, _LINE_MAX).decode("utf-8", "replace").strip()
-    finally:
-        os.close(descriptor)
 
 
 def _bases() -> tuple[str, ...]:

@@ -26,7 +26,7 @@ from balancer.admin.status import (
 from balancer.admin.udp_listeners import UdpStatus
 from balancer.cli.build_summary import in_words
 from balancer.cli.pool_lines import clients_text, pool_lines
-from balancer.cli.running_daemon import RefusedError, RunningDaemon, daemon_options, with_daemon
+from balancer.cli.running_daemon import RefusedError, RunningDaemon, daemon_options, with_daemon_to_read
 from balancer.cli.terminal import printable, styled
 
 # Without --all, at most this many problems are shown. Further problems usually have the same cause.
@@ -58,7 +58,7 @@ class _Answer(msgspec.Struct, kw_only=True):
 @click.option("--problems", "only_problems", is_flag=True, help="Print only problems. Exit status 1: there are some.")
 @click.option("--json", "as_json", is_flag=True, help="Print the daemon's answer as JSON.")
 @click.option("--all", "every", is_flag=True, help="Show all problems, and a table with all backends for each pool.")
-@with_daemon
+@with_daemon_to_read
 def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, as_json: bool, every: bool) -> None:
     """Show a running daemon: its problems, and its pools with their backends, states, weights and traffic.
 

@@ -8,12 +8,11 @@ import os
 import signal
 import time
 from http import HTTPStatus
-from itertools import pairwise
-from pathlib import Path
 
 import click
 import msgspec
 
+from balancer.cli.daemon_processes import is_daemon
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon
 from balancer.cli.socket_owners import owners_with_parents
 from balancer.python_process import pid_namespace
@@ -42,7 +41,7 @@ def command(daemon: RunningDaemon) -> None:
         _terminate(process.pid)
     click.echo(f"process {process.pid} is finishing its requests")
     deadline = time.monotonic() + process.stop_seconds + _MARGIN
-    while _is_daemon(process.pid):
+    while is_daemon(process.pid):
         if time.monotonic() > deadline:
             raise RefusedError(f"it has not ended within its grace times; `kill {process.pid}` ends it at once")
         time.sleep(_POLL_INTERVAL)
@@ -57,7 +56,7 @@ def _local_process(daemon: RunningDaemon) -> _Process:
     if not process.namespace or process.namespace != pid_namespace():
         raise RefusedError(f"the daemon at {daemon.url} runs on another machine or in a container; stop it there")
     # Any local user could answer at the admin address, and must not make root end another program.
-    if not _is_daemon(process.pid):
+    if not is_daemon(process.pid):
         raise RefusedError(f"{daemon.url} names process {process.pid}, but this user sees no `balancer run` there")
     return process
 
@@ -65,7 +64,7 @@ def _local_process(daemon: RunningDaemon) -> _Process:
 def _older_process(daemon: RunningDaemon) -> _Process:
     """Releases up to 0.6.0 name neither their process nor their grace times. Their supervisor has the admin socket."""
     owners = owners_with_parents(daemon.url)
-    keepers = {parent for parent in owners.values() if parent not in owners and _is_daemon(parent)}
+    keepers = {parent for parent in owners.values() if parent not in owners and is_daemon(parent)}
     if len(keepers) != 1:
         raise RefusedError(f"this user sees no process of {daemon.url} here; send SIGTERM to its `balancer run`")
     readiness = daemon.ask("/readyz", good=(HTTPStatus.OK, HTTPStatus.SERVICE_UNAVAILABLE))
@@ -80,12 +79,3 @@ def _terminate(pid: int) -> None:
         return  # it has just ended
     except PermissionError:
         raise RefusedError(f"process {pid} belongs to another user; run this command as that user or as root") from None
-
-
-def _is_daemon(pid: int) -> bool:
-    """A process that has ended has no command line, even before its parent reaps it."""
-    try:
-        words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-    except OSError:
-        return False
-    return any(b"balancer" in program and word == b"run" for program, word in pairwise(words))

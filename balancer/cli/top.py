@@ -21,7 +21,8 @@ from rich.console import Console
 from rich.text import Text
 
 from balancer.admin.overview import ORDERS, Order, Selection
-from balancer.cli.running_daemon import NoDaemonError, RefusedError, RunningDaemon, with_daemon
+from balancer.cli.local_daemons import NoDaemonError
+from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon_to_read
 from balancer.cli.top_data import Camera, Picture
 from balancer.cli.top_screen import VIEWS, Settings, View, last_scrolled, screen
 from balancer.clock import monotonic
@@ -41,7 +42,7 @@ _STEPS = {"\t": 1, "\x1b[C": 1, "\x1bOC": 1, "\x1b[Z": -1, "\x1b[D": -1, "\x1bOD
 @click.option("--view", type=click.Choice(VIEWS), default="all", help="Show only this section.")
 @click.option("--match", metavar="TEXT", default="", help="Show only rows whose name contains this text.")
 @click.option("--once", is_flag=True, help="Print the state once. This is the default if the output is no terminal.")
-@with_daemon
+@with_daemon_to_read
 def command(daemon: RunningDaemon, order: Order, view: View, match: str, once: bool) -> None:
     """Show the problems and the traffic of a running daemon, refreshed each second.
 

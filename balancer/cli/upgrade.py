@@ -7,7 +7,8 @@ from contextlib import suppress
 import click
 import msgspec
 
-from balancer.cli.running_daemon import NoDaemonError, RefusedError, RunningDaemon, print_notes, with_daemon
+from balancer.cli.local_daemons import NoDaemonError
+from balancer.cli.running_daemon import RefusedError, RunningDaemon, print_notes, with_daemon
 from balancer.daemon.handover.successor_member import final_state
 from balancer.version import has_former_defaults
 

@@ -6,8 +6,8 @@ from typing import Any
 import click
 import msgspec
 
+from balancer.cli.local_daemons import NoDaemonError
 from balancer.cli.running_daemon import (
-    NoDaemonError,
     RefusedError,
     RunningDaemon,
     everywhere_option,

@@ -8,7 +8,7 @@ import click
 
 from balancer.admin.kept_requests import RequestList
 from balancer.admin.problems.causes import LIMITED
-from balancer.cli.running_daemon import RunningDaemon, with_daemon
+from balancer.cli.running_daemon import RunningDaemon, with_daemon_to_read
 from balancer.cli.terminal import printable
 from balancer.errors import BAD_REQUEST, COMPLETED, OUTCOMES, POOL_FULL
 from balancer.telemetry.request_record import (
@@ -40,7 +40,7 @@ _TIME_WIDTH = 10
 @click.argument("request_id", default="", metavar="[REQUEST_ID]")
 @click.option("--limit", type=click.IntRange(1, 1000), default=20, show_default=True, help="Most requests to show.")
 @click.option("--json", "as_json", is_flag=True, help="Print the daemon's answer as JSON.")
-@with_daemon
+@with_daemon_to_read
 def command(daemon: RunningDaemon, request_id: str, limit: int, as_json: bool) -> None:
     """Show the life of a recent request: its waits, its attempts at backends, and how it ended. The daemon keeps
     requests that failed, were repeated or were slow.

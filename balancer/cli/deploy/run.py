@@ -20,7 +20,8 @@ from balancer.admin.deployments import PATH, Action, Order, Progress, ways_to_en
 from balancer.cli.deploy.evidence import VERDICTS, Evidence
 from balancer.cli.deploy.output import Output
 from balancer.cli.deploy.target import Target
-from balancer.cli.running_daemon import NoDaemonError, RefusedError, RunningDaemon, daemon_options
+from balancer.cli.local_daemons import NoDaemonError
+from balancer.cli.running_daemon import RefusedError, RunningDaemon, daemon_options
 from balancer.clock import monotonic
 from balancer.errors import BalancerError
 from balancer.health.canary import Verdict

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from balancer.cli.running_daemon import NoDaemonError, find_admin
+from balancer.cli.local_daemons import LocalDaemons, NoDaemonError
 from balancer.cli.temporary_daemon import LOOPBACK, is_free
 from balancer.client import blocking
 from tests.support.daemons.daemon import wait_until
@@ -81,7 +81,7 @@ def test_alone_it_serves_until_a_signal(tmp_path: Path, number: int) -> None:
         with blocking.Coordination(f"{LOOPBACK}:{port}") as client, client.lock("a", timeout=0) as grant:
             assert grant.held
         with pytest.raises(NoDaemonError):  # it must not compete with the user's daemon for `balancer reload`
-            find_admin({}, os.geteuid(), [str(tmp_path)])
+            LocalDaemons({}, os.geteuid(), [str(tmp_path)]).choose()
         process.send_signal(number)
         process.communicate(timeout=PATIENCE)
     assert wait_until(lambda: is_free(LOOPBACK, port), PATIENCE)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from balancer.cli.running_daemon import find_admin
+from balancer.cli.local_daemons import LocalDaemons
 from tests.support.daemons.daemon import wait_until
 from tests.support.daemons.printed_commands import shell
 
@@ -144,7 +144,9 @@ def test_the_printed_commands_work() -> None:
         )
         assert result.returncode == 0, result.stderr
         assert "red" in result.stdout
-        assert find_admin({}, os.geteuid(), [demo.folder.name]) == f"http://{demo.admin}", "--admin is optional"
+        assert LocalDaemons({}, os.geteuid(), [demo.folder.name]).choose() == f"http://{demo.admin}", (
+            "--admin is optional"
+        )
         subprocess.run([sys.executable, "-m", "balancer", "stop", "--admin", demo.admin], check=True, timeout=60)
         assert demo.process.wait(END_SECONDS) == 0
 

@@ -11,8 +11,9 @@ from click.testing import CliRunner, Result
 
 from balancer.admin.api import AdminApi
 from balancer.admin.tokens import Tokens
+from balancer.cli.local_daemons import LocalDaemons, NoDaemonError
 from balancer.cli.main import main
-from balancer.cli.running_daemon import NoDaemonError, RefusedError, RunningDaemon, find_admin
+from balancer.cli.running_daemon import RefusedError, RunningDaemon
 from tests.support.daemons.admin_address import Supervisor, served
 
 COMMANDS = [["status"], ["reload"], ["drain", "api", "a"], ["undrain", "api", "a"], ["weight", "api", "a", "2"]]
@@ -50,7 +51,7 @@ def runtime_folder(base: Path, name: str, url: str) -> Path:
 def test_the_only_daemon_of_this_user_is_found(tmp_path: Path) -> None:
     runtime_folder(tmp_path, "balancer-0-abc", "http://127.0.0.1:1")
     runtime_folder(tmp_path, "other", "http://127.0.0.1:2")
-    assert find_admin({"XDG_RUNTIME_DIR": str(tmp_path)}, os.geteuid(), ()) == "http://127.0.0.1:1"
+    assert LocalDaemons({"XDG_RUNTIME_DIR": str(tmp_path)}, os.geteuid(), ()).choose() == "http://127.0.0.1:1"
 
 
 def test_the_error_lists_all_daemons_if_several_are_running(tmp_path: Path) -> None:
@@ -59,7 +60,7 @@ def test_the_error_lists_all_daemons_if_several_are_running(tmp_path: Path) -> N
     with pytest.raises(
         NoDaemonError, match=r"choose one:\n  --admin http://127.0.0.1:1 .*\n  --admin http://127.0.0.1:2"
     ):
-        find_admin({"XDG_RUNTIME_DIR": str(tmp_path)}, os.geteuid(), ())
+        LocalDaemons({"XDG_RUNTIME_DIR": str(tmp_path)}, os.geteuid(), ()).choose()
 
 
 @pytest.mark.ci
@@ -68,7 +69,9 @@ def test_a_killed_daemon_is_not_listed(tmp_path: Path) -> None:
     gone.wait()
     for name, process in (("balancer-0-a", gone.pid), ("balancer-0-b", os.getpid())):
         (runtime_folder(tmp_path, name, f"http://127.0.0.1:{process}") / "lock").write_text(f"{process}\n")
-    assert find_admin({"XDG_RUNTIME_DIR": str(tmp_path)}, os.geteuid(), ()) == f"http://127.0.0.1:{os.getpid()}"
+    assert (
+        LocalDaemons({"XDG_RUNTIME_DIR": str(tmp_path)}, os.geteuid(), ()).choose() == f"http://127.0.0.1:{os.getpid()}"
+    )
 
 
 @pytest.mark.timeout(10)
@@ -82,13 +85,13 @@ def test_files_owned_by_the_user_of_a_daemon_cannot_block_commands_run_as_root(t
     (real[1] / "lock").touch()
     os.truncate(real[1] / "lock", 1 << 40)
     with pytest.raises(NoDaemonError, match="choose one") as caught:
-        find_admin({"XDG_RUNTIME_DIR": str(tmp_path)}, os.geteuid(), ())
+        LocalDaemons({"XDG_RUNTIME_DIR": str(tmp_path)}, os.geteuid(), ()).choose()
     assert str(caught.value).count("--admin") == 2
 
 
 def test_the_error_explains_how_to_start_a_daemon_if_none_runs(tmp_path: Path) -> None:
     with pytest.raises(NoDaemonError, match="balancer run CONFIG"):
-        find_admin({"XDG_RUNTIME_DIR": str(tmp_path)}, os.geteuid(), ())
+        LocalDaemons({"XDG_RUNTIME_DIR": str(tmp_path)}, os.geteuid(), ()).choose()
 
 
 @pytest.mark.parametrize(("mode", "believed"), [(0o700, True), (0o1777, False)])
@@ -100,10 +103,10 @@ def test_the_folder_of_another_user_is_trusted_if_only_root_can_create_it(
     os.chown(runtime_folder(tmp_path, "balancer-x", "http://127.0.0.1:1"), 12345, 12345)
     tmp_path.chmod(mode)
     if believed:
-        assert find_admin({}, 0, (str(tmp_path),)) == "http://127.0.0.1:1"
+        assert LocalDaemons({}, 0, (str(tmp_path),)).choose() == "http://127.0.0.1:1"
     else:
         with pytest.raises(NoDaemonError):
-            find_admin({}, 0, (str(tmp_path),))
+            LocalDaemons({}, 0, (str(tmp_path),)).choose()
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,229 @@
+"""Finds the daemon that a command without `--admin` means, and the token of a local daemon.
+
+A daemon is known by its runtime folder, never by its address alone: two files often have the same default address.
+
+Invariant: a token goes only to an address of this machine, and only if a trusted file names both. Its author must be
+root, this account, or the owner of the token.
+"""
+
+import os
+import socket
+import stat
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+from urllib.parse import urlsplit
+
+import msgspec
+
+from balancer.cli.config_argument import DEFAULT_FILE
+from balancer.cli.daemon_processes import started_in
+from balancer.config.reading.files import BYTES_MAX
+from balancer.daemon.privileges.daemon_record import DaemonRecord
+from balancer.daemon.privileges.runtime_dir import ADMIN_URL, LOCK, RECORD, digest_of, is_guarded
+from balancer.errors import BalancerError
+from balancer.text_encoding import EncodingError, decoded
+
+if TYPE_CHECKING:
+    from balancer.cli.admin_settings import AdminSettings
+
+SYSTEM_FILE = "/etc/balancer/balancer.yaml"
+_SMALL_FILE_MAX = 16384  # bytes; enough for three paths, or for a token
+
+
+class NoDaemonError(BalancerError):
+    """No daemon was found or reached, or it is unclear which one is meant."""
+
+
+class _Daemon(NamedTuple):
+    folder: Path
+    record: DaemonRecord
+    author: int  # the owner of the file from which `record` comes
+    pid: int = 0  # 0 if unknown
+
+    @property
+    def may_run(self) -> bool:
+        """A killed daemon leaves its folder behind."""
+        try:
+            os.kill(self.pid, 0)
+        except PermissionError:
+            return True
+        except (ProcessLookupError, OverflowError):
+            return False
+        return True
+
+
+class LocalDaemons:
+    """The daemons that the account `uid` can find. Default runtime folders are in XDG_RUNTIME_DIR or in `bases`."""
+
+    def __init__(self, environ: Mapping[str, str], uid: int, bases: Iterable[str]) -> None:
+        self._environ = environ
+        self._uid = uid
+        self._bases = [Path(base) for base in dict.fromkeys((environ.get("XDG_RUNTIME_DIR", ""), *bases)) if base]
+
+    def choose(self, *, for_change: bool = False) -> str:
+        """Return the admin address of the daemon of ./balancer.yaml, or else of the only one. Raises NoDaemonError."""
+        found = self._in_default_folders()
+        if own := self._of_file(DEFAULT_FILE, found):
+            return own.record.url
+        running = [each for each in found if each.may_run]
+        if not running and (of_system := self._of_file(SYSTEM_FILE, found)):
+            running = [of_system]
+        by_url = {each.record.url: each for each in running or found}
+        if not by_url:
+            raise NoDaemonError(
+                "no running balancer found; start one with `balancer run CONFIG`. If its file has `runtime_dir`, add "
+                "--admin URL, with the address in `admin.bind`"
+            )
+        listed = "\n".join(f"  --admin {url}  ({each.record.config or each.folder})" for url, each in by_url.items())
+        if len(by_url) > 1:
+            raise NoDaemonError(f"several balancers run here; choose one:\n{listed}")
+        [only] = by_url.values()
+        if for_change and (doubt := _doubt_about(only)):
+            raise NoDaemonError(f"{doubt}, so name the daemon with --admin. This one was found:\n{listed}")
+        return only.record.url
+
+    def token_for(self, url: str) -> str | None:
+        """Return the best token of the daemon at `url` that this account may read."""
+        if not _is_local(url):
+            return None
+        for daemon in self._with_tokens():
+            if _by_loopback(daemon.record.url) != _by_loopback(url):
+                continue
+            for path in daemon.record.token_files:
+                with suppress(OSError, ValueError, EncodingError):  # the command then asks for --token-file
+                    content, owner = _read(os.path.realpath(path))
+                    token = decoded(content).strip()
+                    if daemon.author in (0, self._uid, owner) and token and token.isprintable():
+                        return token
+        return None
+
+    def _with_tokens(self) -> Iterator[_Daemon]:
+        found = self._in_default_folders()
+        yield from (each for each in found if each.may_run)
+        for path in (DEFAULT_FILE, SYSTEM_FILE):
+            if daemon := self._of_file(path, found):
+                yield daemon
+                yield from self._as_configured(path, daemon.folder)  # releases up to 0.7.0 leave no record
+
+    def _default_folders(self) -> list[Path]:
+        return [folder for base in self._bases for folder in sorted(base.glob("balancer*")) if self._trusts(folder)]
+
+    def _trusts(self, folder: Path) -> bool:
+        """If other users may write to the parent, one of them could have faked the folder."""
+        try:
+            return is_guarded(folder.parent, self._uid) or folder.lstat().st_uid in (0, self._uid)
+        except OSError:
+            return False
+
+    def _in_default_folders(self) -> list[_Daemon]:
+        found = []
+        for folder in self._default_folders():
+            with suppress(OSError):  # its daemon has ended, or belongs to another account
+                daemon = _daemon_in(folder)
+                if is_guarded(folder.parent, self._uid) or daemon.author in (0, self._uid):
+                    found.append(daemon)
+        return found
+
+    def _of_file(self, path: str, found: Iterable[_Daemon]) -> _Daemon | None:
+        """Return the running daemon that was started with this file."""
+        if not os.path.exists(path):
+            return None
+        for daemon in found:
+            if daemon.may_run and _is_same_file(daemon.record.config, path):
+                return daemon
+        for folder in self._folders_of(path):
+            try:
+                daemon = _daemon_in(folder)
+            except PermissionError:
+                configured = self._as_configured(path, folder)
+                return next((each for each in configured if each.author in (0, self._uid)), None)
+            except OSError:
+                continue
+            # A copy of a file can have the same `runtime_dir`.
+            if daemon.may_run and _is_same_file(daemon.record.config or path, path):
+                return daemon
+        return None
+
+    def _folders_of(self, path: str) -> Iterator[Path]:
+        digest = digest_of(os.path.realpath(path))
+        yield from (folder for folder in self._default_folders() if folder.name.endswith(digest))
+        with suppress(OSError):
+            settings, author = self._settings_in(path)
+            folder = Path(settings.runtime_dir)
+            if settings.runtime_dir and (author in (0, self._uid) or self._trusts(folder)):
+                yield folder
+
+    def _as_configured(self, path: str, folder: Path) -> Iterator[_Daemon]:
+        """Yield the daemon as its file describes it, if this account may read that."""
+        with suppress(OSError):
+            settings, author = self._settings_in(path)
+            if settings.url:
+                yield _Daemon(folder, DaemonRecord(settings.url, path, settings.token_files), author)
+
+    def _settings_in(self, path: str) -> "tuple[AdminSettings, int]":
+        from balancer.cli.admin_settings import admin_settings  # most commands need neither YAML nor the schema
+
+        content, author = _read(os.path.realpath(path), BYTES_MAX)
+        return admin_settings(content, path, self._environ), author
+
+
+def _doubt_about(only: _Daemon) -> str:
+    """Return why the user may mean another daemon than the only one that was found, or ""."""
+    if os.path.lexists(DEFAULT_FILE):
+        return f"no daemon of ./{DEFAULT_FILE} was found"
+    if only.pid and (others := started_in(os.curdir) - {only.pid}):
+        return f"another balancer was started in this folder (process {min(others)})"
+    return ""
+
+
+def _daemon_in(folder: Path) -> _Daemon:
+    """Raises OSError. Releases up to 0.7.0 write only the address, and do not remove the record of a later one."""
+    content, author = _read(folder / ADMIN_URL)
+    daemon = _Daemon(folder, DaemonRecord(content.decode("utf-8", "replace").strip()), author)
+    with suppress(OSError, ValueError, msgspec.DecodeError):
+        content, author = _read(folder / RECORD)
+        record = msgspec.json.decode(content, type=DaemonRecord)
+        if record.url == daemon.record.url:
+            daemon = _Daemon(folder, record, author)
+    with suppress(OSError, ValueError):
+        content, _ = _read(folder / LOCK)
+        daemon = daemon._replace(pid=int(content))
+    return daemon
+
+
+def _read(path: str | Path, size_max: int = _SMALL_FILE_MAX) -> tuple[bytes, int]:
+    """Return the content and the owner. Raises OSError, also for a FIFO or a link, which another user may have made."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    try:
+        found = os.fstat(descriptor)
+        if not stat.S_ISREG(found.st_mode):
+            raise OSError("not a file")
+        return os.read(descriptor, size_max), found.st_uid
+    finally:
+        os.close(descriptor)
+
+
+def _is_same_file(one: str, other: str) -> bool:
+    try:
+        return os.path.samefile(one, other)
+    except (OSError, ValueError):
+        return False
+
+
+def _by_loopback(url: str) -> str:
+    return url.replace("//0.0.0.0:", "//127.0.0.1:").replace("//[::]:", "//[::1]:")
+
+
+def _is_local(url: str) -> bool:
+    """Only an address of this machine can be bound. A name does not count, because its address can change."""
+    if url.startswith("unix:"):
+        return True
+    try:
+        family, _, _, _, address = socket.getaddrinfo(urlsplit(url).hostname, 0, flags=socket.AI_NUMERICHOST)[0]
+        with socket.socket(family) as sock:
+            sock.bind(address)
+    except OSError:
+        return False
+    return True
