@@ -291,11 +291,11 @@ class PoolFacts(msgspec.Struct, frozen=True, kw_only=True):
     needed: Collection[str | None] = ()
 
 
-def needed_pools(config: model.Config) -> set[str | None]:
+def needed_pools(config: model.Config, *, despite_fallback: bool = False) -> set[str | None]:
     """Return the names of the essential pools. If such a pool fails, clients of a route or listener get errors."""
     needed = pools_of_tcp(config.listeners) | {each.udp.pool for each in config.listeners if each.udp is not None}
     for route in config.routes:
-        match route.action if route.fallback is None else None:
+        match route.action if despite_fallback or route.fallback is None else None:
             case model.PoolAction(pool=pool):
                 needed.add(pool)
             case model.SplitAction(read=one, write=other) | model.FilesAction(php=one, otherwise=other):

@@ -136,6 +136,10 @@ class Aggregate:
             series.values[0] = max(series.values[0], value)
             self._note_change(family, labels)
 
+    def begin(self, family: str, labels: tuple[str, ...]) -> None:
+        """Create a counter at 0, unless it exists."""
+        self._at(family, labels)
+
     def increment(self, family: str, labels: tuple[str, ...]) -> None:
         """Add 1 to a counter of the supervisor."""
         self._at(family, labels).values[0] += 1.0

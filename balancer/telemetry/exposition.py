@@ -21,7 +21,7 @@ TEXT = "text/plain; version=0.0.4; charset=utf-8"
 OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 
 # If a pool has more backends than this, the histograms of its backends are written only on request, because each
-# backend adds 18 lines.
+# backend adds 19 lines.
 DURATIONS_MAX = 200
 # A piece has at most this many samples. They take about a millisecond.
 SAMPLES_PER_PIECE = 500

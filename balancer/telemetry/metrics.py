@@ -6,15 +6,16 @@ from typing import Final
 import msgspec
 
 # The upper bounds of the buckets in our histograms, in seconds. The ratio between two bounds is at most 1.7, and
-# finding a bucket takes 0.1 us.
+# finding a bucket takes 0.1 us. The last bound is the default timeout. An upgrade passes the cells on by their places,
+# so keep their number, and never lower a bound.
 BOUNDS: Final[tuple[float, ...]] = (
     *(0.0005, 0.0007, 0.001, 0.0015, 0.0025, 0.0035, 0.005, 0.007),
     *(0.01, 0.015, 0.025, 0.035, 0.05, 0.07, 0.1, 0.15, 0.25, 0.35, 0.5, 0.7),
-    *(1.0, 1.5, 2.5, 3.5, 5.0, 7.0, 10.0, 15.0, 25.0, 35.0, 50.0),
+    *(1.0, 1.5, 2.5, 3.5, 5.0, 7.0, 10.0, 15.0, 25.0, 40.0, 60.0),
 )
 # The bounds that /metrics shows. Each bound adds a time series for every backend. Never remove a bound, because queries
 # of users may need it.
-SHOWN_BOUNDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0)
+SHOWN_BOUNDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 60.0)
 
 CODES = ("none", "1xx", "2xx", "3xx", "4xx", "5xx")  # the values of the label `code`
 
@@ -23,6 +24,10 @@ ERROR_RESPONSE: Final = "error_response"
 
 All other reasons are from `errors.OUTCOMES`.
 """
+
+# The causes in UNSERVED_REQUESTS.
+ERROR: Final = "error"
+GAVE_UP: Final = "gave_up"
 
 
 class Kind(StrEnum):
@@ -149,6 +154,16 @@ REQUEST_ERRORS = _family(
     "route",
     "pool",
     "reason",
+)
+UNSERVED_REQUESTS = _family(
+    "balancer_unserved_requests_total",
+    Kind.COUNTER,
+    "Requests that were not served: error = because of a backend or the balancer, gave_up = the client left after "
+    "waiting at least 0.5 s for the response. Event streams do not count as given up, nor do known long polls while "
+    "the pool answers other requests.",
+    "route",
+    "pool",
+    "cause",
 )
 BACKEND_REQUESTS = _family(
     "balancer_backend_requests_total",
@@ -421,6 +436,12 @@ PANIC = _family(
     "balancer_panic",
     Kind.GAUGE,
     "1 if a pool uses backends that fail their health checks, because too few others are usable, else 0.",
+    "pool",
+)
+POOL_IN_USE = _family(
+    "balancer_pool_in_use",
+    Kind.GAUGE,
+    "1 if a route, listener or login uses a pool, else 0. Use only as a mirror or fallback does not count.",
     "pool",
 )
 POOL_HAS_ROLE = _family(

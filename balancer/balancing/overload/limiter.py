@@ -138,6 +138,10 @@ class Limiter:
         """Whether a request is known to be a stream or a long poll."""
         return self._pages.has(method, target, now)
 
+    def was_overtaken_poll(self, method: bytes, target: bytes, since: float, now: float) -> bool:
+        """Stricter than `passes`: the start of an overload can make any page look like a long poll."""
+        return self._pages.short_at >= since and self._pages.has(method, target, now)
+
     def knows_stream(self, method: bytes, target: bytes, now: float) -> bool:
         return self._pages.has_stream(method, target, now)
 
@@ -155,7 +159,7 @@ class Limiter:
     def answered(self, holder: object, method: bytes, target: bytes, seconds: float, now: float) -> None:
         """Report a response below 500. Errors say nothing, because they are often faster than real work."""
         if seconds < LONG_POLL:
-            self._pages.note_short(method, target)
+            self._pages.note_short(method, target, now)
         elif self._is_long_poll(method, target, seconds, now):
             return
         self.waste.answered(seconds)

@@ -32,12 +32,13 @@ def is_long_poll(seconds: float, latest: float) -> bool:
 
 
 class LongPages:
-    __slots__ = ("_short", "_skipped", "_until")
+    __slots__ = ("_short", "_skipped", "_until", "short_at")
 
     def __init__(self) -> None:
         self._until: dict[bytes, float] = {}  # by page, in LRU order
         self._short: dict[bytes, int] = {}  # by page that may be ordinary: its examined responses since the last long
         self._skipped = 0
+        self.short_at = 0.0  # the time of the last short response, while any long poll is known
 
     def add(self, method: bytes, target: bytes, now: float, *, is_stream: bool = False) -> None:
         """The response of a stream begins at once, so short responses say nothing about its page."""
@@ -49,10 +50,11 @@ class LongPages:
         if len(self._until) > PAGES_MAX:
             self._forget(next(iter(self._until)))
 
-    def note_short(self, method: bytes, target: bytes) -> None:
+    def note_short(self, method: bytes, target: bytes, now: float) -> None:
         """Report a response that began within LONG_POLL seconds."""
         if not self._short:
             return
+        self.short_at = now
         self._skipped = (self._skipped + 1) % SAMPLED
         if self._skipped:
             return

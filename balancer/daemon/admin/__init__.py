@@ -2,5 +2,5 @@
 
 The `*_view` modules collect what it shows, and `cache_view` also purges. `explanations` answers
 `balancer explain`, and `operator` carries out commands. `removed_backends` keeps removed backends in reach of both.
-`servers` serves the admin address and the metrics port.
+`servers` serves the admin address and the metrics port, and `alert_series` prepares a scrape for the alert rules.
 """

@@ -54,6 +54,7 @@ from balancer.config.checks.role_advice import ADVICE, pools_without_role
 from balancer.config.model import Config, Pool, ResolvedBackend
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.acme.certificate_orders import UNUSABLE
+from balancer.daemon.admin.alert_series import AlertSeries
 from balancer.daemon.admin.cache_view import CacheView
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.problem_view import ProblemView
@@ -153,6 +154,7 @@ class AdminView:
         self._load = WorkerLoad()
         self.kept = KeptRequests()
         self.problem_view = ProblemView(counted, self.kept)
+        self._alert_series = AlertSeries(counted)
         self._started = wall()
         self._parts = parts
         self._refused: Problem | None = None
@@ -395,6 +397,8 @@ class AdminView:
         counted.set(metrics.WORKER_RESTARTS, (), float(self._workers.restarts_total))
         counted.set(metrics.CONFIG_GENERATION, (), float(self._generation))
         await self._set_backends()
+        for _ in self._alert_series.update(self.config):
+            await asyncio.sleep(0)
         with contained("problems"):
             await self.problem_view.set_metrics(await self.survey())
         with contained("cache"):

@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING, Final
 
 from balancer import errors
+from balancer.balancing.overload.long_pages import asks_for_events
 from balancer.clock import wall
 from balancer.errors import Outcome
 from balancer.protocols import grpc
@@ -28,6 +29,8 @@ _SLOW: Final[float] = SLOW
 _format_line: Final = format_line
 _COMPLETED_ENDING: Final = ENDINGS[COMPLETED.reason]
 _GRPC_FIELDS: Final = tuple([b',"grpc_status":%d}\n' % status for status in range(len(grpc.NAMES))])
+
+_GIVES_UP_AFTER: Final = 0.5  # seconds; a client that leaves sooner has changed its mind, as in a search while typing
 
 
 def count_request(exchange: "Exchange", seconds: float) -> None:
@@ -68,6 +71,8 @@ def report(exchange: "Exchange", seconds: float) -> None:
         count_termination(exchange.server.registry, downstream.listener.name, outcome)
         if request_failed(outcome, status):
             _count_failure(exchange)
+        elif outcome is errors.CLIENT_GONE or outcome is errors.CLIENT_GONE_IN_QUEUE:
+            _count_given_up(exchange, seconds)
         exchange.server.recorder.add(exchange, seconds)
     elif status >= 400 or seconds >= _SLOW or exchange.journal is not None:
         if status >= 500:
@@ -129,6 +134,20 @@ def count_failure(registry: Registry, listener: str, route: str, pool: str, reas
     registry.cells(metrics.FAILED_REQUESTS, listener, route, pool)[0] += 1
     if reason:
         registry.cells(metrics.REQUEST_ERRORS, route, pool, reason)[0] += 1
+        registry.cells(metrics.UNSERVED_REQUESTS, route, pool, metrics.ERROR)[0] += 1
+
+
+def _count_given_up(exchange: "Exchange", seconds: float) -> None:
+    route = exchange.route
+    head = exchange.head
+    if route is None or exchange.status or seconds < _GIVES_UP_AFTER or asks_for_events(head.raw):
+        return
+    pool = None if exchange.destination is None else exchange.destination.pool
+    since = exchange.started
+    if pool is not None and pool.state.limiter.was_overtaken_poll(head.method, head.target, since, since + seconds):
+        return
+    pool_name = "-" if pool is None else pool.name
+    exchange.server.registry.cells(metrics.UNSERVED_REQUESTS, route.name, pool_name, metrics.GAVE_UP)[0] += 1
 
 
 def count_termination(registry: Registry, listener: str, outcome: Outcome) -> None:

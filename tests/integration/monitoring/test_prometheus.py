@@ -97,7 +97,7 @@ def test_each_query_of_the_board_returns_data(prometheus: Prometheus, daemon: Da
 
     targets = [target for panel in board()["panels"] for target in panel.get("targets", ())]
     empty = {with_values(each["expr"], variables) for each in (*targets, *board()["annotations"]["list"])}
-    lacking = ("_queue_", "event_log", "missing_backends")  # this balancer has none of these troubles
+    lacking = ("_queue_", "event_log", "missing_backends", "gave_up")  # this balancer has none of these troubles
     empty = {query for query in empty if not any(word in query for word in lacking)}
     assert len(empty) > 25
 

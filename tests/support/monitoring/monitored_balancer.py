@@ -52,6 +52,7 @@ def _configuration(folder: Path, *, good: int, bad: int, refusing: int) -> dict[
         "routes": [
             {"name": "limited", "match": {"path": "/limited"}, "pool": "web", "rate_limits": "rare"},
             {"name": "broken", "match": {"path": "/broken"}, "pool": "broken"},
+            {"name": "dead", "match": {"path": "/dead"}, "pool": "dead"},
             {"name": "everything", "pool": "web"},
         ],
         "pools": {

@@ -294,13 +294,16 @@ class VirtualDaemon:
         lines = map(json.loads, self._events.getvalue().splitlines())
         return _having(lines, expected if name is None else {"event": name, **expected})
 
+    def scrape(self) -> str:
+        return self.run(self._admin("GET", "/metrics", b""))
+
     def metric(self, family: str, **labels: str) -> float:
         """Return the sum of the samples that have `labels`."""
         return sum(value for _, value in self.samples(family, **labels))
 
     def samples(self, family: str, **labels: str) -> list[tuple[dict[str, str], float]]:
         """Return all labels and the value of each sample that has `labels`."""
-        samples = (line.rpartition(" ") for line in self.run(self._admin("GET", "/metrics", b"")).splitlines())
+        samples = (line.rpartition(" ") for line in self.scrape().splitlines())
         return [
             (dict(re.findall(r'(\w+)="([^"]*)"', name)), float(value))
             for name, _, value in samples

@@ -160,13 +160,13 @@ def test_a_new_worker_uses_the_histogram_buckets_of_an_older_supervisor() -> Non
     new, earlier = Registry(), Registry(EARLIER_BOUNDS)
     for registry in (new, earlier):
         cells = registry.cells(metrics.REQUEST_DURATION, "all")
-        for seconds in (0.3, 0.6, 1.0, 1.2, 60.0):
+        for seconds in (0.3, 0.6, 1.0, 1.2, 70.0):
             cells[bisect_left(metrics.BOUNDS, seconds)] += 1
             cells[-1] += seconds
     [told] = earlier.changes()
     assert dict(zip((*EARLIER_BOUNDS, "above", "sum"), told.values, strict=True)) == dict.fromkeys(
         EARLIER_BOUNDS, 0.0
-    ) | {1.0: 3.0, 2.5: 1.0, "above": 1.0, "sum": pytest.approx(63.1)}
+    ) | {1.0: 3.0, 2.5: 1.0, "above": 1.0, "sum": pytest.approx(73.1)}
     aggregate = Aggregate()
     aggregate.add(0, new.changes())
     exact = aggregate.values(metrics.REQUEST_DURATION, ("all",))
