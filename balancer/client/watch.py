@@ -22,7 +22,7 @@ from balancer.client.kv import RANGE
 from balancer.client.watch_stream import ELSEWHERE, BrokenError, WatchStream
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.requests import RangeRequest, WatchCreateRequest, WatchFilter
-from balancer.cluster.store.responses import JUMP_LEAST, Event, RangeResponse, ResponseHeader
+from balancer.cluster.store.responses import CLOCK_REVISIONS, JUMP_LEAST, Event, RangeResponse, ResponseHeader
 
 IDLE = 10.0
 """Seconds of silence after which the watch checks whether the member still serves."""
@@ -243,9 +243,9 @@ class Watch:
         """
         found, revision = message.header.cluster_id, message.header.revision
         if self._cluster_id and found != self._cluster_id:
-            # A restored cluster starts at the revision of the backup plus a jump of at least JUMP_LEAST. This watch may
-            # have seen revisions after the backup, so the difference may be less than the jump.
-            if revision >= self._seen + JUMP_LEAST // 2:
+            # This watch may have seen revisions after the backup, so the difference may be less than the jump.
+            least_jump = 1 if revision in CLOCK_REVISIONS else JUMP_LEAST // 2
+            if revision >= self._seen + least_jump:
                 raise RestoredError(self._seen, revision)
             raise RefusedError(
                 Code.FAILED_PRECONDITION,

@@ -13,12 +13,14 @@ from balancer.atomic_file import replacing
 from balancer.cli.cluster.client import with_client
 from balancer.client.coordination import Coordination
 from balancer.client.errors import NotReachedError
+from balancer.clock import wall
 from balancer.cluster.member.backups import Survivor, backup_of, count_nodes, read_survivor
 from balancer.cluster.member.bootstrap_rules import decode_members
 from balancer.cluster.member.restored_start import prepare, read_state
 from balancer.cluster.storage.backup_file import Backup
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import CorruptError, DirectoryLockedError, IdentityError
+from balancer.cluster.store.new_beginning import jump_to_clock
 from balancer.config.model import Config, EmbeddedCluster
 from balancer.daemon.loading.config_file import UnusableFileError, read_config
 from balancer.daemon.privileges import privileges
@@ -28,6 +30,12 @@ _LOST = (
     "If a majority of the members is lost for ever, stop the member with the newest data, and save its data directory: "
     "balancer cluster snapshot save FILE --data-dir DIR"
 )
+_WRONG_CLOCK = (
+    "warning: the clock of this machine is wrong, or another was at the backup or at an earlier restore. Fencing "
+    "tokens may be lower than those of another restore. If `date` is wrong here, correct it, and repeat this command "
+    "before you start the member."
+)
+_CLOCK_SKEW = 60.0  # seconds by which the clocks of two machines may differ without a warning
 
 
 @click.group("snapshot")
@@ -131,6 +139,10 @@ def restore(file: str, config: str) -> None:
             raise click.ClickException(f"{embedded.data_dir}: {error}") from None
         content = _verified_content(backup)
     click.echo(f"{embedded.name} is prepared: {content} from {backup.summary.time}, in {embedded.data_dir}")
+    now = wall()
+    summary = backup.summary
+    if now < summary.taken - _CLOCK_SKEW or jump_to_clock(summary.revision, summary.taken, now) is None:
+        click.echo(_WRONG_CLOCK, err=True)
     others = [name for name in embedded.members if name != embedded.name]
     if others:
         click.echo(f"Restore the same file for {' and '.join(others)}, then start all members.")

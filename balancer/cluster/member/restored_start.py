@@ -28,7 +28,7 @@ from balancer.cluster.storage.identity import clear_begun, is_complete
 from balancer.cluster.storage.storage import Storage
 from balancer.cluster.storage.wal_record import Identity
 from balancer.cluster.storage.wal_segment import SEGMENT_BYTES
-from balancer.cluster.store.new_beginning import begin_new_cluster, jump_after
+from balancer.cluster.store.new_beginning import begin_new_cluster, jump_after, jump_to_clock
 from balancer.cluster.store.snapshot import Reader, SnapshotError, View
 from balancer.cluster.store.state_machine import StateMachine
 
@@ -79,7 +79,9 @@ def _prepare(disk: Disk, name: str, source: BinaryIO, now: float) -> Backup:
     except BackupDamagedError:
         discard_copy(disk)
         raise
-    restored = RestoredFrom(digest, jump_after(now - backup.summary.taken))
+    summary = backup.summary
+    jump = jump_to_clock(summary.revision, summary.taken, now) or jump_after(now - summary.taken)
+    restored = RestoredFrom(digest, jump)
     save_origin(disk, msgspec.structs.replace(new_origin(name), backup=restored))
     return backup
 

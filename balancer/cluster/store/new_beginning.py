@@ -6,6 +6,9 @@ far above any revision that the old cluster can have reached. All earlier revisi
 continues from such a revision ends with an error, and its client reads the keys again. etcd does the same with `etcdutl
 snapshot restore --bump-revision 1000000000 --mark-compacted`.
 
+A backup knows nothing of other restores. Only the clock orders them, so the new revision is the time of the restore in
+microseconds. No cluster writes fast enough to overtake it. A least jump would: the next restore could then be lower.
+
 Invariant: members that begin with the same state and the same jump reach the same state.
 """
 
@@ -13,23 +16,27 @@ from msgspec.structs import replace
 
 from balancer.cluster.store.key_space import EVERYTHING_ON, KeySpace
 from balancer.cluster.store.leases import Leases
-from balancer.cluster.store.responses import JUMP_LEAST, KeyValue
+from balancer.cluster.store.responses import CLOCK_REVISIONS, JUMP_LEAST, KeyValue
 from balancer.cluster.store.revision_log import RevisionLog
 from balancer.cluster.store.sessions import CLIENTS_FROM, Sessions
 from balancer.cluster.store.state_machine import StateMachine
 
 JUMP_PER_SECOND = 100_000
-"""The jump is JUMP_LEAST plus this number for each second between the backup and the restore.
-
-A cluster makes about 10,000 revisions per second. So the new cluster has higher revisions than the old cluster. It also
-has higher revisions than any earlier restore of the same backup.
-"""
+"""More revisions than a cluster makes in a second, which are about 10,000."""
 
 JUMP_MOST = CLIENTS_FROM // 1024
 """The limit for the jump, in case a clock is wrong. The numbers of sessions must stay below CLIENTS_FROM."""
 
 
+def jump_to_clock(revision: int, taken: float, now: float) -> int | None:
+    """Return the jump from the `revision` of a backup to the time `now`, or None if a clock is or was wrong."""
+    target = round(now * 1_000_000)
+    reachable = revision + JUMP_PER_SECOND * abs(now - taken)
+    return target - revision if target in CLOCK_REVISIONS and target > reachable else None
+
+
 def jump_after(seconds: float) -> int:
+    """Return the jump for a backup of this age without a usable clock. It only passes the backup's own cluster."""
     return min(JUMP_LEAST + JUMP_PER_SECOND * max(0, round(seconds)), JUMP_MOST)
 
 

@@ -7,9 +7,15 @@ import msgspec
 from balancer.cluster.store.requests import LeaderKey
 
 JUMP_LEAST = 1_000_000_000
-"""If a cluster is restored from a backup, its revisions jump ahead by at least this number (new_beginning.py).
+"""The least jump of the revision in a restore that does not follow the clock (new_beginning.py).
 
 etcd's documentation recommends the same number for restores of etcd.
+"""
+
+CLOCK_REVISIONS = range(1_750_000_000_000_000, 2**52)
+"""The revisions that a restore takes from the clock: microseconds since 1970, from 2025 to 2112.
+
+No cluster gets there by writes, and a double holds them exactly.
 """
 
 
