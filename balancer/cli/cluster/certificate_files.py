@@ -5,7 +5,7 @@ replacement. A key file is readable only by its owner, even while the file is be
 """
 
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from ipaddress import ip_address
@@ -20,7 +20,14 @@ from balancer.config.model import Config, EmbeddedCluster
 from balancer.config.schema.addresses import backend_address
 from balancer.daemon.loading.config_file import UnusableFileError, read_config
 from balancer.errors import ConfigError, Problem
-from balancer.transport.tls.certificate_authority import COMMON_NAME_MAX, Authority, AuthorityError, Issued, end_of
+from balancer.transport.tls.certificate_authority import (
+    COMMON_NAME_MAX,
+    Authority,
+    AuthorityError,
+    Issued,
+    end_of,
+    is_due,
+)
 
 FOLDER: Final = "certificates"
 CA: Final = "ca"
@@ -98,6 +105,30 @@ class CertificateFiles:
         names = f" for {', '.join(hosts)}" if hosts else ""
         click.echo(f"{path}: {made}; valid{names} until {new.ends.date()}")
 
+    def renew_others(self, authority: Authority, members: Iterable[str]) -> None:
+        """Renew the certificates of clients, and of members that the configuration does not list."""
+        provided = {CA, *map(stem_of, members)}
+        for file in sorted(self.folder.glob("*.pem")):
+            if file.stem not in provided and file.is_file():
+                self._renew(authority, file.stem)
+
+    def _renew(self, authority: Authority, stem: str) -> None:
+        path = self.path(f"{stem}.pem")
+        certificate = self._content(f"{stem}.pem")
+        try:
+            name, hosts = authority.subject_of(certificate)
+        except AuthorityError as error:
+            click.echo(f"{path}: not renewed, because it {error}")
+            return
+        if b"PRIVATE KEY" in certificate:
+            click.echo(f"{path}: not renewed, because it also contains a key; valid until {end_of(certificate).date()}")
+        elif is_due(certificate, self._now):  # a missing key is no reason, because it may have moved to its client
+            make = partial(authority.member, name, hosts) if hosts else partial(authority.client, name)
+            self.provide(authority, stem, hosts, make)
+            click.echo(f"  copy {stem}.pem and {stem}.key to the {'member' if hosts else 'client'} {name}")
+        else:
+            click.echo(f"{path}: unchanged, valid until {end_of(certificate).date()}")
+
     def _content(self, name: str) -> bytes:
         try:
             return (self.folder / name).read_bytes()
@@ -155,6 +186,7 @@ def make_members(files: CertificateFiles, config: Config) -> None:
     for name in cluster.members:
         hosts = hosts_of(name, config)
         files.provide(authority, name, hosts, partial(authority.member, name, hosts))
+    files.renew_others(authority, cluster.members)
     click.echo("\n".join(("", *_instructions(files, cluster, config.user))))
 
 

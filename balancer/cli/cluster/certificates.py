@@ -20,8 +20,8 @@ import click
 def certificates(config: str, clients: tuple[str, ...], folder: str | None) -> None:
     """Make an authority, and a certificate for each member of the cluster in the configuration file CONFIG.
 
-    The command prints which files each member needs, and the line for its configuration file. To renew certificates,
-    run the command again and copy the new files. Members use them without a restart.
+    The command prints which files each member needs, and the line for its configuration file. To renew all
+    certificates of the folder, also those of clients, run it again and copy the new files. Members need no restart.
     """
     # These modules and their libraries take a second to load, and no other command of the group needs them.
     from balancer.cli.cluster.certificate_files import CertificateFiles, make_clients, make_members, read_cluster

@@ -121,11 +121,7 @@ class Authority:
         `hosts` are as for `member`, and empty for the certificate of a client. Raises AuthorityError if the certificate
         comes from another authority, or has another purpose. Do not replace such a certificate.
         """
-        try:
-            found = x509.load_pem_x509_certificate(certificate)
-            found.verify_directly_issued_by(self._certificate)
-        except (ValueError, TypeError, InvalidSignature):
-            raise AuthorityError("is not a certificate of this authority") from None
+        found = self._own(certificate)
         if _serves(found) is not bool(hosts):
             raise AuthorityError(f"is the certificate of a {'client' if hosts else 'member'}")
         if missing := [host for host in hosts if _general_name(host) not in _names_of(found)]:
@@ -135,9 +131,27 @@ class Authority:
                 return "the old one had another key"
         except AuthorityError:
             return "the key of the old one was missing"
-        if now >= found.not_valid_before_utc + _EARLIER + YOUNG:
+        if is_due(certificate, now):
             return f"the old one ends on {found.not_valid_after_utc.date()}"
         return ""
+
+    def subject_of(self, certificate: bytes) -> tuple[str, tuple[str, ...]]:
+        """Return the name and the hosts with which `member` or `client` has made it. Raises AuthorityError."""
+        found = self._own(certificate)
+        hosts = tuple(str(name.value) for name in _names_of(found))
+        kind = NameOID.ORGANIZATIONAL_UNIT_NAME if hosts else NameOID.COMMON_NAME
+        if [attribute.oid for attribute in found.subject] != [kind] or _serves(found) is not bool(hosts):
+            raise AuthorityError("was not made for a member or client by this command")
+        name = str(found.subject.get_attributes_for_oid(kind)[0].value)
+        return name.removeprefix("member ") if hosts else name, hosts
+
+    def _own(self, certificate: bytes) -> x509.Certificate:
+        try:
+            found = x509.load_pem_x509_certificate(certificate)
+            found.verify_directly_issued_by(self._certificate)
+        except (ValueError, TypeError, InvalidSignature):
+            raise AuthorityError("is not a certificate of this authority") from None
+        return found
 
     def _issue(self, subject: x509.Name, now: datetime, names: x509.SubjectAlternativeName | None = None) -> Issued:
         """Make a certificate for clients and, if `names` are given, for servers."""
@@ -157,6 +171,11 @@ class Authority:
             .sign(self._key, hashes.SHA256())
         )
         return Issued(signed.public_bytes(Encoding.PEM), _text_of(key), ends)
+
+
+def is_due(certificate: bytes, now: datetime) -> bool:
+    """Whether a certificate is old enough for a renewal. `certificate` must be valid PEM."""
+    return now >= x509.load_pem_x509_certificate(certificate).not_valid_before_utc + _EARLIER + YOUNG
 
 
 def end_of(certificate: bytes) -> datetime:
