@@ -175,7 +175,7 @@ class Acquisition(Generic[G]):
 
     async def _acquire_for(self, owner: Task | None, timeout: Timeout, block: Block | None) -> G:
         task = owner if self._thread_local or block else None
-        caller = Caller(owner_id(task), owner_id(asyncio.current_task()), is_block=block is not None)
+        caller = Caller(owner_id(task), owner_id(asyncio.current_task()), is_block=block is not None, is_task=True)
         try:
             place = await self._contend(timeout, caller)
         except BaseException:

@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 ENDPOINTS: Final = "BALANCER_ENDPOINTS"
@@ -11,10 +11,10 @@ DEFAULT: Final = "127.0.0.1:2379"
 _HOST_AND_PORT: Final = re.compile(r"(?!unix:)[^/]+:\d+/?")
 
 
-def urls_of(endpoints: Sequence[str] | str | None, *, tls: bool) -> list[str]:
+def urls_of(endpoints: Sequence[str] | str | None, *, tls: bool, environ: Mapping[str, str] = os.environ) -> list[str]:
     """Return one URL for each address. None means the addresses in the environment. `tls` decides a missing scheme."""
     if endpoints is None:
-        endpoints = os.environ.get(ENDPOINTS) or DEFAULT
+        endpoints = environ.get(ENDPOINTS) or DEFAULT
     if isinstance(endpoints, str):
         endpoints = endpoints.split(",")
     scheme = "https" if tls else "http"

@@ -1,6 +1,7 @@
 """The asyncio client. It joins the parts of this package."""
 
 import asyncio
+import os
 import socket
 import time
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
@@ -9,13 +10,13 @@ from random import Random, SystemRandom
 from typing import Self
 
 from balancer.client.acquire import owner_id, timeout_for
-from balancer.client.addresses import urls_of
 from balancer.client.background import LAST_TRY, Background
 from balancer.client.backup import Backups
 from balancer.client.calls import Calls
 from balancer.client.claim import Name
 from balancer.client.election import Election
 from balancer.client.endpoints import Endpoints
+from balancer.client.environment import complete_access
 from balancer.client.holder import SHARED
 from balancer.client.kv import Keys, Text, prefix_range, to_bytes
 from balancer.client.lease import Context, Lease
@@ -23,7 +24,7 @@ from balancer.client.lock import Lock
 from balancer.client.login import Login
 from balancer.client.members import Members
 from balancer.client.registration import Registration
-from balancer.client.shutdown import announce_close, wait_for_blocks
+from balancer.client.shutdown import announce_close, wait_for_holders
 from balancer.client.tls import Tls
 from balancer.client.users import Users
 from balancer.client.watch import IDLE, Watch, create_request
@@ -44,6 +45,8 @@ class Coordination(Keys, Members, Backups, Users):
       change only once.
     - `user`, `password`: for a cluster with users. If `password` is a function, it is called at each log-in.
     - `tls`: trusted authorities and client certificate for `https://` addresses.
+    - `environ`: the variables of the commands, such as BALANCER_ETCD_CA, which stand in for missing arguments. By
+      default, those of the process.
     - `connect`: opens each connection and returns its socket. The addresses are then only names for error messages.
     - `clock` (monotonic seconds) and `rng`: for tests.
 
@@ -61,12 +64,14 @@ class Coordination(Keys, Members, Backups, Users):
         user: str = "",
         password: str | Callable[[], str] = "",
         tls: Tls | None = None,
+        environ: Mapping[str, str] | None = None,
         connect: Callable[[], Awaitable[socket.socket]] | None = None,
         clock: Callable[[], float] = time.monotonic,
         rng: Random | None = None,
     ) -> None:
         drawn = rng or SystemRandom()  # it has no state that a forked child could inherit
-        urls = urls_of(endpoints, tls=tls is not None)
+        variables = os.environ if environ is None else environ
+        urls, user, password, tls = complete_access(endpoints, user, password, tls, variables)
         login = Login(user, password if callable(password) else lambda: password, clock) if user else None
         self._endpoints = Endpoints(
             urls, timeout=timeout, clock=clock, rng=drawn, login=login, tls=tls, connect=connect
@@ -82,6 +87,7 @@ class Coordination(Keys, Members, Backups, Users):
             user=user,
             password=password,
             tls=tls,
+            environ={},
             connect=connect,
         )
 
@@ -98,9 +104,9 @@ class Coordination(Keys, Members, Backups, Users):
     async def close(self, grace: float | None = None) -> None:
         """Close the client, and mark its locks as lost. Each stays taken until its holder is done, or for its TTL.
 
-        What the calling task has taken with `acquire` is released at once. The call takes at most `grace` seconds. By
-        default, it waits a second for the blocks of other tasks, and the client's `timeout` for the cluster (0.25 s if
-        the last request got no answer).
+        What the calling task, or a task that has ended, has taken with `acquire` is released at once. The call takes
+        at most `grace` seconds. By default, it waits a second for holders in other tasks, and the client's `timeout`
+        for the cluster (0.25 s if the last request got no answer).
         """
         closer = owner_id(asyncio.current_task())
         await self._close(grace, closer, finished=closer)
@@ -112,7 +118,7 @@ class Coordination(Keys, Members, Backups, Users):
             await self._background.close(self._endpoints.patience if grace is None else grace)
         finally:
             self._endpoints.close()
-        await wait_for_blocks(self._context, closer, until)
+        await wait_for_holders(self._context, closer, until)
 
     async def flush(self) -> None:
         """Wait up to a second until failed or cancelled acquisitions have left their queues."""

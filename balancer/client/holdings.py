@@ -11,13 +11,14 @@ import asyncio
 from collections.abc import Hashable
 from functools import partial
 from typing import Any
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, ref
 
 from balancer.client.block import Block
 from balancer.client.grant import Grant
 from balancer.client.lease import Lease
 from balancer.client.loop_local import running_loop
-from balancer.client.shutdown import disown
+from balancer.client.retries import log
+from balancer.client.shutdown import disown, note_owner_ended
 from balancer.cluster.store.requests import Compare, PutRequest
 
 Task = asyncio.Task[Any]
@@ -37,6 +38,30 @@ class _Account:
     def remove(self) -> None:
         self.only_grant = None
         self.count = max(0, self.count - 1)
+
+
+class _OwnerWatch:
+    """Tells `close` if the task of a bare `acquire()` ends without a release."""
+
+    def __init__(self, owner: Task, place: Grant) -> None:
+        self._owner = ref(owner)
+        self._place = place
+        owner.add_done_callback(self._on_end)
+
+    def cancel(self) -> None:
+        if owner := self._owner():
+            owner.remove_done_callback(self._on_end)
+
+    def _on_end(self, owner: Task) -> None:
+        lease = self._place._lease
+        if self._place.given_up:  # the lease may serve another grant by now
+            return
+        if not owner.cancelled():
+            if error := owner.exception():  # once it is read, asyncio no longer reports it
+                log.warning("a task has failed without releasing %s", lease.subject, exc_info=error)
+            elif isinstance(owner.result(), Grant):  # whoever awaits the task works under it
+                disown(lease)
+        note_owner_ended(lease)
 
 
 class Holding:
@@ -146,7 +171,10 @@ class Holdings:
         group = asyncio.get_running_loop() if is_counted else None
         holding = self._open_holding(group) or Holding(place, block, group)
         self._holdings[holding] = None
-        place.on_release = partial(self._remove, holding, place)
+        watch = None
+        if owner is not None and block is None:
+            watch = _OwnerWatch(owner, place)
+        place.on_release = partial(self._remove, holding, place, watch)
         return holding.add(place, owner)
 
     def owned_by(self, task: Task | None) -> Holding | None:
@@ -168,7 +196,9 @@ class Holdings:
             return None
         return next((each for each in self._holdings.copy() if each.group is group and each.oldest.held), None)
 
-    def _remove(self, holding: Holding, place: Grant) -> None:
+    def _remove(self, holding: Holding, place: Grant, watch: _OwnerWatch | None) -> None:
+        if watch is not None:
+            watch.cancel()
         del holding.places[place]
         if not holding.places:
             del self._holdings[holding]

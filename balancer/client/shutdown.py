@@ -3,7 +3,7 @@
 Both events announce a loss. The end of the program also revokes all leases, because no work follows. After `close`,
 a holder may still be at work. So its lease is renewed a last time, and the holder revokes it when it is done.
 
-Invariant: `close` revokes no lease under which other code can still be at work.
+Invariant: `close` revokes no lease whose owner can still be at work.
 """
 
 import asyncio
@@ -31,6 +31,8 @@ class Caller(NamedTuple):
     waiter: Hashable  # what waits for the lock; with `asyncio.wait_for`, this can be a task that the owner has started
     is_block: bool
     keeps: object = None  # what must not be collected while the lock is held
+    is_task: bool = False  # only the end of a task is noticed, not that of a thread
+    has_ended: bool = False
 
 
 class _Entry(NamedTuple):
@@ -54,11 +56,18 @@ def disown(lease: Lease) -> None:
     """Others work under this lease too, so a `close` by its owner must not revoke it."""
     entry = _unreleased.get(lease)
     if entry is not None and entry.holder is not None:
-        track(lease, entry.context, entry.holder._replace(owner=None))
+        track(lease, entry.context, entry.holder._replace(owner=None, has_ended=False))
+
+
+def note_owner_ended(lease: Lease) -> None:
+    """The task that has acquired under this lease can no longer release it, so `close` does."""
+    entry = _unreleased.get(lease)
+    if entry is not None and entry.holder is not None and entry.holder.owner is not None:
+        track(lease, entry.context, entry.holder._replace(has_ended=True))
 
 
 def announce_close(context: Context, finished: Hashable) -> None:
-    """Mark all of a client as lost. Release its waiters, and what the owner `finished` holds outside of blocks."""
+    """Mark all of a client as lost. Release its waiters, and the grants of `finished` and of ended tasks."""
     _forget_expired()
     # One loss can cause others, so choose the leases first.
     unannounced = {lease: holder for lease, holder in _leases_of(context).items() if lease.why != CLIENT_CLOSED}
@@ -70,13 +79,16 @@ def announce_close(context: Context, finished: Hashable) -> None:
             _revoke(lease, context)
 
 
-async def wait_for_blocks(context: Context, closer: Hashable, until: float) -> None:
-    """Wait for the blocks of other owners, because the process or its event loop may end directly after `close`."""
+async def wait_for_holders(context: Context, closer: Hashable, until: float) -> None:
+    """Wait for other blocks and tasks, because the process or its event loop may end directly after `close`."""
     now = asyncio.get_running_loop().time
     while now() < until:
         _forget_expired()
-        holders = _leases_of(context).values()
-        if not any(holder and holder.is_block and holder.owner != closer for holder in holders):
+        holders = {lease: holder for lease, holder in _leases_of(context).items() if holder and holder.owner != closer}
+        if orphans := [lease for lease, holder in holders.items() if holder.has_ended]:
+            await asyncio.gather(*(release_after_close(lease, context, until - now()) for lease in orphans))
+            continue
+        if not any(holder.is_block or (holder.is_task and holder.owner) for holder in holders.values()):
             return
         await asyncio.sleep(_POLL)
 
@@ -113,7 +125,7 @@ def _leases_of(context: Context) -> dict[Lease, Caller | None]:
 
 
 def _is_at_work(holder: Caller | None, finished: Hashable) -> bool:
-    if holder is None:
+    if holder is None or holder.has_ended:
         return False
     return holder.is_block or holder.owner is None or holder.owner != finished
 

@@ -13,26 +13,26 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from balancer.client import environment
 from balancer.client.addresses import DEFAULT, ENDPOINTS
 from balancer.client.coordination import TIMEOUT, Coordination
-from balancer.client.tls import Tls
-from balancer.text_encoding import EncodingError, decoded
+from balancer.client.errors import NotReachedError
 from balancer.transport.tls.x509 import read_certificates
 
 _SETTINGS: Final = {
-    "user": ("--user", "BALANCER_ETCD_USER", "NAME", "User name, if the cluster has users."),
-    "password_file": ("--password-file", "BALANCER_ETCD_PASSWORD_FILE", "FILE", "File with the password of --user."),
+    "user": ("--user", environment.USER, "NAME", "User name, if the cluster has users."),
+    "password_file": ("--password-file", environment.PASSWORD_FILE, "FILE", "File with the password of --user."),
     "ca": (
         "--ca",
-        "BALANCER_ETCD_CA",
+        environment.CA,
         "FILE",
         "Certificate authorities for https:// addresses. [default: the system's]",
     ),
-    "cert": ("--cert", "BALANCER_ETCD_CERT", "FILE", "Client certificate, if the cluster requires one."),
-    "tls_key": ("--key", "BALANCER_ETCD_KEY", "FILE", "Private key of --cert."),
+    "cert": ("--cert", environment.CERT, "FILE", "Client certificate, if the cluster requires one."),
+    "tls_key": ("--key", environment.KEY, "FILE", "Private key of --cert."),
     "server_name": (
         "--server-name",
-        "BALANCER_ETCD_SERVER_NAME",
+        environment.SERVER_NAME,
         "NAME",
         "Name that the certificates of the members must have. [default: the host of the address]",
     ),
@@ -77,7 +77,7 @@ group_access_options = partial(access_options, group=True)
 
 def endpoints_of(context: click.Context, environ: Mapping[str, str]) -> list[str]:
     text = given_endpoints(context, environ) or DEFAULT
-    encrypted = any(context.meta.get(_key(name)) for name in ("ca", "cert", "server_name"))
+    encrypted = environment.asks_for_tls(_access_variables(context))
     return [normal(url, "https" if encrypted else "http") for url in text.split(",") if url.strip()]
 
 
@@ -103,16 +103,13 @@ def normal(url: str, scheme: str) -> str:
 
 def client_of(context: click.Context, *, timeout: float = TIMEOUT) -> Coordination:
     """Return a client for the cluster that the options name. Raises click.UsageError and NotReachedError."""
-    given: dict[str, str | None] = {name: context.meta.get(_key(name)) for name in _SETTINGS}
     user, password = credentials_of(context)
-    files = {"ca": given["ca"], "cert": given["cert"], "key": given["tls_key"], "server_name": given["server_name"]}
-    tls = None
-    if any(files.values()):
-        try:
-            tls = Tls(**files)  # type: ignore[arg-type]  # `files` has no value for `read`
+    try:
+        tls = environment.tls_in(_access_variables(context))
+        if tls is not None:
             tls.context()
-        except ValueError as error:
-            raise click.UsageError(str(error)) from None
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
     return Coordination(
         endpoints_of(context, os.environ),
         timeout=timeout,
@@ -120,6 +117,7 @@ def client_of(context: click.Context, *, timeout: float = TIMEOUT) -> Coordinati
         user=user,
         password=password,
         tls=tls,
+        environ={},  # the options have the variables as their defaults
     )
 
 
@@ -142,18 +140,19 @@ def certified_user(context: click.Context) -> str:
 def password_in(path: str) -> str:
     """Return the password in a file, without white space around it. Raises click.UsageError."""
     try:
-        return decoded(Path(path).read_bytes()).strip()
-    except (OSError, EncodingError) as error:
-        raise click.UsageError(f"{path}: {getattr(error, 'strerror', None) or error}") from None
+        return environment.read_password(path)
+    except NotReachedError as error:
+        raise click.UsageError(str(error)) from None
 
 
 def variables_of(context: click.Context) -> dict[str, str]:
     """Return the settings as environment variables, for a program that runs while the lock is held."""
-    found = {ENDPOINTS: ",".join(endpoints_of(context, os.environ))}
-    for name, (_, variable, _, _) in _SETTINGS.items():
-        if value := context.meta.get(_key(name)):
-            found[variable] = value
-    return found
+    return {ENDPOINTS: ",".join(endpoints_of(context, os.environ))} | _access_variables(context)
+
+
+def _access_variables(context: click.Context) -> dict[str, str]:
+    values = {variable: context.meta.get(_key(name)) for name, (_, variable, _, _) in _SETTINGS.items()}
+    return {variable: value for variable, value in values.items() if value}
 
 
 def _key(parameter: str) -> str:

@@ -99,6 +99,8 @@ async def _serve(port: int) -> int:
         click.echo(f"The cluster is ready at {member.client_url}")
         if port != _USUAL_PORT or os.environ.get(ENDPOINTS):
             click.echo(f"Clients need: export {ENDPOINTS}={member.client_url}")
+        if foreign := sorted(ACCESS_VARIABLES & os.environ.keys()):
+            click.echo(f"This cluster has neither TLS nor users, so clients need: unset {' '.join(foreign)}")
         click.echo(f"The dashboard shows its locks: {member.admin_url}/")
         click.echo("Ctrl-C ends it, and removes its data.")
         try:
@@ -125,6 +127,6 @@ async def _running_member(port: int) -> AsyncIterator[_Member]:
         path.write_text(text, encoding="utf-8")
         with closing(Child("balancer", "run", str(path))) as daemon:
             urls = await asyncio.to_thread(announced_urls, daemon)
-            async with Coordination(urls["coordination"], timeout=START_SECONDS) as client:
+            async with Coordination(urls["coordination"], timeout=START_SECONDS, environ={}) as client:
                 await client.get("ready")  # a linearizable read needs a leader
             yield _Member(daemon, urls["coordination"], urls["admin"])

@@ -52,9 +52,16 @@ class Coordination:
         user: str = "",
         password: str | Callable[[], str] = "",
         tls: Tls | None = None,
+        environ: Mapping[str, str] | None = None,
     ) -> None:
         self._client = AsyncCoordination(
-            endpoints, timeout=timeout, exactly_once=exactly_once, user=user, password=password, tls=tls
+            endpoints,
+            timeout=timeout,
+            exactly_once=exactly_once,
+            user=user,
+            password=password,
+            tls=tls,
+            environ=environ,
         )
         self._portal = Portal(self._client)
 

@@ -100,13 +100,13 @@ class ClusterLink:
         if settings.embedded is not None:
             assert member is not None, "a configuration with an embedded cluster has a member"
             self.name = settings.embedded.name
-            self.client = Coordination(MEMBER, connect=member.open)
+            self.client = Coordination(MEMBER, connect=member.open, environ={})
         else:
             etcd = settings.etcd
             assert etcd is not None, "validation: one of the two"
             self.name = etcd.name or socket.gethostname()
             self.client = Coordination(
-                etcd.endpoints, user=etcd.user or "", password=password_of(etcd), tls=tls_of(etcd)
+                etcd.endpoints, user=etcd.user or "", password=password_of(etcd), tls=tls_of(etcd), environ={}
             )
         self._starts_until = asyncio.get_running_loop().time() + START_WITHIN
         self._idle = IDLE_EMBEDDED if self.embedded else IDLE
