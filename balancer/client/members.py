@@ -105,12 +105,16 @@ class Members:
 
         Raises NotReachedError and RefusedError.
         """
+        return (await self.survey()).peers
+
+    async def survey(self) -> PeerStatesResponse:
+        """Like `peer_states`, but with the state of the member that answers."""
         try:
-            return (await self._calls.read("/v3/balancer/peers", None, PeerStatesResponse)).peers
+            return await self._calls.read("/v3/balancer/peers", None, PeerStatesResponse)
         except RefusedError as error:
             if error.code is not Code.UNIMPLEMENTED:
                 raise
-            return ()
+            return PeerStatesResponse()
 
     async def store_usage(self) -> StoreUsage:
         """Return what fills the embedded store. Raises NotReachedError, RefusedError and UnsupportedError."""

@@ -6,6 +6,8 @@
 - `storage`: a member's files: its log and its snapshots.
 - `peers`: the connections between members.
 - `reports`: the messages that tell operators about the store and its sessions.
+- `tolerance`: how many machines may fail.
+- `procedures`: the steps that messages give to operators.
 - `api`: the requests of clients. Each protocol has a package of its own.
 - `member`: one running member, composed of all these.
 

@@ -46,6 +46,8 @@ _BEYOND_UPGRADE = {
     "coordination.embedded.engine": "a restart, and a backup and its restore if the cluster has begun",
 }
 """Settings that even an upgrade cannot change, each with what a change needs."""
+_FIRST_START = frozenset(("coordination.embedded.members", "coordination.embedded.join"))
+"""A member that has begun ignores these settings, apart from its own address. So they do not prevent a reload."""
 
 _SHARES = frozenset(("panic_threshold", "max_ejected", "budget", "sample"))
 _NUMBERS = frozenset(("budget_min",))  # numbers without a unit; all other floats are percentages or times in seconds
@@ -86,7 +88,9 @@ def difference(
         words.append("the order of listeners, pools or backends in the file")
     return Difference(
         changes=tuple(words),
-        needs_restart=tuple(name for name, _ in process if name not in LIVE_FIELDS),
+        needs_restart=tuple(
+            name for name, _ in process if name not in LIVE_FIELDS and not _is_for_first_start(name, old, new)
+        ),
     )
 
 
@@ -122,8 +126,22 @@ def _process(old: model.Config, new: model.Config) -> Iterator[tuple[str, str]]:
     for path, was, now in _fields(old, new, "", _SECTIONS):
         if path == "containers.entry_points" and _follows_listeners(old, new):
             continue
+        if _is_for_first_start(path, old, new):
+            remark = "only the first start of a member uses this; if it still waits for that, run `balancer upgrade`"
+            yield path, f"{path}: {_becomes(path, was, now)}; {remark}"
+            continue
         needs = _BEYOND_UPGRADE.get(path, "`balancer upgrade` or a restart")
         yield path, f"{path}: {_becomes(path, was, now)}{'' if path in LIVE_FIELDS else f'; this needs {needs}'}"
+
+
+def _is_for_first_start(path: str, old: model.Config, new: model.Config) -> bool:
+    return path in _FIRST_START and _member_address(old) == _member_address(new)
+
+
+def _member_address(config: model.Config) -> str:
+    assert config.coordination is not None
+    assert config.coordination.embedded is not None
+    return config.coordination.embedded.members[config.coordination.embedded.name]
 
 
 def _follows_listeners(old: model.Config, new: model.Config) -> bool:

@@ -568,7 +568,7 @@ UPLOAD_NOT_STORED = _event(
 PEER_CONNECTED = _event("peer.connected", "The member is connected to another member.", "peer", "address")
 PEER_LOST = _event(
     "peer.lost",
-    "The connection to another member failed. The same reason is not logged again.",
+    "The connection to another member failed. Each reason is logged once for each outage.",
     "peer",
     "address",
     "reason",
@@ -607,6 +607,23 @@ DISK_HANGS = _event(
     "waited_ms",
 )
 DISK_RECOVERED = _event("member.disk_recovered", "The disk of the member answers again.", "name", "waited_ms")
+DISK_SLOW = _event(
+    "member.disk_slow",
+    "Two syncs of the member within 30 s took a second or more. Locks can time out.",
+    "name",
+    "sync_ms",
+)
+MEMBER_ON_LOOPBACK = _event(
+    "member.on_loopback", "The member listens only on loopback, but the others are remote.", "reason", "remedy"
+)
+MAJORITY_LOST = _event("cluster.majority_lost", "The cluster has had no leader for 3 s.", "reason", "remedy")
+MAJORITY_RETURNED = _event("cluster.majority_returned", "The cluster has a leader again.")
+TOLERANCE_LOW = _event(
+    "cluster.tolerance_low",
+    "For 10 s, fewer machines may fail than the number of members suggests.",
+    "reason",
+    "remedy",
+)
 MEMBER_MOVED = _event(
     "member.address_differs",
     "The configuration file of this member gives another address for it than the cluster has. The other "

@@ -453,6 +453,12 @@ POOL_HAS_ROLE = _family(
 CLUSTER_IS_LEADER = _family(
     "balancer_cluster_is_leader", Kind.GAUGE, "1 if the member of this balancer leads the cluster, else 0."
 )
+CLUSTER_TOLERANCE = _family(
+    "balancer_cluster_failure_tolerance",
+    Kind.GAUGE,
+    "Machines of the embedded cluster that may fail before writes stop, as in `balancer cluster status`. It is missing "
+    "while it is not known.",
+)
 CLUSTER_TERM = _family(
     "balancer_cluster_term",
     Kind.GAUGE,

@@ -484,6 +484,18 @@ DISK_HANGS = _kind(
     "The cluster member of this balancer has waited for its disk for 4 s.",
     "Repair the disk of `data_dir`, or replace the member. Until then, do not stop or upgrade another member.",
 )
+DISK_SLOW = _kind(
+    "disk_slow",
+    "cluster",
+    "Two syncs of this balancer's member within the last 30 s took a second or more.",
+    "Move `data_dir` to a faster disk, or move other work away from this one.",
+)
+MEMBER_ON_LOOPBACK = _kind(
+    "member_on_loopback",
+    "cluster",
+    "The address of this member in `members` leads to loopback, but the other members are remote.",
+    "Set `bind` in `coordination.embedded`, or correct /etc/hosts. Then run `balancer upgrade`.",
+)
 NO_MAJORITY = _kind(
     "no_majority",
     "cluster",
@@ -582,6 +594,13 @@ MEMBER_LOST = _kind(
     "A member has been missing for 10 s, but the cluster still has a majority. For an etcd, only the `endpoints` "
     "count.",
     "Start it, repair the network to it, or replace it as docs/how-to/running-a-cluster.md describes.",
+)
+TOLERANCE_LOW = _kind(
+    "tolerance_low",
+    "cluster",
+    "For 10 s, fewer machines of the embedded cluster may fail than the number of its members suggests, and "
+    "`member_lost` is not the only cause.",
+    "Promote the learners, and let all members reach each other. `balancer cluster status` names them.",
 )
 BACKENDS_LEFT_OUT = _kind(
     "backends_left_out",

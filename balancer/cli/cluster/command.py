@@ -6,6 +6,7 @@ from typing import Final
 import click
 
 from balancer.cli.cluster.access import endpoints_option, group_access_options
+from balancer.cli.cluster.guesses import HintingGroup
 
 _COMMANDS: Final = {
     "dev": "balancer.cli.cluster.dev",
@@ -25,7 +26,7 @@ _COMMANDS: Final = {
 """For each command, the module that defines a click command of this name."""
 
 
-class _Commands(click.Group):
+class _Commands(HintingGroup):
     """A group that imports the module of a command only when the command is used. Scripts run `kv` and `lock` often.
     These commands start faster without the code that reads configuration files.
     """

@@ -5,14 +5,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from balancer.client import etcd_versions
 from balancer.client.etcd_versions import Program
 from balancer.client.members import ServerStatus
+from balancer.cluster.storage.errors import slowness_of
 from balancer.cluster.store.refusals import DISK_HANGS
-from balancer.cluster.store.responses import Member, PeerState, StatusResponse
-
-BEHIND_MAX = 5_000
-"""A member counts as not taking part if it is more than this many log entries behind.
-
-A cluster writes so many entries in less than a second. An etcd that is further behind refuses requests.
-"""
+from balancer.cluster.store.responses import Member, PeerState, PeerStatesResponse, StatusResponse
+from balancer.cluster.tolerance import BEHIND_MAX
 
 
 def unasked(found: Sequence[ServerStatus], members: Iterable[Member]) -> list[str]:
@@ -57,6 +53,35 @@ def problems(found: Sequence[ServerStatus], members: Sequence[Member], peers: It
         for one in found
         if addresses and one.status is None and one.url not in addresses
     ]
+    return lines
+
+
+def states_of(found: Sequence[ServerStatus], survey: PeerStatesResponse) -> list[PeerState]:
+    """Return what the survey has found. An etcd makes none, and an older release leaves itself out."""
+    states = {
+        number: PeerState(number, status.raftAppliedIndex, "" if status.leader else "it knows no leader")
+        for number, (_, status) in _answers(found).items()
+    }
+    states |= {state.ID: state for state in (*survey.peers, survey.own) if state is not None}
+    return [*states.values()]
+
+
+def slow_disks(members: Iterable[Member], states: Iterable[PeerState]) -> list[str]:
+    slow = {state.ID: state.slow_sync_ms / 1000 for state in states if state.slow_sync_ms}
+    return [f"{named(member)} is slow: {slowness_of(slow[member.ID])}" for member in members if member.ID in slow]
+
+
+def without_majority(members: Iterable[Member], peers: Iterable[PeerState]) -> list[str]:
+    """Return a line for each of `peers`, and for each learner, which cannot help to elect a leader."""
+    problem_of = {peer.ID: peer.problem for peer in peers}
+    lines = []
+    for member in members:
+        if problem := problem_of.get(member.ID):
+            lines.append(f"{named(member)} does not take part: {problem}")
+        elif member.isLearner:
+            lines.append(f"{named(member)} has no vote")
+        elif member.ID in problem_of:
+            lines.append(f"{named(member)} answers at its peer address")
     return lines
 
 

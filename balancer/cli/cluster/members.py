@@ -8,17 +8,24 @@ from rich.markup import escape
 from rich.table import Table
 
 from balancer.cli.cluster.access import access_options, endpoints_option
-from balancer.cli.cluster.client import with_client
+from balancer.cli.cluster.client import Seconds, with_client
+from balancer.cli.cluster.guesses import HintingGroup
 from balancer.cli.cluster.member_health import named
 from balancer.cli.terminal import print_table, table_console
 from balancer.client.coordination import Coordination
+from balancer.clock import monotonic
 from balancer.cluster.store.errors import CoordinationError
+from balancer.cluster.store.refusals import UNHEALTHY
 from balancer.cluster.store.responses import Member
 
 AGREED_WITHIN = 3.0  # seconds; without a majority, the list of one member is still useful
+CATCH_UP_WITHIN = 60.0  # seconds; enough for a full store at 40 Mbit/s
+_PROMOTE_AGAIN = 0.5
+_NOT_READY = ("has not caught up", "in sync with leader", UNHEALTHY.message)
+"""Parts of the refusals for a learner that lags: ours, etcd's, and that for a majority which would need the learner."""
 
 
-@click.group("members", invoke_without_command=True)
+@click.group("members", cls=HintingGroup, invoke_without_command=True)
 @click.option("--json", "as_json", is_flag=True, help="Print one line of JSON per member.")
 @endpoints_option
 @access_options
@@ -78,7 +85,7 @@ async def add(client: Coordination, peer_urls: tuple[str, ...], voter: bool) -> 
     then = "it gets the log now" if answer.member.name else "start it now"
     click.echo(f"member {number} was added as a {'voter' if voter else 'learner'}: {then}")
     if not voter:
-        click.echo(f"when it has caught up: balancer cluster members promote {number}")
+        click.echo(f"it has no vote until you run: balancer cluster members promote {number}")
 
 
 @members.command("remove")
@@ -93,14 +100,44 @@ async def remove(client: Coordination, member: str) -> None:
 
 @members.command("promote")
 @click.argument("member")
+@click.option(
+    "--timeout",
+    type=Seconds(0, 86_400),
+    default=CATCH_UP_WITHIN,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long to wait for the member to catch up. 0 tries once.",
+)
 @with_client
-async def promote(client: Coordination, member: str) -> None:
-    """Give the learner MEMBER a vote. The cluster refuses this until the member has caught up with the log."""
+async def promote(client: Coordination, member: str, timeout: float = CATCH_UP_WITHIN) -> None:
+    """Wait until the learner MEMBER has caught up with the log, and give it a vote."""
     found = await _find(client, member)
     if not found.isLearner:
         raise click.ClickException(f"member {named(found)} already has a vote")
-    await client.promote_member(found.ID)
+    deadline = monotonic() + timeout
+    refusal = await _try_promotion(client, found)
+    if refusal and timeout:
+        click.echo(f"waiting up to {timeout:g} s for {named(found)} to catch up", err=True)
+    while refusal and monotonic() < deadline:
+        await asyncio.sleep(_PROMOTE_AGAIN)
+        refusal = await _try_promotion(client, found)
+    if refusal:
+        raise click.ClickException(
+            f"{named(found)} is still a learner: {refusal}. `balancer cluster status` shows whether it and the voters "
+            "run and reach each other. Then repeat this command, if necessary with a longer --timeout."
+        )
     click.echo(f"member {named(found)} has a vote now")
+
+
+async def _try_promotion(client: Coordination, learner: Member) -> str:
+    """Return a refusal that can end by itself, or "" if the learner has its vote."""
+    try:
+        await client.promote_member(learner.ID)
+    except CoordinationError as error:
+        if not any(words in error.message for words in _NOT_READY):
+            raise
+        return error.message
+    return ""
 
 
 @members.command("transfer")

@@ -40,7 +40,12 @@ _CLOCK_SKEW = 60.0  # seconds by which the clocks of two machines may differ wit
 
 @click.group("snapshot")
 def snapshot() -> None:
-    """Save all keys, nodes, leases and users of the cluster in a file, and found a new cluster from such a file."""
+    """Save all keys, nodes, leases and users of the cluster in a file, and found a new cluster from such a file.
+
+    If a majority of the members is lost for ever or has new addresses, stop all members. Take the last backup, or run
+    `save FILE --data-dir DIR` at the member with the newest data. Then, on each machine, move the data directory away,
+    write the same `members` without `join: true`, run `restore FILE CONFIG`, and start the balancer.
+    """
 
 
 @snapshot.command("save")

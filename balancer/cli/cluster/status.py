@@ -1,7 +1,7 @@
 """`balancer cluster status`: show the state of each member, and whether the cluster can write."""
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import click
@@ -10,7 +10,15 @@ from rich.markup import escape
 from rich.table import Table
 
 from balancer.cli.cluster.client import NOT_REACHED, REFUSED, in_words, with_client
-from balancer.cli.cluster.member_health import local_only, outdated, problems, unasked
+from balancer.cli.cluster.member_health import (
+    local_only,
+    outdated,
+    problems,
+    slow_disks,
+    states_of,
+    unasked,
+    without_majority,
+)
 from balancer.cli.terminal import print_table, printable, table_console
 from balancer.client.coordination import Coordination
 from balancer.client.endpoints import LEARNER_REFUSES
@@ -20,20 +28,27 @@ from balancer.client.login import WITHOUT_USER
 from balancer.client.members import ServerStatus
 from balancer.clock import monotonic
 from balancer.cluster.member.way_back import lost_releases
+from balancer.cluster.procedures import REFOUND
 from balancer.cluster.reports import StoreUsage, remedy_when_full, shares
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import NO_SPACE
-from balancer.cluster.store.responses import Member, PeerState
+from balancer.cluster.store.responses import Member, PeerStatesResponse
+from balancer.cluster.tolerance import Tolerance, tolerance_of
 
 WRITE_WITHIN = 7.0  # as long as a member waits for the result of a request
 PUBLISH_WITHIN = 2.0
 _ASK_AGAIN = 0.25
 YOUNG = 50  # with more log entries than this, all members have had time to publish their addresses
+_NO_MAJORITY = (
+    "No majority of the voters answers here. Start the missing ones, or repair the network to them. If they are lost "
+    f"for ever or have new addresses, {REFOUND}."
+)
 
 
 class Findings(NamedTuple):
     """`trouble` is why the cluster cannot write, or "". `missing` has a line for each member that does not take part.
-    `skipped` are the members about which nothing is known.
+    `skipped` are the members about which nothing is known. `notes` do not affect the exit status. `tolerance` is None
+    without an agreed list of members, or if some were skipped.
     """
 
     found: list[ServerStatus]
@@ -42,6 +57,8 @@ class Findings(NamedTuple):
     missing: list[str]
     skipped: list[str]
     exit_status: int
+    notes: Sequence[str] = ()
+    tolerance: Tolerance | None = None
 
 
 @click.command("status")
@@ -51,21 +68,23 @@ class Findings(NamedTuple):
     type=click.IntRange(0, 86_400),
     default=0,
     metavar="SECONDS",
-    help="Ask again for this long, until the cluster can write and all members take part.",
+    help="Ask again for this long, until the exit status would be 0.",
 )
 @with_client
 async def status(client: Coordination, as_json: bool, wait: int) -> int:
     """Show each member: its version, role and term, how much of its log is applied, and its consensus engine.
 
-    Further lines show what the store holds, and which releases can no longer run the cluster.
+    Further lines show what the store holds, which releases can no longer run the cluster, and how many machines may
+    fail. Only voters that work and all reach each other count for this.
 
     The command asks the endpoints, and the other members at their client addresses. The last line reports whether the
-    cluster can write, because the answer of a single member does not show this. Exit status: 0 the cluster can write
-    and all members take part, 1 one of these is not true, 2 no endpoint answered.
+    cluster can write, because the answer of a single member does not show this. Exit status: 0 the cluster can write,
+    all members take part, and as many machines may fail as their number suggests; 1 one of these is not true;
+    2 no endpoint answered.
     """
     deadline = monotonic() + wait
     while True:
-        found, members, trouble, missing, skipped, exit_status = await examine(client)
+        found, members, trouble, missing, skipped, exit_status, notes, tolerance = await examine(client)
         if not exit_status or monotonic() >= deadline:
             break
         await asyncio.sleep(_ASK_AGAIN)
@@ -74,7 +93,8 @@ async def status(client: Coordination, as_json: bool, wait: int) -> int:
     names = {member.ID: member.name for member in members if member.name}
     usage, lost = await _store(client, found, programs)
     if as_json:
-        shared = {} if usage is None else {"store": usage, "lost_releases": lost}
+        shared: dict[str, object] = {} if usage is None else {"store": usage, "lost_releases": lost}
+        shared["failure_tolerance"] = tolerance.failures if tolerance and tolerance.is_known else None
         for one in found:
             click.echo(msgspec.json.encode(_plain(one, names, programs) | (shared if one.status else {})))
     else:
@@ -83,8 +103,11 @@ async def status(client: Coordination, as_json: bool, wait: int) -> int:
             click.echo("\n".join(_store_lines(usage, lost, full=bool(_without_room(found)))))
         if skipped:
             click.echo(f"not asked, because only their own machines reach their client addresses: {', '.join(skipped)}")
-    for problem in missing + old:
+    for problem in (*missing, *notes, *old):
         click.echo(problem, err=as_json)
+    if tolerance is not None and (tolerance.is_low or not as_json):
+        lines = (tolerance.summary(), *tolerance.causes(), *tolerance.remedies())
+        click.echo("\n  ".join(lines), err=as_json)
     if trouble:
         click.echo(_verdict(trouble), err=as_json)
     elif not as_json and any(one.status is not None for one in found):
@@ -136,18 +159,28 @@ async def examine(client: Coordination) -> Findings:
     if not trouble and any(one.status is not None and not one.status.leader for one in found):
         found = await client.status()  # again, because the members have elected a leader since their first answers
     members = await _published(client, found, members)
-    known = members or await _last_known(client, found)
+    known = members or await _last_known(client)
     found += await client.status_at(unasked(found, known))
     trouble = _without_room(found) or trouble
-    local = {member.ID: member.name for member in local_only(found, known)}
-    peers: list[PeerState] = []
+    survey = PeerStatesResponse()
     try:
-        peers = [peer for peer in await client.peer_states() if peer.ID in local] if local and members else []
+        if known:
+            survey = await client.survey()
     except CoordinationError as error:
         trouble = trouble or str(error)
-    missing = problems(found, members, peers)
+    local = {member.ID: member.name for member in local_only(found, known)}
+    peers = [peer for peer in survey.peers if peer.ID in local]
     skipped = [name for number, name in local.items() if number not in {peer.ID for peer in peers}]
-    return Findings(found, known, trouble, missing, skipped, REFUSED if trouble or missing or silent else 0)
+    missing = problems(found, members, peers if members else ())
+    states = states_of(found, survey)
+    notes = slow_disks(known, states)
+    if not members:
+        notes += without_majority(known, peers)
+        if any(peer.problem for peer in survey.peers):
+            notes.append(_NO_MAJORITY)
+    tolerance = tolerance_of(members, states) if members and not skipped else None
+    has_failed = trouble or missing or silent or (tolerance is not None and tolerance.is_low)
+    return Findings(found, known, trouble, missing, skipped, REFUSED if has_failed else 0, notes, tolerance)
 
 
 async def _write_failure(client: Coordination) -> str:
@@ -187,9 +220,9 @@ async def _agreed(client: Coordination) -> tuple[str, list[Member]]:
         return str(error), []
 
 
-async def _last_known(client: Coordination, found: list[ServerStatus]) -> list[Member]:
+async def _last_known(client: Coordination) -> list[Member]:
     """Without a leader, return the list of one member. It may be old, so it says whom to ask, not who was removed."""
-    if any(one.status is not None and one.status.leader for one in found):
+    if any(one.status is not None and one.status.leader for one in await client.status()):
         return []
     try:
         return [*await client.members()]

@@ -158,6 +158,7 @@ class Coordination:
     status = _blocking(AsyncCoordination.status)
     status_at = _blocking(AsyncCoordination.status_at)
     peer_states = _blocking(AsyncCoordination.peer_states)
+    survey = _blocking(AsyncCoordination.survey)
     store_usage = _blocking(AsyncCoordination.store_usage)
     store_usage_at = _blocking(AsyncCoordination.store_usage_at)
     zookeeper_sessions = _blocking(AsyncCoordination.zookeeper_sessions)

@@ -13,6 +13,7 @@ import asyncio
 import contextlib
 import hashlib
 import os
+from collections import deque
 from collections.abc import Awaitable, Callable
 from random import Random
 from typing import ClassVar
@@ -25,6 +26,7 @@ from balancer.cluster.engine.log_entry import EntryKind
 from balancer.cluster.member.bootstrap_rules import Agree, Begin, Origin, Own, Refuse, Wait, answer_of, decide
 from balancer.cluster.peers.connection import PeerError
 from balancer.cluster.peers.frames import Answer, Ask, Listed, Member
+from balancer.cluster.peers.link import REASONS_KEPT
 from balancer.cluster.storage.disk import Disk, OsDisk
 from balancer.cluster.storage.errors import EXIT_SUSPECT, REJOIN, IdentityError
 from balancer.errors import BalancerError
@@ -182,7 +184,8 @@ class Bootstrap:
         self._unreached: dict[str, str] = {}
         self._askers: set[bytes] = set()
         self._news = asyncio.Event()
-        self._last_logged: tuple[str, str] = ("", "")
+        self._last_words = ""
+        self._logged: deque[str] = deque(maxlen=REASONS_KEPT)  # since the words have changed
 
     def answer(self, question: Ask) -> Answer:
         """Answer another member's question with the data that this member has written durably."""
@@ -247,6 +250,9 @@ class Bootstrap:
 
     def _log_wait(self, words: str) -> None:
         unreached = "; ".join(f"{name}: {reason}" for name, reason in sorted(self._unreached.items()))
-        if (words, unreached) != self._last_logged:
-            self._last_logged = (words, unreached)
+        if words != self._last_words:
+            self._last_words = words
+            self._logged.clear()
+        if unreached not in self._logged:
+            self._logged.append(unreached)
             log.warning(events.MEMBER_START_DELAYED, name=self.own.origin.name, reason=words, unreached=unreached)

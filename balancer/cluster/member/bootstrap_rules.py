@@ -70,7 +70,7 @@ import msgspec
 from balancer.cluster.engine.interface import EngineName
 from balancer.cluster.engine.log_entry import EntryKind, Membership, NodeId
 from balancer.cluster.peers.frames import INT_MAX, Answer, Listed, Member, RestoredFrom, encode
-from balancer.cluster.peers.hello import REJOIN
+from balancer.cluster.procedures import add_commands, replace_steps
 from balancer.errors import BalancerError
 
 _NOTHING_LOST = "nothing was voted or written yet: remove the data directories of all members and"
@@ -277,7 +277,7 @@ def _decide_join(own: Own, begun: Mapping[str, Answer]) -> Decision:
 
 
 def _to_be_added(own: Own, first: str = "") -> str:
-    return f"waiting to be added: run {first}`balancer cluster members add http://{own.address}` at a running member"
+    return f"waiting to be added: run {first}{add_commands(own.origin.name, own.address)} at a running member"
 
 
 def _refuse_begun(own: Own, other: str, answer: Answer) -> Refuse:
@@ -293,7 +293,7 @@ def _refuse_begun(own: Own, other: str, answer: Answer) -> Refuse:
     if known is None:
         return Refuse(
             f"{belongs}, and {name} is not a member of it. To add {name}, start it with `join: true`, and run "
-            f"`balancer cluster members add http://{address}` at a running member"
+            f"{add_commands(name, address)} at a running member"
         )
     if known.uuid == own.origin.uuid:
         return Refuse(
@@ -390,7 +390,7 @@ def _decide_agreed(own: Own, answers: Mapping[str, Answer]) -> Decision:
 
 
 def _rejoin(own: Own) -> str:
-    return REJOIN.format(name=own.origin.name, address=own.address)
+    return replace_steps(own.origin.name, own.address)
 
 
 def _contradicted(own: Own, answers: Mapping[str, Answer], founders: Sequence[Member]) -> list[str]:

@@ -1,4 +1,4 @@
-"""Notices that the disk of this member hangs, reports it, and gives up the leadership.
+"""Notices that the disk of this member is slow or hangs, and reports it. A leader whose disk hangs hands over.
 
 Heartbeats, reads and applying do not wait for the disk. So such a member looks well, although it is no part of any
 majority for writes.
@@ -23,8 +23,13 @@ LOOK = 0.5
 async def watch_disk(driver: Driver, name: str, write_failure: Callable[[], Awaitable[str]]) -> None:
     """Watch until the task is cancelled. `write_failure` tries a write, and returns "" if it was committed."""
     waited = 0.0  # the duration of the present hang at the last look
+    was_slow = False
     while True:
         await asyncio.sleep(LOOK)
+        slow_sync = driver.slow_sync
+        if slow_sync and not was_slow:
+            log.warning(events.DISK_SLOW, name=name, sync_ms=round(slow_sync * 1000))
+        was_slow = bool(slow_sync)
         now = driver.disk_wait
         if now < HUNG:
             if waited:

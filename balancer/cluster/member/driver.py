@@ -128,6 +128,11 @@ class Driver(Outlet):
         """The seconds that the present operation of the disk has lasted, or 0."""
         return self._writer.waited
 
+    @property
+    def slow_sync(self) -> float:
+        """The seconds that a sync takes if the disk is slow, else 0."""
+        return self._writer.slow_sync
+
     def start(self, replica: Replica) -> None:
         """Start the clock of the replica, and apply the entries that are known to be committed.
 

@@ -134,6 +134,7 @@ class RunningMember:
         self._tls: MemberTls | None = None
         self.service: MemberService | None = None
         self.driver: Driver | None = None
+        self.moved = ""  # advice, if the cluster knows this member at another address
 
     async def run(self, stop: asyncio.Event, ready: Callable[[], None] = lambda: None) -> int:
         """Run until `stop` is set or the member fails. Call `ready` once the API answers. Return the exit status.
@@ -278,8 +279,9 @@ class RunningMember:
             if self._zookeeper is not None and settings.zookeeper is not None:
                 await api.start_zookeeper(service, self._zookeeper, settings.zookeeper)
             ready()
-            if advice := moved(service.members(), origin.node_id, settings.members.get(settings.name, "")):
-                log.warning(events.MEMBER_MOVED, name=settings.name, reason=advice)
+            self.moved = moved(service.members(), origin.node_id, settings.members, node.status().membership.voters)
+            if self.moved:
+                log.warning(events.MEMBER_MOVED, name=settings.name, reason=self.moved)
             if await _unless(stop, asyncio.ensure_future(_first(driver.failed, removed))):
                 await asyncio.to_thread(gate.save, removed=True)
                 raise self._removed()
@@ -309,13 +311,13 @@ class RunningMember:
         assert peers is not None
         me = Ask(origin.name, origin.uuid)
         changes = MembershipChanges(driver, origin.cluster_id, me, peers.ask, peers.received_from, rng=self._rng)
-        service.survey_by(PeerSurvey(me, peers.ask))
+        service.survey_by(PeerSurvey(me, peers.ask), peers.linked)
         service.change_members_by(changes)
         driver.on_change = changes.received
         driver.on_membership = lambda membership: self._use(origin, membership)
         peers.on_frame = driver.received
         peers.on_link = lambda node_id, up: driver.linked(self._rng) if up else driver.lost_link(node_id, self._rng)
-        peers.on_ask = lambda ask: service.with_clients(
+        peers.on_ask = lambda ask: service.completed(
             ask,
             answer_of(
                 Own(gate.origin, self._listed(), settings.join),

@@ -6,13 +6,14 @@ addresses, and no link restarts when one of them changes.
 """
 
 import ipaddress
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from urllib.parse import urlsplit
 
 import msgspec
 
+from balancer.cluster.engine.quorum import majority
 from balancer.cluster.peers.frames import Address, Member
-from balancer.cluster.peers.hello import REJOIN
+from balancer.cluster.procedures import REFOUND, rejoin_steps
 from balancer.config.schema.addresses import split_port
 
 URL_MAX = 300
@@ -54,19 +55,24 @@ def advertised(url: str, peer_address: Address) -> str:
     return url if len(url) <= URL_MAX else ""
 
 
-def moved(members: Sequence[Member], node_id: int, in_file: Address) -> str:
+def moved(members: Sequence[Member], node_id: int, listed: Mapping[str, Address], voters: Collection[int]) -> str:
     """Return advice if the configuration and the cluster have different peer addresses for this member, else "".
 
     The other members use the address that the cluster has stored. This address was set when the cluster was founded, or
     by `members add`.
     """
     own = next((member for member in members if member.node_id == node_id), None)
-    if own is None or own.address == in_file:
+    in_place = {member.node_id for member in members if listed.get(member.name, member.address) == member.address}
+    if own is None or node_id in in_place:
         return ""
-    return (
+    in_file = listed[own.name]
+    difference = (
         f"the other members reach {own.name} at {own.address}, but its configuration file has {in_file}. Put "
-        f"{own.address} back into `members`, or, to move the member, {REJOIN.format(name=own.name, address=in_file)}"
+        f"{own.address} back into `members`"
     )
+    if len(in_place.intersection(voters)) < majority(len(voters)):
+        return f"{difference}. Or move the cluster, which has no majority at its old addresses: {REFOUND}"
+    return f"{difference}, or, to move the member, {rejoin_steps(own.name, in_file)}"
 
 
 def _host_of(address: Address) -> str:

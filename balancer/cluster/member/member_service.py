@@ -28,6 +28,7 @@ from balancer.cluster.store.command import ANYONE, Caller, Request, kind_for
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import DISK_HANGS, NO_SPACE
 from balancer.cluster.store.state_machine import StateMachine
+from balancer.cluster.tolerance import Tolerance, tolerance_of
 
 REQUEST_TIMEOUT = 7.0
 """Seconds after which the outcome of a request counts as unknown: 5 s as in etcd, plus the time for two elections."""
@@ -54,6 +55,8 @@ class MemberService(CoordinationService):
         self._changes: MembershipChanges | None = None
         self._gate: ReleaseGate | None = None
         self._survey: PeerSurvey | None = None
+        self.linked: Callable[[], tuple[NodeId, ...]] = tuple
+        self.tolerance: Tolerance | None = None  # by the last survey
         self._probe: asyncio.Future[str] | None = None
         self._probed_at = 0.0
         self._backups = BackupSender()
@@ -66,7 +69,8 @@ class MemberService(CoordinationService):
     def guard_by(self, gate: ReleaseGate) -> None:
         self._gate = gate
 
-    def survey_by(self, survey: PeerSurvey) -> None:
+    def survey_by(self, survey: PeerSurvey, linked: Callable[[], tuple[NodeId, ...]]) -> None:
+        self.linked = linked
         self._survey = survey
 
     @property
@@ -115,15 +119,32 @@ class MemberService(CoordinationService):
 
     async def peer_states(self) -> responses.PeerStatesResponse:
         assert self._survey is not None
-        return responses.PeerStatesResponse(self.header(0), tuple(await self._survey.states(self.members())))
+        members = (await self.member_list(linearizable=False)).members
+        own = self._own_state()  # first, or the others would seem to lag behind while a silent one is awaited
+        peers = tuple(await self._survey.states(self.members()))
+        self.tolerance = tolerance_of(members, (own, *peers)) if members else None
+        return responses.PeerStatesResponse(self.header(0), peers, own)
+
+    def _own_state(self) -> responses.PeerState:
+        driver = self._running
+        return responses.PeerState(
+            self._node_id,
+            driver.replica.node.status().applied,
+            hang_of(driver.disk_wait),
+            links=self.linked(),
+            reports_links=True,
+            slow_sync_ms=round(driver.slow_sync * 1000),
+        )
 
     async def connected(self) -> Connected:
         assert self._survey is not None
         return await self._survey.connected(self.members(), self.tree_clients())
 
-    def with_clients(self, ask: Ask, answer: Answer) -> Answer:
-        """Add this member's ZooKeeper clients to its answer, if another member wants them."""
-        return msgspec.structs.replace(answer, clients=dict(self.tree_clients())) if ask.wants_clients else answer
+    def completed(self, ask: Ask, answer: Answer) -> Answer:
+        """Add what only a running member knows to its answer."""
+        own = self._own_state()
+        clients = dict(self.tree_clients()) if ask.wants_clients else None
+        return msgspec.structs.replace(answer, clients=clients, links=own.links, slow_sync_ms=own.slow_sync_ms)
 
     @property
     def needed_kind(self) -> int:

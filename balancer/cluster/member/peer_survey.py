@@ -1,4 +1,4 @@
-"""Asks the other members for their state over the peer protocol, for clients that cannot reach these members."""
+"""Asks the other members for their state over the peer protocol, which shows what the cluster can survive."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -22,9 +22,11 @@ class PeerSurvey:
         self._ask = ask
         self._last: asyncio.Future[list[PeerState]] | None = None
         self._began = 0.0
+        self._asked: Sequence[Member] = ()
 
     async def states(self, members: Sequence[Member]) -> list[PeerState]:
-        if self._last is None or (self._last.done() and monotonic() > self._began + FRESH):
+        if self._last is None or members != self._asked or (self._last.done() and monotonic() > self._began + FRESH):
+            self._asked = members
             self._began = monotonic()
             self._last = asyncio.gather(*(self._state(each) for each in members if each.uuid != self._me.uuid))
         return await asyncio.shield(self._last)
@@ -58,4 +60,11 @@ class PeerSurvey:
         answer = await self._answer(member, self._me)
         if isinstance(answer, str):
             return PeerState(member.node_id, problem=answer)
-        return PeerState(member.node_id, answer.applied, hang_of(answer.disk_wait_ms / 1000))
+        return PeerState(
+            member.node_id,
+            answer.applied,
+            hang_of(answer.disk_wait_ms / 1000),
+            links=answer.links or (),
+            reports_links=answer.links is not None,
+            slow_sync_ms=answer.slow_sync_ms,
+        )

@@ -20,6 +20,7 @@ from balancer.cluster.engine.status import Status
 from balancer.cluster.member.bootstrap_rules import Origin, decode_members
 from balancer.cluster.peers.connection import PeerError
 from balancer.cluster.peers.frames import Answer, Ask
+from balancer.cluster.procedures import add_commands
 from balancer.cluster.storage.errors import EXIT_REMOVED
 from balancer.errors import BalancerError
 
@@ -35,8 +36,8 @@ class RemovedError(BalancerError):
     def __init__(self, name: str, address: str) -> None:
         super().__init__(
             f"{name} was removed from the cluster. If this is permanent, remove `coordination` from its configuration "
-            f"file. To add it again, move its data directory away, start it with `join: true`, and run `balancer "
-            f"cluster members add http://{address}` at a running member"
+            f"file. To add it again, move its data directory away, start it with `join: true`, and run "
+            f"{add_commands(name, address)} at a running member"
         )
 
 

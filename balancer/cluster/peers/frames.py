@@ -154,6 +154,8 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, tag="answer"):
     disk_wait_ms: Number = 0
     clients: dict[Number, tuple[Words, Words]] | None = None
     newest_kind: Number = EntryKind.MEMBERSHIP  # as in its file `origin`
+    links: tuple[Number, ...] | None = None  # the members to which it is connected in both directions
+    slow_sync_ms: Number = 0
 
 
 Message = raft.Message | paxos.Message

@@ -44,6 +44,7 @@ from balancer.cluster.peers.frames import (
     encode,
     frame_bytes,
 )
+from balancer.cluster.procedures import replace_steps
 from balancer.config.schema.addresses import split_port
 from balancer.errors import BalancerError
 from balancer.transport.tls.x509 import Certificate
@@ -53,11 +54,6 @@ OLDEST = 1  # the oldest version of the handshake that this program can use
 SECRET_MIN = 16
 NONCE_SIZE = 32
 HELLO_MAX = 4096  # a peer may send this many bytes in total before it is accepted
-
-REJOIN = (
-    "at a running member: `balancer cluster members remove {name}`; then start {name} with an empty data directory and "
-    "`join: true`; then, at a running member: `balancer cluster members add http://{address}`"
-)
 
 _NO_CLUSTER = "{} belongs to no cluster: its data directory is empty"
 
@@ -364,7 +360,7 @@ def objection(own: PeerIdentity, peer: PeerIdentity, known: Mapping[NodeId, Memb
     if member is not None and member.uuid != peer.uuid:
         return (
             f"{_shown(member)} is known with another data directory. A member that lost its data must not vote with "
-            f"its old id: {REJOIN.format(name=member.name, address=member.address)}"
+            f"its old id: {replace_steps(member.name, member.address)}"
         )
     return ""
 

@@ -24,6 +24,9 @@ from balancer.transport.tls.member_tls import MemberTls
 
 log = get_logger()
 
+REASONS_KEPT = 16
+"""How many logged reasons of one outage are remembered. A dead machine alternates between two or three."""
+
 
 @dataclass(slots=True)
 class PeerCounters:
@@ -64,7 +67,7 @@ class PeerLink:
         self._queued = 0
         self._task: asyncio.Task[None] | None = None
         self._hurry = asyncio.Event()
-        self._last_reason = ""
+        self._logged: deque[str] = deque(maxlen=REASONS_KEPT)
         self._since = 0.0
         self._closed = False
 
@@ -182,7 +185,7 @@ class PeerLink:
         self._since = asyncio.get_running_loop().time()
         connection.resumed = self.flush
         self.counters.connects += 1
-        self._last_reason = ""
+        self._logged.clear()
         log.info(events.PEER_CONNECTED, peer=self.member.name, address=self.member.address)
         self._dialing.changed(self.member, True)
 
@@ -195,12 +198,12 @@ class PeerLink:
             self._dialing.changed(self.member, False)
 
     def _log_ending(self, ending: Ending) -> None:
-        """Log the end of a connection, unless the previous connection ended for the same reason."""
+        """Log the end of a connection, unless this outage has had the same reason before."""
         refused = ending.kind in (End.REFUSED, End.REFUSED_BY_PEER)
         self.counters.refused += refused
-        if ending.reason == self._last_reason:
+        if ending.reason in self._logged:
             return
-        self._last_reason = ending.reason
+        self._logged.append(ending.reason)
         name, address = self.member.name, self.member.address
         if refused:
             by = "us" if ending.kind is End.REFUSED else "peer"

@@ -179,6 +179,10 @@ class Peers:
         link = self._links.get(to)
         return link is not None and link.up
 
+    def linked(self) -> tuple[NodeId, ...]:
+        """Return the members to which this one is connected in both directions."""
+        return tuple(node_id for node_id in sorted(self._connected) if self.up(node_id))
+
     def queued(self, to: NodeId) -> int:
         link = self._links.get(to)
         return link.queued if link is not None else 0

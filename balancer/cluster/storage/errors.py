@@ -2,6 +2,7 @@
 
 from typing import ClassVar
 
+from balancer.cluster.procedures import replace_steps
 from balancer.errors import BalancerError
 
 EXIT_TRANSIENT = 75
@@ -9,18 +10,23 @@ EXIT_REMOVED = 77
 EXIT_SUSPECT = 78
 
 REJOIN = (
-    "The member does not vote with this data, because it may have lost votes or entries. To rejoin: `balancer cluster "
-    "members remove NAME` at a healthy member, move the data directory away, start with `join: true`, then `balancer "
-    "cluster members add http://ADDRESS` and `... promote NAME`"
+    "The member does not vote with this data, because it may have lost votes or entries. To rejoin, "
+    + replace_steps("NAME", "ADDRESS")
 )
 
 HUNG = 4.0
-"""Seconds after which a disk operation counts as hung. etcd warns after 1 s, which a busy disk can exceed."""
+"""Seconds after which a disk operation counts as hung."""
+SLOW = 1.0
+"""Seconds from which a disk operation counts as slow, as in etcd. A lock needs several within its client's timeout."""
 
 
 def hang_of(seconds: float) -> str:
     """Return a text about a disk operation that has lasted `seconds`, or "" if the disk does not count as hung."""
     return f"its disk has not answered for {seconds:.0f} s" if seconds >= HUNG else ""
+
+
+def slowness_of(seconds: float) -> str:
+    return f"its disk takes {seconds:.1f} s for a sync, so locks and writes can time out"
 
 
 class StorageError(BalancerError):

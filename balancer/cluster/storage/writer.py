@@ -9,15 +9,19 @@ import asyncio
 import queue
 import threading
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Protocol
 
 from balancer.clock import monotonic
 from balancer.cluster.engine.ready import Ready
+from balancer.cluster.storage.errors import SLOW
 
 IDLE_AFTER = 0.5
 """When there was nothing to write for this many seconds, the log is sealed (`Wal.seal`). This costs a sync."""
 PROBE_EVERY = 3.0
 """Seconds between two probes of an idle disk. Without them, a hang would show only when a write needs this member."""
+SLOW_WITHIN = 30.0
+"""A disk is slow while two slow operations have ended within this many seconds. One may be a pause of the machine."""
 
 
 class Storage(Protocol):
@@ -55,6 +59,8 @@ class Writer:
         self._batch: list[Ready] = []  # what `flush` has not passed to the thread yet
         self._queue: queue.SimpleQueue[list[Ready] | Callable[[], None] | None] = queue.SimpleQueue()
         self._busy_since: float | None = None
+        self._slow_seconds = 0.0  # of the last slow operation
+        self._slow_ended = self._slow_until = -inf
         self._thread = threading.Thread(target=self._run, name="balancer-wal", daemon=True)
         self._thread.start()
 
@@ -63,6 +69,11 @@ class Writer:
         """The seconds that the present operation of the disk has lasted, or 0."""
         since = self._busy_since
         return 0.0 if since is None else monotonic() - since
+
+    @property
+    def slow_sync(self) -> float:
+        """The seconds of the last slow operation while the disk counts as slow, else 0."""
+        return self._slow_seconds if monotonic() < self._slow_until else 0.0
 
     def put(self, ready: Ready) -> None:
         """Queue a Ready, without waking the thread. `Replica.congested` bounds the length of the queue."""
@@ -121,7 +132,12 @@ class Writer:
         self._busy_since = began = monotonic()
         operation()
         self._busy_since = None
-        return monotonic() - began
+        ended = monotonic()
+        if ended - began >= SLOW:
+            self._slow_seconds = ended - began
+            self._slow_until = self._slow_ended + SLOW_WITHIN
+            self._slow_ended = ended
+        return ended - began
 
     def _write(self, readys: Sequence[Ready]) -> None:
         seconds = self._timed(lambda: self._storage.write(readys))

@@ -201,11 +201,15 @@ class PeerState(msgspec.Struct, frozen=True, omit_defaults=True):
     ID: int = 0
     applied: int = 0
     problem: str = ""
+    links: tuple[int, ...] = ()  # the members to which it is connected in both directions
+    reports_links: bool = False  # releases up to 0.7 do not
+    slow_sync_ms: int = 0  # 0 unless its disk is slow
 
 
 class PeerStatesResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     header: ResponseHeader = ResponseHeader()
     peers: tuple[PeerState, ...] = ()
+    own: PeerState | None = None  # of the member that answers
 
 
 class MemberAddResponse(msgspec.Struct, frozen=True, omit_defaults=True):

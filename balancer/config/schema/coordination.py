@@ -152,8 +152,8 @@ class Embedded(Base):
     )
     join: Boolean = key(
         False,
-        description="Wait until this member is added to a running cluster (`balancer cluster members add`). false: "
-        "the members in the file found a new cluster.",
+        description="Wait until this member is added to a running cluster (`balancer cluster members add`, then "
+        "`promote`). false: the members in the file found a new cluster.",
     )
     engine: EngineName = key(
         "raft",

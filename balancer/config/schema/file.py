@@ -13,7 +13,7 @@ from balancer.config.schema.access_log import AccessLog
 from balancer.config.schema.base import Base, OneOrMany, OrOff, key
 from balancer.config.schema.cache import CacheStore
 from balancer.config.schema.containers import Containers
-from balancer.config.schema.coordination import Coordination
+from balancer.config.schema.coordination import Coordination, Embedded, Etcd
 from balancer.config.schema.fields import (
     Boolean,
     FilePath,
@@ -281,6 +281,19 @@ class File(Base):
 # Hints for unknown keys that users often expect, by path. "*" matches any step.
 INSTEAD: dict[tuple[str, ...], str] = {
     ("pools", "*", "backends_from", "dns"): "write srv:NAME as the address of a backend, for SRV records",
+    **dict.fromkeys(
+        (("cluster",), ("raft",), ("members",), ("embedded",)),
+        'write such as coordination: {embedded: {name: n1, members: {n1: "10.0.0.1:7001"}, '
+        "data_dir: /var/lib/balancer}}",
+    ),
+    ("etcd",): 'write such as coordination: {etcd: {endpoints: ["http://10.0.0.9:2379"]}}',
+    **{("coordination", name): "move it into `coordination.embedded`" for name in Embedded.model_fields},
+    **{("coordination", name): "move it into `coordination.etcd`" for name in Etcd.model_fields},
+    **{
+        ("coordination", name): "move it into `coordination.embedded` or `coordination.etcd`"
+        for name in Embedded.model_fields.keys() & Etcd.model_fields.keys()
+    },
+    **{("coordination", "embedded", name): "write members" for name in ("peers", "nodes", "initial_cluster")},
     ("backend_pools",): "write pools",
     ("logging",): "write such as log: {level: info, access: access.log}",
     ("log_level",): "write log: {level: info}",

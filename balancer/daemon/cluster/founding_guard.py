@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from balancer.cluster.member.bootstrap import StartRefusedError, load_origin
+from balancer.cluster.procedures import replace_steps
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import IdentityError
 from balancer.config.model import EmbeddedCluster
@@ -35,7 +36,6 @@ def check_founding(cluster: EmbeddedCluster, records: Sequence[str]) -> None:
     raise StartRefusedError(
         f"{cluster.data_dir} has no data, but this balancer had a member with data in {earlier}. The member does not "
         f"found an empty cluster, because keys would vanish and locks could be granted twice. {remedy}, and run "
-        f"`balancer upgrade`. If the data is lost, run `balancer cluster members remove {cluster.name}` at a running "
-        "member and add this one again with `join: true`, or run `balancer cluster snapshot restore`. To found an "
-        f"empty cluster on purpose, delete {record} and run `balancer upgrade`"
+        f"`balancer upgrade`. If the data is lost, {replace_steps(cluster.name, cluster.members[cluster.name])}. "
+        f"To found an empty cluster on purpose, delete {record} and run `balancer upgrade`"
     )

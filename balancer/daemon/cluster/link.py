@@ -92,6 +92,7 @@ class ClusterLink:
     """
 
     def __init__(self, settings: Settings, member: MemberConnections | None) -> None:
+        self.member_settings = settings.embedded
         self.embedded = settings.embedded is not None
         self.engine = None if settings.embedded is None else settings.embedded.engine
         self.compacts = settings.embedded is not None and settings.embedded.auto_compaction

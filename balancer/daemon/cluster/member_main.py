@@ -19,8 +19,11 @@ from pathlib import Path
 import msgspec
 import uvloop
 
+from balancer.clock import monotonic
+from balancer.cluster.engine.status import Status
 from balancer.cluster.member.bootstrap import StartRefusedError
 from balancer.cluster.member.member import MemberSettings, RunningMember
+from balancer.cluster.member.member_service import MemberService
 from balancer.cluster.peers.hello import check_secret
 from balancer.cluster.storage.errors import EXIT_TRANSIENT
 from balancer.daemon.cluster.founding_guard import check_founding
@@ -49,12 +52,17 @@ from balancer.transport.ipc.message_channel import Channel, ChannelError, Receiv
 log = get_logger()
 
 _STORE_BYTES_PER_BLOCK = 40  # of the quota; tiny keys have about this ratio, and other data needs fewer memory blocks
+SURVEY_EVERY = 5.0
+"""Seconds between two surveys while nothing changes here. A link between two other members can break unnoticed."""
 
 
 class MemberProgram:
     def __init__(self, orders: MemberStart, secret: bytes) -> None:
         self._stop = asyncio.Event()
         self._attaching: set[asyncio.Task[None]] = set()
+        self._survey: asyncio.Task[object] | None = None
+        self._survey_due = 0.0
+        self._surveyed: object = None  # what this member knew when the last survey began
         self._channel: Channel[MemberMessage] = Channel(
             socket.socket(fileno=orders.channel),
             MemberMessage,
@@ -122,6 +130,7 @@ class MemberProgram:
             if cycles.is_due():
                 cycles.collect()
             status = driver.replica.node.status()
+            self._survey_if_due(service, status)
             self._send(
                 MemberReport(
                     leads=driver.replica.leads,
@@ -138,8 +147,22 @@ class MemberProgram:
                     lost_lines=standard_streams.take_losses(),
                     disk_wait=driver.disk_wait,
                     sizes=(service.machine.size - service.machine.tree.size, service.machine.tree.size),
+                    slow_sync=driver.slow_sync,
+                    tolerance=service.tolerance,
+                    addresses={member.name: member.address for member in service.members()},
+                    moved=self._member.moved,
                 )
             )
+
+    def _survey_if_due(self, service: MemberService, status: Status) -> None:
+        """Keep `service.tolerance` current. Reports must not wait for silent members."""
+        if self._survey is not None and not self._survey.done():
+            return
+        known = status.membership, status.leader, service.linked()
+        if known != self._surveyed or monotonic() >= self._survey_due:
+            self._surveyed = known
+            self._survey_due = monotonic() + SURVEY_EVERY
+            self._survey = asyncio.ensure_future(service.peer_states())
 
     def _send(self, message: MemberMessage) -> None:
         # If the supervisor has ended, the channel fails here, and `lost` stops the member.

@@ -5,6 +5,7 @@ The member gets its orders as JSON when it starts. All later messages use the ch
 
 import msgspec
 
+from balancer.cluster.tolerance import Tolerance
 from balancer.config.model import EmbeddedCluster, Log
 
 REPORT_EVERY = 1.0
@@ -63,6 +64,10 @@ class MemberReport(msgspec.Struct, frozen=True, tag="report"):
     lost_lines: dict[str, int] = {}
     disk_wait: float = 0.0  # seconds that the present operation of the disk has lasted
     sizes: tuple[int, int] | None = None  # bytes of keys, and of ZooKeeper's nodes
+    slow_sync: float = 0.0  # seconds that a sync takes, if the disk is slow
+    tolerance: Tolerance | None = None
+    addresses: dict[str, str] = {}  # of all members, by name
+    moved: str = ""  # advice, if the cluster knows this member at another address
 
 
 class MemberStop(msgspec.Struct, frozen=True, tag="stop"):

@@ -199,6 +199,7 @@ class MemberProcess:
             self._process = None
             self._counted.set(metrics.CLUSTER_IS_LEADER, (), 0.0)
             self._counted.set(metrics.CLUSTER_DISK_WAIT, (), 0.0)
+            self._counted.remove(metrics.CLUSTER_TOLERANCE, ())
 
     async def _watch(self, process: "subprocess.Popen[bytes]") -> None:
         """Kill the process if its reports stop.
@@ -282,6 +283,10 @@ class MemberProcess:
         counted.set(metrics.CLUSTER_APPLIED_INDEX, (), float(report.applied))
         counted.set(metrics.CLUSTER_FSYNC, (), report.sync_p99)
         counted.set(metrics.CLUSTER_DISK_WAIT, (), report.disk_wait)
+        if report.tolerance is None or not report.tolerance.is_known:
+            counted.remove(metrics.CLUSTER_TOLERANCE, ())
+        else:
+            counted.set(metrics.CLUSTER_TOLERANCE, (), float(report.tolerance.failures))
         for result, now, before in zip(PROPOSAL_RESULTS, report.proposals, self._proposals, strict=True):
             total = counted.values(metrics.CLUSTER_PROPOSALS, (result,))[0]
             counted.set(metrics.CLUSTER_PROPOSALS, (result,), total + now - before)

@@ -16,14 +16,21 @@ from balancer.admin.problems.kinds import Problem
 from balancer.admin.status import time_text
 from balancer.client.members import ServerStatus
 from balancer.clock import wall
+from balancer.cluster.procedures import REFOUND
 from balancer.cluster.reports import remedy_when_full, shares
-from balancer.cluster.storage.errors import hang_of
+from balancer.cluster.storage.errors import hang_of, slowness_of
+from balancer.cluster.tolerance import REPLACE, Tolerance
+from balancer.config.model import EmbeddedCluster
 from balancer.daemon.cluster.link import ClusterLink
+from balancer.daemon.cluster.loopback_member import OnLoopback, find_loopback
 from balancer.daemon.cluster.member_connections import MemberConnections
 from balancer.daemon.cluster.member_messages import MemberReport
 from balancer.daemon.cluster.nodes import PART, Nodes
 from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
 from balancer.telemetry.recent_events import RECENT
+
+log = get_logger()
 
 LOOK_EVERY = 1.0
 ASK_EVERY = 3.0  # seconds between two questions to the members of an etcd
@@ -33,6 +40,8 @@ ENDED_WITHIN = 60.0  # seconds; a member that keeps failing is started again wit
 # restart is shorter than RESTART.
 ELECTION, RESTART = 3.0, 10.0
 _NO_ANSWER = "it has not answered yet"
+# With these problems, the balancer can still use its cluster.
+_WARNINGS = {kind.name for kind in (problem_kinds.MEMBER_LOST, problem_kinds.TOLERANCE_LOW, problem_kinds.DISK_SLOW)}
 
 # Problems, each with its delay: the seconds that it must last before it is shown.
 _Found = Iterator[tuple[Problem, float]]
@@ -50,6 +59,8 @@ class Membership:
         # When each kind of problem was first found: as the time of the look, and as text.
         self._began: dict[str, tuple[float, str]] = {}
         self._problems: list[Problem] = []
+        self._loopback: OnLoopback | None = None
+        self._lacks_majority = False  # as last logged
 
     def problems(self) -> list[Problem]:
         return self._problems
@@ -66,7 +77,7 @@ class Membership:
     def obstacle(self) -> str:
         if self._nodes.lease is not None:
             return ""
-        return next((each.text for each, _ in self._found() if each.kind != problem_kinds.MEMBER_LOST.name), "")
+        return next((each.text for each, _ in self._found() if each.kind not in _WARNINGS), "")
 
     async def run(self) -> None:
         """Look for problems until cancelled."""
@@ -74,6 +85,8 @@ class Membership:
         async with asyncio.TaskGroup() as tasks:
             if self._link.member is None:
                 tasks.create_task(self._ask_etcd())
+            elif self._link.member_settings is not None:
+                tasks.create_task(self._watch_addresses(self._link.member_settings, self._link.member))
             # The looks are the clock. So time in which this process was paused does not make a problem last.
             for looks in count():
                 self._look(looks * LOOK_EVERY)
@@ -84,7 +97,23 @@ class Membership:
             self._servers = await self._link.client.status()
             await asyncio.sleep(ASK_EVERY)
 
+    async def _watch_addresses(self, cluster: EmbeddedCluster, member: MemberConnections) -> None:
+        """Check again when the members change, because a cluster of one may grow."""
+        addresses = cluster.members
+        while True:
+            if addresses.keys() - {cluster.name}:
+                loopback = await asyncio.to_thread(find_loopback, cluster, addresses)
+            else:
+                loopback = None
+            if loopback is not None and self._loopback is None:
+                log.error(events.MEMBER_ON_LOOPBACK, reason=loopback.text, remedy=loopback.remedy)
+            self._loopback = loopback
+            while member.report is None or member.report.addresses in ({}, addresses):
+                await asyncio.sleep(ASK_EVERY)
+            addresses = member.report.addresses
+
     def _look(self, now: float) -> None:
+        shown_before = {each.kind for each in self._problems}
         found = list(self._found())
         self._began = {each.kind: self._began.get(each.kind, (now, time_text(wall()))) for each, _ in found}
         self._problems = [
@@ -92,12 +121,27 @@ class Membership:
             for each, patience in found
             if now >= self._began[each.kind][0] + patience
         ]
+        shown = {each.kind: each for each in self._problems}
+        self._log_majority(shown.get(problem_kinds.NO_MAJORITY.name))
+        if (low := shown.get(problem_kinds.TOLERANCE_LOW.name)) and low.kind not in shown_before:
+            log.warning(events.TOLERANCE_LOW, reason=low.text, remedy=low.remedy)
+
+    def _log_majority(self, problem: Problem | None) -> None:
+        member = self._link.member
+        if member is not None and member.report is None:  # a starting member logs what it waits for
+            return
+        if problem is not None and not self._lacks_majority:
+            self._lacks_majority = True
+            log.error(events.MAJORITY_LOST, reason=problem.text, remedy=problem.remedy)
+        elif self._lacks_majority and self.leader:
+            self._lacks_majority = False
+            log.info(events.MAJORITY_RETURNED)
 
     def _found(self) -> _Found:
         member = self._link.member
         found = list(self._of_etcd() if member is None else self._of_embedded(member))
         yield from found
-        if self._nodes.lease is not None or any(each.kind != problem_kinds.MEMBER_LOST.name for each, _ in found):
+        if self._nodes.lease is not None or any(each.kind not in _WARNINGS for each, _ in found):
             return
         if self._nodes.name_is_taken:
             text = f"another process uses the name {self._link.name} of this balancer"
@@ -109,24 +153,30 @@ class Membership:
             yield problem_kinds.CUT_OFF.problem(f"this balancer cannot use the cluster: {failure}"), RESTART
 
     def _of_embedded(self, member: MemberConnections) -> _Found:
+        if self._loopback is not None:
+            yield problem_kinds.MEMBER_ON_LOOPBACK.problem(self._loopback.text, remedy=self._loopback.remedy), 0.0
         report = _report(member)
         if report is None:
             yield _without_report(member), RESTART
             return
         if hang := hang_of(report.disk_wait):
             yield problem_kinds.DISK_HANGS.problem(f"the member of this balancer cannot write: {hang}"), 0.0
+        elif report.slow_sync:
+            text = f"the member of this balancer is slow: {slowness_of(report.slow_sync)}"
+            yield problem_kinds.DISK_SLOW.problem(text), 0.0
         reasons = {name: report.unreached[name] for name in report.members if name in report.unreached}
         if not report.leader_known:
-            missing = f"it cannot reach {', '.join(reasons)}" if reasons else "the others do not answer"
-            text = f"no majority of its {len(report.members)} members, so there is no leader: {missing}"
-            yield problem_kinds.NO_MAJORITY.problem(text, details=_lines(reasons)), ELECTION
+            yield _no_majority(report, reasons), ELECTION
             return
         if report.full:
             yield _full(report.sizes), 0.0
         # If a member hangs, its connection stays open, but the lease of its balancer ends. So the leases show which
         # members hang.
         silent = [] if self._nodes.lease is None else [name for name in report.members if name not in self._nodes.live]
-        yield from _lost({name: reasons.get(name, "it does not answer") for name in silent}, len(report.members))
+        lost = {name: reasons.get(name, "it does not answer") for name in silent}
+        yield from _lost(lost, len(report.members), f"Start it, or repair the network to it. {REPLACE}")
+        if report.tolerance is not None:
+            yield from _low_tolerance(report.tolerance, silent)
 
     def _of_etcd(self) -> _Found:
         answers = [each.status for each in self._servers if each.status is not None]
@@ -143,6 +193,31 @@ class Membership:
             if any("NOSPACE" in error for each in answers for error in each.errors):
                 yield problem_kinds.STORE_FULL.problem("the etcd is full, so it refuses new keys and locks"), 0.0
             yield from _lost(reasons, len(self._servers))
+
+
+def _no_majority(report: MemberReport, reasons: dict[str, str]) -> Problem:
+    learners = () if report.tolerance is None else report.tolerance.learners
+    voters = ", ".join(name for name in report.members if name not in learners)
+    electorate = (
+        f"voters ({voters}; not promoted: {', '.join(learners)})" if learners else f"{len(report.members)} members"
+    )
+    missing = f"it cannot reach {', '.join(reasons)}" if reasons else "the others do not answer"
+    text = f"no majority of its {electorate}, so there is no leader: {missing}"
+    if report.moved:
+        remedy = f"An address has changed: {report.moved}."
+    else:
+        remedy = (
+            "Start the missing members, or repair the network to them. Traffic continues, but locks and shared changes "
+            f"do not work. If they are lost for ever or have new addresses, {REFOUND}."
+        )
+    return problem_kinds.NO_MAJORITY.problem(text, remedy=remedy, details=_lines(reasons))
+
+
+def _low_tolerance(tolerance: Tolerance, lost: Sequence[str]) -> _Found:
+    """The members in `lost` have a problem of their own."""
+    if tolerance.is_low and (tolerance.learners or tolerance.broken or set(tolerance.absent).difference(lost)):
+        text = f"{tolerance.summary()}: {'; '.join(tolerance.causes())}"
+        yield problem_kinds.TOLERANCE_LOW.problem(text, remedy=" ".join(tolerance.remedies())), RESTART
 
 
 def _full(sizes: tuple[int, int] | None) -> Problem:
@@ -179,10 +254,10 @@ def _without_report(member: MemberConnections) -> Problem:
     return problem_kinds.CUT_OFF.problem(f"the member of this balancer does not serve: {why}", remedy=remedy)
 
 
-def _lost(reasons: dict[str, str], total: int) -> _Found:
+def _lost(reasons: dict[str, str], total: int, remedy: str = "") -> _Found:
     if reasons:
         text = f"it has lost {', '.join(reasons)} ({len(reasons)} of {total} members), but still has a majority"
-        yield problem_kinds.MEMBER_LOST.problem(text, details=_lines(reasons)), RESTART
+        yield problem_kinds.MEMBER_LOST.problem(text, remedy=remedy, details=_lines(reasons)), RESTART
 
 
 def _lines(reasons: dict[str, str]) -> tuple[str, ...]:

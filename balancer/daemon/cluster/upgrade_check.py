@@ -15,6 +15,7 @@ from contextlib import suppress
 from balancer.clock import monotonic
 from balancer.cluster.member.bootstrap import StartRefusedError, check_settings, load_origin, origin_in
 from balancer.cluster.member.bootstrap_rules import Origin
+from balancer.cluster.procedures import REFOUND, rejoin_steps
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import HUNG, IdentityError
 from balancer.config.model import EmbeddedCluster
@@ -123,7 +124,6 @@ def _check_address(cluster: EmbeddedCluster, before: EmbeddedCluster, origin: Or
     if address not in (known, running):
         raise StartRefusedError(
             f"`members` has {address} for {cluster.name}, but its cluster knows it at {known}, and other members "
-            f"connect only to that address. Write {known} again. To move a member, remove it and add it at the new "
-            "address with an empty data directory and `join: true`. To move the only member, save a backup and "
-            "restore it"
+            f"connect only to that address. Write {known} again. To move one of three or more members, "
+            f"{rejoin_steps(cluster.name, address)}. To move the only member, or half of them or more, {REFOUND}"
         )

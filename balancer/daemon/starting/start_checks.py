@@ -18,6 +18,7 @@ from balancer.config import model
 from balancer.config.load import Loaded
 from balancer.config.model.effective_access_log import log_places
 from balancer.config.reading.source import Path
+from balancer.daemon.cluster.loopback_member import find_loopback
 from balancer.daemon.loading.file_checks import check_named_files, log_key
 from balancer.daemon.loading.folder_checks import internal_folders, served_folders
 from balancer.daemon.loading.function_checks import needed_files
@@ -53,6 +54,7 @@ class StartChecks:
         """Return the problems. Pass this object to `read_config` as its argument `further`."""
         self._of_cores(loaded)
         found = [*self._of_addresses(loaded.config), *self._of_user(loaded), *self._of_way_back(loaded.config)]
+        found += self._of_member_address(loaded.config)
         return check_named_files(loaded) + [
             loaded.source.problem(place, text, warning=warning) for place, text, warning in found
         ]
@@ -80,6 +82,11 @@ class StartChecks:
                 yield place, f"`balancer run` fails here with {bind.text}: {why}", True
         if closed:
             self.notes.append(f"the current user may not listen on {', '.join(closed)}, but root and systemd may")
+
+    def _of_member_address(self, config: model.Config) -> Iterator[Finding]:
+        member = None if config.coordination is None else config.coordination.embedded
+        if member is not None and (loopback := find_loopback(member, member.members)):
+            yield ("coordination", "embedded", "members", member.name), f"{loopback.text}. {loopback.remedy}", True
 
     def _of_way_back(self, config: model.Config) -> Iterator[Finding]:
         member = None if config.coordination is None else config.coordination.embedded

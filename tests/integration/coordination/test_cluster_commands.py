@@ -298,9 +298,10 @@ def test_a_learner_that_is_not_running_can_be_added_and_removed_but_not_promoted
     assert f"balancer cluster members promote {number}" in added.stdout
     listed = [json.loads(one) for one in run(etcd, "members", "--json").stdout.splitlines()]
     assert {one["role"] for one in listed} == {"voter", "learner"}
-    promoted = run(etcd, "members", "promote", number)
+    promoted = run(etcd, "members", "promote", number, "--timeout", "1")
     assert promoted.exit_code == 1
-    assert "learner" in promoted.stderr
+    assert "waiting up to 1 s" in promoted.stderr
+    assert "is still a learner" in promoted.stderr
     assert run(etcd, "members", "transfer", number).exit_code == 1
     assert run(etcd, "members", "transfer", "n1").exit_code == 0
     removed = run(etcd, "members", "remove", number)

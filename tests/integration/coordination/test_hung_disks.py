@@ -22,7 +22,10 @@ SITE = """
 import os, time
 def hanging(sync):
     def wait(descriptor):
-        while os.path.exists(os.readlink(f"/proc/self/fd/{descriptor}").partition("/data")[0] + "/hangs"):
+        folder = os.readlink(f"/proc/self/fd/{descriptor}").partition("/data")[0]
+        if os.path.exists(folder + "/slow"):
+            time.sleep(1)
+        while os.path.exists(folder + "/hangs"):
             time.sleep(0.05)
         return sync(descriptor)
     return wait
@@ -71,6 +74,13 @@ def test_a_hung_disk_shows_everywhere_and_its_leader_hands_over(three: Three) ->
         return status(three, first)[0] == 0 and not health(three, first) and revision(three, first) == before
 
     assert wait_until(is_well_without_a_change, PATIENCE)
+    slow = three.daemons[third]
+    (slow.folder / "slow").touch()
+    assert wait_until(lambda: slow.events("member.disk_slow"), PATIENCE)
+    assert wait_until(lambda: b"disk_slow" in get(slow.admin_address, "/api/v1/status")[1], PATIENCE)
+    assert wait_until(lambda: "is slow: its disk takes" in status(three, second)[1], PATIENCE)
+    (slow.folder / "slow").unlink()
+
     (daemon.folder / "hangs").touch()
     assert wait_until(lambda: daemon.events("member.disk_hangs"), PATIENCE)
     assert wait_until(lambda: three.leader() in (second, third) and put(three.clients[second]), PATIENCE)

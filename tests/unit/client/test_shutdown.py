@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from balancer.client import ClosedError, Grant, Leadership, LockLostError
+from balancer.client.shutdown import release_all
 from tests.support.running.virtual_loop import loop_time
 from tests.unit.daemon.cluster.virtual_store import Store, Wire, run
 
@@ -93,3 +94,33 @@ def test_a_release_after_the_close_warns_in_an_outage(
 
     run(scenario)
     assert "the lock l may stay until its TTL ends" in caplog.text
+
+
+@pytest.mark.parametrize("end", ["returns", "raises", "is cancelled", "sees the loss", "goes on", "hands over"])
+def test_close_releases_the_lock_of_a_task_that_has_ended(end: str, caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario(store: Store) -> None:
+        async def job() -> None:
+            grant = await client.lock("l", thread_local=end != "hands over").acquire()
+            if end == "raises":
+                raise OSError("no database")
+            if end == "sees the loss":
+                await grant.lost.wait()
+                await asyncio.sleep(0.3)
+                assert await observer.locked()
+            if end in ("is cancelled", "goes on"):
+                await asyncio.Event().wait()
+
+        client, _ = store.client()
+        observer = store.client()[0].lock("l")
+        task = asyncio.create_task(job())
+        await asyncio.sleep(1)
+        assert await observer.locked()
+        if end == "is cancelled":
+            task.cancel()
+        await client.close()
+        assert await observer.locked() == (end in ("goes on", "hands over"))
+        task.cancel()
+        await release_all(client._context)
+
+    run(scenario)
+    assert ("a task has failed" in caplog.text) == ("no database" in caplog.text) == (end == "raises")

@@ -260,13 +260,14 @@ def test_a_watch_refuses_revisions_of_another_cluster() -> None:
     against(scenario)
 
 
-def test_a_watch_notices_that_its_cluster_was_restored_from_a_backup() -> None:
+@pytest.mark.parametrize(("before", "after"), [(5, 1_000_000_005), (18 * 10**14, 18 * 10**14 + 10**6)])
+def test_a_watch_notices_that_its_cluster_was_restored_from_a_backup(before: int, after: int) -> None:
     async def scenario(gateway: FakeGateway, client: Coordination) -> None:
-        gateway.on(PATH, stream(created(5), then="cut"), stream(created(1_000_000_005, cluster=2)))
+        gateway.on(PATH, stream(created(before), then="cut"), stream(created(after, cluster=2)))
         async with client.watch("a") as watch:
             with pytest.raises(RestoredError, match="restored from a backup") as caught:
                 await anext(watch)
-        assert caught.value.compact_revision == 1_000_000_005
+        assert caught.value.compact_revision == after
 
     against(scenario)
 

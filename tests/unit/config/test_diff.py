@@ -303,3 +303,14 @@ def test_the_hash_of_the_superuser_is_not_shown() -> None:
         said = repr(difference(with_superuser(before), with_superuser("super:HASH2")))
         assert "superuser" in said
         assert "HASH" not in said
+
+
+def test_a_reload_accepts_other_members_but_no_other_address_for_this_one() -> None:
+    def listing(*, join: bool = False, **members: str) -> model.Config:
+        member = model.EmbeddedCluster(name="n1", members=members, client=bind(1), peer=bind(2), data_dir="", join=join)
+        return with_(coordination=model.Coordination(embedded=member))
+
+    grown = difference(listing(n1="a:1", join=True), listing(n1="a:1", n2="b:1"))
+    assert grown.needs_restart == ()
+    assert ["only the first start" in change for change in grown.changes] == [True, True]
+    assert difference(listing(n1="a:1"), listing(n1="c:1")).needs_restart == ("coordination.embedded.members",)

@@ -64,6 +64,8 @@ def test_a_habit_without_one_clear_meaning_is_refused(pool: str, route: str, mes
     ("text", "advice"),
     [
         ("backend_pools: {}", "write pools"),
+        ("cluster: {}", "coordination: {embedded: {name: n1"),
+        ("coordination: {name: n1}", "move it into `coordination.embedded`"),
         ("logging: {}", "log: {level: info"),
         ("listeners: [{port: 80, redirect: https}]", "redirect_to_https: true"),
         ("listeners: [{port: 80, max_body_size: 10M}]", "limits: {max_body: 10MiB}"),

@@ -6,7 +6,7 @@ import subprocess
 import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import httpx
@@ -43,13 +43,13 @@ class Deployment:
         self._environ["CELERY_BROKER_URL"] = f"redis://127.0.0.1:{broker_port}"
         self._environ["SHOP_ADDRESS"] = f"127.0.0.1:{api_port}"
         self._stack.callback(self._stop_visitors)  # after the servers' end, which frees waiting visitors
-        self._serve("redis", f"redis-server --bind 127.0.0.1 --port {broker_port}")
-        self._serve("celery", "celery --app shop.worker worker --beat --pool prefork -c 3 --without-mingle")
-        self._serve("uvicorn", f"uvicorn shop.api:app --workers 2 --host 127.0.0.1 --port {api_port}")
-        self._serve("sharing", "python -m shop.sharing")
+        self.serve("redis", f"redis-server --bind 127.0.0.1 --port {broker_port}")
+        self.serve("celery", "celery --app shop.worker worker --beat --pool prefork -c 3 --without-mingle")
+        self.serve("uvicorn", f"uvicorn shop.api:app --workers 2 --host 127.0.0.1 --port {api_port}")
+        self.serve("sharing", "python -m shop.sharing")
         subprocess.run(["python", "-m", "shop.wsgi"], cwd=self.folder, env=self._environ, check=True)
         for (name, options), port in zip(GUNICORNS.items(), ports, strict=True):
-            self._serve(name, f"gunicorn shop.wsgi --workers 2 --bind 127.0.0.1:{port} {options}")
+            self.serve(name, f"gunicorn shop.wsgi --workers 2 --bind 127.0.0.1:{port} {options}")
             for _ in range(_VISITORS):
                 self._visitors.append(self._threads.submit(self._visit, name, port))
 
@@ -76,13 +76,13 @@ class Deployment:
     def log(self, name: str) -> str:
         return (self.folder / f"{name}.log").read_text()
 
-    def _serve(self, name: str, command: str) -> None:
+    def serve(self, name: str, command: str) -> None:
         with (self.folder / f"{name}.log").open("wb") as log:
             server = subprocess.Popen(
                 command.split(), cwd=self.folder, env=self._environ, stdout=log, stderr=log, start_new_session=True
             )
         self._stack.callback(server.wait)
-        self._stack.callback(os.killpg, server.pid, signal.SIGKILL)
+        self._stack.callback(_kill_group, server.pid)
         self.servers[name] = server
 
     def _visit(self, name: str, port: int) -> None:
@@ -101,3 +101,8 @@ class Deployment:
         self._stopping.set()
         for visitor in self._visitors:
             visitor.result()
+
+
+def _kill_group(pid: int) -> None:
+    with suppress(ProcessLookupError):  # the test has stopped it
+        os.killpg(pid, signal.SIGKILL)

@@ -114,6 +114,50 @@ def test_the_recipes_survive_many_faults(
     play(rounds, kind(tmp_path, 3), folder, environ)
 
 
+def test_a_job_may_raise_and_a_long_one_is_saved_after_sigterm(
+    folder: Path, environ: dict[str, str], tmp_path: Path
+) -> None:
+    programs = {
+        "jobs": "python -m shop.leader",
+        "scheduler": "uvicorn shop.api:app --host 127.0.0.1 --port 0",
+        "report": "python -m shop.reporter",
+    }
+    with (
+        Own(tmp_path) as cluster,
+        blocking.Coordination(cluster.urls, timeout=PATIENCE) as client,
+        ExitStack() as stack,
+    ):
+        shop = Deployment(
+            stack, folder, environ | {"BALANCER_ENDPOINTS": cluster.urls[0], "SHOP_ADDRESS": "127.0.0.1:1"}
+        )
+        for lock, command in programs.items():
+            shop.serve(lock, command)
+        for lock in programs:
+            shop.order(lock, "raise")
+        shop.serve("candidate", programs["jobs"])
+        shop.until(lambda: client.get_prefix("jobs/").count == 2, "the candidate does not wait")
+        shop.servers["candidate"].terminate()
+        assert shop.servers["candidate"].wait(PATIENCE) == 0
+        for lock in programs:
+            shop.order(lock, "overrun")
+            shop.servers[lock].terminate()
+        for lock in programs:
+            shop.servers[lock].wait(PATIENCE)
+            assert int(client.get(f"{lock}-position").value) >= 1_000_000, shop.log(lock)  # a guarded write
+            assert not client.lock(lock).locked()
+            assert "the database is down" in shop.log(lock)
+
+
+def test_a_lifespan_hands_over_the_lock_of_its_task(folder: Path, environ: dict[str, str], url: str) -> None:
+    with blocking.Coordination(url, timeout=PATIENCE) as client, ExitStack() as stack:
+        shop = Deployment(stack, folder, environ | {"BALANCER_ENDPOINTS": url})
+        shop.serve("uvicorn", "uvicorn shop.lifespan:app --host 127.0.0.1 --port 0")
+        shop.until(lambda: (folder / "primary").exists() and "running on" in shop.log("uvicorn"), "it has no lock")
+        shop.servers["uvicorn"].terminate()
+        shop.servers["uvicorn"].wait(PATIENCE)
+        assert not client.lock("primary").locked()
+
+
 def test_the_checks_find_a_wrong_history() -> None:
     def violations(*holds: tuple[int, str]) -> list[str]:
         return list(lock_violations([Sample(time, True, *hold, 0) for time, hold in enumerate(holds)]))
@@ -153,7 +197,15 @@ def test_the_hub_of_gevent_exists_before_a_thread_starts(folder: Path, environ: 
 def test_mypy_accepts_the_recipes(folder: Path, environ: dict[str, str]) -> None:
     mypy = [sys.executable, "-m", "mypy", "--strict", "--python-executable", RECIPES_PYTHON]
     subprocess.run(
-        [*mypy, "shop/views.py", "shop/api.py", "shop/catalog.py", "test_export.py"],
+        [
+            *mypy,
+            "shop/views.py",
+            "shop/api.py",
+            "shop/catalog.py",
+            "shop/leader.py",
+            "shop/background.py",
+            "test_export.py",
+        ],
         cwd=folder,
         env=environ,
         check=True,

@@ -2,12 +2,14 @@
 
 import os
 import stat
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
 
 from balancer.cli.main import main
+from balancer.transport.tls.certificate_authority import Authority
 from balancer.transport.tls.x509 import read_certificates
 from tests.support.network.certificates import issued
 
@@ -140,3 +142,30 @@ def test_the_example_for_a_client_has_the_address_of_the_member(config: Path, cl
     config.write_text(FILE.replace("name: n1,", f"name: n1, client: {client!r},"))
     assert make(config).exit_code == 0
     assert f"balancer cluster --endpoints https://{address} --ca " in make(config, "--client", "deploy").output
+
+
+def test_a_renewal_covers_all_certificates_of_the_folder(config: Path) -> None:
+    make(config)
+    make(config, "--client", "young")
+    folder = config.parent / "certificates"
+    (folder / "young.key").unlink()
+    authority = Authority.load((folder / "ca.pem").read_bytes(), (folder / "ca.key").read_bytes())
+    long_ago = datetime.now(UTC) - timedelta(days=725)
+    old = {
+        "a%2Fb": authority.client("a/b", long_ago),
+        "n4": authority.member("n4", ["10.0.0.4", "n4.example"], long_ago),
+    }
+    for stem, pair in old.items():
+        (folder / f"{stem}.pem").write_bytes(pair.certificate)
+        (folder / f"{stem}.key").write_bytes(pair.key)
+    (folder / "foreign.pem").write_bytes(issued().cert_path.read_bytes())
+    (folder / "bundle.pem").write_bytes(old["n4"].certificate + old["n4"].key)
+    (folder / "copy.pem").write_bytes(authority.certificate)
+    before = {path.name: path.read_bytes() for path in folder.iterdir()}
+    done = make(config)
+    changed = {path.name for path in folder.iterdir() if before[path.name] != path.read_bytes()}
+    assert changed == {"a%2Fb.pem", "a%2Fb.key", "n4.pem", "n4.key"}
+    assert read_certificates((folder / "a%2Fb.pem").read_bytes())[0].title == "a/b"
+    assert read_certificates((folder / "n4.pem").read_bytes())[0].names == ("10.0.0.4", "n4.example")
+    assert (done.exit_code, done.output.count("not renewed")) == (0, 3)
+    assert "to the client a/b" in done.output

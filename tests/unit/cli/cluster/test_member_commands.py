@@ -39,3 +39,31 @@ def test_a_list_that_no_majority_has_confirmed_comes_with_a_warning(agreed: bool
             assert gateway.bodies("/v3/cluster/member/list")[0] == {"linearizable": True}
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("refusal", "exit_code", "tries"), [("member 2 has not caught up", 0, 2), ("other", 1, 1)])
+def test_promote_waits_only_for_a_member_that_lags(refusal: str, exit_code: int, tries: int) -> None:
+    async def scenario() -> None:
+        async with FakeGateway() as gateway:
+            gateway.on("/v3/cluster/member/list", ok(members=[{"ID": "2", "name": "n2", "isLearner": True}]))
+            gateway.on("/v3/cluster/member/promote", refused(400, 9, refusal), ok())
+            words = ["cluster", "--endpoints", gateway.url, "members", "promote", "n2"]
+            result = await asyncio.to_thread(CliRunner().invoke, main, words)
+            assert (result.exit_code, len(gateway.bodies("/v3/cluster/member/promote"))) == (exit_code, tries)
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("guess", "hint"),
+    [
+        ("member list", "`balancer cluster members`"),
+        ("members list", "`balancer cluster members`"),
+        ("member add n2", "members promote NAME"),
+        ("endpoint health", "`balancer cluster status`"),
+        ("stats", "Did you mean 'status'?"),
+    ],
+)
+def test_a_guessed_command_gets_a_hint(guess: str, hint: str) -> None:
+    result = CliRunner().invoke(main, ["cluster", *guess.split()])
+    assert (result.exit_code, hint in result.stderr) == (2, True)

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -33,7 +34,7 @@ def test_a_leader_hands_over_only_to_members_that_do_better(leads, congested, fa
         watching.cancel()
 
     driver = SimpleNamespace(
-        disk_wait=0.0, replica=SimpleNamespace(leads=leads, congested=congested), hand_over=hand_over
+        disk_wait=0.0, slow_sync=0.0, replica=SimpleNamespace(leads=leads, congested=congested), hand_over=hand_over
     )
     with capture_logs() as said:
         run_virtually(scenario())
@@ -51,3 +52,14 @@ def test_the_writer_notices_a_hang_although_it_has_nothing_to_write(monkeypatch:
     answers.set()
     assert wait_until(lambda: running.waited == 0, 30)
     running.close()
+
+
+def test_a_disk_is_slow_while_long_syncs_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = SimpleNamespace(now=0.0)
+    monkeypatch.setattr(writer, "monotonic", lambda: clock.now)
+    running = writer.Writer(None, SimpleNamespace(idle=lambda: None, probe=lambda: None), persisted=print, failed=print)
+    running.close()
+    for pause, sync, shown in ((0, 1.5, 0), (3, 0.5, 0), (3, 1.0, 1.0), (3, 0, 1.0), (30, 0, 0), (0, 9, 0)):
+        clock.now += pause
+        running._timed(partial(setattr, clock, "now", clock.now + sync))
+        assert running.slow_sync == shown

@@ -8,6 +8,7 @@ from balancer.cluster.peers.frames import Member
 
 ONE = Member(1, "n1", "10.0.0.1:7001", b"1" * 16)
 TWO = Member(2, "n2", "10.0.0.2:7001", b"2" * 16)
+THREE = Member(3, "n3", "10.0.0.3:7001", b"3" * 16)
 URL = "http://10.0.0.2:2379"
 
 
@@ -62,8 +63,16 @@ def test_the_published_address_can_be_reached_by_other_members(url: str, peer: s
 
 
 def test_the_operator_gets_advice_if_the_configured_address_has_changed() -> None:
-    assert moved([ONE, TWO], 2, TWO.address) == moved([], 2, "10.0.0.9:7001") == ""
-    told = moved([ONE, TWO], 2, "10.0.0.9:7001")
+    assert moved([ONE, TWO], 2, {"n2": TWO.address}, (1, 2)) == moved([], 2, {"n2": "10.0.0.9:7001"}, ()) == ""
+    told = moved([ONE, TWO, THREE], 2, {"n2": "10.0.0.9:7001"}, (1, 2, 3))
     assert "Put 10.0.0.2:7001 back into `members`" in told
     assert "`balancer cluster members remove n2`" in told
     assert "`balancer cluster members add http://10.0.0.9:7001`" in told
+    assert "`balancer cluster members promote n2`" in told
+
+
+@pytest.mark.parametrize(("voters", "changed"), [((2,), ["n2"]), ((1, 2), ["n2"]), ((1, 2, 3), ["n2", "n3"])])
+def test_without_a_majority_at_the_old_addresses_the_advice_is_a_restore(voters, changed) -> None:
+    told = moved([ONE, TWO, THREE], 2, {name: f"{name}.example:7001" for name in changed}, voters)
+    assert "snapshot restore" in told
+    assert "members remove" not in told

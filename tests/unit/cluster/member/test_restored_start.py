@@ -215,3 +215,36 @@ def test_release_0_1_refuses_a_prepared_directory() -> None:
     begun(disk)
     body = disk.read(ORIGIN)[len(b"BLNCRORG1\n") + 16 :]
     assert msgspec.msgpack.decode(body, type=OriginOf01).name == "n1"
+
+
+NOW = 1_800_000_000
+
+
+def revision_after(revision: int, taken: float, now: float) -> int:
+    """Return the first revision of a cluster that is restored from a backup with this summary."""
+    state = machine().state
+    summary = Summary(int(taken), revision, 3, "0.7.0")
+    data = b"".join(encode_backup(summary, 5, SnapshotMark(state.applied_index, 1), View(state).slices()))
+    return revision + prepared(SimulatedDisk(), data, now - TAKEN).backup.jump
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_tokens_rise_with_each_restore_in_any_order_of_backups(seed: int) -> None:
+    rng = Random(seed)
+    now = NOW
+    newest = 7 + 20 * JUMP_LEAST + 10**8 * JUMP_PER_SECOND  # after restores of very old backups by release 0.7
+    backups = [(7, now - 10**8), (newest, now)]
+    for _ in range(30):
+        now += rng.choice((0.5, 60, 10**7))
+        revision = revision_after(*rng.choice(backups), now)
+        assert newest < revision < 2**53
+        life = rng.choice((1, 3600))
+        now += life
+        newest = revision + life * rng.choice((0, JUMP_PER_SECOND))
+        backups.append((newest, now))
+
+
+@pytest.mark.parametrize("now", [0, NOW - 3600, 10 * NOW])
+def test_with_a_wrong_clock_tokens_still_pass_those_of_the_backup(now: int) -> None:
+    revision = NOW * 10**6
+    assert revision + JUMP_LEAST <= revision_after(revision, NOW, now) < 2**53

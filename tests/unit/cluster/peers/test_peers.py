@@ -16,7 +16,7 @@ from structlog.testing import capture_logs
 from balancer.cluster.engine.log_entry import Entry, NodeId
 from balancer.cluster.paxos.message import Canvass
 from balancer.cluster.peers import link as peer_link
-from balancer.cluster.peers.connection import PeerConnection, PeerError, PeerLimits
+from balancer.cluster.peers.connection import End, Ending, PeerConnection, PeerError, PeerLimits
 from balancer.cluster.peers.frames import Answer, Ask, Forward, Frame, KeepAlive, Member, encode, frame_bytes
 from balancer.cluster.peers.hello import PeerIdentity
 from balancer.cluster.peers.peers import Peers, Security
@@ -413,6 +413,26 @@ def test_a_member_pauses_between_failed_connections_and_logs_the_failure_once() 
         assert pauses[0] == 0.5  # each pause is random, between half of its length and the whole length
         await part(one)
 
+    run(test)
+
+
+def test_reasons_that_alternate_are_logged_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    reasons = ("No route to host", "no connection within 2 s")
+    dialed: list[str] = []
+
+    async def dial(*_: object) -> None:
+        dialed.append(reasons[len(dialed) % 2])
+        raise PeerError(Ending(End.LOST, dialed[-1]))
+
+    async def test() -> None:
+        one, two = Site(1), Site(2)
+        with capture_logs() as logged:
+            one.knows(two)
+            await one.until(lambda: len(dialed) > 5)
+        assert tuple(entry["reason"] for entry in logged) == reasons
+        await part(one, two)
+
+    monkeypatch.setattr("balancer.cluster.peers.link.dial", dial)
     run(test)
 
 

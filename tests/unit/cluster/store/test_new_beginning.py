@@ -5,7 +5,14 @@ import pytest
 from balancer.cluster.store import large_deletions
 from balancer.cluster.store.command import RegisterSession
 from balancer.cluster.store.key_space import cost
-from balancer.cluster.store.new_beginning import JUMP_LEAST, JUMP_MOST, JUMP_PER_SECOND, begin_new_cluster, jump_after
+from balancer.cluster.store.new_beginning import (
+    JUMP_LEAST,
+    JUMP_MOST,
+    JUMP_PER_SECOND,
+    begin_new_cluster,
+    jump_after,
+    jump_to_clock,
+)
 from balancer.cluster.store.refusals import COMPACTED, UNKNOWN_SESSION
 from balancer.cluster.store.requests import PutRequest, WatchCreateRequest
 from balancer.cluster.store.sessions import CLIENTS_FROM
@@ -148,3 +155,10 @@ def test_the_revision_increase_of_a_restore_grows_with_the_age_of_the_backup() -
 
 def test_a_backup_of_an_empty_log_begins_with_the_first_term() -> None:
     assert restored(Machine()).state.applied_term == 1
+
+
+def test_a_restore_begins_at_the_time_in_microseconds_unless_a_clock_is_wrong() -> None:
+    now = 1_800_000_000
+    assert jump_to_clock(7, now - 60, now) == now * 10**6 - 7
+    assert jump_to_clock(7, now, 60) is None
+    assert jump_to_clock(now * 10**6, now, now - 60) is None

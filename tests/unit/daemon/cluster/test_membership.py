@@ -3,6 +3,9 @@
 import asyncio
 from typing import Any
 
+from structlog.testing import capture_logs
+
+from balancer.cluster.tolerance import Tolerance
 from balancer.daemon.cluster.member_messages import MemberReport
 from balancer.daemon.cluster.membership import ELECTION, RESTART, Membership
 from balancer.daemon.cluster.nodes import Nodes
@@ -41,10 +44,20 @@ def test_a_state_reported_by_the_member_becomes_a_problem_only_if_it_lasts() -> 
             assert remedy in membership.problems()[0].remedy
         assert (await after(2 * RESTART, None))[0].startswith("cut_off: the member of this balancer does not serve")
         assert await after(2, report()) == []
+        assert (await after(2, report(slow_sync=1.5)))[0].startswith("disk_slow")
+        forgotten = report(tolerance=Tolerance(failures=0, members=3, learners=("n3",)))
+        assert await after(RESTART - 1, forgotten) == []
+        assert await after(3, forgotten) == [
+            "tolerance_low: no machine may fail, although 3 members should tolerate 1: n3 has no vote"
+        ]
+        assert membership.problems()[0].remedy == "Run `balancer cluster members promote n3`."
         running.cancel()
         await asyncio.wait([running])
 
-    run(scenario)
+    with capture_logs() as lines:
+        run(scenario)
+    events = [line["event"] for line in lines if line["event"].startswith("cluster.")]
+    assert events == ["cluster.majority_lost", "cluster.majority_returned", "cluster.tolerance_low"]
 
 
 def test_an_etcd_that_does_not_answer_is_a_problem_until_it_answers() -> None:

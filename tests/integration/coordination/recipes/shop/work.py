@@ -1,5 +1,6 @@
 """The work under each lock. It records when `held` was true, and suffers the mishap that the test has ordered."""
 
+import asyncio
 import json
 import os
 import signal
@@ -8,7 +9,9 @@ import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
-from balancer_client import Leadership, blocking
+from balancer_client import Leadership, blocking, put
+
+LONG_JOB = 1_000_000  # the progress of a job that outlasts the TTL
 
 
 def settle(balance: int, grant: blocking.Grant) -> int:
@@ -40,6 +43,29 @@ def resize_image(grant: blocking.Grant) -> None:
 
 async def send_reminders(leadership: Leadership) -> None:
     _record("scheduler", f"{os.getpid()}-{id(leadership)}", leadership)
+    if _is_long("scheduler"):
+        await asyncio.sleep(leadership.lease.ttl + 2)
+        await leadership.write(put("scheduler-position", str(LONG_JOB)))
+
+
+def run_due_jobs(position: int, leadership: blocking.Leadership) -> int:
+    _record("jobs", str(os.getpid()), leadership)
+    if _is_long("jobs"):
+        time.sleep(leadership.lease.ttl + 2)
+        return position + LONG_JOB
+    return position + 1
+
+
+def build_report(grant: blocking.Grant) -> None:
+    if _is_long("report"):
+        time.sleep(grant.lease.ttl + 2)
+        grant.write(put("report-position", str(LONG_JOB)))
+
+
+def _is_long(lock: str) -> bool:
+    if _take_order(f"{lock}.raise"):
+        raise ConnectionError("the database is down")
+    return _take_order(f"{lock}.overrun")
 
 
 def _work(lock: str, grant: blocking.Grant, seconds: float = 0.05) -> None:

@@ -1,0 +1,34 @@
+"""The procedures that messages give to operators. Each exists once, so that no message leaves out a step."""
+
+import shlex
+
+REFOUND = (
+    "stop all members, and run `balancer cluster snapshot save FILE --data-dir DIR` at the one with the newest data "
+    "(`snapshot status FILE` shows term and index); then, on each machine, move the data directory away, write the "
+    "same `members` without `join: true`, run `balancer cluster snapshot restore FILE CONFIG`, and start the balancer"
+)
+"""For a cluster without a majority, which cannot change its members."""
+
+
+def promote_command(name: str) -> str:
+    return f"`balancer cluster members promote {shlex.quote(name)}`"
+
+
+def add_commands(name: str, address: str) -> str:
+    url = shlex.quote(f"http://{address}")
+    return f"`balancer cluster members add {url}` and {promote_command(name)}"
+
+
+def rejoin_steps(name: str, address: str) -> str:
+    return (
+        f"at a running member: `balancer cluster members remove {shlex.quote(name)}`; then start {name} with an empty "
+        f"data directory and `join: true`; then, at a running member: {add_commands(name, address)}"
+    )
+
+
+def replace_steps(name: str, address: str) -> str:
+    """For a member that has lost its data, and does not know how the others are."""
+    return (
+        f"{rejoin_steps(name, address)}. If the others have no majority without it, found the cluster again from a "
+        "backup or from their data: `balancer cluster snapshot --help`"
+    )
