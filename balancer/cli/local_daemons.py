@@ -73,8 +73,8 @@ class LocalDaemons:
         by_url = {each.record.url: each for each in running or found}
         if not by_url:
             raise NoDaemonError(
-                "no running balancer found; start one with `balancer run CONFIG`. If its file has `runtime_dir`, add "
-                "--admin URL, with the address in `admin.bind`"
+                "no running balancer found; start one with `balancer run CONFIG`. If its file has `runtime_dir` and is "
+                "not ./balancer.yaml, add --admin URL, with the address in `admin.bind`"
             )
         listed = "\n".join(f"  --admin {url}  ({each.record.config or each.folder})" for url, each in by_url.items())
         if len(by_url) > 1:

@@ -169,9 +169,14 @@ CERTIFICATE_NEEDS_CARE = _event(
     "A certificate in use expires soon, or the order of its chain file is wrong. It still works.",
     *("file", "user", "detail"),
 )
+ADDRESS_LIST_NOT_REPLACED = _event(
+    "address_list.not_replaced",
+    "A file with networks has changed, but cannot be used. Its previous content stays in use.",
+    "problem",
+)
 FILES_NOT_REPLACED = _event(
     "certificate.not_replaced",
-    "TLS files, error pages, or files with secrets or networks were replaced, but the new ones cannot be used. The "
+    "TLS files, error pages, or files with secrets were replaced, but the new ones cannot be used. The "
     "previous ones stay in use.",
     "problem",
 )

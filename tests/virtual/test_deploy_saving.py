@@ -36,6 +36,29 @@ def test_a_deployment_is_saved_when_the_disk_works_again(
         assert Terminal(virtual, monkeypatch).addresses() == [RED]
 
 
+@pytest.mark.parametrize(("folder", "event"), [("state", "a reboot"), ("written", "a restart")])
+def test_drain_and_status_say_that_nothing_is_saved_as_long_as_it_lasts(
+    tmp_path: Path, folder: str, event: str
+) -> None:
+    def change(**fields: object) -> str:
+        return str(virtual.admin(f"/api/v1/pools/app/backends/{BLUE}", "PATCH", fields))
+
+    def problems() -> list[str]:
+        return [each["text"] for each in virtual.admin("/api/v1/status")["problems"] if each["kind"] == "not_saved"]
+
+    with virtual_daemon(tmp_path) as virtual:
+        virtual.start(file() + ("\nruntime_dir: written" if folder == "written" else ""))
+        assert "saved" not in change(weight=2)
+        obstacle = tmp_path / folder / "live-changes.new"
+        obstacle.mkdir()
+        warning = f"cannot be saved, so {event} loses it: {tmp_path / folder}"
+        assert warning in change(state="drain")
+        assert [warning in text for text in problems()] == [True]
+        obstacle.rmdir()
+        virtual.advance(10)
+        assert problems() == []
+
+
 def test_later_changes_keep_a_deployment_safe_from_a_power_loss(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -86,6 +86,7 @@ def test_a_broken_file_changes_nothing_and_an_empty_one_matches_nobody(
     virtual.start(site(keys, routes))
     change(virtual, listed, f"{OTHER}\n<html>\n")
     assert f"{listed}:2: `<html>` is not a network" in str(virtual.admin("/api/v1/status"))
+    assert [each["event"] for each in virtual.events() if "problem" in each] == ["address_list.not_replaced"]
     assert not virtual.run(virtual.components.reloader.reload()).ok
     listed.unlink()
     virtual.advance(WITHIN)

@@ -73,10 +73,8 @@ def _traces_lost(fields: _Fields) -> str:
 
 
 _NOT_SAVED = (
-    (events.LIVE_CHANGES_NOT_SAVED, "weights and drains"),
     (events.NAMES_NOT_SAVED, "the addresses of host names"),
     (events.REGISTRATIONS_NOT_SAVED, "registered backends"),
-    (events.MEMBER_NOT_SAVED, "the path of the member's data"),
     (events.CONTAINERS_NOT_SAVED, "the known containers"),
     (events.PROVIDERS_NOT_SAVED, "the keys of providers"),
     (events.SESSION_SECRET_NOT_SAVED, "the secret of sticky sessions"),

@@ -106,7 +106,8 @@ class Sticky(Base):
     same_site: Annotated[str, choice("auto", "lax", "strict", "none", "off")] = key(
         "auto",
         description="The attribute SameSite of the cookie, or off to leave it out. auto: none with https, so that a "
-        "POST from another site keeps its session; otherwise lax, because browsers accept none only with https.",
+        "POST from another site keeps its session; otherwise lax, because browsers accept none only with https. "
+        "A written none always adds Secure, so it also works if TLS ends at a proxy in front.",
     )
     max_age: Annotated[float | None, duration_or_off("1s", "8760h")] = key(
         "off",

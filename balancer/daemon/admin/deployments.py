@@ -144,13 +144,16 @@ class Deployments:
         return [NOT_SAVED.problem(text, remedy=f"Repeat those that you need. Then delete {damaged}.")]
 
     def _unsaved(self) -> list[Problem]:
-        texts = []
+        found = []
         if self._state.unread:
-            texts.append(f"the daemon has started without the saved state in {self._state.unread}")
+            found.append(NOT_SAVED.problem(f"the daemon has started without the saved state in {self._state.unread}"))
+        unsaved = self._state.unsaved()
         reason = self._state.live_changes.problem
         if reason and any(each.in_use for each in self._live.changes.deployed.values()):
-            texts.append(f"deployments are not saved, so earlier backends may come back: {reason}")
-        return [NOT_SAVED.problem(text) for text in texts]
+            unsaved.insert(0, f"deployments are not saved, so earlier backends may come back: {reason}")
+        if unsaved:  # the files share their folder, and so their cause
+            found.append(NOT_SAVED.problem(unsaved[0], details=tuple(unsaved[1:])))
+        return found
 
     async def _other_balancers(self, _request: Request, pool: str) -> Response:
         """A member that is down counts too, because it will come back with its old backends."""

@@ -114,18 +114,19 @@ class Operator:
                 if self._live.changes.is_absent(pool, name):
                     self._refuse_overruled(pool, name, weight, drained)
                     self._live.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
-                    return ["it is absent now, so this applies when it returns"]
+                    return ["it is absent now, so this applies when it returns", *self._live.saving_notes()]
                 if self._live.names_at(pool, name):
                     if drained is None or weight is not None or keep_sessions:
                         raise _only_plain_drain(name) from None
                     self._change_address(pool, name, drained=drained)
-                    return []
+                    return self._live.saving_notes()
                 if drained and weight is None and self.removed.slots(pool, name):
                     return ["it was removed, so it drains already"]
                 raise
             self._refuse_overruled(pool, name, weight, drained)
             self._live.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
-            return self._less_work(pool, name) if expects_work else []
+            notes = self._less_work(pool, name) if expects_work else []
+            return notes + self._live.saving_notes()
 
     def _change_address(self, pool: str, text: str, *, drained: bool) -> None:
         names = self._live.names_at(pool, text)
@@ -170,7 +171,7 @@ class Operator:
         notes = [] if settings.health_check is None else [f"it gets no work {_WITHOUT_WORK[State.CHECKING]}"]
         if slow := slow_start_of(settings, [entry.name], [entry.name]):
             notes.append(f"it gets less than its share at first ({slow})")
-        return notes
+        return notes + self._live.saving_notes()
 
     async def delete(self, pool: str, name: str) -> None:
         self._refuse_during_upgrade()

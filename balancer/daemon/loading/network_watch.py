@@ -94,7 +94,7 @@ class NetworkWatch:
         if not problem:
             watched.in_use = answer.files[entry]
         elif problem != watched.problem:
-            log.warning(events.FILES_NOT_REPLACED, problem=problem)
+            log.warning(events.ADDRESS_LIST_NOT_REPLACED, problem=problem)
         watched.problem = problem
         watched.due_since = None
         watched.read_at = monotonic()

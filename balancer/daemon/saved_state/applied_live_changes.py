@@ -54,6 +54,11 @@ class ChangesEverywhere(Everywhere, Protocol):
     def words(self, backends: Backends) -> Iterable[str]:
         """Return one line for each backend of this balancer that has a setting in the cluster."""
 
+    def saving_notes(self) -> list[str]:
+        """Return a warning for the operator who has just changed something, if it is not on disk."""
+        risk = self._saved.risk
+        return [f"this change applies, but cannot be saved, so {risk}"] if risk else []
+
     def overrides(self, backends: Backends) -> Iterable[Override]:
         """Like `words`, with the way back."""
 
@@ -320,6 +325,11 @@ class AppliedLiveChanges:
         """Return one line of text for each backend with a live setting, for this balancer or for the whole cluster."""
         wide = () if self.everywhere is None else self.everywhere.words(self.backends())
         return [*self.changes.words(wall()), *wide]
+
+    def saving_notes(self) -> list[str]:
+        """Return a warning for the operator who has just changed something, if it is not on disk."""
+        risk = self._saved.risk
+        return [f"this change applies, but cannot be saved, so {risk}"] if risk else []
 
     def overrides(self, plan: LivePlan | None = None) -> list[Override]:
         """Return what differs from the file now, or after `plan`."""

@@ -39,6 +39,14 @@ class SavedFile:
         """Where the file can be. If both exist, the first is right."""
         return [self.path] if self._fallback is None else [self._fallback, self.path]
 
+    @property
+    def risk(self) -> str:
+        """What a failed save means for an operator, or "" if the disk has the content."""
+        if not self.problem:
+            return ""
+        event = "a reboot" if self.survives_restart else "a restart"
+        return f"{event} loses it: {self.problem}"
+
     def load(self, source: Path) -> None:
         """Raises OSError. If `source` lies elsewhere, the next `flush` copies it."""
         self.content = source.read_bytes()

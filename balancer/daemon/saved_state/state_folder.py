@@ -126,6 +126,16 @@ class StateFolder:
         self.unread = f"{path}: {error.strerror}; {_UNREAD_REMEDY}"
         log.warning(events.STATE_NOT_SAVED, path=path, error=error.strerror, remedy=_UNREAD_REMEDY)
 
+    def unsaved(self) -> list[str]:
+        """Describe each file whose last save has failed."""
+        files = {
+            "the state of drains and weights": self.live_changes,
+            "the copy of the cluster's drains and weights": self.shared_changes,
+            "the secret of sticky sessions": self.session_secret,
+            "the path of the member's data": self.member_data_dir,
+        }
+        return [f"{what} cannot be saved, so {file.risk}" for what, file in files.items() if file.risk]
+
     def begin_saving(self) -> None:
         for file in self._files:
             file.may_write = True

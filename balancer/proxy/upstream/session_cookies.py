@@ -40,7 +40,7 @@ def _attributes_of(settings: model.Sticky, *, secure: bool) -> bytes:
         same_site = "none" if secure else "lax"
     age = "" if settings.max_age is None else f"; Max-Age={round(settings.max_age)}"
     domain = "" if settings.domain is None else f"; Domain={settings.domain}"
-    only_https = "; Secure" if secure else ""
+    only_https = "; Secure" if secure or same_site == "none" else ""
     return f"; Path={settings.path}{domain}{age}; HttpOnly{_SAME_SITE[same_site]}{only_https}".encode("ascii")
 
 

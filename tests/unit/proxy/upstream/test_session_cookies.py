@@ -118,6 +118,10 @@ def test_over_https_a_post_from_another_site_carries_the_cookie_unless_the_file_
     assert Cookies(same_site="lax").lines(0, secure=True).endswith(b"; SameSite=Lax; Secure")
 
 
+def test_same_site_none_is_secure_even_if_tls_ends_in_front() -> None:
+    assert Cookies(same_site="none").lines(0, secure=False).endswith(b"; SameSite=None; Secure")
+
+
 def test_the_session_cookie_has_the_configured_attributes() -> None:
     pool = Cookies(cookie="lb", path="/shop", domain="example.com", max_age=3600.0, same_site="none")
     line = pool.lines(0, secure=True).rpartition(b"\r\n")[2]
