@@ -306,7 +306,7 @@ ACTION: Final = Directives(
         "expect-netscaler-cip": "only the PROXY protocol can report clients",
         "lua.*": _LUA,
         "send-spoe-group": "other programs cannot decide about requests; `forward_auth` asks a service by HTTP",
-        "use-service": "services inside HAProxy have no counterpart; the admin API has the metrics",
+        "use-service": "services inside HAProxy have no counterpart; `metrics` of the file gives Prometheus a port",
     },
 )
 

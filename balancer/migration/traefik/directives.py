@@ -397,7 +397,7 @@ OWN: Final = Table(
         "hostresolver.*": "write all names of a site in its rule",
         "log.*": "events go to the output of the process",
         "api.insecure": "the dashboard is at the admin address, which only this machine can reach by default",
-        "metrics.prometheus.entrypoint": "let Prometheus read /metrics at the admin address",
+        "metrics.prometheus.entrypoint": "give Prometheus a port with `metrics` of the file",
         "metrics.*": "only Prometheus gets metrics, from /metrics at the admin address",
         "ocsp.*": "certificates are sent without OCSP",
         "providers.docker.allowemptyservices": "write the label traefik.docker.allownonrunning=true",

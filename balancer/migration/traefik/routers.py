@@ -40,7 +40,7 @@ _ABOUT_COPIES: Final = (
 )
 _OWN_PAGES: Final = {
     **dict.fromkeys(("api@internal", "dashboard@internal"), "the balancer's dashboard is at its admin address"),
-    "prometheus@internal": "let Prometheus read /metrics at the admin address",
+    "prometheus@internal": "give Prometheus a port with `metrics` of the file",
 }
 _NOOP: Final = 418  # the status of the service noop@internal
 

@@ -151,3 +151,12 @@ def test_a_pattern_that_is_meant_as_a_prefix_gets_a_warning() -> None:
         each for each in habits + exact if loaded(routes=f"{{match: {{path_regex: '{each}'}}, pool: app}}").warnings
     ]
     assert warned == habits
+
+
+@pytest.mark.parametrize(
+    ("value", "problem"),
+    [("{bind: []}", "needs an address"), ("127.0.0.1:9901", "where the admin API listens"), ("9100", "0.0.0.0:9100")],
+)
+def test_a_metrics_port_needs_a_whole_address_of_its_own(value: str, problem: str) -> None:
+    with pytest.raises(ConfigError, match=problem):
+        loaded(top=f"metrics: {value}")
