@@ -18,6 +18,7 @@ from balancer.cli.main import main
 from balancer.errors import BACKEND_UNHEALTHY, OUTCOMES, Outcome, Retryable, Source
 from balancer.telemetry.events import EVENTS
 from balancer.telemetry.metrics import ERROR_RESPONSE, FAMILIES, SHOWN_BOUNDS, Kind
+from tools.code_links import repair_pages
 from tools.config_reference import reference as configuration
 
 FOLDER = Path(__file__).resolve().parent.parent / "docs" / "reference"
@@ -194,3 +195,4 @@ if __name__ == "__main__":
         raise SystemExit(f"{FOLDER} does not exist: run this command in a clone of the repository")
     for name in PAGES:
         (FOLDER / name).write_text(page(name), encoding="utf-8")
+    repair_pages()

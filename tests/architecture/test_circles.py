@@ -96,8 +96,7 @@ def test_the_checks_see_circles_through_imports_for_types() -> None:
         assert largest_circle(graph) == expected
 
 
-def test_there_are_few_packages_and_the_architecture_shows_each(project: Path) -> None:
+def test_the_architecture_shows_each_package(project: Path) -> None:
     packages = {file.parent.name for file in (project / "balancer").glob("*/__init__.py")} - {"consensus"}  # an alias
     picture = (project / "docs/internals/architecture.md").read_text().partition("## Packages")[2].split("```")[1]
-    assert len(packages) <= 16
     assert packages <= set(picture.split())

@@ -1,4 +1,4 @@
-"""The links from the manual to lines of the code. `python -m tests.architecture.code_links` repairs their lines.
+"""The links from the manual to lines of the code. `python -m tools.reference` repairs their lines.
 
 A page defines each link at its end. The label of a link is `module.function` or `Class.method`.
 """
@@ -7,7 +7,7 @@ import ast
 import re
 from pathlib import Path
 
-PROJECT = Path(__file__).resolve().parent.parent.parent
+PROJECT = Path(__file__).resolve().parent.parent
 CONSENSUS = PROJECT / "docs/internals/consensus.md"
 PAGES = (CONSENSUS, PROJECT / "docs/concepts/failing-backends.md")
 LINK = re.compile(r"^\[`(?P<label>[\w.]+)`\]: (?P<path>\.\./\S+\.py)#L\d+$", re.MULTILINE)
@@ -31,6 +31,6 @@ def repaired(text: str) -> str:
     return LINK.sub(lambda link: f"[`{link['label']}`]: {link['path']}#L{function_of(link)[0]}", text)
 
 
-if __name__ == "__main__":
+def repair_pages() -> None:
     for page in PAGES:
         page.write_text(repaired(page.read_text(encoding="utf-8")), encoding="utf-8")
