@@ -39,6 +39,7 @@ def command(config: str) -> None:
 
     predecessor = keeper.from_environ(os.environ, keeper.PREDECESSOR_FD)
     channel = keeper.from_environ(os.environ, keeper.KEEPER_FD)
+    replaces = os.environ.pop(keeper.REPLACES, "")
     sockets: list[tuple[str, int]] = []
     warning = ""
     if channel is None:  # if there is a channel, a keeper has already started this process
@@ -61,6 +62,7 @@ def command(config: str) -> None:
             fork_server.start(MAINS)
             # Only the supervisor uses this code. If the fork server had it too, each page in use would exist twice.
             with redirect_stderr(warnings), python_process.permanent_imports():
+                from balancer.daemon.handover import held_sockets
                 from balancer.daemon.handover.keeper_link import KeeperLink
                 from balancer.daemon.handover.takeover import Predecessor, inherited_sockets
                 from balancer.daemon.processes.process_setup import set_title
@@ -72,7 +74,8 @@ def command(config: str) -> None:
         raise
     set_title("supervisor")
     before = None if predecessor is None else Predecessor(predecessor)
-    code = supervise(config, KeeperLink(channel), before, inherited_sockets(sockets), member)
+    inheritance = held_sockets.unpack(replaces) if replaces else inherited_sockets(sockets)
+    code = supervise(config, KeeperLink(channel), before, inheritance, member)
     fork_server.stop()
     sys.exit(code)
 

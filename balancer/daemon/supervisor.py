@@ -10,7 +10,8 @@ cannot share: the listening sockets, the runtime folder, the admin address and t
     SERVING     -> STOPPING      A stop signal has arrived. In a restart, systemd keeps the sockets.
     SERVING     -> RETIRING      A successor serves. Our workers finish their exchanges.
 
-Signals and `upgrade` only ask for a step, and `_run` takes it.
+Signals and `upgrade` only ask for a step, and `_run` takes it. From SERVING on, an error here ends the process without
+any cleanup, so that the keeper can replace it.
 
 Invariant: the supervisor never carries traffic.
 """
@@ -29,10 +30,11 @@ from balancer.clock import monotonic
 from balancer.config.model import Config
 from balancer.daemon.admin.servers import AdminServers
 from balancer.daemon.components import Components
+from balancer.daemon.handover.heartbeat import Heartbeat
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.stop_request import SIGNALS, StopRequest
 from balancer.daemon.handover.successor_member import final_state
-from balancer.daemon.handover.takeover import Predecessor, TakeoverError
+from balancer.daemon.handover.takeover import Predecessor, Replaced, TakeoverError
 from balancer.daemon.handover.takeover_messages import Hello, KnownBackend
 from balancer.daemon.handover.upgrade import Successor, UpgradeFailedError
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CRASHED, OK, UnableError
@@ -43,7 +45,7 @@ from balancer.daemon.starting.announcement import print_addresses, tell_commands
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.workers import log_rotation
 from balancer.daemon.workers.in_flight_report import InFlightReport
-from balancer.daemon.workers.messages import Drain
+from balancer.daemon.workers.messages import BUSY_AFTER_UPGRADE, EXCHANGES_AFTER_UPGRADE, Drain
 from balancer.daemon.workers.shared_memory import SlotsExhaustedError
 from balancer.daemon.workers.shutdown import finish, longest, shut_down, step_down
 from balancer.daemon.workers.worker_process import RefusedError, WorkerError
@@ -59,8 +61,7 @@ from balancer.transport.scheduling.races import first_of
 log = get_logger()
 
 _KILLED_WITHIN = 5.0
-BUSY_AFTER_UPGRADE = 30.0  # seconds for which the old daemon still takes new requests on busy HTTP/2 connections
-EXCHANGES_AFTER_UPGRADE = 6 * 3600.0  # seconds that the old daemon has to finish its exchanges, such as downloads
+_FIRST_CHECKS_WITHIN = 2.0  # seconds for which a replacement waits for results, while the orphans still serve
 
 
 class Phase(IntEnum):
@@ -82,6 +83,7 @@ class Supervisor:
         *,
         keeper: KeeperLink,
         predecessor: Predecessor | None = None,
+        replaced: Replaced | None = None,
     ) -> None:
         self._config_path = config_path
         self._bindings = opened.bindings
@@ -91,6 +93,8 @@ class Supervisor:
         self._files = dict(opened.files)
         self._keeper = keeper
         self._predecessor = predecessor
+        self._lost_supervisor = replaced
+        self._heartbeat = Heartbeat(keeper, opened.bindings, opened.admin, lambda: self._config)
         self.phase = Phase.STARTING
         self._stop = StopRequest()
         self._replaced: asyncio.Future[tuple[Successor, InFlightReport]] = asyncio.Future()  # when a successor serves
@@ -122,10 +126,12 @@ class Supervisor:
         asyncio.get_running_loop().set_exception_handler(self._components.failures)
         self._install_signals()
         self._keeper.watch()
+        self._workers.lifeline = self._keeper.open_lifeline()
+        self._in_background(keep_running("heartbeat", self._heartbeat.run))
         began = monotonic()
         self._in_background(keep_running("traces", self._components.traces.run))  # also while we retire
         try:
-            if self._predecessor is None:
+            if self._predecessor is None and self._lost_supervisor is None:
                 await self._take_sole_resources()
             return await self._run()
         except Exception as error:
@@ -133,6 +139,7 @@ class Supervisor:
                 raise
             crash(error)
         finally:
+            self._heartbeat.resign()
             if self._watching is not None:
                 self._watching.cancel()
             self._reloader.close()
@@ -162,6 +169,7 @@ class Supervisor:
         self.phase = phase
         self._view.ready = phase >= Phase.SERVING
         if phase > Phase.SERVING:
+            self._heartbeat.resign()
             self._view.draining = True
             self._reloader.end_reloads()
 
@@ -182,6 +190,7 @@ class Supervisor:
         except (WorkerError, TakeoverError) as error:
             raise UnableError(error, CRASHED) from error
         self._enter(Phase.SERVING)
+        self._heartbeat.take_charge()
         self._announce()
         settle_memory()
         assert self._watching is not None  # set by _start
@@ -201,7 +210,12 @@ class Supervisor:
         is_upgrade = self._predecessor is not None
         await self._reloader.start(self._config, self._files, self._workers.slots, is_upgrade=is_upgrade)
         self._watching = asyncio.create_task(self._components.run(self._is_sole_daemon))
-        if self._predecessor is None:
+        if self._lost_supervisor is not None:
+            self._start_member()
+            await self._components.health.until_all_checked(_FIRST_CHECKS_WITHIN)
+            await self._workers.start()
+            await self._take_sole_resources()  # last, because the orphans still need the files of sockets if we fail
+        elif self._predecessor is None:
             self._start_member()
             await self._workers.start()
         else:
@@ -242,6 +256,7 @@ class Supervisor:
         await starting
         if not self._runtime.inherited:  # after a kill, the next start would not know the predecessor's folder
             self._state_folder.begin_saving()
+        self._heartbeat.take_charge()
         self._keeper.take_charge()
         with contextlib.suppress(TakeoverError):  # the predecessor has died, so its address and folder are free
             wants_reload = await predecessor.serving(
@@ -390,6 +405,10 @@ class Supervisor:
             workers=self._config.workers,
             generation=1,
         )
+        if (lost := self._lost_supervisor) is not None:
+            log.error(events.SUPERVISOR_REPLACED, cause=lost.cause, number=lost.number)
+        elif self._runtime.after_crash:
+            log.warning(events.DAEMON_RECOVERED)
         member = None if self._member is None else self._member.url
         count = print_addresses(self._bindings.announced, member, self._admin_bindings.announced)
         self._keeper.ready(f"version {__version__} serves, {count} addresses")

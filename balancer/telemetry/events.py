@@ -103,11 +103,19 @@ WORKER_FAILED = _event(
     "worker.failed", "A worker could not start, or did not carry out a command of the supervisor.", "worker", "error"
 )
 WORKER_ORPHANED = _event(
-    "worker.orphaned", "The supervisor is gone. The worker finishes its requests and ends.", "reason"
+    "worker.orphaned",
+    "The supervisor is gone. The worker serves until new workers take over, or the daemon ends.",
+    "reason",
 )
 DAEMON_CRASHED = _event(
     "daemon.crashed", "The supervisor ended because of an internal error. The field `exception` shows the place."
 )
+SUPERVISOR_REPLACED = _event(
+    "daemon.supervisor_replaced",
+    "A new supervisor serves in place of one that died or froze. `number` counts the replacements since the start.",
+    *("cause", "number"),
+)
+DAEMON_RECOVERED = _event("daemon.recovered", "The daemon has started after a crash, a kill or a power loss.")
 TASK_FAILED = _event(
     "task.failed",
     "An internal error interrupted a task, which starts again, or a report. Please report it, with the field "

@@ -188,6 +188,13 @@ _ROWS = (
         ended_by=events.TRACE_EXPORT_RECOVERED,
     ),
     _Row(events.TRACES_LOST, kinds.TRACES_LOST, REPEATED, _traces_lost, by=("reason",)),
+    _Row(
+        events.SUPERVISOR_REPLACED,
+        kinds.DAEMON_CRASHED,
+        LONG,
+        "the supervisor was replaced, because {cause}; this is replacement {number} since the start",
+    ),
+    _Row(events.DAEMON_RECOVERED, kinds.DAEMON_CRASHED, LONG, "it has started after a crash, a kill or a power loss"),
     _Row(events.TASK_FAILED, kinds.TASK_FAILED, LONG, "an internal error ({error}) interrupted: {task}", by=("task",)),
     _Row(
         events.REQUEST_FAILED,

@@ -640,6 +640,12 @@ INTERNAL_ERROR = _kind(
     "A fault of the balancer ended a request.",
     "Please report it, with the field `exception` from the log.",
 )
+DAEMON_CRASHED = _kind(
+    "daemon_crashed",
+    "daemon",
+    "In the last 10 minutes, the supervisor was replaced, or the daemon started after a crash.",
+    "Look for `daemon.crashed` in the log, and into that of the kernel (`dmesg`) for a lack of memory.",
+)
 TASK_FAILED = _kind(
     "task_failed",
     "daemon",

@@ -3,4 +3,7 @@
 The keeper process (`keeper`) keeps running when the supervisor changes. In an upgrade, the old supervisor uses
 `upgrade`, and the new supervisor uses `takeover`. `metrics_relay` carries the metrics from one to the other.
 `former_defaults` names the defaults that an upgrade has changed. `service_manager` sends messages to systemd.
+
+To replace a dead or frozen supervisor, the keeper uses `watchdog` and `replacement`. Supervisors use `heartbeat` and
+`held_sockets`.
 """

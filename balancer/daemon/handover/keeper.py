@@ -5,9 +5,11 @@ keeper lives as long as the daemon runs, but supervisors are replaced. An upgrad
 installed code, while the old supervisor still runs. The keeper also forwards signals, reports to systemd, and reaps
 orphaned processes if it is PID 1.
 
-Invariant: one supervisor is in charge. All other supervisors only finish the work that they have begun. The keeper ends
-with the exit status of the supervisor in charge. In an orderly stop, the keeper first waits until all supervisors have
-ended. If the keeper dies, its supervisors end at once.
+If a supervisor that serves dies or freezes, its workers go on, and the keeper starts a replacement with its sockets.
+
+Invariant: one supervisor is in charge. All other supervisors only finish the work that they have begun. If it ends and
+is not replaced, the keeper ends with its exit status. In an orderly stop, the keeper first waits until all supervisors
+and orphans have ended. If the keeper dies, its supervisors end at once.
 
 A keeper may start supervisors of any later version. So future versions may only add kinds and keys to the messages
 below, and the keeper ignores kinds that it does not know. The keeper uses only the standard library, because everything
@@ -26,13 +28,19 @@ from contextlib import suppress
 from typing import NoReturn
 
 from balancer import python_process
+from balancer.clock import cpu_time, monotonic
+from balancer.daemon.handover.replacement import Orphans, Replacements
 from balancer.daemon.handover.service_manager import ServiceManager
+from balancer.daemon.handover.watchdog import Watchdog
+from balancer.daemon.privileges.descriptor_limit import raise_descriptor_limit
 from balancer.telemetry import standard_streams
 
 KEEPER_FD = "BALANCER_KEEPER_FD"
 """The environment variable that gives a supervisor the descriptor of its channel to the keeper."""
 PREDECESSOR_FD = "BALANCER_PREDECESSOR_FD"
 """The environment variable that gives a successor the descriptor of its channel to the supervisor in charge."""
+REPLACES = "BALANCER_REPLACES"
+"""The environment variable of a replacement: JSON with the held `descriptors`, the `cause`, and its `number`."""
 
 # Messages of a supervisor: {"kind": ..., ...}. Some of them come with descriptors.
 READY = "ready"  # the daemon serves; `status` is a text for the service manager
@@ -47,18 +55,24 @@ OWN_SOCKETS = "own_sockets"  # asks the service manager to close the sockets tha
 # keeper.
 LEAVE = "leave"
 STOPPING = "stopping"  # the daemon begins to stop, which takes at most `seconds`
+HEARTBEAT = "heartbeat"  # the sender runs; `patience` is as in `Watchdog`
+LIFELINE = "lifeline"  # carries the keeper's end of the lifeline to the sender's workers
+HOLD = "hold"  # carries descriptors for the sender's replacement: those from the index `first` on, of `total`
 # Messages of the keeper.
 SUCCESSOR_ENDED = "successor_ended"  # a successor ended before it was in charge; `how` describes the end
 
 MESSAGE_MAX = 64 * 1024
 DESCRIPTORS_MAX = 253  # SCM_MAX_FD of Linux
 CRASHED = 3  # the exit status if a signal has ended the supervisor
+START_PATIENCE = 60  # for a supervisor that starts, and may wait for a slow disk
 
+_TICK = 1.0
 _STORED_AS = "listening"  # the service manager stores the sockets under this name
 # Before the keeper ends, it waits at most this many seconds until the service manager has the sockets.
 _STORED_WITHIN = 2.0
 _STOPS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGPWR)
-_PASSED_ON = (*_STOPS, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+_REQUESTS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)  # they would end a supervisor that has no handlers yet
+_PASSED_ON = (*_STOPS, *_REQUESTS)
 
 
 def send(sock: socket.socket, kind: str, descriptors: Sequence[int] = (), **values: object) -> None:
@@ -78,6 +92,8 @@ def receive(sock: socket.socket) -> tuple[dict[str, object], list[int]] | None:
         return None
     if not data:
         return None
+    for descriptor in descriptors:
+        os.set_inheritable(descriptor, False)  # `recv_fds` can ignore its flags
     return json.loads(data), descriptors
 
 
@@ -132,7 +148,25 @@ class _Supervisor:
         self.channel = channel
         self.code: int | None = None
         self.why = ""  # the reason for the end of the supervisor, if the supervisor has sent one
+        self.is_lost = False  # it has died or frozen while it served
+        self.watchdog = Watchdog()
+        self.lifeline: socket.socket | None = None
+        self.held: list[int] = []  # a supervisor without these is not replaced
+        self._arriving: list[int] = []
         channel.setblocking(False)
+
+    def hold(self, descriptors: list[int], first: object, total: object) -> None:
+        """Take the descriptors out of the list. The earlier ones stay until all parts have arrived."""
+        if first == 0:
+            _close(self._arriving)
+        _move(descriptors, self._arriving)
+        if len(self._arriving) == total:
+            _close(self.held)
+            _move(self._arriving, self.held)
+
+    def release_sockets(self) -> None:
+        _close(self.held)
+        _close(self._arriving)
 
 
 class Keeper:
@@ -147,9 +181,15 @@ class Keeper:
         self._selector = selectors.DefaultSelector()
         self._signals: list[int] = []
         self._stopping = self._left = False
+        self._waits_for_orphans = True
+        self._orphans = Orphans()
+        self._replacements = Replacements()
+        self._vacant_sockets: list[int] = []  # what the lost supervisor had given us to hold
+        self._next_tick = 0.0
 
     def run(self) -> int:
         """Run until the daemon ends, or until the supervisor in charge sends LEAVE. Returns the exit code."""
+        raise_descriptor_limit()  # we hold a socket for each address and worker
         woken, wakes = socket.socketpair()
         for sock in (woken, wakes):
             sock.setblocking(False)
@@ -160,7 +200,7 @@ class Keeper:
         self._selector.register(self._in_charge.channel, selectors.EVENT_READ, self._in_charge)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {*_PASSED_ON, signal.SIGCHLD})
         while not self._left and not self._is_over():
-            for key, _ in self._selector.select():
+            for key, _ in self._selector.select(max(self._next_tick - monotonic(), 0.0)):
                 if key.data is None:
                     with suppress(BlockingIOError):
                         woken.recv(4096)
@@ -168,15 +208,74 @@ class Keeper:
                     self._receive_one(key.data)
             self._pass_signals_on()
             self._reap()
-        return 0 if self._left else self._in_charge.code or 0
+            self._tick()
+            self._orphans.forget_ended()
+            if self._stopping:
+                _close(self._vacant_sockets)
+                self._orphans.stop_all()
+            elif reason := self._replacements.reason_to_give_up(orphans_serve=self._orphans.serve):
+                sys.stderr.write(f"balancer: {reason}, so the daemon ends\n")
+                self._kill(self._in_charge)
+                return CRASHED
+            elif self._in_charge.code is not None and self._replacements.is_due:
+                self._start_replacement()
+        return 0 if self._left or self._replacements.cause else self._in_charge.code or 0
 
     def _is_over(self) -> bool:
-        """Whether the keeper can end. In an orderly stop, the keeper waits for all supervisors.
+        """Only an orderly stop waits for all processes. Otherwise, the service manager must start the next daemon."""
+        if self._in_charge.code is None:
+            return False
+        if self._stopping:
+            return not self._retired and not (self._waits_for_orphans and self._orphans.exist)
+        return not self._replacements.cause
 
-        After a crash, the keeper waits only for the supervisor in charge, because the service manager must start the
-        next daemon at once.
-        """
-        return self._in_charge.code is not None and not (self._stopping and self._retired)
+    # ---- replacing a supervisor
+
+    def _tick(self) -> None:
+        if monotonic() < self._next_tick:
+            return
+        self._next_tick = monotonic() + _TICK
+        self._replacements.tick()
+        for supervisor in (self._in_charge, *self._retired):
+            if supervisor.code is None:
+                self._kill_if_frozen(supervisor)
+
+    def _kill_if_frozen(self, supervisor: _Supervisor) -> None:
+        try:
+            used = cpu_time(supervisor.pid)
+        except OSError:  # a sandbox may hide it
+            used = 0.0
+        supervisor.watchdog.tick(used)
+        if supervisor.watchdog.is_frozen:
+            sys.stderr.write("balancer: the supervisor is frozen, and is killed\n")
+            supervisor.watchdog = Watchdog()
+            self._kill(supervisor)
+            self._begin_vacancy(supervisor, "it was frozen")  # now, because a hanging disk can delay its end
+
+    def _begin_vacancy(self, supervisor: _Supervisor, cause: str) -> None:
+        if not supervisor.held or self._stopping:
+            return
+        _close(self._vacant_sockets)
+        _move(supervisor.held, self._vacant_sockets)
+        self._replacements.begin_vacancy(cause)
+        supervisor.is_lost = True
+        self._service.notify(f"STATUS=replacing the supervisor, because {cause}")
+
+    def _start_replacement(self) -> None:
+        replacements = self._replacements
+        orders = {"descriptors": self._vacant_sockets, "cause": replacements.cause, "number": replacements.total}
+        try:
+            self._in_charge = self._spawn({REPLACES: json.dumps(orders)}, self._vacant_sockets)
+        except OSError as error:  # for example, pip is replacing the command
+            sys.stderr.write(f"balancer: cannot start {self._command[0]}: {error.strerror}\n")
+            replacements.delay_next_start()
+        else:
+            self._in_charge.watchdog = Watchdog(START_PATIENCE)
+
+    def _end_vacancy(self) -> None:
+        _close(self._vacant_sockets)
+        self._replacements.end_vacancy()
+        self._orphans.dismiss_all()
 
     # ---- signals and ends of processes
 
@@ -193,6 +292,7 @@ class Keeper:
                 if supervisor.code is None:
                     os.kill(supervisor.pid, number)
             if number in _STOPS:
+                self._waits_for_orphans = not self._stopping  # a second signal asks for an end at once
                 self._stopping = True
                 self._stop_successor()
 
@@ -225,8 +325,18 @@ class Keeper:
             self._stop_successor()
             if code < 0 and -code not in _STOPS:
                 sys.stderr.write(f"balancer: the supervisor ended with {_describe_end(code)}\n")
+            self._begin_vacancy(supervisor, f"it ended with {_describe_end(code)}")
+            if not supervisor.is_lost:
+                self._replacements.delay_next_start()
         else:
             self._retired.remove(supervisor)
+        supervisor.release_sockets()
+        if supervisor.lifeline is None:
+            return
+        if supervisor is self._in_charge:
+            self._orphans.adopt(supervisor.lifeline)
+        else:
+            self._orphans.dismiss(supervisor.lifeline)
 
     # ---- messages of supervisors
 
@@ -245,13 +355,19 @@ class Keeper:
             return False
         message, descriptors = received
         self._carry_out(supervisor, message, descriptors)
-        for descriptor in descriptors:
-            os.close(descriptor)
+        _close(descriptors)
         return True
 
-    def _carry_out(self, supervisor: _Supervisor, message: Mapping[str, object], descriptors: Sequence[int]) -> None:
+    def _carry_out(self, supervisor: _Supervisor, message: Mapping[str, object], descriptors: list[int]) -> None:
         kind = message.get("kind")
-        if kind == IN_CHARGE and supervisor is self._successor:
+        if kind == HEARTBEAT and isinstance(patience := message.get("patience"), int | float):
+            supervisor.watchdog = Watchdog(patience)
+        elif kind == LIFELINE and descriptors:
+            supervisor.lifeline = socket.socket(fileno=descriptors.pop())
+        elif kind == HOLD and supervisor not in self._retired:
+            supervisor.hold(descriptors, message.get("first"), message.get("total"))
+        elif kind == IN_CHARGE and supervisor is self._successor and self._in_charge.code is None:
+            self._in_charge.release_sockets()
             self._retired.append(self._in_charge)
             self._in_charge, self._successor = supervisor, None
         elif kind == FAILED:
@@ -259,8 +375,10 @@ class Keeper:
         elif supervisor is not self._in_charge:
             return  # only the supervisor in charge may send the other messages
         elif kind == READY:
+            self._end_vacancy()
             self._service.notify("READY=1", f"STATUS={message.get('status', '')}")
         elif kind == STOPPING:
+            supervisor.release_sockets()
             seconds = message.get("seconds", 0)
             extended = [f"EXTEND_TIMEOUT_USEC={seconds * 1_000_000:.0f}"] if isinstance(seconds, int | float) else []
             self._service.notify("STOPPING=1", *extended)
@@ -277,25 +395,35 @@ class Keeper:
             self._left = True
 
     def _start_successor(self, predecessor: int) -> None:
+        try:
+            self._successor = self._spawn({PREDECESSOR_FD: str(predecessor)}, [predecessor])
+        except OSError as error:
+            self._send_to(self._in_charge, SUCCESSOR_ENDED, how=f"cannot start {self._command[0]}: {error.strerror}")
+
+    def _spawn(self, variables: Mapping[str, str], descriptors: Sequence[int]) -> _Supervisor:
+        """Start a supervisor of the installed version. Raises OSError."""
         ours, theirs = _channel()
-        descriptors = (theirs.fileno(), predecessor)
-        environ = {**python_process.environ(), KEEPER_FD: str(descriptors[0]), PREDECESSOR_FD: str(descriptors[1])}
-        for descriptor in descriptors:
+        environ = {**python_process.environ(), KEEPER_FD: str(theirs.fileno()), **variables}
+        for descriptor in (theirs.fileno(), *descriptors):
             os.set_inheritable(descriptor, True)
         try:
-            pid = os.posix_spawn(self._command[0], self._command, environ, setpgroup=0)
-        except OSError as error:
+            pid = os.posix_spawn(self._command[0], self._command, environ, setpgroup=0, setsigmask=_REQUESTS)
+        except OSError:
             ours.close()
-            self._send_to(self._in_charge, SUCCESSOR_ENDED, how=f"cannot start {self._command[0]}: {error.strerror}")
-            return
+            raise
         finally:
             theirs.close()
-        self._successor = _Supervisor(pid, ours)
-        self._selector.register(ours, selectors.EVENT_READ, self._successor)
+        supervisor = _Supervisor(pid, ours)
+        self._selector.register(ours, selectors.EVENT_READ, supervisor)
+        return supervisor
 
     def _stop_successor(self) -> None:
         if self._successor is not None:
-            os.kill(self._successor.pid, signal.SIGKILL)
+            self._kill(self._successor)
+
+    def _kill(self, supervisor: _Supervisor) -> None:
+        if supervisor.code is None:
+            os.kill(supervisor.pid, signal.SIGKILL)
 
     def _send_to(self, supervisor: _Supervisor, kind: str, **values: object) -> None:
         with suppress(OSError):  # the supervisor is ending and does not need the message
@@ -305,6 +433,16 @@ class Keeper:
         if supervisor.channel.fileno() >= 0:
             self._selector.unregister(supervisor.channel)
             supervisor.channel.close()
+
+
+def _close(descriptors: list[int]) -> None:
+    while descriptors:
+        os.close(descriptors.pop())
+
+
+def _move(source: list[int], target: list[int]) -> None:
+    target += source
+    source.clear()
 
 
 def _channel() -> tuple[socket.socket, socket.socket]:

@@ -4,6 +4,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from balancer.daemon.handover import keeper
 from balancer.telemetry import events, standard_streams
@@ -38,6 +39,25 @@ class KeeperLink:
     def ready(self, status: str) -> None:
         """Report that the daemon serves. `status` is one line for the service manager."""
         self._send(keeper.READY, status=status)
+
+    def beat(self, patience: int) -> None:
+        if self._sock is not None:
+            with suppress(OSError):  # a paused keeper counts no time, and `_readable` notices its end
+                keeper.send(self._sock, keeper.HEARTBEAT, patience=patience)
+
+    def open_lifeline(self) -> int:
+        """Return the descriptor for the workers. A keeper that replaces no supervisors closes the other end."""
+        ours, theirs = socket.socketpair()
+        with theirs:
+            self._send(keeper.LIFELINE, [theirs.fileno()])
+        return ours.detach()
+
+    def hold(self, descriptors: Sequence[int]) -> None:
+        """Make the keeper hold these descriptors for a replacement, in place of earlier ones. Raises OSError."""
+        if self._sock is not None:
+            for first in range(0, len(descriptors), keeper.DESCRIPTORS_MAX):
+                part = descriptors[first : first + keeper.DESCRIPTORS_MAX]
+                keeper.send(self._sock, keeper.HOLD, part, first=first, total=len(descriptors))
 
     def stopping(self, seconds: float) -> None:
         """Report that the daemon begins to stop, and that this takes at most `seconds`."""
@@ -99,7 +119,7 @@ class KeeperLink:
         if received is None:
             log.error(events.KEEPER_FAILED, error="the keeper process has ended")
             standard_streams.flush()
-            # The workers notice this exit and finish within seconds, just as if this process had been killed.
+            # The workers notice this exit and finish within seconds.
             os._exit(keeper.CRASHED)
         message, descriptors = received
         for descriptor in descriptors:

@@ -53,6 +53,13 @@ class TakeoverError(BalancerError):
     """The supervisor in charge has ended or does not answer."""
 
 
+class Replaced(msgspec.Struct, frozen=True):
+    """Why the keeper has replaced a supervisor. `number` counts its replacements."""
+
+    cause: str
+    number: int
+
+
 class Inheritance(msgspec.Struct):
     """The open sockets that a daemon has when it starts.
 
@@ -63,6 +70,7 @@ class Inheritance(msgspec.Struct):
     admin: list[InheritedAddress] = msgspec.field(default_factory=list)
     folder: tuple[str, int] | None = None
     state: str = ""  # the state folder, if the predecessor names it
+    replaced: Replaced | None = None
 
 
 class Predecessor:

@@ -116,6 +116,12 @@ class HealthChecks:
         """Probe until cancelled."""
         await keep_all_running({"health checks": self._schedule.run, "ejections": self._tick})
 
+    async def until_all_checked(self, within: float) -> None:
+        """Wait for the first result of each backend, but at most `within` seconds."""
+        deadline = monotonic() + within
+        while monotonic() < deadline and not all(each.tracker.in_a_row for each in self._checks.values()):
+            await asyncio.sleep(TICK)
+
     async def run_for_roles(self) -> None:
         """Probe only the pools with a role until cancelled. Call this after `run` was cancelled.
 

@@ -13,12 +13,10 @@ from contextlib import contextmanager, suppress
 
 import msgspec
 
+from balancer.daemon.privileges.descriptor_limit import DESCRIPTORS_MAX
 from balancer.errors import BalancerError
 from balancer.transport.sockets.linux import PR_SET_DUMPABLE, drop_capabilities, prctl, set_thread_euid
 
-# Enough descriptors for half a million connections. Some systems allow a billion, but a program should not reserve
-# memory for so many.
-DESCRIPTORS_MAX = 1 << 20
 # A worker needs this many descriptors for listening sockets, logs, the control channel, and connections that it
 # rejects.
 DESCRIPTORS_RESERVED = 256
@@ -38,19 +36,6 @@ class Account(msgspec.Struct, frozen=True):
     name: str
     uid: int
     gid: int
-
-
-def raise_descriptor_limit() -> int:
-    """Raise the soft limit of open descriptors to the hard limit.
-
-    Returns the new limit, which child processes inherit.
-    """
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = DESCRIPTORS_MAX if hard == resource.RLIM_INFINITY else min(hard, DESCRIPTORS_MAX)
-    if soft != resource.RLIM_INFINITY and soft >= wanted:
-        return soft
-    resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-    return wanted
 
 
 def connection_budget() -> int:

@@ -29,6 +29,7 @@ import msgspec
 
 from balancer import python_process
 from balancer.daemon.privileges import privileges
+from balancer.daemon.privileges.descriptor_limit import raise_descriptor_limit
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.daemon.processes.exit_codes import CRASHED, OK
 from balancer.daemon.processes.process_setup import HELD_BACK, ignore_signals, set_title
@@ -264,7 +265,7 @@ def _serve(requests: socket.socket, mains: Mains) -> int:
     for descriptor in set(map(int, os.listdir("/proc/self/fd"))) - {*_STREAMS, requests.fileno()}:
         with suppress(OSError):  # the listing contains its own descriptor
             os.close(descriptor)
-    privileges.raise_descriptor_limit()
+    raise_descriptor_limit()
     while True:
         _, descriptors, _, _ = socket.recv_fds(requests, _MESSAGE_MAX, 1)
         if not descriptors:

@@ -29,6 +29,7 @@ from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.loader_messages import Included
 from balancer.daemon.loading.worker_files import FilesError, read_files
 from balancer.daemon.privileges import privileges, runtime_dir
+from balancer.daemon.privileges.descriptor_limit import raise_descriptor_limit
 from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.privileges.runtime_dir import RuntimeDir, RuntimeDirError
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CANNOT_BIND, CRASHED, UnableError
@@ -103,7 +104,7 @@ def _supervise(
     if source != early_member.identify(config_path):
         source = ""  # the file has just changed, so we do not know which version `config` came from
     logs.configure(config.log.level, config.log.format, sys.stderr, process="supervisor")
-    privileges.raise_descriptor_limit()
+    raise_descriptor_limit()
     if len(config.listeners) >= CONNECTION_COLUMNS:
         raise UnableError(f"listeners: at most {CONNECTION_COLUMNS - 1} can be counted", BAD_CONFIGURATION)
     default_place = runtime_dir.default_path(config_path, os.environ, os.geteuid())
@@ -128,6 +129,7 @@ def _supervise(
         check_member(config.coordination.embedded, predecessor.pid, records)
     try:
         runtime = _runtime_folder(str(place), inheritance, keeper.pid)
+        runtime.inherited |= inheritance.replaced is not None  # a failed start must leave its files to the next one
         runtime.temporary = config.runtime_dir is None
     except RuntimeDirError as error:
         raise UnableError(error, CANNOT_BIND) from error
@@ -150,6 +152,7 @@ def _supervise(
                 Opened(bindings, admin, runtime, state, files, tokens, source, member, included, lines),
                 keeper=keeper,
                 predecessor=predecessor,
+                replaced=inheritance.replaced,
             )
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
                 return runner.run(_serve(new))

@@ -9,7 +9,7 @@ Invariant: a group stays open as long as any process reads one of its sockets (`
 
 import secrets
 import socket
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -48,6 +48,7 @@ class Bank:
 
 class Http3Sockets:
     def __init__(self) -> None:
+        self.on_change: Callable[[], None] = lambda: None  # a group has closed, or has adopted sockets
         self.groups: dict[Bind, Group] = {}
         self.banks: list[Bank] = []
         self._prepared: list[Bank] = []
@@ -89,6 +90,7 @@ class Http3Sockets:
         """
         if (group := self.groups.get(bind)) is not None:
             group.sockets += [socket.socket(fileno=socket.dup(each)) for each in descriptors[len(group.sockets) :]]
+            self.on_change()
 
     def retire(self) -> None:
         """Leave new connections to another daemon."""
@@ -110,6 +112,7 @@ class Http3Sockets:
     def _close(self, group: Group) -> None:
         for sock in self.groups.pop(group.bind).sockets:
             sock.close()
+        self.on_change()
 
     def _new_bank(self, listener: str, bind: Bind, slots: tuple[int, ...]) -> Bank:
         is_new, is_our_port = bind not in self.groups, any(each.port == bind.port for each in self.groups)

@@ -13,7 +13,7 @@ The UDP sockets for HTTP/3 follow the TCP addresses of their listeners, but have
 import os
 import socket
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -132,6 +132,7 @@ class ListeningSockets:
     """All listening sockets by worker slot. After a BindError, `open` and `rebind` leave no new sockets open."""
 
     def __init__(self) -> None:
+        self.on_change: Callable[[], None] = lambda: None
         self._addresses: list[_Address] = []
         self._streams: frozenset[str] = frozenset()
         self._files: dict[str, tuple[int, int]] = {}
@@ -207,7 +208,7 @@ class ListeningSockets:
         for each in self._addresses:
             sockets = dict.fromkeys(one.sock for one in each.sockets.values())
             pipes = [self._pipe_of(sock) for sock in sockets] if each.written.udp else []
-            file = self._files.get(each.written.path)
+            file = self._files.get(each.written.path) or self._inherited_files.get(each.written.path)
             yield InheritedAddress(each.written, list(sockets), each.listener, each.tls, file, pipes)
         for group in self.http3.groups.values():
             yield InheritedAddress(group.bind, group.sockets, secret=group.secret, reserved=self.http3.in_use(group))
@@ -350,6 +351,7 @@ class ListeningSockets:
                 # the file does not matter.
                 with suppress(OSError):
                     os.chmod(bind.path, bind.mode)
+        self.on_change()
 
     def close_removed(self, change: Rebinding) -> None:
         """Close the supervisor's copies of unused sockets. Workers then empty the queues and close their copies."""

@@ -53,6 +53,7 @@ class Start(msgspec.Struct, frozen=True):
     private: tuple[str, ...] = ()
     families: tuple[str, ...] = ()
     queues: int = -1
+    lifeline: int = -1
 
 
 class Hello(Struct, frozen=True, tag=True):
@@ -293,6 +294,10 @@ class LogLevel(Struct, frozen=True, tag=True):
     """Set the log level."""
 
     level: Literal["debug", "info", "warning", "error"]
+
+
+BUSY_AFTER_UPGRADE = 30.0  # seconds for which old workers still take new requests on busy HTTP/2 connections
+EXCHANGES_AFTER_UPGRADE = 6 * 3600.0  # seconds that old workers have to finish their exchanges, such as downloads
 
 
 class Drain(Struct, frozen=True, tag=True):

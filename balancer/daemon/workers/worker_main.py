@@ -1,7 +1,7 @@
 """A worker process: it carries the traffic, and obeys the supervisor through the control channel.
 
 The worker ignores signals from the terminal, and ends only when the supervisor asks it to end. If the channel closes,
-the supervisor has died. In this case, the worker finishes its exchanges within 5 seconds, and exits.
+the worker goes on as an `Orphan`, unless the supervisor lives and kills it.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ from balancer.config.model.private_files import private_files
 from balancer.daemon.privileges.privileges import connection_budget
 from balancer.daemon.processes.process_setup import Settling, ignore_signals, keep_freed_memory, settle_memory
 from balancer.daemon.processes.task_failures import TaskFailures
-from balancer.daemon.workers import limit_memory, queue_memory
+from balancer.daemon.workers import limit_memory, orphan, queue_memory
 from balancer.daemon.workers.messages import (
     PROTOCOL_VERSION,
     Abort,
@@ -90,11 +90,6 @@ log = get_logger()
 
 PUSH_EVERY = 1.0  # seconds between two reports; a worker that is killed loses only the counts since its last report
 LAG_EVERY, IDLE_LAG_EVERY = 0.1, 1.0  # seconds between two measurements of the delay of the event loop
-# After the death of the supervisor, the open exchanges have this many seconds to end. The worker then closes the access
-# log, and so ends within 5 seconds in total.
-ORPHAN_SECONDS = 4.5
-# If the supervisor has died and the event loop hangs, the kernel ends the worker after this many seconds.
-ORPHAN_ALARM = 7
 # At the end, a slow reader has this many seconds for the last lines of the access logs. The supervisor waits 5 seconds.
 LAST_LINES_SECONDS, ORPHAN_LAST_LINES_SECONDS = 3.0, 0.4
 CRASHED = 3
@@ -140,6 +135,7 @@ class Worker:
         self._settled = self._finishing = False
         self._ended: asyncio.Future[int] = self._loop.create_future()
         self._tasks: set[asyncio.Task[None]] = set()
+        self._lifeline = socket.socket(fileno=start.lifeline) if start.lifeline >= 0 else None
         sock = socket.socket(fileno=start.channel)
         self._channel: Channel[Message] = Channel(sock, Message, received=self._received, lost=self._lost)
 
@@ -233,7 +229,7 @@ class Worker:
     async def _run_commands(self) -> None:
         while True:
             received = await self._commands.get()
-            reply = await self._carry_out(received)
+            reply = None if self._channel.closed else await self._carry_out(received)  # an orphan changes no more
             received.close_descriptors()
             if reply is not None:
                 received.reply(reply)
@@ -571,18 +567,15 @@ class Worker:
 
     def _lost(self, reason: str) -> None:
         log.warning(events.WORKER_ORPHANED, reason=reason or "the control channel was closed")
-        signal.alarm(ORPHAN_ALARM)
+        signal.alarm(orphan.ALARM)
         self._last_lines_seconds = ORPHAN_LAST_LINES_SECONDS
         self._begin(self._finish_alone())
 
     async def _finish_alone(self) -> None:
-        until = monotonic() + ORPHAN_SECONDS
         if self._handover is not None:
             self._handover.giving = False
-        if self._server is not None:
-            await self._server.stop_listening()
-            left = max(until - monotonic(), 0.0)
-            await self._server.finish(left, left)
+        if self._server is not None and self._settled:
+            await orphan.Orphan(self._server, self._lifeline).run()
         self._end(0)
 
 

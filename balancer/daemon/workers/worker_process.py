@@ -257,6 +257,8 @@ def spawn(
     try:
         orders = orders_for(slot, theirs.fileno())
         descriptors = (orders.channel, orders.memory, orders.limits, orders.queues, orders.inbox, *orders.outlets)
+        if orders.lifeline >= 0:
+            descriptors += (orders.lifeline,)
         process = fork_server.spawn(Program(ENTRY, msgspec.json.encode(orders).decode(), f"worker {slot}", descriptors))
     except OSError:
         ours.close()

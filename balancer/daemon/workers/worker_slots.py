@@ -83,6 +83,7 @@ class Workers:
         # A callback for each worker's report about its use of shared rate limits. Set it before the workers start.
         self.limit_use: Callable[[Mapping[int, int]], None] = lambda used: None
         self.on_login: Callable[[Received[Message]], None] = lambda received: None  # likewise, for a LoginMessage
+        self.lifeline = -1  # likewise: the descriptor of the workers' end, if there is a keeper
         self.restarts_total = 0
         self.started = asyncio.Event()  # each slot has had a worker that serves
         self.stopping = False
@@ -268,6 +269,7 @@ class Workers:
             limits=self._memory.limits,
             queues=self._memory.queues,
             private=self._private,
+            lifeline=self.lifeline,
         )
 
     async def _configure(self, child: WorkerProcess) -> None:

@@ -164,6 +164,10 @@ class WorkerListeners:
     def _is_greeting(self) -> bool:
         return bool(self._greetings) or self._handshakes.under_way > 0
 
+    async def unlisten_all(self) -> None:
+        for key in list(self._listening):
+            await self.unlisten(key)
+
     async def unlisten(self, key: int) -> None:
         """Stop accepting on one socket.
 

@@ -48,10 +48,12 @@ class CountedWorker:
 
     pid: int
     supervisor: int
+    keeper: int
     folder: Path
 
     def isolate(self) -> None:
         """Stop the supervisor, so that it sends no messages to the worker."""
+        os.kill(self.keeper, signal.SIGSTOP)  # or it would replace the supervisor
         os.kill(self.supervisor, signal.SIGSTOP)
 
     def begin(self) -> None:
@@ -128,7 +130,7 @@ def counted_worker(python: str, source: Path, folder: Path, listeners: int) -> I
                 _wait_ready(process, output.fileno(), listeners, folder)
                 worker, supervisor = _pids(folder)
                 _fill_pipe(stdout.fileno())
-                yield CountedWorker(worker, supervisor, folder)
+                yield CountedWorker(worker, supervisor, process.pid, folder)
                 if _pids(folder) != (worker, supervisor):
                     raise RunError(f"the worker ended during the measurement: {said(folder)}")
             finally:

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from balancer.daemon.privileges.descriptor_limit import raise_descriptor_limit
 from balancer.daemon.privileges.privileges import (
     BUDGET_MIN,
     PrivilegeError,
     connection_budget,
     find_account,
-    raise_descriptor_limit,
 )
 
 AS_ROOT = pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")
@@ -31,6 +31,7 @@ def in_a_process(script: str) -> str:
 def test_the_soft_limit_of_descriptors_is_raised_to_the_hard_limit() -> None:
     script = (
         "resource.setrlimit(resource.RLIMIT_NOFILE, (300, 2256))\n"
+        "from balancer.daemon.privileges.descriptor_limit import raise_descriptor_limit\n"
         "print(connection_budget(), raise_descriptor_limit(), connection_budget())\n"
         "print(*resource.getrlimit(resource.RLIMIT_NOFILE))"
     )
