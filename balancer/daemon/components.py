@@ -59,6 +59,7 @@ from balancer.daemon.sources.names.dead_names import DeadNames
 from balancer.daemon.sources.names.name_refresh import NameRefresh
 from balancer.daemon.sources.names.saved_names import SavedNames
 from balancer.daemon.sources.source import Source, SourceContext
+from balancer.daemon.starting.missing_parts import MissingParts
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.trace_export import TraceExport
 from balancer.daemon.workers import log_rotation
@@ -231,6 +232,7 @@ class Components:
         return [child.slot for child in self.workers.ready()]
 
     def _make_admin(self, opened: Opened) -> None:
+        self._missing = MissingParts(self.config, opened.files)
         self.former_defaults = FormerDefaults(opened.missing_lines)
         self.tokens = TokenFiles(self.config.admin, opened.tokens)
         self.view: AdminView = AdminView(
@@ -242,6 +244,7 @@ class Components:
             operator=self.operator,
             warnings=lambda: self._certificates.warnings() + self._replaced_files.problems + self.tokens.problems,
             further_problems=(
+                self._missing.problems,
                 self.providers.problems,
                 lambda: self._deployments.problems(),
                 self.functions.problems,
@@ -254,7 +257,7 @@ class Components:
             sources=self._sources,
             parts=self.coordination,
         )
-        self._rotation = RotationWatch(lambda path: log_rotation.reopen_one(path, self.workers.living()))
+        self._rotation = RotationWatch(self._reopen_log)
         self._traffic = TrafficView(self.view, self.workers.pull_counters)
         self._requests = RequestView(self.workers.pull_counters, self.view.kept)
         explanations = Explanations(self._generation, self.view.pools, self.standings.standing)
@@ -323,7 +326,11 @@ class Components:
             "certificate expiry": self._certificates.run,
             "automatic certificates": self._automatic.run,
         }
-        with_workers: dict[str, Work] = {"statistics": self._traffic.record_start, "log rotation": self._rotation.run}
+        with_workers: dict[str, Work] = {
+            "statistics": self._traffic.record_start,
+            "log rotation": self._rotation.run,
+            "missing parts": partial(self._missing.run, self._generation, self._reopen_log),
+        }
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.health.run())
             tasks.create_task(keep_all_running(at_once))
@@ -388,6 +395,10 @@ class Components:
 
     def _current(self) -> tuple[int, Config]:
         return self.reloader.in_use.number, self.reloader.in_use.table.config
+
+    def _reopen_log(self, path: str) -> None:
+        if not self._missing.has_log(path):
+            log_rotation.reopen_one(path, self.workers.living())
 
     def reopen_moved_logs(self) -> None:
         """Scripts for logrotate ask for a reload. So this comes first, and does not depend on the reload's result."""

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from balancer.config.model.errors import BUILT_IN
+from balancer.config.model.errors import BUILT_IN, UNREAD
 from balancer.config.model.errors import ErrorPages as Settings
 from balancer.protocols.http1.answers import JSON, json_error, prefers_json
 from balancer.routing.page_template import Template, for_json, readable
@@ -53,8 +53,7 @@ class ErrorPages:
 
     def __init__(self, settings: Settings, templates: Templates) -> None:
         self._pages = {
-            key: None if page is None else _BUILT_IN if page == BUILT_IN else templates[page]
-            for key, page in settings.pages.items()
+            key: None if page is None else _template_of(page, templates) for key, page in settings.pages.items()
         }
         self._replaced = frozenset(settings.replaced)
 
@@ -85,6 +84,10 @@ class ErrorPages:
     def _template(self, status: int) -> Template | None:
         pages = self._pages
         return next((pages[name] for name in (*_names(status), "other") if name in pages), None)
+
+
+def _template_of(page: str, templates: Templates) -> Template:
+    return _BUILT_IN if page == BUILT_IN or templates[page].content == UNREAD else templates[page]
 
 
 def _names(status: int) -> tuple[str, str]:

@@ -23,17 +23,23 @@ class AccessLog(LogWriter):
     """The access log at `path`, which is "stdout" or a file. Call all methods from the event loop's thread.
 
     `others` has all access logs of this worker, by path. `on_drop` is called for lines that were lost. The constructor
-    waits at most `patience` seconds for the file, and raises OSError if the file cannot be opened.
+    waits at most `patience` seconds for the file, and raises OSError if a `required` file cannot be opened.
     """
 
     def __init__(
-        self, path: str, on_drop: OnDrop, *, queue_bytes: int = QUEUE_BYTES, patience: float = PATIENCE
+        self,
+        path: str,
+        on_drop: OnDrop,
+        *,
+        queue_bytes: int = QUEUE_BYTES,
+        patience: float = PATIENCE,
+        required: bool = True,
     ) -> None:
         self.others: dict[str, AccessLog] = {}
         self._path = path
         target = _INHERITED.get(path, path)
         super().__init__(target, on_drop, name="access-log", queue_bytes=queue_bytes, gather=GATHER)
-        self.wait_open(monotonic() + patience)
+        self.wait_open(monotonic() + patience, required=required)
 
     def _on_failure(self, error: OSError) -> None:
         _log.error(events.ACCESS_LOG_WRITE_FAILED, path=self._path, error=str(error))

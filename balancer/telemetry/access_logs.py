@@ -39,12 +39,12 @@ class AccessLogs:
         self._left: dict[str, tuple[int, float]] = {}
         self._finishing: list[AccessLog] = []
 
-    def open(self, paths: Collection[str]) -> None:
+    def open(self, paths: Collection[str], *, required: bool = True) -> None:
         """Open the logs that a new configuration needs. This blocks, so call it only if there are no clients yet.
 
-        Raises OSError if one of the logs cannot be opened. In this case, nothing has changed.
+        Raises OSError if a `required` log cannot be opened. In this case, nothing has changed.
         """
-        self._add(self._opened(self._missing(paths)))
+        self._add(self._opened(self._missing(paths), required=required))
 
     async def open_in_thread(self, paths: Collection[str]) -> None:
         """Do the work of `open` in a thread, so that the event loop can do other work."""
@@ -59,12 +59,14 @@ class AccessLogs:
             self._finish(path)
         return missing
 
-    def _opened(self, paths: list[str]) -> dict[str, AccessLog]:
+    def _opened(self, paths: list[str], *, required: bool = True) -> dict[str, AccessLog]:
         opened: dict[str, AccessLog] = {}
         until = monotonic() + PATIENCE
         try:
             for path in paths:
-                opened[path] = AccessLog(path, partial(self._on_drop, path), patience=until - monotonic())
+                opened[path] = AccessLog(
+                    path, partial(self._on_drop, path), patience=until - monotonic(), required=required
+                )
         except OSError:
             for log in opened.values():
                 log.close(0.0)

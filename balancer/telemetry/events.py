@@ -115,6 +115,13 @@ SUPERVISOR_REPLACED = _event(
     "A new supervisor serves in place of one that died or froze. `number` counts the replacements since the start.",
     *("cause", "number"),
 )
+PART_MISSING = _event(
+    "daemon.part_missed",
+    "The daemon starts without a folder, an error page, an access log or an address.",
+    "part",
+    "problem",
+)
+PART_FOUND = _event("daemon.part_found", "A part that was missing at the start is in use now.", "part")
 DAEMON_RECOVERED = _event("daemon.recovered", "The daemon has started after a crash, a kill or a power loss.")
 TASK_FAILED = _event(
     "task.failed",

@@ -100,13 +100,13 @@ class LogWriter:
         """Whether `release` would return at once."""
         return not self._thread.is_alive() or monotonic() > self._give_up_at + _JOIN_MARGIN
 
-    def wait_open(self, until: float) -> None:
+    def wait_open(self, until: float, *, required: bool = True) -> None:
         """Wait until the writer has tried to open the file, but at most until the time `until`.
 
         Raises OSError, and stops the writer, if the file cannot be opened. A FIFO without a reader and a disk that does
-        not answer are no errors: the lines wait in the queue.
+        not answer are no errors: the lines wait in the queue. Without `required`, each batch tries the file again.
         """
-        if self._tried_open.wait(max(until - monotonic(), 0.0)) and self._open_error is not None:
+        if self._tried_open.wait(max(until - monotonic(), 0.0)) and self._open_error is not None and required:
             self.close()
             raise self._open_error
 
@@ -241,13 +241,14 @@ class LogWriter:
 
     def _open_again(self) -> None:
         self._reopen = False
-        if self._only_if_moved and not self._has_moved():
+        if self._only_if_moved and self._open_error is None and not self._has_moved():
             return
         try:
             file = self._open()
         except OSError as error:
             self._on_reopen(error)
             return
+        self._open_error = None
         old, self._file = self._file, file
         if old is not None:
             old.close()

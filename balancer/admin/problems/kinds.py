@@ -551,6 +551,12 @@ FILE_NEEDS_CARE = _kind(
     "A certificate expires soon or has expired, or a replaced file cannot be used.",
     "Replace or correct the file. The balancer then uses it without a reload.",
 )
+PART_MISSING = _kind(
+    "part_missing",
+    "configuration",
+    "The daemon has started without a folder, an error page, an access log or an address.",
+    "Provide it; the balancer then uses it without a reload. `balancer check` shows its place in the file.",
+)
 ADDRESS_LIST_UNUSABLE = _kind(
     "address_list_unusable",
     "configuration",

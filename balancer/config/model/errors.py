@@ -5,6 +5,8 @@ from typing import Final, Protocol
 
 from balancer.config.model.base import Struct
 
+UNREAD: Final = b"\0unread"
+"""In place of the content of a file that the daemon has started without."""
 BUILT_IN: Final = "on"
 """This value, in place of the path of a file, selects the built-in page."""
 

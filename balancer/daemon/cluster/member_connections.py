@@ -27,6 +27,7 @@ class MemberConnections:
         # The channel to the member process, or None if the member does not serve.
         self._channel: Channel[MemberMessage] | None = None
         self.problem = ""  # the reason why no member process will be started, or ""
+        self.bind_problem = ""  # why an address of the member cannot be bound yet
         self._settled = asyncio.Event()  # set when `open` need not wait: there is a channel, or a problem
         self._prefixes: tuple[bytes, ...] = ()
         self.report: MemberReport | None = None  # the last report of the present member process

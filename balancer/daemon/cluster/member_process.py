@@ -62,9 +62,7 @@ BIND_AGAIN = 1.0
 class MemberProcess:
     """The member process. If it ends unexpectedly, it is started again. Raises BindError if an address cannot be bound.
 
-    - `after_crash`: the previous daemon with the same runtime folder was killed. The member of that daemon may hang and
-      still hold the addresses. So it is no error if an address is in use. This daemon tries to bind the address again
-      later, and traffic does not wait for that.
+    - `may_wait`: it is no error if an address cannot be bound yet. `run` tries again, and traffic does not wait.
     - `bind=False`: the addresses are bound only by `run`, because the member of another daemon uses them until then.
     - `hosts`: names that clients may use in the Host header, in addition to the member's address in `members`.
     - `early`: a member that was started early, with the same orders, and still runs.
@@ -78,7 +76,7 @@ class MemberProcess:
         counted: Aggregate,
         *,
         hosts: tuple[str, ...] = (),
-        after_crash: bool = False,
+        may_wait: bool = False,
         bind: bool = True,
         early: EarlyMember | None = None,
         records: tuple[str, ...] = (),
@@ -98,12 +96,12 @@ class MemberProcess:
         )  # the sockets that are bound; the keys are those of `_addresses`
         self.serves = False
         self.failure = ""  # why the member was last down
-        self._bind_problem = ""  # the last logged reason why an address could not be bound
+        self.connections = MemberConnections()
         try:
             if bind:
                 self._bind()
         except BindError as error:
-            if not (after_crash and error.in_use):
+            if not may_wait:
                 self._unbind()
                 raise
             self._report_unbound(error)
@@ -114,7 +112,6 @@ class MemberProcess:
         self._proposals = (0, 0, 0)
         self._reports = 0  # the number of reports that the present process has sent
         self._stopping = False
-        self.connections = MemberConnections()
         client = self._sockets.get("client")
         address = cluster.client if client is None else bound(cluster.client, client)
         self.url = url(address, tls=cluster.tls is not None and cluster.tls.required)
@@ -158,10 +155,11 @@ class MemberProcess:
         for what, address in self._addresses.items():
             if what not in self._sockets:
                 (self._sockets[what],) = bind_sockets(address, 1)
+        self.connections.bind_problem = ""
 
     def _report_unbound(self, error: BindError) -> None:
-        if str(error) != self._bind_problem:
-            self._bind_problem = self.failure = str(error)
+        if str(error) != self.connections.bind_problem:
+            self.connections.bind_problem = self.failure = str(error)
             log.error(events.MEMBER_FAILED, error=f"{error}; the daemon tries again, and serves traffic meanwhile")
 
     def _unbind(self) -> None:
@@ -306,7 +304,8 @@ def member_of(config: Config, counted: Aggregate, opened: Opened, *, bind: bool 
         config.log,
         counted,
         hosts=config.admin.hosts,
-        after_crash=opened.runtime.after_crash,
+        # After a crash, the earlier member may still hold the addresses.
+        may_wait=bool(config.listeners) or opened.runtime.after_crash,
         bind=bind,
         early=opened.member,
         records=tuple(str(path.absolute()) for path in opened.state.member_data_dir.places),

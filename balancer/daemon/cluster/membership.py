@@ -157,7 +157,7 @@ class Membership:
             yield problem_kinds.MEMBER_ON_LOOPBACK.problem(self._loopback.text, remedy=self._loopback.remedy), 0.0
         report = _report(member)
         if report is None:
-            yield _without_report(member), RESTART
+            yield _without_report(member), 0.0 if member.bind_problem else RESTART
             return
         if hang := hang_of(report.disk_wait):
             yield problem_kinds.DISK_HANGS.problem(f"the member of this balancer cannot write: {hang}"), 0.0
@@ -235,6 +235,9 @@ def _report(member: MemberConnections) -> MemberReport | None:
 
 def _without_report(member: MemberConnections) -> Problem:
     """Return the reason why the member sends no reports."""
+    if member.bind_problem:
+        remedy = "The member starts by itself when it can have its address. Traffic continues."
+        return problem_kinds.CUT_OFF.problem(f"the member of this balancer {member.bind_problem}", remedy=remedy)
     ended = RECENT.since(wall() - ENDED_WITHIN, events.MEMBER_ENDED)
     if member.problem:
         why = member.problem

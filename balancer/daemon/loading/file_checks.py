@@ -30,14 +30,19 @@ _PATH_MAX: Final = 4096  # bytes, the limit of Linux
 _FIRST_ERROR: Final = 400
 
 
-def check_named_files(loaded: Loaded, *, is_start: bool = False) -> list[Problem]:
+def check_named_files(loaded: Loaded, *, is_start: bool = False, lenient: bool = False) -> list[Problem]:
     """Return one problem for each unusable file or folder. This covers certificates, keys, authorities, error pages,
     password files, tokens and log files. If the library for HTTP/2 is missing, also return a warning for a listener
     that offers HTTP/2, and an error for each pool that needs it.
 
-    With `is_start`, a broken function is only a warning, because it must not keep the other routes down.
+    With `is_start`, a broken function is only a warning, because it must not keep the other routes down. With
+    `lenient`, so is each problem that costs only its own part, and opens no guard.
     """
-    findings = list(_findings(loaded))
+    findings = [
+        (path, message, warning or (lenient and path[0] == "coordination"))
+        for path, message, warning in _findings(loaded)
+    ]
+    findings += [(path, message, warning or lenient) for path, message, warning in _of_single_parts(loaded)]
     findings += [(path, message, warning or is_start) for path, message, warning in check_function_files(loaded)]
     return [loaded.source.problem(path, message, warning=warning) for path, message, warning in findings]
 
@@ -52,7 +57,6 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
             yield ("listeners", listener.name, "http3"), f"clients cannot use HTTP/3: {why}", True
     yield from _http2_to_backends(config)
     yield from check_tls_files(config, wall())
-    yield from check_pages(loaded)
     yield from check_passwords(loaded)
     yield from check_network_files(loaded)
     yield from check_login_files(loaded)
@@ -70,9 +74,13 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
     etcd = config.coordination.etcd if config.coordination is not None else None
     if etcd is not None and etcd.password_file is not None:
         yield from _word(("coordination", "etcd", "password_file"), etcd.password_file, "password")
-    yield from check_folders(loaded)
     yield from _bodies(loaded)
-    for path, place in log_places(config).items():
+
+
+def _of_single_parts(loaded: Loaded) -> Iterator[Finding]:
+    yield from check_pages(loaded)
+    yield from check_folders(loaded)
+    for path, place in log_places(loaded.config).items():
         impossible = "" if path in NO_FILES else probe(path, _no_log_file)
         if impossible:
             yield log_key(place, loaded), impossible, False

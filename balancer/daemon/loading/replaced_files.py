@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from balancer.admin.changes import TransientRefusal
 from balancer.clock import monotonic, wall
+from balancer.config.model.errors import UNREAD
 from balancer.config.model.login_files import login_files
 from balancer.daemon.loading.file_contents import FileContents
 from balancer.daemon.loading.login_files import LOGIN_PREFIX
@@ -70,6 +71,7 @@ class ReplacedFiles:
 
     async def run(self) -> None:
         """Check the files regularly, until cancelled."""
+        self._known |= {path: None for path, content in self._use.generation.files.items() if content == UNREAD}
         self._known |= dict.fromkeys(self._examining, _ANOTHER)  # an error has interrupted the last run
         config = None
         paths: list[str] = []

@@ -7,11 +7,13 @@ from pathlib import Path
 
 from balancer.config.model import Config
 from balancer.config.model.access import password_files
-from balancer.config.model.errors import page_files
+from balancer.config.model.errors import UNREAD, page_files
 from balancer.config.model.login_files import login_files
 from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.daemon.loading import system_authorities
 from balancer.daemon.loading.network_files import UnfitNetworksError, read_all_networks
+from balancer.daemon.loading.page_files import UnfitPageError, read_page
+from balancer.daemon.loading.tls_checks import unreadable_because
 from balancer.daemon.loading.tls_files import named_files
 from balancer.errors import BalancerError
 from balancer.text_encoding import as_utf8
@@ -40,13 +42,29 @@ def as_used(key: str, content: bytes) -> bytes:
     return as_utf8(content).strip() if is_text else content
 
 
-def read_files(config: Config) -> dict[str, bytes]:
+def _dispensable_files(config: Config) -> dict[str, bytes]:
+    """Return UNREAD for each unusable file that no guard and no listener needs."""
+    unread = []
+    for path in error_pages(config):
+        try:
+            read_page(path)
+        except (UnfitPageError, OSError):
+            unread.append(path)
+    member = None if config.coordination is None else config.coordination.embedded
+    if member is not None and member.tls is not None:  # it reads them itself, and stays down without them
+        unread += filter(unreadable_because, (member.tls.cert, member.tls.ca))
+    return dict.fromkeys(unread, UNREAD)
+
+
+def read_files(config: Config, *, lenient: bool = False) -> dict[str, bytes]:
     """Return the contents of all files in `config` that workers need, by path. Raises FilesError."""
-    files: dict[str, bytes] = {}
+    files = _dispensable_files(config) if lenient else {}
     failures: list[str] = []
     paths = (*named_files(config), *error_pages(config), *passwords(config), *session_secrets(config))
     of_logins = login_files(config)
     for path in dict.fromkeys((*paths, *of_logins)):
+        if path in files:
+            continue
         try:
             files[path] = as_used(of_logins.get(path, ""), Path(path).read_bytes())
         except OSError as error:

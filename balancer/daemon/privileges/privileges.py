@@ -70,6 +70,14 @@ def is_root_by_default(user: str | None) -> bool:
     return user is None and os.geteuid() == 0
 
 
+def existing_folder(path: str) -> str:
+    """Return the nearest folder above `path` that exists."""
+    above = os.path.dirname(path)
+    while above and not os.path.lexists(above):
+        above = os.path.dirname(above)
+    return above
+
+
 def make_folder(path: str) -> None:
     """Create a private folder for the daemon's user. Do nothing if the path exists.
 
@@ -80,11 +88,8 @@ def make_folder(path: str) -> None:
         try:
             os.makedirs(path, mode=0o700)
         except PermissionError:
-            above = os.path.dirname(path)
             with as_starter():
-                while not os.path.lexists(above):
-                    above = os.path.dirname(above)
-                if not is_out_of_reach(above):
+                if not is_out_of_reach(existing_folder(path)):
                     raise
                 os.makedirs(path, mode=0o700)
                 os.chown(path, os.getuid(), os.getgid())

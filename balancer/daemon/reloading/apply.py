@@ -88,10 +88,10 @@ class Applier:
             pass
         self._live.use(target.live)
 
-    async def apply(self, plan: ReloadPlan) -> None:
-        """Raises NotUsableError."""
+    async def apply(self, plan: ReloadPlan, *, is_reload: bool) -> None:
+        """Raises NotUsableError. A missing log holds back only a reload, and no renewed certificate or container."""
         if plan.changes:
-            await self._switch(plan)
+            await self._switch(plan, is_reload=is_reload)
         else:
             self._live.use(plan.target.live)
 
@@ -109,7 +109,7 @@ class Applier:
             for worker in self._workers.configured():
                 worker.send(ReplaceNetworks(files))
 
-    async def _switch(self, plan: ReloadPlan) -> None:
+    async def _switch(self, plan: ReloadPlan, *, is_reload: bool) -> None:
         """Open what the plan needs. Let all workers prepare the new generation, and then let them use it.
 
         If this raises NotUsableError, nothing has changed, and everything that this method opened is closed.
@@ -130,7 +130,7 @@ class Applier:
                 generation = Prepare(number, target.config, backends, plan.files, columns, rows)
                 async with self._workers.gate.alone():
                     workers = self._workers.configured()
-                    access_log_file.make_all_ready(target.config)
+                    access_log_file.make_all_ready(target.config, lenient=not is_reload)
                     problems, passing = await two_phase_commit.prepare(workers, generation)
                     if problems:
                         raise NotUsableError(*problems, passing=passing)

@@ -251,7 +251,7 @@ class Reloader:
         if change.cause.is_dry:
             overrides = self._gatherer.live.overrides(plan.target.live)
             return ReloadResult(True, self.in_use.number, plan.words, list(plan.warnings), overrides)
-        await self._applier.apply(plan)
+        await self._applier.apply(plan, is_reload=change.cause is Cause.RELOAD)
         self._log_change(plan.words, began)
         self._use(plan.target)
         self._settling.settle()

@@ -18,7 +18,7 @@ from balancer.telemetry.logs import get_logger
 log = get_logger()
 
 
-def change_user(config: Config, account: Account | None) -> None:
+def change_user(config: Config, account: Account | None, *, lenient: bool = False) -> None:
     """Run as the configured user from now on, and create this user's folders. Raises PrivilegeError."""
     _change_user(account)
     embedded = None if config.coordination is None else config.coordination.embedded
@@ -27,7 +27,7 @@ def change_user(config: Config, account: Account | None) -> None:
             privileges.make_folder(embedded.data_dir)
     with suppress(OSError):  # if this fails, the first order of a certificate reports the problem
         storage.make_ready(config)
-    access_log_file.make_all_ready(config)
+    access_log_file.make_all_ready(config, lenient=lenient)
 
 
 def _change_user(account: Account | None) -> None:

@@ -78,6 +78,8 @@ class StartChecks:
             code, why = bind_problem(bind)
             if code == errno.EACCES:
                 closed.append(bind.text)
+            elif code in (errno.EADDRNOTAVAIL, errno.ENOENT):  # a start may do without it
+                yield place, f"{bind.text} cannot be used now: {why}", True
             elif why:
                 yield place, f"`balancer run` fails here with {bind.text}: {why}", True
         if closed:

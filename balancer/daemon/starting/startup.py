@@ -16,6 +16,7 @@ from pathlib import Path
 import uvloop
 
 from balancer.admin.tokens import Tokens
+from balancer.config.load import Loaded
 from balancer.config.model import Config
 from balancer.daemon.admin.servers import as_listeners
 from balancer.daemon.admin.token_files import token_in
@@ -37,11 +38,12 @@ from balancer.daemon.saved_state import state_folder
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
 from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.starting.change_user import change_user
+from balancer.daemon.starting.missing_parts import can_serve
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.supervisor import Supervisor
 from balancer.daemon.workers.listening_sockets import ListeningSockets
 from balancer.daemon.workers.shared_memory import CONNECTION_COLUMNS
-from balancer.errors import ConfigError
+from balancer.errors import ConfigError, Problem
 from balancer.telemetry import events, logs, standard_streams
 from balancer.telemetry.logs import get_logger
 from balancer.text_encoding import EncodingError
@@ -100,7 +102,9 @@ def _supervise(
     member: EarlyMember | None,
 ) -> int:
     source = early_member.identify(config_path)
-    config, included, lines = _read(config_path)
+    is_lenient = partial(_is_lenient, predecessor, inheritance)
+    config, included, lines = _read(config_path, is_lenient)
+    lenient = is_lenient(config)
     if source != early_member.identify(config_path):
         source = ""  # the file has just changed, so we do not know which version `config` came from
     logs.configure(config.log.level, config.log.format, sys.stderr, process="supervisor")
@@ -116,9 +120,9 @@ def _supervise(
     try:
         if predecessor is not None:
             inheritance = predecessor.offer()
-        files = read_files(config)
+        files = read_files(config, lenient=lenient)
         tokens = Tokens(token_in(config.admin.token_file), token_in(config.admin.read_token_file))
-        change_user(config, privileges.find_account(config.user, config.group))
+        change_user(config, privileges.find_account(config.user, config.group), lenient=lenient)
     except (FilesError, PrivilegeError, OSError, EncodingError, TakeoverError) as error:
         raise UnableError(error, BAD_CONFIGURATION) from error
     inherited = _predecessor_folders(inheritance)
@@ -139,11 +143,11 @@ def _supervise(
             others = [default_place, state_folder.path_of_target(config_path, default_state)]
             state.restore(default_state, others, inherited)
             patience = PATIENCE_AFTER_CRASH if runtime.after_crash else 0.0
-            bindings = ListeningSockets.open(config, patience=patience, inherited=inheritance.addresses)
+            bindings = ListeningSockets.open(config, patience=patience, inherited=inheritance.addresses, ahead=lenient)
             opened.callback(bindings.remove_files)
             opened.callback(bindings.close)
             opened.callback(bindings.http3.close)
-            admin = _open_admin(config, patience, inheritance)
+            admin = _open_admin(config, patience, inheritance, ahead=lenient)
             opened.callback(admin.remove_files)
             new = partial(
                 Supervisor,
@@ -160,9 +164,14 @@ def _supervise(
         raise UnableError(error, CANNOT_BIND) from error
 
 
-def _open_admin(config: Config, patience: float, inheritance: Inheritance) -> ListeningSockets:
+def _is_lenient(predecessor: Predecessor | None, inheritance: Inheritance, config: Config) -> bool:
+    """A start serves all that it can. An upgrade is strict, because the running daemon may serve more."""
+    return predecessor is None and (inheritance.replaced is not None or can_serve(config))
+
+
+def _open_admin(config: Config, patience: float, inheritance: Inheritance, *, ahead: bool) -> ListeningSockets:
     try:
-        return ListeningSockets.open(as_listeners(config), patience=patience, inherited=inheritance.admin)
+        return ListeningSockets.open(as_listeners(config), patience=patience, inherited=inheritance.admin, ahead=ahead)
     except BindError as error:  # most files do not name this address, so their authors do not know it
         advice = 'this is the admin API; set another `admin.bind`, such as admin: {bind: "127.0.0.1:9902"}'
         if error.bind not in config.admin.binds:
@@ -174,9 +183,12 @@ async def _serve(new: Callable[[], Supervisor]) -> int:
     return await new().serve()
 
 
-def _read(config_path: str) -> tuple[Config, Included, Lines]:
+def _read(config_path: str, is_lenient: Callable[[Config], bool]) -> tuple[Config, Included, Lines]:
+    def check(loaded: Loaded) -> list[Problem]:
+        return check_named_files(loaded, is_start=True, lenient=is_lenient(loaded.config))
+
     try:
-        loaded = read_config(config_path, partial(check_named_files, is_start=True))
+        loaded = read_config(config_path, check)
     except (UnusableFileError, ConfigError) as error:
         raise UnableError(error, BAD_CONFIGURATION, verbatim=True) from error
     for problem in loaded.warnings:

@@ -17,9 +17,21 @@ from balancer.telemetry.log_probe import probe
 from balancer.telemetry.log_writer import MODE
 
 
-def make_all_ready(config: Config) -> None:
+def make_all_ready(config: Config, *, lenient: bool = False) -> None:
     for path, place in log_places(config).items():
-        make_ready(path, "log.access" if place == ("log",) else f"{place[0]}.{place[1]}.access_log")
+        if lenient:
+            try_to_make_ready(path)
+        else:
+            make_ready(path, "log.access" if place == ("log",) else f"{place[0]}.{place[1]}.access_log")
+
+
+def try_to_make_ready(path: str) -> None:
+    with suppress(PrivilegeError):  # the workers log the reason, and count the lost lines
+        make_ready(path)
+
+
+def is_unwritable(path: str) -> bool:
+    return probe(path, _may_write) is False
 
 
 def make_ready(path: str, key: str = "log.access", *, rotated: bool = False) -> None:
@@ -29,7 +41,7 @@ def make_ready(path: str, key: str = "log.access", *, rotated: bool = False) -> 
     the configuration key of the log. A disk that does not answer is no error: the workers keep the lines meanwhile.
     After a rotation, an empty file is taken over from any owner, because logrotate has just created it for the daemon.
     """
-    if path in NO_FILES or probe(path, _may_write) is not False:
+    if path in NO_FILES or not is_unwritable(path):
         return
     if _root_may_give(path, rotated=rotated):
         with suppress(OSError), as_starter():

@@ -20,11 +20,19 @@ import msgspec
 
 from balancer.clock import monotonic
 from balancer.config.model import Bind, Config
-from balancer.daemon.privileges.privileges import as_starter, is_out_of_reach
+from balancer.daemon.privileges.privileges import as_starter, existing_folder, is_out_of_reach
 from balancer.daemon.workers.http3_sockets import Http3Sockets
 from balancer.transport.ipc.message_channel import pair
 from balancer.transport.quic import libraries
-from balancer.transport.sockets.listening import BindError, bind_sockets, bound, file_identity, remove_unix, url
+from balancer.transport.sockets.listening import (
+    BindError,
+    bind_sockets,
+    bind_to,
+    bound,
+    file_identity,
+    remove_unix,
+    url,
+)
 from balancer.transport.sockets.socket_group import index_of
 
 _RETRY = 0.05
@@ -106,6 +114,7 @@ class SocketPlan(msgspec.Struct, frozen=True):
     closing: tuple[_Address, ...]
     streams: frozenset[str] = frozenset()  # the listeners that do not speak HTTP
     http3: frozenset[str] = frozenset()  # the listeners that offer HTTP/3
+    ahead: bool = False  # as in `bind_sockets`
 
 
 class Rebinding(msgspec.Struct):
@@ -145,7 +154,7 @@ class ListeningSockets:
 
     @classmethod
     def open(
-        cls, config: Config, *, patience: float = 0.0, inherited: Sequence[InheritedAddress] = ()
+        cls, config: Config, *, patience: float = 0.0, inherited: Sequence[InheritedAddress] = (), ahead: bool = False
     ) -> "ListeningSockets":
         """Listen on all addresses of `config`. An address in `inherited` keeps its inherited sockets.
 
@@ -157,10 +166,11 @@ class ListeningSockets:
         """
         bindings = cls()
         bindings._inherit(inherited)
+        plan = msgspec.structs.replace(bindings.plan(config), ahead=ahead)
         until = monotonic() + patience
         while True:
             try:
-                change = bindings._not_wanted = bindings.rebind(bindings.plan(config), range(config.workers))
+                change = bindings._not_wanted = bindings.rebind(plan, range(config.workers))
                 bindings.apply(change)
             except BindError as error:
                 if not error.in_use or monotonic() >= until:
@@ -321,7 +331,7 @@ class ListeningSockets:
                 elif wanted.moved is not None:
                     address = self._moved(change, wanted.moved, wanted)
                 else:
-                    address = self._bound(change, wanted.listener, wanted.tls, wanted.bind, slots)
+                    address = self._bound(change, wanted, slots, ahead=plan.ahead)
                 change._addresses.append(self._with_slots(change, address, slots))
             offering = [each.first for each in change._addresses if each.listener in plan.http3]
             self.http3.prepare([(each.listener, _for_udp(each.bind)) for each in offering if not each.shared], slots)
@@ -382,10 +392,11 @@ class ListeningSockets:
             self._add(change, address, slot, each.sock)
         return address
 
-    def _bound(self, change: Rebinding, listener: str, tls: bool, bind: Bind, slots: Sequence[int]) -> _Address:
+    def _bound(self, change: Rebinding, wanted: _Wanted, slots: Sequence[int], *, ahead: bool) -> _Address:
         """Bind a new address, with one socket for each slot."""
+        bind = wanted.bind
         try:
-            sockets = _open(bind, len(slots))
+            sockets = _open(bind, len(slots), ahead=ahead)
         except BindError as error:
             ours = [each for each in self.all() if each.bind.port == bind.port != 0 and each.bind.udp == bind.udp]
             if not error.in_use or not ours:
@@ -395,7 +406,7 @@ class ListeningSockets:
         if bind.path:
             with as_starter():
                 change._files[bind.path] = file_identity(bind.path)
-        address = _Address(listener, tls, bind)
+        address = _Address(wanted.listener, wanted.tls, bind)
         for slot, sock in zip(slots, sockets, strict=False):
             self._add(change, address, slot, sock)
         return address
@@ -410,7 +421,7 @@ class ListeningSockets:
             sock = address.first.sock
             if not address.first.shared:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-                sock = _another(sock.family, sock.getsockname(), address.written)
+                sock = _another(sock.family, sock.getsockname(), address.written, ahead=True)
                 change._opened.append(sock)
             self._add(change, address, slot, sock)
         return address
@@ -438,7 +449,7 @@ def _place(bind: Bind) -> tuple[str, int, str, bool]:
     return bind.host, bind.port, bind.path, bind.udp
 
 
-def _open(bind: Bind, slots: int) -> list[socket.socket]:
+def _open(bind: Bind, slots: int, *, ahead: bool) -> list[socket.socket]:
     """Open sockets with `bind_sockets`. If necessary, act as the user that started the daemon (the starter).
 
     Ports are always bound as the starter. There are two reasons: only root may bind low ports, and the kernel
@@ -450,14 +461,14 @@ def _open(bind: Bind, slots: int) -> list[socket.socket]:
     """
     if not bind.path:
         with as_starter():
-            return bind_sockets(bind, slots)
+            return bind_sockets(bind, slots, ahead=ahead)
     try:
-        return bind_sockets(bind, slots)
+        return bind_sockets(bind, slots, ahead=ahead)
     except BindError:
         with as_starter():
-            if not is_out_of_reach(os.path.dirname(bind.path)):
+            if not is_out_of_reach(existing_folder(bind.path)):
                 raise
-            sockets = bind_sockets(bind, slots)
+            sockets = bind_sockets(bind, slots, ahead=ahead)
             os.chown(bind.path, os.getuid(), os.getgid(), follow_symlinks=False)
             return sockets
 
@@ -484,7 +495,7 @@ def _beside_ours(bind: Bind, ours: Iterable[ListeningSocket], slots: int) -> lis
 # Act as the user that started the daemon, for two reasons. That user may bind low ports. And a port can be shared only
 # by the user that bound its first socket.
 @as_starter()
-def _another(family: int, where: tuple[object, ...], bind: Bind) -> socket.socket:
+def _another(family: int, where: tuple[object, ...], bind: Bind, *, ahead: bool = False) -> socket.socket:
     """Open another socket for an address whose first socket has SO_REUSEPORT.
 
     The new socket does not listen yet. Otherwise, the kernel would send connections to the socket before its worker has
@@ -497,7 +508,7 @@ def _another(family: int, where: tuple[object, ...], bind: Bind) -> socket.socke
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        sock.bind(where)
+        bind_to(sock, where, ahead=ahead)
     except OSError as error:
         sock.close()
         raise BindError(bind, error.strerror or str(error)) from error

@@ -54,6 +54,7 @@ class Start(msgspec.Struct, frozen=True):
     families: tuple[str, ...] = ()
     queues: int = -1
     lifeline: int = -1
+    needs_logs: bool = True  # as in an upgrade, where the old workers are better than new ones without a log
 
 
 class Hello(Struct, frozen=True, tag=True):

@@ -295,7 +295,7 @@ class Worker:
         generation, columns = message.generation, message.columns
         server = self._server
         if server is None:  # the worker has no clients yet, so blocking the event loop does no harm
-            self._logs.open(log_places(config))
+            self._logs.open(log_places(config), required=self._start.needs_logs)
             server = self._server = self._new_server()
             return server.prepare(config, backends, files, generation=generation, columns=columns)
         await self._logs.open_in_thread(log_places(config))

@@ -6,13 +6,11 @@ Workers that already serve take part in the replacement. Workers that start to s
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Mapping
-from contextlib import suppress
 from typing import Any
 
 from balancer.clock import monotonic
 from balancer.daemon.cache.shared_cache import SharedCache
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.workers import access_log_file
 from balancer.daemon.workers.installed_package import advice
 from balancer.daemon.workers.listening_sockets import ListeningSockets
@@ -253,8 +251,7 @@ class Workers:
 
     def _orders(self, slot: int, channel: int) -> Start:
         config = self._generation().config
-        with suppress(PrivilegeError):  # if this fails, the worker logs the reason
-            access_log_file.make_all_ready(config)
+        access_log_file.make_all_ready(config, lenient=True)
         return Start(
             worker=slot,
             rows=self._memory.rows,
@@ -270,6 +267,7 @@ class Workers:
             queues=self._memory.queues,
             private=self._private,
             lifeline=self.lifeline,
+            needs_logs=not self._may_accept.is_set(),
         )
 
     async def _configure(self, child: WorkerProcess) -> None:

@@ -27,6 +27,7 @@ _SO_ATTACH_FILTER, _SO_DETACH_FILTER = 26, 27  # from asm-generic/socket.h; the 
 # The offset of tcpi_unacked in struct tcp_info. For a listening socket, this is the length of its accept queue.
 _TCP_INFO_UNACKED = 24
 _TCP_LISTEN = 10
+_IP_FREEBIND = 15  # from linux/in.h; it also applies to IPv6
 
 # A BPF program for the TCP header, whose byte 13 has the flags. It drops packets with SYN and without ACK, and keeps
 # all others.
@@ -48,27 +49,44 @@ class BindError(BalancerError):
         self.in_use = in_use
 
 
-def bind_sockets(bind: Bind, slots: int, *, exclusive: bool = True) -> list[socket.socket]:
+def bind_sockets(bind: Bind, slots: int, *, exclusive: bool = True, ahead: bool = False) -> list[socket.socket]:
     """Open the listening sockets of one address. A port gets one socket per worker slot. Workers share a Unix socket.
 
     With port 0, the system chooses a port for all sockets. They are non-blocking, and child processes do not inherit
     them. Raises BindError, and then leaves no socket open. Without `exclusive`, other sockets may have the port.
+    `ahead` is as in `bind_to`. For a Unix socket, it creates a missing folder, such as one in /run after a reboot.
     """
     if bind.path:
-        return [_bind_unix(bind)]
+        return [_bind_unix(bind, ahead=ahead)]
     sockets: list[socket.socket] = []
     try:
-        first = _bind_port(bind, bind.port, exclusive=exclusive)
+        first = _bind_port(bind, bind.port, exclusive=exclusive, ahead=ahead)
         sockets.append(first)
         if slots > 1:  # if there is only one slot, no other socket may share the port
             first.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         port = first.getsockname()[1]
-        sockets.extend(_bind_port(bind, port, exclusive=False) for _ in range(slots - 1))
+        sockets.extend(_bind_port(bind, port, exclusive=False, ahead=ahead) for _ in range(slots - 1))
     except OSError as error:
         for sock in sockets:
             sock.close()
         raise BindError(bind, _why(bind, error), in_use=error.errno == errno.EADDRINUSE) from error
     return sockets
+
+
+def bind_to(sock: socket.socket, where: tuple[object, ...], *, ahead: bool) -> None:
+    """With `ahead`, the machine need not have the address yet. The socket then works as soon as it has."""
+    try:
+        sock.bind(where)
+    except OSError as error:
+        if not ahead or error.errno != errno.EADDRNOTAVAIL:
+            raise
+        sock.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
+        sock.bind(where)
+
+
+def lacks_address(host: str) -> bool:
+    code, _ = bind_problem(Bind(host=host, port=0))
+    return code == errno.EADDRNOTAVAIL
 
 
 def bound(bind: Bind, sock: socket.socket) -> Bind:
@@ -168,8 +186,8 @@ def bind_problem(bind: Bind) -> tuple[int, str]:
     return 0, ""
 
 
-def _bind_port(bind: Bind, port: int, *, exclusive: bool) -> socket.socket:
-    sock = _bound_port(bind, port, exclusive=exclusive)
+def _bind_port(bind: Bind, port: int, *, exclusive: bool, ahead: bool = False) -> socket.socket:
+    sock = _bound_port(bind, port, exclusive=exclusive, ahead=ahead)
     try:
         if not bind.udp:
             sock.listen(BACKLOG)
@@ -179,7 +197,7 @@ def _bind_port(bind: Bind, port: int, *, exclusive: bool) -> socket.socket:
     return sock
 
 
-def _bound_port(bind: Bind, port: int, *, exclusive: bool) -> socket.socket:
+def _bound_port(bind: Bind, port: int, *, exclusive: bool, ahead: bool = False) -> socket.socket:
     family = socket.AF_INET6 if ":" in bind.host else socket.AF_INET
     sock = new_socket(bind.host) if bind.udp else socket.socket(family, socket.SOCK_STREAM)
     try:
@@ -195,17 +213,19 @@ def _bound_port(bind: Bind, port: int, *, exclusive: bool) -> socket.socket:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         host, _, zone = bind.host.partition("%")
         where = (host, port, 0, socket.if_nametoindex(zone)) if zone else (host, port)
-        sock.bind(where)
+        bind_to(sock, where, ahead=ahead)
     except OSError:
         sock.close()
         raise
     return sock
 
 
-def _bind_unix(bind: Bind) -> socket.socket:
+def _bind_unix(bind: Bind, *, ahead: bool) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         sock.setblocking(False)
+        if ahead:
+            os.makedirs(os.path.dirname(bind.path) or ".", mode=0o755, exist_ok=True)
         _clear_stale(bind)
         # The umask sets the mode when the file is created. It would be unsafe to call chmod later, because another
         # program may have replaced the file by a link.

@@ -22,7 +22,8 @@ _LINGER: Final = struct.Struct("ii")
 def extend(group: list[socket.socket], bind: Bind, size: int, *, exclusive: bool) -> None:
     """Open sockets until `group` has `size`, and at least two: the kernel has no groups of one. Raises BindError."""
     missing = max(size, 2) - len(group)
-    for sock in bind_sockets(bind, missing, exclusive=exclusive) if missing > 0 else ():
+    # `ahead`, because the TCP socket of this address has decided whether the machine must have it.
+    for sock in bind_sockets(bind, missing, exclusive=exclusive, ahead=True) if missing > 0 else ():
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER.pack(1, len(group)))
         group.append(sock)
 

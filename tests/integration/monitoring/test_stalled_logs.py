@@ -145,12 +145,13 @@ def test_a_member_an_upgrade_a_new_worker_and_a_stop_need_no_reader(tmp_path: Pa
 
 
 @pytest.mark.ci
-def test_all_processes_end_without_a_reader_if_the_supervisor_is_killed(tmp_path: Path) -> None:
+def test_a_killed_supervisor_is_replaced_without_a_reader(tmp_path: Path) -> None:
     with StalledOutput() as output, running(site(), tmp_path, output.writing) as daemon:
         workers = children_of(daemon.pid)
         os.kill(daemon.pid, signal.SIGKILL)
-        assert daemon.process.wait(PATIENCE) == 3
         assert wait_until(lambda: not any(map(is_alive, workers)), PATIENCE)
+        assert get(daemon.address("web"), "/hello") == (200, HELLO)
+        assert daemon.stop() == 0
 
 
 @pytest.mark.ci

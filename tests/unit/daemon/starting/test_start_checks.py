@@ -87,7 +87,7 @@ def test_a_file_at_the_path_of_a_unix_socket_causes_a_warning(folder: Path) -> N
     (folder / "file").touch()
     status, text = check(folder, listeners={"web": {"bind": "unix:file"}})
     assert status == 0
-    assert "warning: `balancer run` fails here with unix:" in text
+    assert "cannot be used now: there is no folder" in text
     assert "this file is not a socket" in text
 
 
@@ -117,7 +117,7 @@ def test_missing_rights_cause_only_a_warning_if_the_file_names_no_user(
 def test_an_address_of_another_machine_causes_a_warning(folder: Path) -> None:
     status, text = check(folder, listeners={"web": {"bind": "203.0.113.1:80"}})
     assert status == 0
-    assert "listeners.web.bind: warning: `balancer run` fails here with 203.0.113.1:80: this machine does not" in text
+    assert "listeners.web.bind: warning: 203.0.113.1:80 cannot be used now: this machine does not" in text
 
 
 def test_a_machine_with_many_cores_causes_a_note_about_workers(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:

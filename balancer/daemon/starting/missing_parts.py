@@ -1,0 +1,128 @@
+"""What a start does without: folders, error pages, access logs, and addresses that the machine does not have yet.
+
+Each part heals by itself: workers look for folders and logs at each use, `ReplacedFiles` reads a page when it appears,
+and the socket of an address is bound ahead. This module shows the parts as problems until then.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable, Iterator, Mapping
+from enum import Enum
+from functools import partial
+from typing import Final, NamedTuple
+
+from balancer.admin.problems.kinds import PART_MISSING, Problem
+from balancer.config.model import Config, FilesAction, Listener
+from balancer.config.model.effective_access_log import NO_FILES, log_places
+from balancer.config.model.errors import UNREAD
+from balancer.daemon.admin.servers import as_listeners
+from balancer.daemon.loading.worker_files import error_pages
+from balancer.daemon.sources.names.look_up import LookUpThreads
+from balancer.daemon.workers import access_log_file
+from balancer.daemon.workers.messages import Prepare
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
+from balancer.transport.sockets.listening import lacks_address
+
+log = get_logger()
+
+EVERY: Final = 1.0
+
+
+class _Kind(Enum):
+    FOLDER = "the folder {} is missing, so clients get none of its files"
+    PAGE = "the error page {} cannot be used, so clients get the built-in page"
+    LOG = "the access log {} cannot be written, so its lines are lost"
+    ADDRESS = "this machine does not have the address {}, so no client can connect there"
+
+
+class _Part(NamedTuple):
+    kind: _Kind
+    name: str
+
+    @property
+    def text(self) -> str:
+        return self.kind.value.format(self.name)
+
+    def is_missing(self, files: Mapping[str, bytes]) -> bool:
+        """This can wait for a disk."""
+        match self.kind:
+            case _Kind.FOLDER:
+                return _lacks_folder(self.name)
+            case _Kind.PAGE:
+                return files.get(self.name) == UNREAD
+            case _Kind.LOG:
+                return access_log_file.is_unwritable(self.name)
+            case _Kind.ADDRESS:
+                return lacks_address(self.name)
+
+
+class MissingParts:
+    def __init__(self, config: Config, files: Mapping[str, bytes]) -> None:
+        self._missing = [part for part in dict.fromkeys(_parts_of(config)) if part.is_missing(files)]
+        self._thread = LookUpThreads(1)
+        for part in self._missing:
+            log.warning(events.PART_MISSING, part=part.name, problem=part.text)
+
+    def problems(self) -> list[Problem]:
+        return [PART_MISSING.problem(part.text, reason=part.name) for part in self._missing]
+
+    def has_log(self, path: str) -> bool:
+        return _Part(_Kind.LOG, path) in self._missing
+
+    async def run(self, generation: Callable[[], Prepare], reopen_log: Callable[[str], None]) -> None:
+        """Return when each part is there, or has left the configuration."""
+        while self._missing:
+            await asyncio.sleep(EVERY)
+            in_use = generation()
+            wanted = set(_parts_of(in_use.config))
+            self._missing = [part for part in self._missing if part in wanted]
+            for part in list(self._missing):
+                if part.kind is _Kind.LOG:
+                    access_log_file.try_to_make_ready(part.name)
+                if await self._thread.run(partial(part.is_missing, in_use.files)):
+                    continue
+                self._missing.remove(part)
+                log.info(events.PART_FOUND, part=part.name)
+                if part.kind is _Kind.LOG:
+                    reopen_log(part.name)
+
+
+def can_serve(config: Config) -> bool:
+    """Whether any client could be served, whatever else is missing."""
+    reachable = list(filter(_is_reachable, config.listeners))
+    if not reachable:
+        return False
+    if config.containers is not None or not config.routes or not all(each.is_http for each in reachable):
+        return True
+    return not all(_has_no_files(route.action) for route in config.routes)
+
+
+def _is_reachable(listener: Listener) -> bool:
+    return any(bind.path or not lacks_address(bind.host) for bind in listener.bind)
+
+
+def _has_no_files(action: object) -> bool:
+    return isinstance(action, FilesAction) and not action.otherwise and all(map(_lacks_folder, _folders_of(action)))
+
+
+def _parts_of(config: Config) -> Iterator[_Part]:
+    for route in config.routes:
+        served = _folders_of(route.action) if isinstance(route.action, FilesAction) else []
+        yield from (_Part(_Kind.FOLDER, folder) for folder in (*served, *route.internal_files.values()))
+    yield from (_Part(_Kind.PAGE, path) for path in error_pages(config))
+    yield from (_Part(_Kind.LOG, path) for path in log_places(config) if path not in NO_FILES)
+    for listener in (*config.listeners, *as_listeners(config).listeners):
+        yield from (_Part(_Kind.ADDRESS, bind.host) for bind in listener.bind if not bind.path)
+
+
+def _folders_of(files: FilesAction) -> list[str]:
+    return [folder for folder in (files.root, files.fallback_root) if folder is not None]
+
+
+def _lacks_folder(path: str) -> bool:
+    try:
+        os.stat(os.path.join(path, ""))
+    except (OSError, ValueError) as error:  # the workers report a folder that is closed to them
+        return not isinstance(error, PermissionError)
+    return False
