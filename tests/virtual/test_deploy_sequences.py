@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 
+from tests.support.virtual.backends import Reply
 from tests.support.virtual.daemon import VirtualDaemon, virtual_daemon
 from tests.support.virtual.deploying import BLUE, GREEN, RED, Terminal, file
 
@@ -87,7 +88,7 @@ class Site:
 
     def wait(self, servers: set[str], manual: Manual) -> None:
         self.run_only(servers)
-        self.virtual.advance(3)
+        self.visit(3)
         manual.wait(servers)
 
     def start(self, event: str, rng: Random) -> None:
@@ -101,6 +102,16 @@ class Site:
         self.virtual = self._stack.enter_context(virtual_daemon(self._folder))
         self.run_only(self.running)
         self.virtual.start(self.text(), inherits=inherits)
+        for address in SERVERS:
+            self.virtual.backend(address).reply = lambda request: Reply(
+                status=500 if "broken" in request.target else 200
+            )
+
+    def visit(self, seconds: float) -> None:
+        """Light traffic with errors gives the statistics a past."""
+        for _ in range(round(seconds / 3)):
+            self.virtual.begin("/broken")
+            self.virtual.traffic(2 / 3, 3)
 
 
 @pytest.mark.parametrize(
@@ -113,6 +124,7 @@ def test_the_manual_names_the_backends(tmp_path: Path, monkeypatch: pytest.Monke
     with ExitStack() as stack:
         site = Site(tmp_path, stack)
         site.start("restart", rng)
+        site.visit(120)
         limit = site.limit
         for event in rng.choices(list(EVENTS), list(EVENTS.values()), k=30):
             addresses = set(rng.sample(SERVERS, rng.choice([1, 1, 2])))
@@ -124,7 +136,6 @@ def test_the_manual_names_the_backends(tmp_path: Path, monkeypatch: pytest.Monke
                     words, addresses = ["--back"], manual.former
                 site.wait(site.running | addresses, manual)
                 terminal = Terminal(site.virtual, monkeypatch)
-                terminal.rate = 0
                 assert terminal.deploy(*words, "--drain-timeout", "0", pools=site.pool) == 0
                 manual.deploy(addresses, site.written)
                 site.run_only(rng.choice([addresses, site.running]))

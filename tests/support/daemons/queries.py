@@ -51,6 +51,12 @@ def metric(daemon: Daemon, pattern: str) -> float:
     return sum(float(value) for value in found)
 
 
+def problems_of(daemon: Daemon, *kinds: str) -> list[str]:
+    """The texts of the problems of these kinds, also where they are effects of another."""
+    listed = json.loads(get(daemon.admin_address, "/api/v1/status")[1])["problems"]
+    return [part["text"] for each in listed for part in (each, *each["effects"]) if part["kind"] in kinds]
+
+
 def in_flight(daemon: Daemon) -> int:
     """Exchanges in flight at all backends, as the admin API tells."""
     _, text = with_fresh_counts(lambda: get(daemon.admin_address, "/api/v1/pools"))

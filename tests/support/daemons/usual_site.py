@@ -84,7 +84,10 @@ class UsualSite:
 
 @contextmanager
 def usual_site(
-    edit: Callable[[dict[str, Any]], object] | None = None, *, installed: Path | None = None
+    edit: Callable[[dict[str, Any]], object] | None = None,
+    *,
+    installed: Path | None = None,
+    launcher: Sequence[str] = (),
 ) -> Iterator[UsualSite]:
     """Run the site. `edit` may change its configuration first.
 
@@ -106,7 +109,7 @@ def usual_site(
                 edit(settings)
             program = (str(installed),) if installed else (python or sys.executable, "-m", "balancer")
             environ = {"PYTHONPATH": ""} if installed else _ENVIRON
-            with Daemon(settings, folder, program=program, environ=environ) as daemon:
+            with Daemon(settings, folder, program=program, environ=environ, launcher=launcher) as daemon:
                 yield UsualSite(daemon)
 
 

@@ -14,6 +14,7 @@ REAL = (
     "operations/test_current_folder.py",
     "operations/test_fork_server.py",
     "operations/test_local_commands.py",
+    "operations/test_lost_supervisor.py",
     "operations/test_other_user.py",
     "operations/test_processes.py",
     "operations/test_start.py",

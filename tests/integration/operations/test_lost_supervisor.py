@@ -1,0 +1,195 @@
+"""The keeper replaces a dead or frozen supervisor, and the workers serve meanwhile."""
+
+import http.client
+import json
+import os
+import signal
+import socket
+import ssl
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from balancer.daemon.handover.heartbeat import PATIENCE_WITH_ROLES
+from balancer.daemon.handover.replacement import DEATHS_MAX
+from tests.integration.operations.test_deploy import HANDSHAKE, gunicorn, run
+from tests.support.clients.steady_load import SteadyLoad
+from tests.support.daemons.daemon import Daemon, children_of, is_alive, wait_until
+from tests.support.daemons.pausing import pause, resume
+from tests.support.daemons.queries import HELLO, PATIENCE, configuration, get, in_flight, problems_of
+from tests.support.daemons.reloads import by_request
+from tests.support.daemons.upgrades import upgrade
+from tests.support.daemons.usual_site import SHOP, usual_site
+from tests.support.network.ports import free_ports, is_listening
+
+REPLACED = "daemon.supervisor_replaced"
+AS_PID_1 = ("unshare", "--pid", "--fork", "--mount-proc", "--kill-child")
+TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
+
+
+def lose(daemon: Daemon, number: signal.Signals = signal.SIGKILL, supervisor: int = 0) -> None:
+    """Signal the supervisor, and wait for its replacement."""
+    before = len(daemon.events(REPLACED))
+    os.kill(supervisor or daemon.pid, number)
+    assert wait_until(lambda: len(daemon.events(REPLACED)) > before, PATIENCE), daemon.stderr
+
+
+def lose_for_long(daemon: Daemon) -> None:
+    """Kill the supervisor while the file is broken."""
+    daemon.config_path.write_text("half_written: [")
+    os.kill(daemon.pid, signal.SIGKILL)
+    assert wait_until(lambda: f"{daemon.config_path}:1:" in daemon.stderr, PATIENCE), daemon.stderr
+
+
+@contextmanager
+def response_to(port: int, target: str, **fields: str) -> Iterator[http.client.HTTPResponse]:
+    with closing(http.client.HTTPSConnection("127.0.0.1", port, context=TLS, timeout=PATIENCE)) as client:
+        client.request("GET", target, headers={"Host": SHOP, **fields})
+        yield client.getresponse()
+
+
+@pytest.mark.real_part("nginx")
+@pytest.mark.timeout(400)
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change the user, and make a namespace of processes")
+def test_the_usual_site_serves_through_a_kill_and_a_freeze_as_pid_1() -> None:
+    old, *new = (f"127.0.0.1:{port}" for port in free_ports(3))
+
+    def edit(settings: dict[str, Any]) -> None:
+        settings |= {"workers": 2, "tunnel_grace": "5m"}
+        settings["pools"]["shop"] = {"backends": [old], "sticky": "cookie"}
+        settings["routes"].insert(0, {"name": "chat", "match": {"path": "/chat"}, "pool": "shop"})
+        settings["routes"].append({"name": "other-hosts", "pool": "app"})
+
+    def backends() -> list[tuple[str, bool]]:
+        pools = json.loads(get(daemon.admin_address, "/api/v1/pools")[1])["pools"]
+        return [(each["address"], each["drained"]) for pool in pools for each in pool["backends"]]
+
+    def supervisor() -> int:
+        [pid] = [pid for pid in children_of(keeper) if b"supervisor" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+        return pid
+
+    with ExitStack() as stack:
+        for address in new:
+            stack.enter_context(gunicorn(int(address.partition(":")[2]), address))
+        site = stack.enter_context(usual_site(edit, launcher=AS_PID_1))
+        daemon = site.daemon
+        [keeper] = children_of(daemon.process.pid)
+        run(daemon, "deploy", "shop", *new, "--drain-timeout", "0")
+        run(daemon, "drain", "app", backends()[0][0])
+        decided = backends()
+        with response_to(site.port, "/chat") as login:
+            home, cookie = login.read(), login.headers["Set-Cookie"].partition(";")[0]
+        [(name, content)] = site.publish_photos("large", [30_000_000]).items()
+        download = stack.enter_context(response_to(site.port, f"/pool/{name}"))
+        received = b""
+        chat = stack.enter_context(TLS.wrap_socket(socket.create_connection(("127.0.0.1", site.port), PATIENCE)))
+        echo = stack.enter_context(chat.makefile("rb"))
+        chat.sendall(f"{HANDSHAKE}\r\n".encode())
+        assert echo.readline().startswith(b"HTTP/1.1 101")
+        http.client.parse_headers(echo)
+        loads = [SteadyLoad(daemon.address("web"), clients=1, tls=TLS, new=is_new, pause=0.1) for is_new in (0, 1)]
+        with loads[0], loads[1]:
+            for number, cause in ((signal.SIGKILL, "SIGKILL"), (signal.SIGSTOP, "frozen")):
+                lose(daemon, number, supervisor())
+                loads[1].go_on(5)
+                assert cause in problems_of(daemon, "daemon_crashed")[0]
+                assert backends() == decided
+                received += download.read(5_000_000)
+                chat.sendall(b"\x81\x85\0\0\0\0hello")
+                assert echo.read(7) == b"\x81\x05hello"
+                for _ in range(4):
+                    with response_to(site.port, "/chat", Cookie=cookie) as page:
+                        assert (page.read(), page.headers["Set-Cookie"]) == (home, None)
+        assert received + download.read() == content
+        assert [load.failures for load in loads] == [[], []]
+        chat.shutdown(socket.SHUT_RDWR)
+        assert wait_until(lambda: len(children_of(keeper)) == 1, PATIENCE), "the orphans end"
+        os.kill(keeper, signal.SIGTERM)
+        assert daemon.process.wait(PATIENCE) == 0
+
+
+def test_the_replacement_gets_the_sockets_of_the_last_upgrade_and_reload(tmp_path: Path) -> None:
+    removed, added = free_ports(2)
+    path = tmp_path / "web.sock"
+    file = configuration(workers=1, listeners={"web": {"bind": [f"127.0.0.1:{removed}", f"unix:{path}"]}})
+    with Daemon(file, tmp_path) as daemon:
+        assert upgrade(daemon)[0] == 200
+        file["listeners"]["web"]["bind"][0] = f"127.0.0.1:{added}"
+        daemon.write(file)
+        assert by_request(daemon).ok
+        assert wait_until(lambda: not is_listening(removed), PATIENCE)
+        inode = path.stat().st_ino
+        with SteadyLoad(("127.0.0.1", added), clients=1, target="/hello", new=True) as load:
+            lose_for_long(daemon)
+            load.go_on(5)
+            daemon.write(file)
+            assert wait_until(lambda: daemon.events(REPLACED), PATIENCE)
+            load.go_on(5)
+        assert load.failures == []
+        assert path.stat().st_ino == inode
+        assert daemon.stop() == 0
+        assert not path.exists()
+
+
+def test_a_pause_is_no_freeze_and_orphans_leave_a_pool_with_a_role(tmp_path: Path, origins: list[int]) -> None:
+    file = configuration(workers=1, ports=origins)
+    file["listeners"]["database"] = {"bind": "127.0.0.1:0", "tcp": "primary"}
+    check = {"path": "/", "role": "primary"}
+    file["pools"]["primary"] = {"backends": [f"127.0.0.1:{origins[0]}"], "health_check": check}
+    with Daemon(file, tmp_path) as daemon:
+        database = daemon.address("database")
+        assert wait_until(lambda: daemon.events("backend.became_healthy", pool="primary"), PATIENCE)
+        processes = [daemon.process.pid, daemon.pid, *children_of(daemon.pid)]
+        for pid in processes:
+            pause(pid)
+        time.sleep(PATIENCE_WITH_ROLES + 3)  # the length of the pause
+        for pid in processes:
+            resume(pid)
+        with socket.create_connection(database, PATIENCE) as session:
+            assert wait_until(lambda: in_flight(daemon) == 1, PATIENCE)
+            assert all(map(is_alive, processes))
+            daemon.config_path.write_text("half_written: [")
+            pause(daemon.pid)
+            with pytest.raises(ConnectionResetError):
+                session.recv(1)
+        with pytest.raises(ConnectionError):
+            get(database, "/")
+        assert get(daemon.address("web"), "/")[0] == 200
+        daemon.write(file)
+        assert wait_until(lambda: not any(map(is_alive, processes[1:])), PATIENCE)
+        assert get(database, "/")[0] == 200
+
+
+def test_a_stop_without_a_supervisor_waits_for_the_exchanges(tmp_path: Path, origins: list[int]) -> None:
+    with Daemon(configuration(workers=1, ports=origins), tmp_path) as daemon:
+        worker = daemon.workers()[0]
+        with socket.create_connection(daemon.address("web"), PATIENCE) as upload:
+            upload.sendall(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n1")
+            lose_for_long(daemon)
+            daemon.process.terminate()
+            assert wait_until(lambda: not is_listening(daemon.address("web")[1]), PATIENCE)
+            assert daemon.process.poll() is None
+            upload.sendall(b"2")
+            assert upload.recv(12) == b"HTTP/1.1 200"
+        assert daemon.process.wait(PATIENCE) == 0
+        assert wait_until(lambda: not is_alive(worker), PATIENCE)
+
+
+def test_a_crash_loop_ends_the_daemon_and_the_next_one_shows_it(tmp_path: Path) -> None:
+    with Daemon(configuration(workers=1), tmp_path) as daemon:
+        processes = children_of(daemon.pid)
+        for _ in range(DEATHS_MAX):
+            lose(daemon)
+            processes += children_of(daemon.pid)
+        assert get(daemon.address("web"), "/hello") == (200, HELLO)
+        os.kill(daemon.pid, signal.SIGKILL)
+        assert daemon.process.wait(PATIENCE) == 3
+        assert wait_until(lambda: not any(map(is_alive, processes)), PATIENCE)
+        assert "6 supervisors were lost within 10 minutes" in daemon.stderr
+    with Daemon(configuration(workers=1), tmp_path) as daemon:
+        assert problems_of(daemon, "daemon_crashed")
