@@ -90,6 +90,12 @@ class Background:
         """Start a task that `close` cancels at once."""
         return self._started(work, name, self._tasks.get().running)
 
+    def unawaited(self, work: Coroutine[Any, Any, None], name: str) -> "asyncio.Task[None]":
+        """Like `task`, if nobody reads the result. The event loop then reports an internal error."""
+        task = self.task(work, name)
+        task.add_done_callback(_raise_error)
+        return task
+
     def cleanup(self, work: Coroutine[Any, Any, T], name: str) -> "asyncio.Task[T]":
         """Start a cleanup task. `close` gives it some time to finish."""
         return self._started(work, name, self._tasks.get().cleanups)
@@ -172,6 +178,11 @@ def _forget(tasks: "set[asyncio.Task[Any]]", task: "asyncio.Task[Any]") -> None:
     tasks.discard(task)
     if not task.cancelled():
         task.exception()  # if no caller awaits the task, asyncio would log the exception as never retrieved
+
+
+def _raise_error(task: "asyncio.Task[None]") -> None:
+    if not task.cancelled():
+        task.result()
 
 
 def _warn(cleanup: Cleanup, problem: str) -> None:

@@ -56,7 +56,7 @@ class _Feed:
         self._complete_after = revision
         request = create_request(*keys, start_revision=revision + 1, filters=[WatchFilter.NOPUT])
         watch = Watch(calls, request, resume=False, seen=revision)
-        self.task = background.task(self._follow(watch), f"deletions of {keys[0]!r}")
+        self.task = background.unawaited(self._follow(watch), f"deletions of {keys[0]!r}")
         self.task.add_done_callback(self._end_subscriptions)
 
     @property

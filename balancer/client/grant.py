@@ -121,7 +121,7 @@ class Grant:
         return LockLostError(f"{self.key.decode('utf-8', 'replace')} was lost: {self.why or 'it was given up'}")
 
     def watch_key(self) -> None:
-        self._watching = self._context.background.task(self._watch(), f"holding {self.key!r}")
+        self._watching = self._context.background.unawaited(self._watch(), f"holding {self.key!r}")
 
     async def release(self) -> None:
         """End this grant, from any task. Raises LockLostError if it was lost. Further calls do nothing."""
@@ -196,6 +196,13 @@ class Grant:
                 loop.call_soon_threadsafe(self._watching.cancel)
 
     async def _watch(self) -> None:
+        try:
+            await self._follow_key()
+        except Exception:
+            self._lease.lose("an internal error has ended the watch of its key")
+            raise
+
+    async def _follow_key(self) -> None:
         """Watch our key, because another client may delete the key while the lease still exists."""
         await self._until_loop_has_time()
         context = self._context

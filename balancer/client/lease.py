@@ -171,7 +171,7 @@ class Lease:
             self.retire()
             self._context.background.cleanup(self._take_back(granting), "take back a lease")
             raise
-        self._renewing = self._context.background.task(self._renew(), f"lease {self.id:x}")
+        self._renewing = self._context.background.unawaited(self._renew(), f"lease {self.id:x}")
         return self
 
     async def end_wait(self) -> None:
@@ -184,7 +184,7 @@ class Lease:
         with suppress(CoordinationError):  # the new task tries again
             async with background.renewals:
                 await self._renew_once()
-        self._renewing = background.task(self._renew(), f"lease {self.id:x}")
+        self._renewing = background.unawaited(self._renew(), f"lease {self.id:x}")
 
     def another(self) -> "Lease":
         """Return a new lease with the same settings."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from balancer.admin.problems import current
+from balancer.admin.problems import current, effects
 from balancer.cli.deploy.evidence import Evidence
 from balancer.daemon.admin import admin_view
 from balancer.daemon.reloading import reload
@@ -38,7 +38,7 @@ def test_a_backend_with_old_errors_can_leave_and_return(virtual: VirtualDaemon) 
 
 
 @pytest.mark.parametrize(
-    ("module", "name"), [(admin_view, "overloads"), (current, "_with_backend"), (effects, "_Causes")]
+    ("module", "name"), [(admin_view, "overloads"), (current, "_with_backend"), (effects, "_apply_rules")]
 )
 def test_a_broken_report_hides_no_other_problem_and_no_metric(virtual, monkeypatch, module, name) -> None:
     start_like_a_real_daemon(virtual, file())
