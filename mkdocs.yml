@@ -78,6 +78,7 @@ nav:
       - reference/zookeeper.md
       - reference/tcp-and-udp.md
       - reference/daemon.md
+      - reference/failing-parts.md
       - reference/deployments.md
       - reference/http2-and-http3.md
       - reference/platforms.md

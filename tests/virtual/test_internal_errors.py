@@ -91,12 +91,6 @@ def test_an_error_with_a_workers_report_does_not_cost_the_worker(virtual: Virtua
     assert kinds(virtual) == {"task_failed"}
 
 
-def test_a_worker_that_closes_its_channel_is_replaced_at_once(virtual: VirtualDaemon) -> None:
-    virtual.start(file())
-    virtual.processes.workers[0]._channel.close()
-    assert virtual.until(lambda: len(virtual.events("worker.became_ready")) == 2) < 0.5
-
-
 def test_deploy_rolls_back_after_its_own_error(virtual: VirtualDaemon, monkeypatch) -> None:
     virtual.start(file())
     terminal = Terminal(virtual, monkeypatch)

@@ -396,9 +396,11 @@ class AdminView:
             counted.set(metrics.LOOP_LAG, (str(child.slot),), child.last_pong.loop_lag)
         counted.set(metrics.WORKER_RESTARTS, (), float(self._workers.restarts_total))
         counted.set(metrics.CONFIG_GENERATION, (), float(self._generation))
-        await self._set_backends()
-        for _ in self._alert_series.update(self.config):
-            await asyncio.sleep(0)
+        with contained("statistics"):
+            await self._set_backends()
+        with contained("statistics"):
+            for _ in self._alert_series.update(self.config):
+                await asyncio.sleep(0)
         with contained("problems"):
             await self.problem_view.set_metrics(await self.survey())
         with contained("cache"):

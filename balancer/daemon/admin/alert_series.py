@@ -58,5 +58,5 @@ def _used_pools(config: Config) -> set[str | None]:
     guarded: tuple[Listener | Route, ...] = (*config.listeners, *config.routes)
     for each in guarded:
         used.update(each.forward_auth.pools if each.forward_auth else ())
-    used.update(login.pool for login in all_logins(guarded))
+    used.update(login.provider.pool for login in all_logins(guarded))
     return used

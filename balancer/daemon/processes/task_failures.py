@@ -22,7 +22,7 @@ _LINES_PER_MINUTE = 100  # more than there are tasks
 
 
 class TaskFailures:
-    """`count` gets the name of each task that fails. With `callbacks`, timers and readers count as tasks too."""
+    """`count` gets the name of each task that fails. With `callbacks`, timers and admin requests count too."""
 
     def __init__(self, count: Callable[[str], None], *, callbacks: bool = False) -> None:
         self._count = count
@@ -34,7 +34,7 @@ class TaskFailures:
             crash(context["exception"])
         elif FAILED_TASK in context:
             self._record(context[FAILED_TASK], context["exception"])
-        elif self._callbacks and "handle" in context and "exception" in context:
+        elif self._callbacks and "exception" in context and ("handle" in context or "task" in context):
             self._record("callback", context["exception"])
         else:
             report_loop_error(loop, context)

@@ -128,6 +128,9 @@ async def test_each_task_starts_again(tmp_path: Path, origins: list[int]) -> Non
 def test_an_error_in_a_vital_task_replaces_its_process(tmp_path: Path, origins: list[int]) -> None:
     with Daemon(configuration(workers=1, ports=origins), tmp_path, program=program(tmp_path)) as daemon:
         daemon.expects_internal_errors = True
+        Tasks(daemon.workers()[0]).break_channel()
+        assert wait_until(lambda: daemon.events("worker.ended", signal=signal.SIGKILL), PATIENCE)
+        assert get(daemon.address("web"), "/?size=10")[0] == 200
         for name in VITAL_TO_WORKER:
             worker = daemon.workers()[0]
             Tasks(worker).raise_in(name)

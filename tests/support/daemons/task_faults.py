@@ -17,6 +17,7 @@ from typing import Any
 import uvloop
 
 _WAITS_FOR_TASKS = ("keep_running", "TaskGroup.__aexit__", "TaskGroup._aexit")
+_CHANNEL = "channel"
 _numbers = count()
 
 
@@ -34,6 +35,10 @@ class Tasks:
 
     def raise_in(self, name: str) -> None:
         self._ask(name)
+
+    def break_channel(self) -> None:
+        """Do what an error in the handler of a message does to a worker."""
+        self._ask(_CHANNEL)
 
     def _ask(self, name: str) -> bytes:
         with socket.socket(socket.AF_UNIX) as sock, sock.makefile("rb") as answer:
@@ -99,7 +104,10 @@ def _answer(listener: socket.socket) -> None:
     }
     tasks.pop("", None)
     with listener.accept()[0] as sock, sock.makefile() as question:
-        if name := question.readline().strip():
+        name = question.readline().strip()
+        if name == _CHANNEL:
+            tasks["Worker._run_commands"].get_coro().work.cr_frame.f_locals["self"]._channel._fail("injected")
+        elif name:
             tasks[name].get_coro().is_armed = True
             tasks[name].cancel()
         sock.sendall(json.dumps({name: task.get_coro().number for name, task in tasks.items()}).encode())
