@@ -399,7 +399,8 @@ class AdminView:
         with contained("statistics"):
             await self._set_backends()
         with contained("statistics"):
-            for _ in self._alert_series.update(self.config):
+            with contained("series for alerts"):
+          for _ in self._alert_series.update(self.config):
                 await asyncio.sleep(0)
         with contained("problems"):
             await self.problem_view.set_metrics(await self.survey())

@@ -54,11 +54,6 @@ class ChangesEverywhere(Everywhere, Protocol):
     def words(self, backends: Backends) -> Iterable[str]:
         """Return one line for each backend of this balancer that has a setting in the cluster."""
 
-    def saving_notes(self) -> list[str]:
-        """Return a warning for the operator who has just changed something, if it is not on disk."""
-        risk = self._saved.risk
-        return [f"this change applies, but cannot be saved, so {risk}"] if risk else []
-
     def overrides(self, backends: Backends) -> Iterable[Override]:
         """Like `words`, with the way back."""
 

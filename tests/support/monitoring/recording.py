@@ -56,7 +56,7 @@ class Recording:
         path = self._folder / "replay.yaml"
         file = {"rule_files": list(map(str, rules)), "evaluation_interval": f"{step}s", "tests": [test]}
         path.write_text(json.dumps(file))
-        words = [require_program("promtool"), "test", "rules", path]
+        words = [str(require_program("promtool")), "test", "rules", str(path)]
         done = subprocess.run(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
         results = re.findall(r"# at (\d+).*\n.*exp:.*\n.*got: ?(.*)", done.stdout)
         assert bool(results) == bool(done.returncode), done.stdout
