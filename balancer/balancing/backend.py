@@ -114,6 +114,7 @@ class BackendState:
         "answering",
         "backoff_until",
         "backup",
+        "check_timed_out",
         "connections",
         "counters",
         "doubtful",
@@ -165,6 +166,7 @@ class BackendState:
         self.overflow = False
         self.doubtful = False
         self.fails_checks = False
+        self.check_timed_out = False
         self.backup = False
         self.keeps_sessions = False
         self.pins_sessions = False
@@ -215,6 +217,7 @@ class BackendState:
         self.overflow = standing.overflow
         self.doubtful = standing.doubtful
         self.fails_checks = standing.fails_checks
+        self.check_timed_out = standing.check_timed_out
         self.backup = standing.backup
         self.keeps_sessions = standing.keeps_sessions
         self.pins_sessions = standing.pins_sessions

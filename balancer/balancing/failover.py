@@ -654,6 +654,8 @@ class Failover:
     def is_bound_to(self, backend: BackendState | None) -> bool:
         """Whether the session cannot move away from `backend`. After a 404, an MCP client must begin a new one."""
         sticky = self._pool.sticky
+        if sticky is not None and self._state.limiter.windows:  # a move would cost the login, and the others are busy
+            return True
         is_by_header = sticky is not None and sticky.header is not None
         return is_by_header and backend in self._request.homes and len(self._state.backends) > 1
 

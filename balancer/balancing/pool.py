@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from balancer import errors
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.overload.limiter import Limiter
+from balancer.balancing.overload.window import FLOOR
 from balancer.balancing.room import Room
 from balancer.balancing.strategies.abandoned import AbandonedRequests
 from balancer.balancing.strategies.adaptive import Adaptive
@@ -237,7 +238,9 @@ class PoolState:
         """Call this when the limit of `limiter` has changed. O(n)."""
         self.is_limited = self.limiter.places is not None
         self._limits: dict[BackendState, int] = {}  # those of `limiter`
-        if self.is_limited and self.eligible:
+        if self.limiter.windows:
+            self._limits = {each: self.limiter.windows.get(each, FLOOR) for each in self.eligible}
+        elif self.is_limited and self.eligible:
             weights = [each.weight * each.portion for each in self.eligible]
             unit = self.limiter.limit * len(weights) / max(sum(weights), 1e-9)
             self._limits = {each: max(round(unit * one), 1) for each, one in zip(self.eligible, weights, strict=True)}

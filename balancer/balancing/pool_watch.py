@@ -114,14 +114,22 @@ class PoolWatch:
             if sample.answers or sample.lost or sample.waiting or queued:
                 self._busy_at = now
         overloaded = self._headroom.is_overloaded(now) and self._has_protections()
+        overloaded = overloaded or state.limiter.has_full_windows
         for backend, silence in () if overloaded else held.items():
             if backend not in state.trials and silence.needs_trial(elapsed):
                 state.offer_trial(backend, now, TRIAL_PATIENCE)
         changed = state.hold_back(set(held), overloaded=overloaded)
-        if state.limiter.look(now, self._headroom.usual, state.eligible, waits=waits):
-            state.apply_limits()
-            return True
-        return changed
+        return self._update_limit(now, waits=waits) or changed
+
+    def _update_limit(self, now: float, *, waits: bool) -> bool:
+        state = self._state
+        had_windows = bool(state.limiter.windows)
+        if not state.limiter.look(now, self._headroom.usual, state.eligible, waits=waits):
+            return False
+        if state.limiter.windows and not had_windows:
+            state.waiters.take_places(now)
+        state.apply_limits()
+        return True
 
     def _has_abandoned(self) -> bool:
         return self._state.abandoned is not None and not self._state.abandoned.is_idle
@@ -178,7 +186,7 @@ class PoolWatch:
                 self.suspects[backend].judge(evidence.get(backend, NO_EVIDENCE))
         silent = {backend: silence for backend, silence in self.suspects.items() if silence.silent}
         # Under a limit, backends are silent while they finish their backlog, and a silent one soon has no free place.
-        if not silent or state.is_limited:
+        if not silent or state.limiter.overload is not None:
             return {}
         stalled = {each for each, silence in self.suspects.items() if silence.silent or silence.seconds > self.usual}
         return silent if self._leaves_enough(stalled) else {}

@@ -124,6 +124,16 @@ class Waiters:
         self._cancelled_polls = 0
         return count
 
+    def take_places(self, now: float) -> None:
+        """Count the attempts from before the limit under it. O(waiters)."""
+        places = self._limiter.places
+        waiter = self._newest
+        while places is not None and waiter is not None:
+            is_owed = waiter.since < math.inf and not waiter.is_long_poll(self._limiter, now)
+            if is_owed and places.slot_of(waiter) is None:
+                places.take(waiter, waiter.slot, now)
+            waiter = waiter.older
+
     def blocking_pages(self, backend: BackendState) -> set[bytes]:
         """Return the pages that may block a backend: those that it had when it was last heard, and the next one.
         O(waiters), once for each silence.

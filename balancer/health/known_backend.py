@@ -172,6 +172,10 @@ class KnownBackend:
     def health(self) -> Health | None:
         return None if self.tracker is None else self.tracker.state
 
+    @property
+    def check_timed_out(self) -> bool:
+        return self.unanswered and self.tracker is not None and not self.tracker.last_passed
+
     def enter(self, *, ejected: bool, half_open: bool, now: float) -> None:
         """Determine the state that operators see. `since` changes only with the state."""
         if self.drained:

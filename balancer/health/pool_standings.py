@@ -73,6 +73,7 @@ class PoolStandings:
         self._sticky: model.Sticky | None = None
         self._grace: SessionGrace | None = None  # only in sticky pools
         self._uses_weights = False
+        self._has_windows = False
         self._quiet_from = 0.0
 
     # ---- queries
@@ -181,6 +182,7 @@ class PoolStandings:
         self._panic_is_auto = pool.panic_is_auto
         self._check = pool.health_check
         self._sticky = pool.sticky
+        self._has_windows = pool.has_windows
         self._uses_weights = pool.strategy not in model.IGNORE_WEIGHTS
         self._retry = None if pool.retry is None else RetryRule(pool.retry)
         self._role = None if pool.health_check is None else pool.health_check.role
@@ -336,7 +338,7 @@ class PoolStandings:
             return self._settle(now)
         if not passed:
             known.unanswered, known.busy = unanswered, busy
-            self._judge(known, now)
+        self._judge(known, now)
         health_events = []
         if became is Health.HEALTHY:
             if known.added:
@@ -349,7 +351,6 @@ class PoolStandings:
             health_events.append(HealthEvent(EventKind.BECAME_UNHEALTHY, slot, evidence=evidence))
         if health_events:
             known.evidence = evidence
-            self._judge(known, now)
         if passed and self._detector is not None and known.tracker.state is Health.HEALTHY:
             failed_before = before is Health.UNHEALTHY or (before is Health.HEALTHY and known.tracker.in_a_row == 1)
             # A check that has passed all along evidently misses the fault.
@@ -563,6 +564,7 @@ class PoolStandings:
             keeps_sessions=self._keeps_sessions(known),
             pins_sessions=self._pins_sessions and not drained,
             trial_patience=self._trial_patience(known.slot),
+            check_timed_out=self._has_windows and known.check_timed_out,
         )
 
     def _judge(self, known: KnownBackend, now: float) -> None:

@@ -53,6 +53,7 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     - `pins_sessions`: the whole pool has an outage, or just had one. Sessions stay, also if their wait ends.
     - `trial`: this worker sends its next suitable request to the ejected backend, and reports the outcome.
     - `trial_patience`: the seconds for which a trial waits for a request that can be repeated. None means no limit.
+    - `check_timed_out`: its last health check got no answer, and its pool limits busy backends.
     """
 
     slot: int
@@ -66,6 +67,7 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     pins_sessions: bool = False
     trial: bool = False
     trial_patience: float | None = TRIAL_PATIENCE
+    check_timed_out: bool = False
 
     @property
     def eligible(self) -> bool:

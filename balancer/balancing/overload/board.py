@@ -1,6 +1,6 @@
 """What the workers tell each other about the limit of one pool, in shared memory.
 
-The worker that raised the alarm *leads*: it runs the controller and publishes the `Decision`. All workers count their
+The worker that raised the alarm *leads*: it sets the limit and publishes the `Decision`. All workers count their
 attempts. If several lead, a limit for everyone beats one for a single client, and then the lowest worker wins.
 
 Invariant: a worker takes part only if it has renewed its board in the last AWAY seconds. So the limit ends with its
@@ -12,11 +12,13 @@ from typing import Final, NamedTuple
 from balancer.balancing.backend import LoadTable
 from balancer.balancing.overload.controller import Counts
 from balancer.balancing.overload.waste import EVERYONE
+from balancer.balancing.overload.window import OPEN, Results
 from balancer.balancing.queue.tables import QueueTables
 
 AWAY: Final = 2.0  # workers with thousands of backends look only once per second
 PAUSE_MIN: Final = 10.0  # seconds without a limit after a useless one; this doubles while limits stay useless
 PAUSE_MAX: Final = 320.0
+WINDOWS: Final = -1  # in place of a client: the limit is for everyone, and each backend has its own
 
 _RENEWED: Final = 0
 _ARRIVED: Final = 1  # the four cells of `Counts`
@@ -28,10 +30,19 @@ _CLIENT: Final = 6
 _PAUSED_UNTIL: Final = 10
 _PAUSE: Final = 11
 _KNOWN_RATE: Final = 12
+# The cells of a backend: the three of `Results`, and the size of its window if the worker leads.
+_BACKEND_ANSWERED: Final = 0
+_BACKEND_WASTED: Final = 1
+_BACKEND_SECONDS: Final = 2
+_WINDOW: Final = 3
 
 
 class Decision(NamedTuple):
-    """`client` is the only client under the limit, or EVERYONE. For the other fields, see `Controller`."""
+    """`client` is the only client under the limit, or EVERYONE. For the other fields, see `Controller`.
+
+    With WINDOWS, `limit` is for the whole pool, and `patience` is the response time of its slowest backend. The rates
+    are 0 unless requests are held back.
+    """
 
     limit: float
     client: float
@@ -57,10 +68,16 @@ class LimitBoard:
     def arrived(self) -> None:
         self._own[_ARRIVED] += 1
 
-    def ended(self, seconds: float, *, is_wasted: bool) -> None:
+    def ended(self, slot: int, seconds: float, *, is_wasted: bool) -> None:
         own = self._own
         own[_WASTED if is_wasted else _ANSWERED] += 1
         own[_SECONDS] += seconds
+        of_backend = self.tables.window(self.tables.own, slot)
+        of_backend[_BACKEND_SECONDS] += seconds
+        of_backend[_BACKEND_WASTED if is_wasted else _BACKEND_ANSWERED] += 1
+
+    def set_window(self, slot: int, size: int) -> None:
+        self.tables.window(self.tables.own, slot)[_WINDOW] = float(size)
 
     def renew(self, decision: Decision | None, now: float) -> None:
         """Take part in the limit, with a `decision` as its leader."""
@@ -102,6 +119,14 @@ class LimitBoard:
 
     def counts(self) -> Counts:
         return Counts(*map(sum, zip(*[board[_ARRIVED:_LIMIT] for board in self._all.values()], strict=True)))
+
+    def results(self, slot: int) -> Results:
+        rows = [self.tables.window(worker, slot)[:_WINDOW] for worker in self._all]
+        return Results(*map(sum, zip(*rows, strict=True)))
+
+    def window(self, leader: int, slot: int) -> int:
+        """O(1). The leader may not know a new backend yet."""
+        return int(self.tables.window(leader, slot)[_WINDOW]) or OPEN
 
     def known_rate(self) -> float:
         return sum([board[_KNOWN_RATE] for board in self._all.values()])

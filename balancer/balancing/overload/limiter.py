@@ -4,6 +4,8 @@ The owner reports how each attempt ends, also if the pool may have no limit, and
 second. While `places` is not None, the limit is on: the owner then also reports the requests to which it applies, and
 the starts of their attempts.
 
+Health checks that time out begin a limit (`busy_pool`). With `adaptive_concurrency`, waste does too (`controller`).
+
 Invariant: without a limit, nothing is written to shared memory.
 """
 
@@ -12,12 +14,14 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from balancer.balancing.backend import BackendState
-from balancer.balancing.overload.board import AWAY, Decision, LimitBoard
+from balancer.balancing.overload.board import AWAY, WINDOWS, Decision, LimitBoard
+from balancer.balancing.overload.busy_pool import BusyPool, needs_windows
 from balancer.balancing.overload.controller import Controller, End
 from balancer.balancing.overload.long_pages import LONG_POLL, OVERTAKEN, LongPages, is_long_poll
 from balancer.balancing.overload.places import Places
-from balancer.balancing.overload.waste import EVERYONE, Waste, slow_from
+from balancer.balancing.overload.waste import EVERYONE, Alarm, Waste, slow_from
 from balancer.balancing.queue.tables import QueueTables
+from balancer.config.model import HealthCheck, Pool
 from balancer.errors import (
     ATTEMPT_TIMEOUT,
     CLIENT_GONE,
@@ -60,14 +64,20 @@ class Overload(NamedTuple):
 
 
 class Limiter:
-    """`limit` is the number of places at a backend of average weight, or 0. `waste` is for reports."""
+    """`limit` is the number of places at a backend of average weight, or 0. `waste` is for reports.
+
+    While the limit is that of a busy pool, `windows` has the places of each backend instead. Otherwise it is empty.
+    """
 
     __slots__ = (
         "_backends",
         "_board",
+        "_busy_pool",
+        "_check",
         "_client",
         "_controller",
         "_decision",
+        "_is_adaptive",
         "_known_backends",
         "_known_rate",
         "_pages",
@@ -81,11 +91,13 @@ class Limiter:
         "overload",
         "places",
         "waste",
+        "windows",
     )
 
     def __init__(self) -> None:
         self.places: Places | None = None
         self.limit = 0.0
+        self.windows: dict[BackendState, int] = {}
         self.overload: Overload | None = None
         self.waste = Waste()
         self._pages = LongPages()
@@ -97,14 +109,21 @@ class Limiter:
         self._slot = 0
         self._backends: Sequence[BackendState] = ()  # also those that are not in use
         self._board: LimitBoard | None = None  # created when it is needed
-        self._controller: Controller | None = None  # set while this worker leads
+        self._is_adaptive = False
+        self._check: HealthCheck | None = None  # None if the pool may have no windows
+        # One of these two is set while this worker leads.
+        self._controller: Controller | None = None
+        self._busy_pool: BusyPool | None = None
         self._decision: Decision | None = None
         self._client = EVERYONE
 
-    def configure(self, tables: QueueTables | None, backends: Sequence[BackendState], now: float) -> None:
-        """Apply a new configuration. Without `tables`, the limit is switched off."""
-        if tables is None or not backends:
+    def configure(self, pool: Pool, tables: QueueTables, backends: Sequence[BackendState], now: float) -> None:
+        self._is_adaptive = pool.finds_limit
+        self._check = pool.health_check if pool.has_windows else None
+        may_go_on = pool.has_windows if self.windows else pool.finds_limit
+        if not may_go_on or not backends:
             self._end()
+        if not pool.limits_itself or not backends:
             self._tables = self._board = None
             return
         self._tables, self._slot = tables, backends[0].slot  # no other pool has this slot
@@ -114,13 +133,20 @@ class Limiter:
             board = self._board = LimitBoard(tables, self._slot)
             if self._controller is not None:
                 self._controller.begin_round(board.counts(), now)
+            if self._busy_pool is not None:
+                self._busy_pool.move_to(board)
+            if self.leads:
                 board.renew(self._decision, now)
         if self.places is not None:
             self.places.recount(backends)
 
     @property
     def leads(self) -> bool:
-        return self._controller is not None
+        return self._controller is not None or self._busy_pool is not None
+
+    @property
+    def has_full_windows(self) -> bool:
+        return bool(self.windows) and self.overload is not None
 
     @property
     def is_idle(self) -> bool:
@@ -163,8 +189,8 @@ class Limiter:
         elif self._is_long_poll(method, target, seconds, now):
             return
         self.waste.answered(seconds)
-        if self.places is not None and self.places.give_back(holder) and self._board is not None:
-            self._board.ended(seconds, is_wasted=False)
+        if self.places is not None:
+            self._count(self.places, holder, seconds, is_wasted=False)
 
     def wasted(
         self, holder: object, request: tuple[bytes, bytes, int], seconds: float, now: float, *, is_silent: bool = False
@@ -177,15 +203,26 @@ class Limiter:
         if self.passes(method, target, now) if is_silent else self._is_long_poll(method, target, seconds, now):
             return
         decision = self._decision
-        if self.places is None or not self.places.give_back(holder):
+        places = self.places
+        if places is None or places.slot_of(holder) is None:
             self.waste.wasted(seconds, client, now)
-        # If the backend had less time, the client has spent its patience in the queue.
-        elif self._board is not None and decision and seconds >= slow_from(self.waste.usual, decision.patience):
-            self._board.ended(seconds, is_wasted=True)
+        elif self.windows:
+            self.waste.wasted(seconds, client, now)
+            self._count(places, holder, seconds, is_wasted=True)
+        elif decision and seconds >= slow_from(self.waste.usual, decision.patience):
+            self._count(places, holder, seconds, is_wasted=True)
+        else:  # the client has spent its patience in the queue
+            places.give_back(holder)
+
+    def _count(self, places: Places, holder: object, seconds: float, *, is_wasted: bool) -> None:
+        slot = places.slot_of(holder)
+        places.give_back(holder)
+        if slot is not None and self._board is not None:
+            self._board.ended(slot, seconds, is_wasted=is_wasted)
 
     def _is_long_poll(self, method: bytes, target: bytes, seconds: float, now: float) -> bool:
         if is_long_poll(seconds, max(self.waste.latest, self._peak if now < self._peak_until else 0.0)):
-            self._pages.add(method, target, now)
+            self._pages.add(method, target, now, seconds=seconds)
         return self._pages.has(method, target, now)
 
     def ended(self, holder: object) -> None:
@@ -200,30 +237,45 @@ class Limiter:
     # Decisions.
 
     def look(self, now: float, usual: float, backends: Sequence[BackendState], *, waits: bool) -> bool:
-        """Return whether `limit` has changed. `usual` is the usual response time, and `backends` are those in use.
+        """Return whether the limit has changed. `usual` is the usual response time, and `backends` are those in use.
         `waits` says whether requests wait in the queue of any worker. O(workers).
         """
         tables = self._tables
         alarm = self.waste.look(now, usual, self._client, self._known_rate)
         if now >= self._sampled_at + RATE_EVERY:
             self._sample_rate(now, len(backends))
-        if tables is None or (alarm is None and self.places is None and now >= tables.last_limit() + AWAY):
+        if tables is None:
+            return False
+        if not self._is_adaptive:
+            alarm = None
+        check = self._check
+        is_busy = check is not None and needs_windows(backends)
+        if alarm is None and not is_busy and self.places is None and now >= tables.last_limit() + AWAY:
             return False
         board = self._board = self._board or LimitBoard(tables, self._slot)
-        before = self.limit
-        is_news = alarm is not None and (self.places is None or (self._client and alarm.client == EVERYONE))
-        if alarm is not None and is_news and (found := board.leader(now)) is not None:
-            # Another worker may have begun the limit since the last look.
-            is_news = found[1].client != EVERYONE and alarm.client == EVERYONE
+        limit_before = self.limit
+        windows_before = self.windows
+        if check is not None and is_busy and not self.leads and board.leader(now) is None:
+            self._busy_pool = BusyPool(check.timeout, board, now)
         # A pool whose usual request takes as long as a long poll may have nothing else.
-        if alarm is not None and is_news and usual < LONG_POLL and not board.is_paused(alarm.client, now):
+        elif alarm is not None and usual < LONG_POLL and self._is_news(alarm, board, now):
             self._controller = Controller(usual, alarm, board.counts(), now)
             self._client = alarm.client
         if self._controller is not None:
             self._lead(self._controller, board, now, len(backends), waits)
+        elif self._busy_pool is not None:
+            self._lead_windows(self._busy_pool, board, now, backends, waits)
         self._follow(board, now, backends)
-        self._note_peak(now)
-        return self.limit != before
+        self._note_peak(self.waste.latest, now)
+        return self.limit != limit_before or self.windows != windows_before
+
+    def _is_news(self, alarm: Alarm, board: LimitBoard, now: float) -> bool:
+        """An alarm begins a limit, or extends that of one client to everyone."""
+        is_for_all = alarm.client == EVERYONE
+        if board.is_paused(alarm.client, now) or (self.places is not None and not (self._client and is_for_all)):
+            return False
+        found = board.leader(now)  # another worker may have begun the limit since the last look
+        return found is None or (found[1].client > EVERYONE and is_for_all)
 
     def _sample_rate(self, now: float, backends: int) -> None:
         elapsed, answers = now - self._sampled_at, self.waste.answers - self._sampled_answers
@@ -232,9 +284,8 @@ class Limiter:
             self._known_rate = max(answers / elapsed, self._known_rate * math.exp(-elapsed / RATE_FADES))
             self._known_backends = backends
 
-    def _note_peak(self, now: float) -> None:
+    def _note_peak(self, latest: float, now: float) -> None:
         """When a backlog ends, quick responses overtake its last requests. That must not make them long polls."""
-        latest = self.waste.latest
         if latest > self._peak or now >= self._peak_until:
             self._peak, self._peak_until = latest, now + OVERTAKEN * latest
 
@@ -250,6 +301,17 @@ class Limiter:
         self._controller = None
         board.leave()
 
+    def _lead_windows(
+        self, busy_pool: BusyPool, board: LimitBoard, now: float, in_use: Sequence[BackendState], waits: bool
+    ) -> None:
+        table = None if self.places is None else self.places.table
+        decision = busy_pool.look(self._backends, in_use, table, now, waits=waits)
+        if decision is None:
+            self._busy_pool = None
+            board.leave()
+        else:
+            board.renew(decision, now)
+
     def _follow(self, board: LimitBoard, now: float, backends: Sequence[BackendState]) -> None:
         found = board.leader(now)
         if found is None:
@@ -257,19 +319,35 @@ class Limiter:
             return
         leader, decision = found
         if leader != board.tables.own:
-            self._controller = None
+            self._controller = self._busy_pool = None
             board.renew(None, now)
         if self.places is None:
             self.places = Places(board.new_table())
             self.places.recount(self._backends)
-            self.waste.forget()
+            if decision.client != WINDOWS:
+                self.waste.forget()
         board.share_rate(self._known_rate / self._known_backends)
         board.update(self.places.table, now)
-        self.places.expire(now - PLACE_KEPT * decision.patience)
         self.places.suspend_uploads(now - UPLOAD_KEPT)
-        self._decision, self.limit, self._client = decision, decision.limit, int(decision.client)
+        self._decision = decision
+        if decision.client == WINDOWS:
+            self._follow_windows(board, leader, decision, len(backends), now)
+            self.places.expire(now - max(LONG_POLL, OVERTAKEN * self._peak))
+            return
+        self.places.expire(now - PLACE_KEPT * decision.patience)
+        self.windows = {}
+        self.limit, self._client = decision.limit, int(decision.client)
         total = round(decision.limit) * len(backends)
         self.overload = Overload(total, decision.served, decision.offered, len(backends), bool(self._client))
+
+    def _follow_windows(self, board: LimitBoard, leader: int, decision: Decision, in_use: int, now: float) -> None:
+        if not self.windows and self._check is not None:
+            self._pages.forget_since(now - self._check.interval - 2 * self._check.timeout)
+        self._note_peak(decision.patience, now)
+        self.limit, self._client = 0.0, EVERYONE
+        self.windows = {backend: board.window(leader, backend.slot) for backend in self._backends}
+        overload = Overload(round(decision.limit), decision.served, decision.offered, in_use, one_client=False)
+        self.overload = overload if decision.offered else None
 
     def _end(self) -> None:
         if self.places is None:
@@ -278,5 +356,6 @@ class Limiter:
         self.waste.forget()  # that of the attempts from before the limit
         if self._board is not None:
             self._board.leave()
-        self.places = self.overload = self._controller = self._decision = None
+        self.places = self.overload = self._controller = self._busy_pool = self._decision = None
+        self.windows = {}
         self.limit, self._client = 0.0, EVERYONE

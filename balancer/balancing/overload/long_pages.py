@@ -32,21 +32,25 @@ def is_long_poll(seconds: float, latest: float) -> bool:
 
 
 class LongPages:
-    __slots__ = ("_short", "_skipped", "_until", "short_at")
+    __slots__ = ("_first_asked", "_short", "_skipped", "_until", "short_at")
 
     def __init__(self) -> None:
         self._until: dict[bytes, float] = {}  # by page, in LRU order
         self._short: dict[bytes, int] = {}  # by page that may be ordinary: its examined responses since the last long
+        self._first_asked: dict[bytes, float] = {}  # by such a page: the start of its first long request
         self._skipped = 0
         self.short_at = 0.0  # the time of the last short response, while any long poll is known
 
-    def add(self, method: bytes, target: bytes, now: float, *, is_stream: bool = False) -> None:
+    def add(self, method: bytes, target: bytes, now: float, *, is_stream: bool = False, seconds: float = 0.0) -> None:
         """The response of a stream begins at once, so short responses say nothing about its page."""
         page = page_of(method, target)
+        is_known = self._until.get(page, 0.0) > now and page in self._first_asked
+        first_asked = self._first_asked[page] if is_known else now - seconds
         self._forget(page)
         self._until[page] = now + KEPT
         if not is_stream:
             self._short[page] = 0
+            self._first_asked[page] = first_asked
         if len(self._until) > PAGES_MAX:
             self._forget(next(iter(self._until)))
 
@@ -64,7 +68,15 @@ class LongPages:
             if self._short[page] >= SHORT_MAX:
                 self._forget(page)
 
+    def forget_since(self, time: float) -> None:
+        """A backlog has formed since `time`. Forget the pages that only this has made look like long polls, and
+        those that have been quick since an earlier pause.
+        """
+        for page in [page for page, asked in self._first_asked.items() if asked >= time or self._short[page]]:
+            self._forget(page)
+
     def _forget(self, page: bytes) -> None:
+        self._first_asked.pop(page, None)
         self._until.pop(page, None)
         self._short.pop(page, None)
 

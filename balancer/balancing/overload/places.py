@@ -18,7 +18,7 @@ class Places:
     def __init__(self, table: LoadTable) -> None:
         self.table = table
         self._held: dict[object, tuple[int, float]] = {}  # by holder: the slot and the time, oldest first
-        self._overdue: set[object] = set()  # those whose place has expired; their results still count
+        self._overdue: dict[object, int] = {}  # those whose place has expired, with its slot; their results count
         self._uploads: dict[object, float] = {}  # the holders that still send, with their start, oldest first
         self._slow_uploads: dict[object, int] = {}  # those that have lost their place for now, with its slot
 
@@ -26,10 +26,15 @@ class Places:
         self._held[holder] = slot, now
         self.table.own[slot] += 1
 
+    def slot_of(self, holder: object) -> int | None:
+        """Return where `holder` has a place, or had one until it expired."""
+        held = self._held.get(holder)
+        return self._overdue.get(holder) if held is None else held[0]
+
     def give_back(self, holder: object) -> bool:
         """Return whether `holder` has a place, or had one until it expired."""
         if holder in self._overdue:
-            self._overdue.remove(holder)
+            del self._overdue[holder]
             return True
         held = self._held.pop(holder, None)
         if held is not None:
@@ -62,11 +67,11 @@ class Places:
     def expire(self, before: float) -> None:
         """Free the places that were taken before this time. O(expired places)."""
         while self._held:
-            holder, (_, since) = next(iter(self._held.items()))
+            holder, (slot, since) = next(iter(self._held.items()))
             if since >= before:
                 return
             self.give_back(holder)
-            self._overdue.add(holder)
+            self._overdue[holder] = slot
 
     def recount(self, backends: Iterable[BackendState]) -> None:
         """Remove what a crashed worker has left in this worker's row. O(backends + places)."""

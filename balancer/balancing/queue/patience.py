@@ -10,6 +10,7 @@ client gives up while a backend works on the request. A client that gives up in 
 it must not change the order for other clients.
 """
 
+import math
 from collections import deque
 from statistics import median_low
 from typing import Final
@@ -23,7 +24,13 @@ LATE_FROM_MIN: Final = 0.1
 LATE_FROM_MAX: Final = 0.5
 LATE_UNTIL: Final = 1.5
 KEPT: Final = 5.0  # the overload is over if no client has given up for this time
+FRESH: Final = 1.0  # seconds
 NONE_LATE: Final = (0.0, 0.0)
+
+
+def all_but_fresh(now: float) -> tuple[float, float]:
+    """Replaces `Patience.late` at busy backends, where a request needs its client's patience for the response."""
+    return -math.inf, now - FRESH
 
 
 class Patience:

@@ -6,7 +6,8 @@ Each worker has one row of float64 cells, with these parts:
 - For each client, the time when its last request started from the queue. Clients are hashed into a fixed number of
   cells.
 - For each backend slot, the end of its backoff.
-- For each backend slot, a board (`board`). A pool uses the board of its first backend.
+- For each backend slot, a board (`board`). A pool uses the board of its first backend. The last cells are
+  for the window of the backend itself.
 - For each backend slot, a board for the limit (`overload.board`), which is used in the same way.
 - For each backend slot, the places under the limit, as an int64.
 - The time when the worker last took part in any limit.
@@ -29,6 +30,7 @@ SEED_BYTES: Final = 64  # the memory begins with the secret for the hashes of cl
 # most 512 KiB.
 CLIENT_CELLS: Final = 65536
 BOARD_CELLS: Final = 72
+WINDOW_CELLS: Final = 4  # the last ones of BOARD_CELLS
 LIMIT_CELLS: Final = 13
 _BACKOFF_CELLS: Final = 2  # the end of the backoff, and a hash of the backend (a reload can reassign the slot)
 _BACKOFF_COUNT: Final = 0  # the cell that counts the worker's backoffs; clients never hash to this cell
@@ -75,13 +77,17 @@ class QueueTables:
 
     def board(self, worker: int, slot: int) -> Cells:
         start = self._boards_at + slot * BOARD_CELLS
-        return self._rows[worker][start : start + BOARD_CELLS]
+        return self._rows[worker][start : start + BOARD_CELLS - WINDOW_CELLS]
 
     # Limits of overloaded pools.
 
     def limit_board(self, worker: int, slot: int) -> Cells:
         start = self._limits_at + slot * LIMIT_CELLS
         return self._rows[worker][start : start + LIMIT_CELLS]
+
+    def window(self, worker: int, slot: int) -> Cells:
+        end = self._boards_at + (slot + 1) * BOARD_CELLS
+        return self._rows[worker][end - WINDOW_CELLS : end]
 
     def places(self, worker: int) -> MutableSequence[int]:
         cells = cast("memoryview", self._rows[worker])[self._places_at : -1]

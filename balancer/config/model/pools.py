@@ -207,10 +207,22 @@ class Pool(Struct, frozen=True, kw_only=True):
 
     @property
     def finds_limit(self) -> bool:
-        """Whether the pool limits its concurrency by itself when it is overloaded."""
-        has_limits = any(backend.max_connections for backend in self.backends)
-        asked = asks_for_limit(self.strategy, self.adaptive_concurrency)
-        return asked and self.queue_timeout is not None and not has_limits
+        """Whether the pool limits its concurrency when most attempts are wasted."""
+        return asks_for_limit(self.strategy, self.adaptive_concurrency) and self._allows_own_limit
+
+    @property
+    def has_windows(self) -> bool:
+        """Whether the pool limits the requests at its backends when their health checks time out."""
+        uses_busy = self.health_check is not None and self.health_check.role is None and self.panic_threshold > 0
+        return uses_busy and self.adaptive_concurrency is not False and self._allows_own_limit
+
+    @property
+    def limits_itself(self) -> bool:
+        return self.finds_limit or self.has_windows
+
+    @property
+    def _allows_own_limit(self) -> bool:
+        return self.queue_timeout is not None and not any(backend.max_connections for backend in self.backends)
 
 
 class ResolvedBackend(Struct, frozen=True, kw_only=True):

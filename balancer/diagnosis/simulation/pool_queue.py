@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from balancer.balancing.backend import BackendState
 from balancer.balancing.queue.order import LATE, QueueOrder, Ticket
-from balancer.balancing.queue.patience import Patience
+from balancer.balancing.queue.patience import Patience, all_but_fresh
 from balancer.config import model
 from balancer.diagnosis.simulation.timeline import Ticker, Timeline
 from balancer.errors import CLIENT_GONE, Outcome
@@ -27,7 +27,7 @@ class PoolQueue:
 
     def __init__(self, pool: model.Pool, workers: int, timeline: Timeline) -> None:
         self.seconds = pool.queue_timeout or 0.0
-        self._most = pool.queue_max * workers if self.seconds and (pool.can_be_full or pool.finds_limit) else 0
+        self._most = pool.queue_max * workers if self.seconds and (pool.can_be_full or pool.limits_itself) else 0
         self._timeline = timeline
         self._ticker = Ticker(timeline, TICK, self._tick)
         self._order: QueueOrder[Exchange] = QueueOrder(lambda _client: 0.0)
@@ -84,7 +84,9 @@ class PoolQueue:
             pass
 
     def _serve_one(self) -> bool:
-        firsts = self._order.firsts(self._patience.late(self._duration, self._timeline.now))
+        now = self._timeline.now
+        windows = next(iter(self._order.tickets)).worker.state.limiter.windows
+        firsts = self._order.firsts(all_but_fresh(now) if windows else self._patience.late(self._duration, now))
         blocked: set[object] = set()
         for ticket in sorted(firsts, key=lambda ticket: (-ticket.level, ticket.rank)):
             if ticket.lane in blocked:

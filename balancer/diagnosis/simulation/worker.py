@@ -42,7 +42,7 @@ class Worker:
         share, reserve = (None, 0.0) if pool.retry is None else (pool.retry.budget, pool.retry.budget_min)
         self.budget = RetryBudget(tokens, 0, share=share, reserve=reserve / (len(tokens.others) + 1), now=0.0)
         self.policy = PoolPolicy(pool, self.state)
-        self.state.limiter.configure(machine.new_tables() if pool.finds_limit else None, self.state.backends, 0.0)
+        self.state.limiter.configure(pool, machine.new_tables(), self.state.backends, 0.0)
         self._attach_queue()
         self._watch = PoolWatch(self.state, pool)
         self._look_every = EVERY * max(1.0, len(pool.backends) / BACKENDS_PER_LOOK)

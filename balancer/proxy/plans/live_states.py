@@ -118,7 +118,7 @@ class LiveStates:
     def _attach(self, pool: model.Pool, workers: int) -> None:
         plan = self._plans[pool.name]
         plan.state.set_sticky(pool.sticky is not None)
-        plan.state.limiter.configure(self._tables if pool.finds_limit else None, plan.state.backends, monotonic())
+        plan.state.limiter.configure(pool, self._tables, plan.state.backends, monotonic())
         if plan.state.is_limited:
             plan.state.apply_limits()
         plan.attach(self._budget(pool, plan, workers), self._queue(pool, plan), self._backoffs)
@@ -219,6 +219,8 @@ class LiveStates:
                 continue
             state = self._plans[backend.pool].state
             if backend.fails_checks and backend.unanswered:  # its recovery ends a hang
+                state.wake()
+            if standing.check_timed_out:  # a window must already apply to the first request that this worker gets
                 state.wake()
             if backend.apply(standing):
                 touched[backend.pool] = None

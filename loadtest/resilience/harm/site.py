@@ -81,7 +81,7 @@ class Site:
     long at first. A site with 0 `pages` has a single page for many records. It holds a request for POLL for
     `poll_time`. The share `patient` of its clients waits PATIENT times as long as `deadline`. With `checks_wait`, a
     health check needs a slot like any request. A server answers `check_limit` checks in each LIMIT_WINDOW, and further
-    ones with 429. It also belongs to `neighbours` other pools.
+    ones with 429. It also belongs to `neighbours` other pools. Requests come until `end`.
     """
 
     pool: model.Pool
@@ -105,6 +105,7 @@ class Site:
     extras: list[Extra] = field(default_factory=list)
     poll_time: float = 0.0
     patient: float = 0.0
+    end: float = END
 
     def run(self, pool: model.Pool, visits: Visits) -> Result:
         """Simulate the site behind the balancer, with the settings `pool`."""
@@ -132,14 +133,14 @@ class Site:
 
     def visits(self, seed: int) -> Visits:
         rng = Random(f"requests {seed}")
-        streams = [Extra(0.0, END, self.rate), *self.extras]
+        streams = [Extra(0.0, self.end, self.rate), *self.extras]
         requests = [each for stream in streams for each in self._stream(stream, rng)]
         return Visits(seed, sorted(requests, key=lambda each: each.time))
 
     def _stream(self, stream: Extra, rng: Random) -> Iterator[Request]:
         time = stream.start
         posts = self.posts if stream.posts is None else stream.posts
-        while (time := time + rng.expovariate(stream.rate)) < min(stream.end, END):
+        while (time := time + rng.expovariate(stream.rate)) < min(stream.end, self.end):
             number = int(rng.random() * (self.pages or 10_000))
             target = rng.choice(stream.targets) if stream.targets else target_of(number, self.pages)
             method = b"POST" if rng.random() < posts else b"GET"
