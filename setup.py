@@ -53,7 +53,7 @@ cache/rules: cache_status keys logins selection stored urls
 cache/store: entry store
 balancing: backend failover load_reader pool room unary_methods waiters
 balancing/strategies: adaptive least_connections random_choice rejections response_times round_robin strategy
-       track_record two_choices weighted weighted_random weighted_turns
+       default_rotation track_record two_choices weighted weighted_random weighted_turns
 balancing/queue: board
 balancing/overload: limiter long_pages places waste
 proxy: server worker_context

@@ -12,6 +12,7 @@ from balancer.balancing.room import Room
 from balancer.balancing.strategies.abandoned import AbandonedRequests
 from balancer.balancing.strategies.adaptive import Adaptive
 from balancer.balancing.strategies.consistent_hash import ConsistentHash
+from balancer.balancing.strategies.default_rotation import DefaultRotation
 from balancer.balancing.strategies.least_connections import LeastConnections
 from balancer.balancing.strategies.random_choice import RandomChoice
 from balancer.balancing.strategies.response_times import ResponseTimes
@@ -69,12 +70,14 @@ def strategy_of(pool: model.Pool, loads: LoadTable, rng: "Random") -> Strategy:
     """Create the strategy of a pool. With `sticky: address`, the address of a client alone determines its backend."""
     if _by_address(pool) or pool.strategy == "consistent_hash":
         return ConsistentHash(loads, balance_factor=pool.hash_balance_factor)
+    if pool.strategy == "round_robin" and pool.strategy_is_default:
+        return DefaultRotation(rng.random())
     return make_strategy(pool.strategy, loads, rng)
 
 
 def same_strategy(before: model.Pool, after: model.Pool) -> bool:
     """Whether two configurations of a pool have the same strategy. If so, the strategy object stays in use."""
-    if before.hash_balance_factor != after.hash_balance_factor:
+    if before.hash_balance_factor != after.hash_balance_factor or before.uses_weights != after.uses_weights:
         return False
     return (before.strategy, _by_address(before)) == (after.strategy, _by_address(after))
 

@@ -4,17 +4,8 @@ import re
 from typing import Any
 
 import click
-import msgspec
 
-from balancer.cli.local_daemons import NoDaemonError
-from balancer.cli.running_daemon import (
-    RefusedError,
-    RunningDaemon,
-    everywhere_option,
-    print_notes,
-    with_daemon,
-)
-from balancer.config.model import IGNORE_WEIGHTS
+from balancer.cli.running_daemon import RunningDaemon, everywhere_option, print_notes, with_daemon
 
 _WEIGHT_MAX = 65535
 _OF_FILE = "file"
@@ -32,15 +23,6 @@ class _WeightOrFile(click.ParamType):  # type: ignore[type-arg]
         if not (value.isascii() and value.isdecimal() and len(value) < 10 and int(value) <= _WEIGHT_MAX):
             self.fail(f"{value!r} is neither a number from 0 to {_WEIGHT_MAX} nor the word {_OF_FILE}", param, ctx)
         return int(value)
-
-
-class _Pool(msgspec.Struct):
-    name: str
-    strategy: str
-
-
-class _Pools(msgspec.Struct):
-    pools: list[_Pool]
 
 
 class _Command(click.Command):
@@ -71,20 +53,3 @@ def command(daemon: RunningDaemon, pool: str, backend: str, weight: int | str, e
     now = "the weight of the file again" if weight == _OF_FILE else f"weight {weight}"
     click.echo(f"pool {pool}: backend {backend} has {now}{where}")
     print_notes(notes)
-    if weight in (0, 1, _OF_FILE):
-        return
-    if (strategy := _strategy_of(daemon, pool)) in IGNORE_WEIGHTS:
-        click.echo(f"note: the strategy of pool {pool}, {strategy}, ignores all weights except 0", err=True)
-
-
-def _strategy_of(daemon: RunningDaemon, pool: str) -> str:
-    """Return the strategy of the pool, or "" if the daemon does not report it.
-
-    It is no error if the strategy is unknown: the weight is already set, and the strategy is needed only for a note to
-    the user.
-    """
-    try:
-        found = daemon.decoded(daemon.ask("/api/v1/pools"), _Pools)
-    except (NoDaemonError, RefusedError):
-        return ""
-    return next((one.strategy for one in found.pools if one.name == pool), "")

@@ -200,6 +200,7 @@ def _pool(name: str, pool: Pool, base: str) -> model.Pool:
         health_check=_health_check(pool, base),
         panic_threshold=model.Pool(name=name).panic_threshold if panic_is_auto else pool.panic_threshold,
         panic_is_auto=panic_is_auto,
+        strategy_is_default="strategy" not in pool.model_fields_set,
         sticky=_sticky(pool, base),
     )
     if made.protocol == "http2" and made.tls is not None:

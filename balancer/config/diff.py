@@ -347,7 +347,9 @@ def _pool(renames: Renames, old: model.Pool, new: model.Pool) -> Iterator[str]:
     if len(changed) > NAMES_MAX:
         yield f"and {len(changed) - NAMES_MAX:,} more changes of backends"
     described = ("name", "backends", "adaptive_concurrency", "panic_threshold", "panic_is_auto", "version", "rollout")
-    yield from _settings(old, new, described)
+    yield from _settings(old, new, (*described, "strategy_is_default"))
+    if old.strategy == new.strategy and old.strategy_is_default != new.strategy_is_default:
+        yield f"strategy {new.strategy} {'follows' if new.uses_weights else 'ignores'} weights"
     if (old.version, old.rollout) != (new.version, new.rollout):
         yield "its deployment ends" if new.rollout is None else f"its deployment is at {new.rollout.percent} %"
     yield from _adaptive_concurrency(old, new)

@@ -183,7 +183,7 @@ class PoolStandings:
         self._check = pool.health_check
         self._sticky = pool.sticky
         self._has_windows = pool.has_windows
-        self._uses_weights = pool.strategy not in model.IGNORE_WEIGHTS
+        self._uses_weights = pool.uses_weights
         self._retry = None if pool.retry is None else RetryRule(pool.retry)
         self._role = None if pool.health_check is None else pool.health_check.role
         former = {one.name: self._known[one.slot].name for one in backends if one.slot in self._known}

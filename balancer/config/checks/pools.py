@@ -158,7 +158,7 @@ def _weights(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:
         yield source.problem(
             (*place, "backends"), "every weight is 0, so its requests get 503; give one a weight above 0", warning=True
         )
-    if pool.strategy in IGNORE_WEIGHTS:
+    if pool.strategy in IGNORE_WEIGHTS and "strategy" in pool.model_fields_set:
         unused = next((index for index, weight in enumerate(weights) if weight > 1), None)
         if unused is not None:
             heeding = "weighted_random" if pool.strategy == "random" else "weighted"

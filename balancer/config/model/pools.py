@@ -127,6 +127,8 @@ class Rollout(Struct, frozen=True, kw_only=True):
 class Pool(Struct, frozen=True, kw_only=True):
     name: str
     strategy: StrategyName = "round_robin"
+    # The file names no strategy, so round robin follows the weights. Processes of older releases know no other name.
+    strategy_is_default: bool = False
     hash_by: str = "{client}"
     hash_balance_factor: int | None = None  # a percentage; None means off
     sticky: Sticky | None = None  # None means off
@@ -199,6 +201,11 @@ class Pool(Struct, frozen=True, kw_only=True):
         of_check = None if self.health_check is None else self.health_check.tls
         found = {("tls",): self.tls, ("health_check", "tls"): of_check}
         return {keys: tls for keys, tls in found.items() if isinstance(tls, PoolTls)}
+
+    @property
+    def uses_weights(self) -> bool:
+        is_by_address = self.sticky is not None and self.sticky.by == "address"
+        return self.strategy_is_default or self.strategy not in IGNORE_WEIGHTS or is_by_address
 
     @property
     def can_be_full(self) -> bool:

@@ -189,7 +189,7 @@ class Backend(Base):
         "its addresses is one server. If a name has IPv4 and IPv6 addresses, the balancer assumes that "
         "they lead to the same servers, and uses the kind that accepts connections. With a dot at the "
         "end of the name, no search domains are tried. srv:NAME means the servers in the SRV records of "
-        "NAME, with their ports and weights. The strategies round_robin and random ignore these "
+        "NAME, with their ports and weights. A written strategy round_robin or random ignores these "
         "weights. The servers with the lowest priority value are used, and the others are backups.",
         example='"127.0.0.1:9001"',
     )
@@ -260,6 +260,7 @@ class Pool(Base):
     strategy: Annotated[str, Kind(" or ".join(STRATEGY_NAMES), _strategy, {"enum": list(STRATEGY_NAMES)})] = key(
         "round_robin",
         description="How a backend is chosen. round_robin: each backend in turn, which is the simplest to predict. "
+        "Without this key, the turns follow the weights. A written round_robin or random ignores all weights except 0. "
         "adaptive uses the backend that will probably answer first, and needs no weights; it also switches "
         "`adaptive_concurrency` on. "
         "least_connections uses the backend with the fewest requests per weight; with more than 64 "

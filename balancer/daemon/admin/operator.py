@@ -106,7 +106,8 @@ class Operator:
         expects_work = not drained and weight != 0
         if everywhere:
             await self._change_everywhere(pool, name, weight, drained, keep_sessions=keep_sessions)
-            return self._notes(pool, name, weight, drained) + (self._less_work(pool, name) if expects_work else [])
+            notes = self._notes(pool, name, weight, drained) + self._ignored_weight(pool, weight)
+            return notes + (self._less_work(pool, name) if expects_work else [])
         async with self._one_at_a_time:
             try:
                 self._live.entry(pool, name)
@@ -126,7 +127,14 @@ class Operator:
             self._refuse_overruled(pool, name, weight, drained)
             self._live.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
             notes = self._less_work(pool, name) if expects_work else []
-            return notes + self._live.saving_notes()
+            return self._ignored_weight(pool, weight) + notes + self._live.saving_notes()
+
+    def _ignored_weight(self, pool: str, weight: LiveWeight | None) -> list[str]:
+        settings = self._reloader.pool(pool)
+        if settings is None or settings.uses_weights or weight in (None, 0, 1, "file"):
+            return []
+        ignores = f"the strategy of pool {pool}, {settings.strategy}, ignores all weights except 0"
+        return [f"{ignores}, so this weight has no effect; remove `strategy` from the pool"]
 
     def _change_address(self, pool: str, text: str, *, drained: bool) -> None:
         names = self._live.names_at(pool, text)

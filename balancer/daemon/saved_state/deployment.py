@@ -10,7 +10,7 @@ from math import gcd
 import msgspec
 
 from balancer.admin.changes import WEIGHT_MAX
-from balancer.config.model import IGNORE_WEIGHTS, Backend, Pool, StrategyName
+from balancer.config.model import Backend, Pool, StrategyName
 from balancer.config.model.pools import Rollout
 from balancer.config.renames import address_of
 from balancer.daemon.saved_state.deployed import Deployed, addresses_of, named_by, with_settings_of, without_settings
@@ -58,7 +58,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
         entries = {entry: listed.get(entry.name) or with_settings_of(pool, entry) for entry in every}
         weights = dict(self.weights)
         for before, after in entries.items():
-            if weights[before.name] == before.weight and uses_weights(pool):  # a live weight or drain stays
+            if weights[before.name] == before.weight and pool.uses_weights:  # a live weight or drain stays
                 weights[before.name] = after.weight
         old, new, kept = (tuple(entries[entry] for entry in side) for side in (self.old, self.new, self.kept))
         return msgspec.structs.replace(self, written=pool.backends, old=old, new=new, kept=kept, weights=weights)
@@ -116,7 +116,3 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
 
 def names_of(entries: Sequence[Backend]) -> list[str]:
     return [entry.name for entry in entries]
-
-
-def uses_weights(pool: Pool) -> bool:
-    return pool.strategy not in IGNORE_WEIGHTS or (pool.sticky is not None and pool.sticky.by == "address")

@@ -10,7 +10,7 @@ from balancer.config.model import Backend, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import address_of
 from balancer.daemon.saved_state.deployed import addresses_of, with_settings_of
-from balancer.daemon.saved_state.deployment import Deployment, names_of, uses_weights
+from balancer.daemon.saved_state.deployment import Deployment, names_of
 from balancer.daemon.saved_state.live_changes import Layers, LiveChanges, why_unfit
 
 
@@ -45,7 +45,7 @@ def planned(live: LiveChanges, pool: Pool, wanted: Sequence[Backend], owner: str
     kept = tuple(entry for entry in targets if entry in serving)
     weights = {entry.name: serving.get(entry, 0) for entry in old + kept}
     weights |= {entry.name: entry.weight or 1 for entry in new}
-    if not uses_weights(pool):
+    if not pool.uses_weights:
         weights = {name: min(weight, 1) for name, weight in weights.items()}
     version = sha256(owner.encode()).hexdigest()[:16]
     return Deployment(

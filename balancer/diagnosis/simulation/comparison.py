@@ -71,14 +71,15 @@ class Comparison:
         if workers * len(self.pool.backends) > STATES_MAX:
             raise WhatIfError(f"so many backends allow at most --workers {STATES_MAX // len(self.pool.backends)}")
         if not strategies:
-            has_weights = len({backend.weight for backend in changed.backends}) > 1
-            strategies = [self.pool.strategy, *(name for name in _USEFUL if has_weights or name != "weighted")]
+            has_weights = _has_weights(changed)
+            strategies = [_strategy_name(changed), *(name for name in _USEFUL if has_weights or name != "weighted")]
         if any(weight for _, weight in what_if.weights):
             ignoring = (name for name in IGNORE_WEIGHTS if name in strategies)
             self.notes += [f"the strategy {name} ignores all weights except 0" for name in ignoring]
-        runs = {str(name): (replace(changed, strategy=name), what_if.rate) for name in strategies}
+        written = replace(changed, strategy_is_default=False)
+        runs = {str(name): (replace(written, strategy=name), what_if.rate) for name in strategies}
         if what_if != WhatIf():
-            runs = {f"unchanged {self.pool.strategy}": (self.pool, 1.0), **runs}
+            runs = {f"unchanged {_strategy_name(self.pool)}": (self.pool, 1.0), **runs}
         rows = list(self._rows)
         for name, (pool, rate) in runs.items():
             scenario = self._scenario(rate)
@@ -89,6 +90,15 @@ class Comparison:
         if rows[-1].result.requests < REQUESTS_FEW:
             self.notes.append(f"with fewer than {REQUESTS_FEW:,} requests, chance decides p99.9; try another --seed")
         return rows
+
+
+def _has_weights(pool: model.Pool) -> bool:
+    return len({backend.weight for backend in pool.backends}) > 1
+
+
+def _strategy_name(pool: model.Pool) -> StrategyName:
+    """Return the strategy that picks like the pool if it is written."""
+    return "weighted" if pool.strategy_is_default and _has_weights(pool) else pool.strategy
 
 
 def _about_log(replay: Replay, configured: model.Pool | None) -> Iterator[str]:

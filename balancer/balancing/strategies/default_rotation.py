@@ -1,0 +1,48 @@
+"""The strategy of a pool that names none: round robin that follows the weights, as in nginx and HAProxy."""
+
+from collections.abc import Collection, Sequence
+from typing import TYPE_CHECKING, ClassVar
+
+from balancer.balancing.backend import BackendState
+from balancer.balancing.strategies.round_robin import RoundRobin
+from balancer.balancing.strategies.weighted import Weighted
+from balancer.errors import Outcome
+
+if TYPE_CHECKING:
+    from random import Random
+
+
+class DefaultRotation:
+    """`Weighted` while the weights differ. Otherwise `RoundRobin`, whose picks cost less."""
+
+    __slots__ = ("_round_robin", "_weighted")
+
+    honours_weights: ClassVar[bool] = True
+    rotates: ClassVar[bool] = True
+    counts_attempts = False
+
+    def __init__(self, offset: float) -> None:
+        self._round_robin = RoundRobin(offset)
+        self._weighted: Weighted | None = None
+
+    def rebuild(self, eligible: Sequence[BackendState], weights: Sequence[int]) -> None:
+        self._round_robin.rebuild(eligible, weights)
+        if len(set(weights)) > 1:
+            weighted = self._weighted or Weighted()
+            weighted.rebuild(eligible, weights)
+            self._weighted = weighted
+        else:
+            self._weighted = None
+
+    def pick(
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+    ) -> BackendState | None:
+        if self._weighted is None:
+            return self._round_robin.pick(now, key, exclude, rng)
+        return self._weighted.pick(now, key, exclude, rng)
+
+    def started(self, backend: BackendState, now: float) -> None:
+        """Does nothing, because this strategy ignores the load."""
+
+    def finished(self, backend: BackendState, outcome: Outcome, latency: float, first_byte: float, now: float) -> None:
+        """Does nothing, because this strategy ignores the results."""
