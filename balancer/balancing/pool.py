@@ -400,8 +400,10 @@ class PoolState:
     def is_in_use(self, backend: BackendState) -> bool:
         return backend.eligible or (self.overloaded and backend.overflow)
 
-    def has_other_than(self, backend: BackendState) -> bool:
-        return any(each is not backend for each in self.eligible)
+    def is_last_before_backup(self, backend: BackendState) -> bool:
+        """Whether its ejection would move all traffic to the backups."""
+        is_last = len(self.eligible) == 1 and self.eligible[0] is backend
+        return is_last and any(each.reserve for each in self.backends)
 
     def explain(self, now: float) -> errors.Outcome:
         """Return the reason why `pick` found no backend: POOL_FULL, POOL_DOWN or POOL_EMPTY."""

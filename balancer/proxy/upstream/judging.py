@@ -83,18 +83,17 @@ def judge(
 
 def _is_fault_of_backend(state: PoolState, backend: BackendState, target: bytes, now: float) -> bool:
     """Whether a failed request counts against its backend, and does not just repeat a fault of its URL or page."""
-    if not state.has_other_than(backend):  # it cannot be ejected, and its failures end the ejections of the others
-        return True
     is_new_url = state.recent_failures.url_failed(url_id(target), backend.slot, now)
-    if not state.is_sticky:
+    is_before_backup = state.is_last_before_backup(backend)
+    if not state.is_sticky and not is_before_backup:
         return is_new_url
-    # No retry shows whether a session's page works elsewhere. So tell one broken page from a broken backend here.
+    # No other backend shows whether the page works elsewhere. So tell one broken page from a broken backend here.
     page = page_of(b"", target)
     previous = state.recent_failures.page_failed(backend, page)
-    if previous is None:
+    if previous is None and not is_before_backup:
         return is_new_url
-    if page != previous:
-        return True
+    if previous is not None and page != previous:
+        return is_new_url or state.is_sticky
     return is_new_url and any(page == page_of(b"", each.answered_target) for each in state.backends)
 
 
