@@ -202,6 +202,7 @@ class Components:
             in_flight=lambda slot: self.memory.total(Area.IN_FLIGHT, slot),
             unreachable=lambda slot: self._name_refresh.unreachable(slot),
             reached=self._dead_names.succeeded,
+            check_now=lambda slots: self.health.check_now(slots),
         )
         self.workers: Workers = Workers(
             config.workers,
@@ -219,7 +220,7 @@ class Components:
         saved = runtime.path / runtime_dir.KNOWN_PROVIDERS
         self.providers = Providers(saved, self.standings.standing, self.workers.send_all)
         self.workers.on_login = self.providers.received
-        self.health = HealthChecks(self.standings, rng)
+        self.health: HealthChecks = HealthChecks(self.standings, rng)
         self._retiring = RetiringSlots(
             self._counted, lambda: [child.slot for child in self.workers.configured()], self.standings.has
         )

@@ -27,6 +27,7 @@ from balancer.health.known_backend import (
 )
 from balancer.health.latency_outliers import AnswerTimes
 from balancer.health.outliers import OutlierDetector
+from balancer.health.refusals import Refusals
 from balancer.health.retry import UNREACHABLE, RetryRule
 from balancer.health.session_grace import SessionGrace
 from balancer.health.slow_start import SlowStart
@@ -65,6 +66,7 @@ class PoolStandings:
         self._slow = SlowStart(None)
         self._tally = Tally()
         self._ruling = EMPTY
+        self._refusals = Refusals()
         self._touched: dict[int, KnownBackend] = {}
         self._changes: dict[int, Standing] = {}
         self._watched: set[int] = set()  # ejected or slowed backends, whose state can change just because time passes
@@ -191,6 +193,7 @@ class PoolStandings:
         new = self._take_in(backends, now, added=not starting)
         kept = self._known.keys() - {known.slot for known in new}
         self._slow.keep(kept)
+        self._refusals.keep(kept)
         self._slow.reconfigure(pool.slow_start, now)
         detection = pool.outlier_detection
         if detection is not None and pool.sticky is not None and pool.sticky.by == "address":
@@ -199,6 +202,8 @@ class PoolStandings:
         self._configure_checks(pool.health_check)
         self._configure_grace(kept)
         for known in new:
+            if known.added and self._grace is not None:
+                self._grace.backend_added(known.slot)
             if known.added and known.tracker is None:
                 self._slow.begin(known.slot, now)
                 known.added = False
@@ -280,6 +285,8 @@ class PoolStandings:
         known = self._known.get(slot)
         if known is None:
             return []
+        if reason in UNREACHABLE:
+            self._refusals.refused(slot, now)
         if self._grace is not None:
             if succeeded:
                 self._grace.request_succeeded(slot, now)
@@ -296,10 +303,18 @@ class PoolStandings:
             self._judge(known, now)
         return self._apply(decisions, now) + self._settle(now)
 
+    def take_urgent_checks(self, failed_slot: int, now: float) -> list[int]:
+        """Call this after `failed`. Return the backends to check at once, because the last usable one refuses."""
+        if not self._refusals.allows_checks(failed_slot, now) or not self._needs_backend():
+            return []
+        self._refusals.note_checks(now)
+        return [slot for slot in self._slots_in_use() if self._known[slot].health is Health.UNHEALTHY]
+
     def succeeded(self, slot: int, count: int, times: AnswerTimes, now: float) -> list[HealthEvent]:
         if slot not in self._known:
             return []
         self._known[slot].answered_at = now
+        self._refusals.accepted(slot)
         if self._grace is not None:
             self._grace.request_succeeded(slot, now)
         if self._detector is None:
@@ -329,8 +344,9 @@ class PoolStandings:
         if known is None or known.tracker is None:
             return []
         before = known.tracker.state
-        is_needed = not self._tally.usable and self._role is None
-        became = known.tracker.result(passed, is_needed=is_needed)
+        became = known.tracker.result(passed, is_needed=self._needs_backend())
+        if passed and slot in self._refusals.slots and self._checks_own_port(known):
+            self._refusals.accepted(slot)
         stays_healthy = passed and became is None and known.tracker.in_a_row > 1
         busy = unanswered and self._role is None and now < known.answered_at + known.tracker.timeout + _ANSWERED_WITHIN
         self._note_check(known, now, passed=passed, busy=busy, unanswered=unanswered)
@@ -411,6 +427,14 @@ class PoolStandings:
     def _catch_up(self, detector: OutlierDetector, now: float) -> list[Decision]:
         """Move the time windows of a pool that has had no ticks, so that a new result counts for the present."""
         return [] if self.awake(now) else detector.tick(now)
+
+    def _needs_backend(self) -> bool:
+        """Whether no usable backend accepts connections. A role is never granted sooner for that."""
+        refusing = self._refusals.slots
+        if self._role is not None or len(refusing) < self._tally.usable:
+            return False
+        usable = (slot for slot, known in self._known.items() if known.use is Use.USABLE)
+        return not self._tally.usable or all(slot in refusing for slot in usable)
 
     def _stir(self, now: float) -> None:
         if self._settings is not None:

@@ -7,7 +7,8 @@ sessions until its grace has *expired*, which happens in two ways:
 - It is unhealthy, and another backend has passed a check since its own checks began to fail. A backend that may be
   restarting first gets the time for that.
 
-Invariant: no grace expires while all backends are down, or within RECOVERY after that.
+Invariant: no grace expires while all backends are down, or within RECOVERY after that. A sole backend shares its fault
+with none, so its sessions move as soon as a new one serves.
 """
 
 from collections.abc import Callable, Iterable, Set
@@ -50,6 +51,7 @@ class SessionGrace:
         self._expired_by_requests: set[int] = set()
         self._expired_by_checks: set[int] = set()
         self._changed: set[int] = set()
+        self._newcomers: set[int] = set()  # added to the running pool, and not yet seen to work
 
     def configure(self, slots: Set[int], *, restart_wait: float, has_checks: bool) -> None:
         """Forget all backends but `slots`."""
@@ -62,6 +64,10 @@ class SessionGrace:
         self._expired_by_checks &= checked
         self._expired_by_requests &= slots
         self._changed &= slots
+        self._newcomers &= slots
+
+    def backend_added(self, slot: int) -> None:
+        self._newcomers.add(slot)
 
     def has_expired(self, slot: int) -> bool:
         return slot in self._expired_by_requests or slot in self._expired_by_checks
@@ -79,8 +85,11 @@ class SessionGrace:
             self._changed.add(slot)
 
     def request_succeeded(self, slot: int, now: float) -> None:
-        if slot not in self._failures:
-            return
+        if slot in self._failures:
+            self._end_failures(slot, now)
+        self._newcomers.discard(slot)
+
+    def _end_failures(self, slot: int, now: float) -> None:
         self._note_end_of_outage(now)
         if self._failures.pop(slot).is_unreachable:  # it has restarted, and its next check will tell more
             self._unhealthy.discard(slot)
@@ -105,6 +114,7 @@ class SessionGrace:
             self.request_succeeded(slot, now)
             del self._checks_failed_at[slot]
             self._unhealthy.discard(slot)
+        self._newcomers.discard(slot)
         if is_healthy:
             self._expired_by_checks.discard(slot)
         if is_usable:
@@ -159,11 +169,13 @@ class SessionGrace:
     def _all_seen_down_at(self, now: float) -> float:
         """Return the time of the oldest evidence that all backends are down, or -inf. O(failing backends)."""
         oldest = now
+        established = 0
         for slot in self._in_use():
+            established += slot not in self._newcomers
             if slot in self._checks_failed_at:
                 continue
             failures = self._failures.get(slot)
             if failures is None or not (failures.is_unreachable or now >= failures.first_at + _DOWN_AFTER):
                 return -inf
             oldest = min(oldest, failures.last_at)
-        return oldest
+        return oldest if established > 1 else -inf

@@ -104,6 +104,9 @@ class HealthChecks:
             checks[backend.slot] = Check(backend.slot, target, check, tls, trackers[backend.slot])
         return checks
 
+    def check_now(self, slots: Sequence[int]) -> None:
+        self._schedule.probe_now(slots)
+
     async def probe_once(self, pool: Pool, backend: ResolvedBackend, files: Mapping[str, bytes]) -> ProbeResult:
         """Make the check of `pool` at the backend's own port. The result changes no standing."""
         assert pool.health_check is not None

@@ -64,7 +64,8 @@ class Standings:
 
     `send(worker, message)` sends a message without waiting. `workers()` returns the numbers of the workers that serve.
     `counted` receives the metrics. `unreachable(slot)` is called for failed connections and checks, and
-    `reached(slot, time)` for successes. Use this object from one thread only.
+    `reached(slot, time)` for successes. `check_now(slots)` brings health checks forward. Use this object from one
+    thread only.
     """
 
     def __init__(
@@ -78,6 +79,7 @@ class Standings:
         in_flight: Callable[[int], int] = lambda slot: 0,
         unreachable: Callable[[int], None] = lambda slot: None,
         reached: Callable[[int, float], None] = lambda slot, time: None,
+        check_now: Callable[[Sequence[int]], None] = lambda slots: None,
     ) -> None:
         self._send_to = send
         self._workers = workers
@@ -87,6 +89,7 @@ class Standings:
         self._in_flight = in_flight
         self._unreachable = unreachable
         self._reached = reached
+        self._check_now = check_now
         self._pools: dict[str, PoolStandings] = {}
         self._configured: dict[PoolStandings, tuple[Pool, list[ResolvedBackend]]] = {}  # what each pool last got
         self._checksums: dict[str, int] = {}  # of the health checks, by pool
@@ -247,6 +250,8 @@ class Standings:
             if place is not None:
                 self._happened(place.pool, place.pool.failed(bad.slot, bad.reason, bad.succeeded, now))
                 self._settle_trial(bad.slot)  # the reason of the failure decides about early trials
+                if urgent := place.pool.take_urgent_checks(bad.slot, now):
+                    self._check_now(urgent)
         for slot in message.answered:
             place = self._places.get(slot)
             if place is not None:

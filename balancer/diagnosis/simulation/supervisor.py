@@ -48,6 +48,7 @@ class Supervisor:
     __slots__ = (
         "_check",
         "_check_rngs",
+        "_due",
         "_rng",
         "_servers",
         "_standings",
@@ -77,8 +78,9 @@ class Supervisor:
         self._check_rngs = {
             slot: Random(rng.random()) for slot in self._trackers
         }  # so other settings do not move checks
+        self._due: dict[int, float] = {}  # by slot: the time of the next check, unless one is running
         for slot in self._trackers:
-            timeline.at(0.0, self._begin_check, slot)
+            self._plan_check(slot, 0.0)
 
     def succeeded(self, backends: Iterable[BackendState]) -> None:
         """Report the successes of one worker at these backends since its last report."""
@@ -92,6 +94,9 @@ class Supervisor:
     def failed(self, backend: BackendState, reason: str) -> None:
         now = self._timeline.now
         self._standings.failed(backend.slot, reason, backend.counters.take_successes()[0], now)
+        for slot in self._standings.take_urgent_checks(backend.slot, now):
+            if slot in self._due:
+                self._plan_check(slot, now)
         self._reported()
 
     def answered(self, backend: BackendState) -> None:
@@ -99,7 +104,14 @@ class Supervisor:
         self._standings.answered(backend.slot, self._timeline.now)
         self._reported()
 
-    def _begin_check(self, slot: int) -> None:
+    def _plan_check(self, slot: int, due: float) -> None:
+        self._due[slot] = due
+        self._timeline.at(due, partial(self._begin_check, slot), due)
+
+    def _begin_check(self, slot: int, due: float) -> None:
+        if self._due.get(slot) != due:  # the check was brought forward
+            return
+        del self._due[slot]
         assert self._check is not None
         check = _Check(partial(self._checked, slot))
         self._servers[slot].receive(check)
@@ -109,11 +121,11 @@ class Supervisor:
         now, unanswered = self._timeline.now, outcome is FIRST_BYTE_TIMEOUT
         passed = 200 <= status < 400
         events = self._standings.checked(slot, passed, outcome.reason, now, unanswered=unanswered)
-        if events or not passed:
+        if events or not passed or self._standings.has_changes:
             self._reported()
         tracker = self._trackers[slot]
         delay = tracker.next_delay(self._check_rngs[slot], quick=tracker.wants_quick_check(responded=status > 0))
-        self._timeline.at(now + delay, self._begin_check, slot)
+        self._plan_check(slot, now + delay)
 
     def _reported(self) -> None:
         self._ticker.wake()
