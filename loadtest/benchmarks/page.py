@@ -25,6 +25,7 @@ from loadtest.harness.statistics import Estimate, ratio
 from loadtest.harness.templates import LOADTEST
 from loadtest.proxy.instructions.features import BARE, FEATURES
 from loadtest.proxy.workers import APART, TOGETHER
+from loadtest.resilience.busy_site import run as busy_site
 
 PROJECT = LOADTEST.parent
 RESULTS = LOADTEST / "results"
@@ -48,9 +49,11 @@ Records = Mapping[str, Record]
 
 
 def read_records(results: Path) -> Records:
-    """The page can do without the part `settings`. Raises OSError and msgspec.DecodeError."""
+    """The page can do without the parts `settings` and `busy`. Raises OSError and msgspec.DecodeError."""
     paths = {name: results / f"{name}.json" for name in PARTS}
-    return {name: read_record(path) for name, path in paths.items() if name != "settings" or path.exists()}
+    return {
+        name: read_record(path) for name, path in paths.items() if name not in ("settings", "busy") or path.exists()
+    }
 
 
 def published_files(results: Path) -> dict[str, str]:
@@ -104,6 +107,7 @@ def page(records: Records) -> str:
         "capacity": _fault_table("Fault", compared(records["capacity"], rows.CAPACITY), rows.CAPACITY, NAMES),
         "uneven": _fault_table("Workload", rows.compared_workloads(records), rows.UNEVEN, (*NAMES, "envoy")),
         "overload": _overload(records["overload"]),
+        "busy": _busy(records.get("busy")),
         "predictions": _predictions(uneven),
         "cluster": _cluster(records["cluster"]),
         "zookeeper": _zookeeper(records["cluster"]),
@@ -287,6 +291,26 @@ def _overload(record: Record) -> str:
         more = [number(fmean(found[key][name])) if key in found else "-" for key in ("w7 attempts", "w7 busy")]
         lines.append([f"`{name}`", number(100 - fmean(found["w7 failed"][name])), *more])
     return _markdown(["w7", "% in time", "Attempts per request", "% busy"], lines)
+
+
+def _busy(record: Record | None) -> str:
+    if record is None:
+        return "No result is stored. `python -m loadtest benchmarks --part busy` measures it."
+    found, facts = record.samples.rows, record.samples.facts
+
+    def cell(overload: busy_site.Overload, name: str) -> str:
+        pages = fmean(found[f"{overload} pages"][name])
+        seconds = fmean(found[f"{overload} median"][name])
+        return f"{pages:,.0f} ({100 * pages / facts['possible']:.0f} %), {seconds:.1f} s"
+
+    measured = [overload for overload in busy_site.OVERLOADS if f"{overload} pages" in found]
+    lines = [[str(each), *(cell(each, name) for name in busy_site.CONTESTANTS)] for each in measured]
+    table = _markdown(["Load", *(PRODUCTS.get(name, name) for name in busy_site.CONTESTANTS)], lines)
+    legend = (
+        f"The backends can serve {facts['possible']:,.0f} pages in the {facts['seconds']:.0f} s of a round. A cell has"
+        " the served pages, their share of this number, and their median response time."
+    )
+    return f"{table}\n\n{legend}\n\n{_run('busy', record)}"
 
 
 def _predictions(record: Record) -> str:

@@ -37,6 +37,7 @@ from loadtest.proxy.cpu.workloads import HEADLINES, IDLE_WORKLOADS, WORKLOADS, W
 from loadtest.proxy.instructions import command as instructions
 from loadtest.proxy.instructions.features import FEATURES
 from loadtest.proxy.usual import rounds as usual_site
+from loadtest.resilience.busy_site import run as busy_site
 from loadtest.resilience.capacity import side_by_side
 from loadtest.resilience.capacity.conditions import CONDITIONS, Condition, Figure
 from loadtest.resilience.capacity.proxies import Proxy
@@ -328,6 +329,21 @@ def _overload(order: Order) -> Samples:
     return samples
 
 
+_BUSY_QUICK_SECONDS = 3
+
+
+def _busy(order: Order) -> Samples:
+    seconds = _BUSY_QUICK_SECONDS if order.quick else busy_site.SECONDS
+    samples = Samples(facts={"seconds": seconds, "possible": busy_site.CAPACITY * seconds})
+    for seed in range(order.rounds):
+        results = busy_site.measure(order.balancer, order.programs, order.some(busy_site.OVERLOADS), seconds, seed)
+        for (overload, contestant), served in results.items():
+            click.echo(f"{overload}: {contestant}: {served.pages} of {samples.facts['possible']:.0f} possible pages")
+            samples.add(f"{overload} pages", contestant, served.pages)
+            samples.add(f"{overload} median", contestant, served.median_seconds)
+    return samples
+
+
 _CLUSTER_SECONDS = 2
 _CLUSTER_LOADS = {
     "puts 64": ("/v3/kv/put", PUT, 64),
@@ -419,6 +435,7 @@ PARTS = {
     "uneven": Part(_uneven, (*PEERS, "envoy"), 3, 30, _UNEVEN_ROUND_SECONDS),
     "retries": Part(_retries, (*PEERS, "envoy"), 3, 5, _RETRIES_ROUND_SECONDS),
     "overload": Part(_overload, (*PEERS, "envoy"), 3, 5, _OVERLOAD_ROUND_SECONDS),
+    "busy": Part(_busy, (*PEERS, "gunicorn"), 1, 5, 345),
     "cluster": Part(_cluster, ("etcd", "zookeeper"), 5, 60, 59),
     "changes": Part(_changes, (), 4, 45, 15),
     "large": Part(_large, ("haproxy",), 3, 25, 48),

@@ -22,6 +22,7 @@ PRODUCTS = {
     "caddy": "Caddy",
     "envoy": "Envoy",
     "etcd": "etcd",
+    "gunicorn": "gunicorn",
     "zookeeper": "ZooKeeper",
 }
 _ENGINES = ("raft", "paxos")

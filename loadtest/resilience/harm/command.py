@@ -17,10 +17,10 @@ import click
 
 from loadtest.resilience.harm.campaign import HARM, Comparison, Gain, compare, gains, run_all
 from loadtest.resilience.harm.draws import described, draw
-from loadtest.resilience.harm.site import END, START
+from loadtest.resilience.harm.site import START
 
 HARMED_MAX = 0.01
-_STEP = 5  # seconds in a column of `--seed`
+_COLUMNS = 11  # of `--seed`
 
 
 def report(results: Sequence[Comparison]) -> None:
@@ -55,7 +55,8 @@ def report_site(seed: int) -> None:
     print(f"{site.trouble}: {described(site)}")
     for name, faults in list(site.faults.items())[:8]:
         print(f"  {name}: {', '.join(f'{each.does} from {each.start:.1f} to {each.end:.1f} s' for each in faults)}")
-    columns = range(int(START), int(END), _STEP)
+    step = math.ceil((site.end - START) / _COLUMNS)
+    columns = range(int(START), int(site.end), step)
     for name, result in run_all(seed, site).items():
         print(f"{name}: {result.in_time:.1%} of {result.requests} in time, {result.attempts} attempts")
         print(f"  lost logins: {result.logouts}")
@@ -63,7 +64,7 @@ def report_site(seed: int) -> None:
         print(f"  {'from second':12}{''.join(f'{second:6}' for second in columns)}")
         late = [at for at, seconds in zip(result.arrived, result.seconds, strict=True) if seconds == math.inf]
         for kind, times in (("failed", result.failed_at), ("late or 404", late)):
-            counts = Counter(columns[int(at / _STEP)] for at in times)
+            counts = Counter(columns[int(at / step)] for at in times)
             print(f"  {kind:12}{''.join(f'{counts[second]:6}' for second in columns)}")
 
 
@@ -80,7 +81,7 @@ def report_rules(results: Sequence[dict[str, Gain]]) -> None:
 @click.option(
     "--seeds",
     nargs=2,
-    default=(500_000, 500_300),
+    default=(500_000, 500_340),
     show_default=True,
     metavar="FIRST END",
     help="The range of seeds. Each seed gives one site.",

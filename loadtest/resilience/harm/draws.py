@@ -8,6 +8,7 @@ from random import Random
 from msgspec import structs
 
 from balancer.config import model
+from loadtest.resilience.harm import overloads
 from loadtest.resilience.harm.site import CANARY, END, MAINTENANCE, POLL, START, Extra, Fault, Site, target_of
 from loadtest.resilience.harm.small_sites import TROUBLES, small_site
 
@@ -18,11 +19,16 @@ STRATEGIES: tuple[model.StrategyName, ...] = (
     "consistent_hash",
 )
 TIME_MAX = 1.0  # seconds; large pools get slow requests, so that a scenario needs few requests
+BUSY_SEEDS = range(300, 340)  # of each thousand
 SCOPES = ("one", "some", "all")
 
 
 def draw(seed: int) -> Site:
-    """A third of the sites are small. Half of the others have a condition that misleads a guess from response times."""
+    """Apart from BUSY_SEEDS, a third of the sites are small. Half of the others have a condition that misleads a guess
+    from response times.
+    """
+    if seed % 1000 in BUSY_SEEDS:
+        return overloads.busy_site(list(overloads.TROUBLES)[seed % len(overloads.TROUBLES)], seed)
     if seed % 3 == 0:
         return small_site(list(TROUBLES)[seed // 3 % len(TROUBLES)], seed)
     site, rng = ordinary_site(seed), Random(f"condition {seed}")
@@ -229,6 +235,6 @@ def described(site: Site) -> str:
         "timeout": pool.timeouts != model.PoolTimeouts(),
         f"cold x{site.cold:g}": site.cold > 1 and any(each.restarts for each in faults),
     }
-    for each in faults:
+    for each in faults[:3]:
         parts[f"{len(site.faults)} x {each.does} {each.share * each.factor:.0%} for {each.end - each.start:.0f} s"] = 1
     return ", ".join(text for text, applies in parts.items() if applies)

@@ -18,6 +18,7 @@ from loadtest.benchmarks.parts import PARTS, Order
 from loadtest.benchmarks.records import Record, Samples, read_record
 from loadtest.harness.processes import RunError
 from loadtest.micro.scrape import busy_balancer
+from loadtest.resilience.busy_site import run as busy_site
 from loadtest.resilience.capacity import side_by_side
 from loadtest.resilience.capacity.run import Run
 from tests.integration.faults.scenarios import SCENARIOS
@@ -27,6 +28,13 @@ INVENTED = {
     "usual": Samples({key: {"balancer": [90], "nginx": [100], "haproxy": [120]} for key in rows.USUAL}),
     "large": Samples({key: {"balancer": [1] * 3, "haproxy": [0.25] * 3} for key in rows.LARGE}, {"pools": 1000}),
     "settings": Samples({key: {"balancer": [2] * 3, "nginx": [9] * 3, "haproxy": [8] * 3} for key in rows.SETTINGS}),
+    "busy": Samples(
+        {
+            f"{busy_site.OVERLOADS[0]} {figure}": {name: [value] for name in busy_site.CONTESTANTS}
+            for figure, value in (("pages", 1200), ("median", 2))
+        },
+        {"seconds": 300, "possible": 2400},
+    ),
     "features": Samples({"bare": {"balancer": [40_000]}, "cors": {"balancer": [50_000]}}),
 }
 
@@ -48,6 +56,11 @@ def test_the_page_the_plots_and_the_readme_show_the_stored_results() -> None:
     stale = [name for name, text in files.items() if (PROJECT / name).read_text(encoding="utf-8") != text]
     assert stale == [], "run python -m loadtest benchmarks --stored"
     assert all(len(ElementTree.fromstring(text)) for name, text in files.items() if name.endswith(".svg"))
+
+
+def test_the_page_shows_the_pages_of_a_busy_site_as_a_share_of_the_possible_ones() -> None:
+    text = page({name: reliable(name) for name in PARTS})
+    assert "| 1.5 times the capacity, visitors wait 10 s | 1,200 (50 %), 2.0 s |" in text
 
 
 def test_the_page_has_a_row_for_each_fault() -> None:

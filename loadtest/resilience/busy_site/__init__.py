@@ -1,0 +1,1 @@
+"""A lasting overload of real gunicorns, behind the balancer, nginx and HAProxy."""
