@@ -88,7 +88,7 @@ def life(record: RequestRecord, meanings: Mapping[str, str]) -> Iterator[str]:
     way = {"listener": record.listener, "route": record.route, "pool": pool, "cache": record.cache}
     yield ", ".join(f"{part} {name}" for part, name in way.items() if name)
     if record.concurrency_limit:
-        yield f"held back by adaptive_concurrency: the limit of requests in flight was {record.concurrency_limit:,}"
+        yield f"held back in an overload: the limit of requests in flight was {record.concurrency_limit:,}"
     if record.removed_upgrade and record.attempts:
         yield f"the balancer removed `Upgrade: {record.removed_upgrade}`: {_upgrade_rule(record.removed_upgrade)}"
     if record.trace is not None:

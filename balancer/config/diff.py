@@ -369,6 +369,8 @@ def _adaptive_concurrency(old: model.Pool, new: model.Pool) -> Iterator[str]:
     was, now = (_value(asks_for_limit(pool.strategy, pool.adaptive_concurrency)) for pool in (old, new))
     if was != now:
         yield f"adaptive_concurrency {was} becomes {now}"
+    elif old.adaptive_concurrency != new.adaptive_concurrency and old.has_windows != new.has_windows:
+        yield f"the limit for busy backends is {'on' if new.has_windows else 'off'}"
     elif old.adaptive_concurrency != new.adaptive_concurrency:
         yield f"adaptive_concurrency stays {now}"
 

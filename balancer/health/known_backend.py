@@ -138,6 +138,7 @@ class KnownBackend:
         "up",
         "use",
         "wanted",
+        "was_idle",
     )
 
     def __init__(self, backend: model.ResolvedBackend, wanted: Wanted, now: float, *, added: bool) -> None:
@@ -150,7 +151,8 @@ class KnownBackend:
         self.question: tuple[object, ...] = ()  # the request and the port of the backend's health checks
         self.unanswered = False  # its last health check got neither an answer nor a refusal
         self.busy = False  # it answers requests nevertheless
-        self.answered_at = -inf  # the last report of a successful request
+        self.answered_at = -inf  # the last report of a successful request, or a later time when it owed none
+        self.was_idle = False  # it had no request when its last check timed out
         self.proven = False  # whether it was ever healthy, or its pool ever had no health checks
         self.up = False  # it is not ejected, and its health checks pass if it has any
         self.use = Use.BARRED

@@ -335,10 +335,10 @@ class PoolStandings:
         return self._decided([] if may_be_luck else self._detector.answered(slot, now), now)
 
     def checked(
-        self, slot: int, passed: bool, evidence: str, now: float, *, unanswered: bool = False
+        self, slot: int, passed: bool, evidence: str, now: float, *, unanswered: bool = False, is_idle: bool = False
     ) -> list[HealthEvent]:
-        """Report the result of a health check. `unanswered` means that it got neither a response nor a refusal. Slots
-        without health checks are ignored.
+        """Report the result of a health check. `unanswered` means that it got neither a response nor a refusal.
+        `is_idle` means that the backend has no request. Slots without health checks are ignored.
         """
         known = self._known.get(slot)
         if known is None or known.tracker is None:
@@ -348,6 +348,9 @@ class PoolStandings:
         if passed and slot in self._refusals.slots and self._checks_own_port(known):
             self._refusals.accepted(slot)
         stays_healthy = passed and became is None and known.tracker.in_a_row > 1
+        if known.use is Use.BUSY and self._ruling.admits(Use.BUSY, backup=known.backup) and (is_idle or known.was_idle):
+            known.answered_at = now  # a quiet moment must not close a slow site, which no check would open again
+        known.was_idle = is_idle
         busy = unanswered and self._role is None and now < known.answered_at + known.tracker.timeout + _ANSWERED_WITHIN
         self._note_check(known, now, passed=passed, busy=busy, unanswered=unanswered)
         if stays_healthy and known.up:  # nearly all checks end here

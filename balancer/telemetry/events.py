@@ -373,15 +373,16 @@ WASTE_ENDED = _event(
 )
 OVERLOAD_BEGAN = _event(
     "pool.overload_began",
-    "Most attempts of the pool were wasted, and its backends seem to have a backlog. So `adaptive_concurrency` now "
-    "limits the requests in flight. With `one_client`, it limits only the client that caused the waste.",
+    "The backends seem to have a backlog: their health checks time out, or `adaptive_concurrency` has seen most "
+    "attempts wasted. So the pool now "
+    "holds requests back. With `one_client`, it limits only the client that caused the waste.",
     *("pool", "one_client"),
 )
 OVERLOAD_MEASURED = _event(
     "pool.overload_measured",
     "The pool gets more requests than it can serve. The rates are means since the previous such event, and this load "
     "would need `missing_backends` more than the `backends` in use. With `one_client`, the rates are those of this "
-    "client. This is logged at most every 10 s for a pool, and only if the limit serves more than the pool did before.",
+    "client. This is logged at most every 10 s for a pool, once the limit shows what the pool can serve.",
     *("pool", "limit", "served_per_second", "offered_per_second", "backends", "missing_backends", "one_client"),
 )
 OVERLOAD_ENDED = _event(

@@ -228,7 +228,7 @@ MIRRORED = _family(
 QUEUED = _family(
     "balancer_queued_total",
     Kind.COUNTER,
-    "Times that a request waited in the queue, because of `max_connections` or `adaptive_concurrency`.",
+    "Times that a request waited in the queue, because of `max_connections` or the limit of an overloaded pool.",
     "pool",
 )
 QUEUE_LENGTH = _family(
@@ -243,7 +243,7 @@ QUEUE_WAIT = _family(
 CONCURRENCY_LIMIT = _family(
     "balancer_concurrency_limit",
     Kind.GAUGE,
-    "Requests that may wait for a response at once while `adaptive_concurrency` limits a pool, else 0. The series "
+    "Requests that may wait for a response at once while an overloaded pool limits them, else 0. The series "
     "begins with the pool's first overload.",
     "pool",
 )
@@ -257,7 +257,7 @@ MISSING_BACKENDS = _family(
 LIMITED_SECONDS = _family(
     "balancer_concurrency_limited_seconds_total",
     Kind.COUNTER,
-    "Time in which `adaptive_concurrency` has limited a pool.",
+    "Time in which an overloaded pool has limited its requests.",
     "pool",
 )
 DEPLOYMENT_REQUESTS = _family(

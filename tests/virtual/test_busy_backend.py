@@ -1,10 +1,13 @@
 """A backend that is too busy for its health checks, but answers requests."""
 
+from typing import Any
+
 import pytest
 
 from tests.support.running.tiers import others_in_ci
-from tests.support.virtual.backends import SILENT
-from tests.support.virtual.daemon import VirtualDaemon
+from tests.support.virtual.backends import HOLD, SILENT, Reply
+from tests.support.virtual.daemon import Call, VirtualDaemon
+from tests.support.virtual.site import Site
 
 
 @pytest.mark.parametrize("workers", others_in_ci([1, 2]))
@@ -17,3 +20,96 @@ def test_the_only_backend_stays_in_use_if_it_answers_but_its_checks_time_out(
     assert {call.status for call in virtual.traffic(2, 40)} == {200}
     assert [each["evidence"] for each in virtual.events("pool.panic_began")] == ["0 of 1 usable, 1 busy"]
     assert [each["kind"] for each in virtual.admin("/api/v1/status")["problems"]] == ["pool_panic"]
+
+
+CHECK = "health_check: /healthz"
+CAPACITY = 4  # requests per second
+
+
+def small_site(virtual: VirtualDaemon, pool: str = "", **options: Any) -> Site:
+    site = Site(virtual, 2, f"{CHECK}, {pool}", **options)
+    for backend in site.backends:
+        backend.capacity, backend.checks_wait = 1, True
+        backend.reply = lambda asked: Reply(after=0.5) if asked.target == "/" else HOLD
+    virtual.traffic(2, 5)
+    return site
+
+
+def crowd(virtual: VirtualDaemon, seconds: float, patience: float = 10) -> list[Call]:
+    """Send three times the capacity."""
+    calls = []
+    for _ in range(round(3 * CAPACITY * seconds)):
+        calls.append(virtual.begin())
+        virtual.loop.call_later(patience, calls[-1].leave)
+        virtual.advance(1 / (3 * CAPACITY))
+    return calls
+
+
+def problems(virtual: VirtualDaemon) -> list[dict[str, Any]]:
+    return list(virtual.admin("/api/v1/status")["problems"])
+
+
+@pytest.mark.parametrize("workers", others_in_ci([2, 1]))
+def test_an_overloaded_pool_serves_fresh_requests_at_its_capacity(virtual: VirtualDaemon, workers: int) -> None:
+    site = small_site(virtual, workers=workers)
+    crowd(virtual, 60)
+    site.reload(2, f"{CHECK}, queue_max: 500", workers=workers)
+    calls = crowd(virtual, 10)
+    crowd(virtual, 6)
+    assert {call.status for call in calls} == {200, 503}
+    times = [call.seconds or 0 for call in calls if call.status == 200]
+    assert len(times) >= 0.9 * 10 * CAPACITY
+    assert max(times) < 5
+    virtual.traffic(1, 25)
+    assert len(virtual.events("pool.overload_ended")) == len(virtual.events("pool.overload_began")) > 0
+    virtual.traffic(100, 0.5, "/held")
+    assert sum(len(backend.held) for backend in site.backends) == 50
+
+
+def test_the_status_names_the_overload_and_streams_pass_the_windows(virtual: VirtualDaemon) -> None:
+    site = small_site(virtual)
+    poll = virtual.begin("/poll")
+    virtual.traffic(2, 20)
+    next(backend for backend in site.backends if backend.held).take().answer()
+    assert poll.wait().status == 200
+    crowd(virtual, 25, patience=60)
+    [problem] = problems(virtual)
+    assert problem["kind"] == "pool_overloaded"
+    assert problem["remedy"].startswith("Set `max_connections`")
+    for _ in range(10):
+        virtual.begin("/poll")
+        virtual.begin("/events", "Accept: text/event-stream")
+        virtual.begin("/socket", "Connection: Upgrade", "Upgrade: websocket")
+    assert sum(len(backend.held) for backend in site.backends) == 30
+    assert virtual.metric("balancer_queue_length") > 0
+    site.reload(2, f"{CHECK}, adaptive_concurrency: false")
+    assert virtual.metric("balancer_queue_length") == 0
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("pool", "each"),
+    [
+        ("queue_timeout: off", ""),
+        ("panic_threshold: off", ""),
+        ("adaptive_concurrency: false", ""),
+        ("", "max_connections: 999"),
+    ],
+)
+def test_written_settings_keep_their_meaning(virtual: VirtualDaemon, pool: str, each: str) -> None:
+    small_site(virtual, pool, each=each)
+    crowd(virtual, 20, patience=60)
+    assert virtual.events("backend.became_unhealthy")
+    assert not virtual.events("pool.overload_began")
+    assert not virtual.log(reason="queue_timeout") + virtual.log(reason="pool_full")
+
+
+def test_a_slow_site_survives_a_quiet_time_but_not_a_freeze(virtual: VirtualDaemon) -> None:
+    [only] = Site(virtual, 1, CHECK).backends
+    only.reply = only.check_reply = Reply(after=3)
+    virtual.traffic(1, 20)
+    virtual.advance(30)
+    assert virtual.ask().status == 200
+    only.reply = SILENT
+    virtual.traffic(1, 15)
+    assert virtual.ask().status == 503

@@ -89,7 +89,7 @@ def test_7_requests_at_a_frozen_backend_get_a_copy(virtual: VirtualDaemon) -> No
     assert not export.done
 
 
-def test_8_a_busy_backend_stays_if_it_is_needed(virtual: VirtualDaemon) -> None:
+def test_8_a_busy_backend_that_is_only_slow_serves_everything(virtual: VirtualDaemon) -> None:
     [only] = started(virtual, 1, "health_check: /healthz").backends
     only.reply = only.check_reply = Reply(after=3)
     assert {call.wait().status for call in virtual.traffic(2, 30)} == {200}

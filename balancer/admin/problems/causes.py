@@ -31,7 +31,7 @@ _LOOP = Cause(
 )
 FULL = Cause("the backends are full: they are at their `max_connections`", errors.POOL_FULL.remedy)
 LIMITED = Cause(
-    "most attempts were wasted, and `adaptive_concurrency` limited the pool",
+    "the backends seem overloaded, and the pool limited their requests",
     "Look for what slows the application down, such as its database. The limit ends by itself if it does not help.",
 )
 RESTING = CAUSES[errors.POOL_RESTING.reason]

@@ -35,6 +35,7 @@ _SLOW = _names(kinds.POOL_SLOW, kinds.BACKEND_SLOW)
 _WAITING = _names(kinds.POOL_FULL, kinds.POOL_LIMITED, kinds.CLIENTS_GIVE_UP)
 _LOST = _names(kinds.DATAGRAMS_LOST)
 _OVERLOADED = _names(kinds.POOL_OVERLOADED, kinds.CLIENT_OVERLOADS)
+_CHECKS_FAIL = BACKEND_FAILS | _names(kinds.POOL_PANIC)
 _WASTED = _names(kinds.ATTEMPTS_WASTED)
 # These symptoms belong to the server. Error statuses and TLS failures may depend on the settings of one pool.
 _OF_SERVER = (Symptom.UNRESOLVED, Symptom.UNREACHABLE, Symptom.LATE, Symptom.BROKEN)
@@ -85,6 +86,7 @@ _RULES = (
     _Rule(_names(kinds.FUNCTION_DOWN), REQUESTS_FAIL, fits=lambda cause, e: e.text.startswith(f"{cause.reason}: ")),
     _Rule(_names(kinds.KUBERNETES_SERVICE), _names(kinds.POOL_EMPTY), _POOL),
     _Rule(_names(kinds.KUBERNETES_API), _names(kinds.POOL_EMPTY), fits=lambda cause, _: "not known yet" in cause.text),
+    _Rule(_names(kinds.POOL_OVERLOADED), _CHECKS_FAIL, _POOL, _shows(Symptom.LATE)),
     _Rule(POOL_FAILS, BACKEND_FAILS, _POOL, _same_symptom),
     _Rule(POOL_OUT, ATTEMPTS_FAIL | _WAITING, _POOL, lambda _, effect: symptom_of(effect.reason) is not Symptom.LOGIN),
     _Rule(POOL_FAILS | _names(kinds.POOL_FULL), _LOST, _POOL),

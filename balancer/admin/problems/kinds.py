@@ -374,10 +374,11 @@ BACKEND_REJECTS = _kind(
 POOL_OVERLOADED = _kind(
     "pool_overloaded",
     "pool",
-    "Most attempts were wasted, so `adaptive_concurrency` limits the pool. The limit has proven to help, and for at "
-    "least 1 s more requests have arrived than the pool can serve. The text has both rates, and the number of missing "
+    "The pool limits its requests, because its health checks timed out, or by `adaptive_concurrency`. For at "
+    "least 1 s, more requests have arrived than the pool can serve. The text has both rates, and the number of missing "
     "backends. The problem is listed for 75 s after the last event `pool.overload_measured`.",
-    "Add backends, or look for what slows the application down, such as its database. `priority` and `fair_by` choose "
+    "Set `max_connections` of each backend to the number of its workers or threads, so that no backlog forms. Then add "
+    "backends, or look for what slows the application down, such as its database. `priority` and `fair_by` choose "
     "which requests are served first.",
 )
 CLIENT_OVERLOADS = _kind(
@@ -393,8 +394,8 @@ ATTEMPTS_WASTED = _kind(
     "For at least 5 s, more than half of the attempts were wasted: the client left, or a timeout ended them, before "
     "the response began. The backends are overloaded, or wait for something slow. The problem ends with the waste. "
     "If the pool has a limit already, the remedy says so.",
-    "Look for what the application waits for, such as a database. If the backends are overloaded instead, add "
-    "`adaptive_concurrency: true` to the pool, or give them `max_connections`: then they serve what they can in time.",
+    "Look for what the application waits for, such as a database. If the backends are overloaded instead, give them "
+    "`max_connections`, or add `adaptive_concurrency: true` to the pool: then they serve what they can in time.",
 )
 POOL_FULL = _kind(
     "pool_full",
@@ -430,7 +431,7 @@ CLIENTS_GIVE_UP = _kind(
 POOL_LIMITED = _kind(
     "pool_limited",
     "pool",
-    "Like `pool_full`, but the limit is that of `adaptive_concurrency`. Usually this is an effect of "
+    "Like `pool_full`, but the pool has set the limit itself. Usually this is an effect of "
     "`pool_overloaded`. It stands alone if the limit has not proven to help.",
     LIMITED.remedy,
 )

@@ -149,6 +149,11 @@ class Limiter:
         return bool(self.windows) and self.overload is not None
 
     @property
+    def serves_fresh_first(self) -> bool:
+        """Also if the adaptive limit has come before the windows, or it would serve fewer requests than they do."""
+        return self.places is not None and self._check is not None
+
+    @property
     def is_idle(self) -> bool:
         """Whether further looks change nothing until an attempt begins."""
         return self.places is None and self.waste.is_calm
@@ -291,6 +296,8 @@ class Limiter:
 
     def _lead(self, controller: Controller, board: LimitBoard, now: float, backends: int, waits: bool) -> None:
         known_rate = 0.0 if self._client else board.known_rate()
+        # While all backends are out of use behind their backlog, no request waits. They must not return to a flood.
+        waits = waits or (not backends and any(each.check_timed_out for each in self._backends))
         end = controller.look(board.counts(), now, backends=max(backends, 1), waits=waits, known_rate=known_rate)
         if end is None:
             figures = controller.patience, controller.served, controller.offered

@@ -17,20 +17,25 @@ from typing import Final, NamedTuple
 
 OPEN: Final = 1 << 30  # a size that no backend reaches
 FLOOR: Final = 2  # a backend with one thread has its next request at hand
+BACKLOG_MIN: Final = 6  # fewer requests at a backend close no window
 LATER: Final = 1.5  # times the earlier response time; less can be chance
 SLACK: Final = 1.25  # times the requests at a backend, so that one that gets slower gradually never fills its window
 SPARE: Final = 2  # further places, because small numbers vary more
 GROWTH: Final = 1.5
 SHRINKAGE: Final = 0.5
+# The part of a step that the rate must follow. It is below a half, because a window that is too small costs requests,
+# and one that is too large only time.
+FOLLOWED: Final = 0.4
 # A round lasts until the backend has answered a whole window. A small window needs more responses than that for a
 # reliable rate, but waits for them only for a while.
 ROUND_ANSWERS: Final = 20
 ROUND_SECONDS: Final = 10.0
-FULL_SHARE: Final = 0.25  # of a round
+FULL_SHARE: Final = 0.75  # of a round
 WASTED_MIN: Final = 6  # attempts in a row that stall a window; some visitors always leave
-WASTED_SHARE: Final = 0.25  # of the requests at the backend, if that is more
-HASTY: Final = 0.8  # of the response time; a client that leaves sooner is no sign that responses have become later
+WASTED_SHARE: Final = 0.1  # of the requests at the backend, if that is more
+HASTY: Final = 0.8  # of the longest recent response time; if a client leaves sooner, others are more patient
 FOLLOWS: Final = 0.25  # the weight of a response in `latency`
+PEAK_KEPT: Final = 5.0  # rounds in which a peak of the response time fades
 BACKLOG_KEPT: Final = 30.0  # seconds for which a window stays closed after a backlog; a mild overload has gaps
 
 
@@ -64,9 +69,13 @@ class Window:
         self._target = quick  # the response time that a full window aims at
         self._late_from = quick  # the response time that closes the window
         self._rate = rate
+        # The highest recent values of `latency`, and of a single response time.
+        self._level = 0.0
+        self._longest = 0.0
         self._round = _Round(now)
         self._looked_at = now
         self._full_at = now
+        self._tried_at = now
         self._step = 1.0  # the last change of the size, while its effect is unknown
         self._had_backlog = False
         self._wasted = 0.0  # since the last response
@@ -81,7 +90,7 @@ class Window:
             self._note_waste(new, held)
         elif self._patience:
             self._resume(now)
-        elif self.size == OPEN and self.latency > self._late_from:
+        elif self.size == OPEN and self.latency > self._late_from and held >= BACKLOG_MIN:
             self._resize(held * SLACK + SPARE, now)
         elif self._is_round_over(held, now):
             self._end_round(held, now, may_grow=may_grow)
@@ -100,10 +109,13 @@ class Window:
             is_first = not self.latency or self._patience
             weight = 1.0 if is_first else min(FOLLOWS * new.answered, 1.0)
             self.latency += (new.seconds / ended - self.latency) * weight
+            kept = math.exp(-new.answered / (PEAK_KEPT * max(held, ROUND_ANSWERS)))
+            self._level = max(self.latency, self._level * kept)
+            self._longest = max(new.seconds / ended, self._longest * kept)
             self._wasted = 0.0
 
     def _note_waste(self, new: Results, held: int) -> None:
-        if not new.wasted or new.seconds < HASTY * self.latency * new.wasted:
+        if not new.wasted or new.seconds < HASTY * self._longest * new.wasted:
             return
         self._wasted += new.wasted
         if self._wasted >= max(WASTED_MIN, WASTED_SHARE * held):
@@ -140,30 +152,41 @@ class Window:
         seconds = now - ended.began_at
         rate_before = self._rate
         self._rate = ended.answered / seconds
-        if held >= self.size or ended.full_seconds >= FULL_SHARE * seconds:
+        if ended.full_seconds >= FULL_SHARE * seconds:
             self._adjust(rate_before, now, may_grow=may_grow)
+        elif held >= self.size:  # the rate does not show yet what the backend can do
+            self._resize(max(self._rate * self._target, self.size), now)
         elif self.size == OPEN:
-            self._late_from = min(self._late_from, max(2 * self.latency, self._quick))
+            self._late_from = min(self._late_from, max(2 * self._level, self._quick))
         elif not self._had_backlog or now >= self._full_at + BACKLOG_KEPT:
             self._open()
 
     def _open(self) -> None:
         self.size = OPEN
-        self._late_from = max(LATER * self.latency, self._quick)
+        self._late_from = max(LATER * self._level, self._quick)
         self._target = self._quick
         self._had_backlog = False
 
     def _adjust(self, rate_before: float, now: float, *, may_grow: bool) -> None:
         """Choose the next size of a full window."""
-        halfway = rate_before * math.sqrt(self._step)
+        rate_has_followed = self._step != 1.0 and math.log(self._rate / rate_before, self._step) > FOLLOWED
         latency = min(self.latency, self.size / self._rate)
-        if self._step < 1.0 and self._rate < halfway:  # the backend had room, so this is its time without a backlog
+        if self._step < 1.0 and rate_has_followed:  # the backend had room, so this is its time without a backlog
             self._target = max(2 * latency, self._target)
-        if latency <= LATER * self._target:
-            self._resize(self._rate * self._target + 1, now)  # Little's law
-        elif self._step > 1.0:
-            self._try(2.0 if self._rate > halfway else SHRINKAGE, now)
-        elif self.size == FLOOR or (may_grow and self._step == 1.0):
+        is_near_target = latency <= LATER * self._target * max(self._step, 1.0)
+        may_try_growth = not self._had_backlog or now >= self._tried_at + BACKLOG_KEPT
+        if latency <= self._target:
+            self._resize(max(self._rate * self._target, self.size), now)  # Little's law
+        elif self._step > 1.0 and rate_has_followed:
+            self._try(GROWTH if self._had_backlog else 2.0, now)
+        elif self._step > 1.0 and is_near_target:
+            self._had_backlog = True
+            self._resize(round(self.size / self._step), now)
+        elif is_near_target or self.size == FLOOR:
+            self._step = 1.0
+            if may_try_growth:
+                self._try(GROWTH, now)
+        elif may_grow and self._step == 1.0 and not self._had_backlog:
             self._try(GROWTH, now)
         else:
             self._try(SHRINKAGE, now)
@@ -172,6 +195,7 @@ class Window:
         before = self.size
         self.size = max(math.ceil(before * step), FLOOR)
         self._step = self.size / before
+        self._tried_at = now
         self._had_backlog = self._had_backlog or step < 1.0
         self._round = _Round(now, settles=True)
         self._round.ended = self.size - before

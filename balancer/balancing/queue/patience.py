@@ -5,9 +5,9 @@ up, so the backends work in vain. To prevent this, a request counts as late when
 up, and other requests go first. If a request survives well beyond that age, its client is patient, and the request is
 no longer late.
 
-Invariant: only wasted turns make requests late. A "turn" is the start of a request from the queue. It is wasted if the
-client gives up while a backend works on the request. A client that gives up in the queue costs the backends nothing, so
-it must not change the order for other clients.
+Invariant: without a known backlog, only wasted turns make requests late. A "turn" is the start of a request from the
+queue. It is wasted if the client gives up while a backend works on the request. A client that gives up in the queue
+costs the backends nothing, so it must not change the order for other clients.
 """
 
 import math
@@ -26,11 +26,6 @@ LATE_UNTIL: Final = 1.5
 KEPT: Final = 5.0  # the overload is over if no client has given up for this time
 FRESH: Final = 1.0  # seconds
 NONE_LATE: Final = (0.0, 0.0)
-
-
-def all_but_fresh(now: float) -> tuple[float, float]:
-    """Replaces `Patience.late` at busy backends, where a request needs its client's patience for the response."""
-    return -math.inf, now - FRESH
 
 
 class Patience:
@@ -63,12 +58,16 @@ class Patience:
         """Report that the client of a late request has left the queue. This shows that the overload continues."""
         self._kept_until = now + KEPT * self._seconds
 
-    def late(self, duration: float, now: float) -> tuple[float, float]:
+    def late(self, duration: float, now: float, *, fresh_first: bool = False) -> tuple[float, float]:
         """Return the range of arrival times for which requests count as late. `duration` is the usual time of a request
         at a backend. A request is late if its client will give up in less than 2 * `duration`.
+
+        `fresh_first` is for backends with a backlog. There, each request is late after FRESH seconds, and stays so.
         """
         if now >= self._kept_until:
-            return NONE_LATE
+            return (-math.inf, now - FRESH) if fresh_first else NONE_LATE
         seconds = self._seconds
         age = min(max(seconds - 2 * duration, seconds * LATE_FROM_MIN), seconds * LATE_FROM_MAX)
+        if fresh_first:
+            return -math.inf, now - min(age, FRESH)
         return now - seconds * LATE_UNTIL, now - age

@@ -57,9 +57,14 @@ def _why_no_queue(pool: Pool) -> str:
     """Return the reason why requests never wait in the pool's queue, or "" if they can wait."""
     if pool.queue_timeout is None:
         return "queue_timeout is off; remove one of the two"
-    if asks_for_limit(pool.strategy, pool.adaptive_concurrency) or _can_be_full(pool):
+    if asks_for_limit(pool.strategy, pool.adaptive_concurrency) or _can_be_full(pool) or _has_windows(pool):
         return ""
     return "the backends are never full; set their max_connections, or switch adaptive_concurrency on"
+
+
+def _has_windows(pool: Pool) -> bool:
+    uses_busy = pool.health_check is not None and pool.health_check.role is None and bool(pool.panic_threshold)
+    return uses_busy and pool.adaptive_concurrency is not False
 
 
 def _can_be_full(pool: Pool) -> bool:

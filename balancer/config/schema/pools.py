@@ -364,7 +364,7 @@ class Pool(Base):
     queue_timeout: Annotated[float | None, duration_or_off("1ms", "1h")] = key(
         "5s",
         description="Time that a request waits if all backends have reached their `max_connections`, or the limit of "
-        "`adaptive_concurrency`. Then it gets 503. With off it gets 503 at once. 5s: enough for short peaks, and most "
+        "an overloaded pool. Then it gets 503. With off it gets 503 at once. 5s: enough for short peaks, and most "
         "clients do not wait longer.",
     )
     queue_max: Annotated[int, integer(1, 1_000_000)] = key(
@@ -377,7 +377,8 @@ class Pool(Base):
         description="If the backends work mostly on requests whose clients have left, limit the requests that they "
         "get at once, and let the others wait in the queue. Has no effect if a backend has `max_connections`, or if "
         "`queue_timeout` is off. Unset: true with `strategy: adaptive`, and otherwise false, because backends that "
-        "wait for a slow dependency look like overloaded ones.",
+        "wait for a slow dependency look like overloaded ones. A written false also switches off the limit for "
+        "backends whose health checks time out.",
     )
     fair_by: Text | None = key(
         None,

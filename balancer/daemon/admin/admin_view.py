@@ -232,7 +232,7 @@ class AdminView:
             self._without_role = pools_without_role(config)
             self._udp.configure(config)
             self._silent.configure(config)
-            self._failing.adaptive_pools = {pool.name for pool in config.pools if pool.finds_limit}
+            self._failing.adaptive_pools = {pool.name for pool in config.pools if pool.limits_itself}
 
     def backends(self) -> list[ResolvedBackend]:
         return [backend for pool in self._by_pool.values() for backend in pool]

@@ -283,7 +283,8 @@ class Standings:
         self._count(metrics.HEALTH_CHECKS, place, "passed" if passed else "failed")
         now, same_port = self._now(), slot not in self._checked_elsewhere
         self._records.results(slot).checked(passed, evidence, seconds, now, wall() - now, same_port=same_port)
-        health_events = place.pool.checked(slot, passed, evidence, now, unanswered=unanswered)
+        is_idle = unanswered and not self.has_work(slot)
+        health_events = place.pool.checked(slot, passed, evidence, now, unanswered=unanswered, is_idle=is_idle)
         if place.pool.has_changes:
             self._unsent[place.pool.name] = place.pool
             self._stirred.set()

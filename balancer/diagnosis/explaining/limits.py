@@ -57,12 +57,13 @@ def pool_limits(
         limits["grpc-timeout"] = f"{seconds_text(call.timeout)} for the whole call" if has_deadline else "none"
     if pool.hedge is not None and method is not None:
         limits["hedge"] = _hedge_text(pool.hedge, route, method)
-    is_adaptive = pool.finds_limit and method is not None
+    is_adaptive = pool.limits_itself and method is not None
     if pool.can_be_full or is_adaptive:
         wait = "off" if pool.queue_timeout is None else seconds_text(pool.queue_timeout)
         if is_adaptive:
             rest = "" if pool.respect_retry_after is None else ", or all backends rest"
-            limits["queue_timeout"] = f"{wait}, if adaptive_concurrency limits an overload{rest}"
+            cause = "adaptive_concurrency limits an overload" if pool.finds_limit else "the backends are overloaded"
+            limits["queue_timeout"] = f"{wait}, if {cause}{rest}"
         else:
             rest = "" if pool.respect_retry_after is None else " or rest"
             limits["queue_timeout"] = f"{wait}, if all backends are at their max_connections{rest}"

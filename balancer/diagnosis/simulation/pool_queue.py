@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from balancer.balancing.backend import BackendState
 from balancer.balancing.queue.order import LATE, QueueOrder, Ticket
-from balancer.balancing.queue.patience import Patience, all_but_fresh
+from balancer.balancing.queue.patience import Patience
 from balancer.config import model
 from balancer.diagnosis.simulation.timeline import Ticker, Timeline
 from balancer.errors import CLIENT_GONE, Outcome
@@ -85,8 +85,8 @@ class PoolQueue:
 
     def _serve_one(self) -> bool:
         now = self._timeline.now
-        windows = next(iter(self._order.tickets)).worker.state.limiter.windows
-        firsts = self._order.firsts(all_but_fresh(now) if windows else self._patience.late(self._duration, now))
+        fresh_first = next(iter(self._order.tickets)).worker.state.limiter.serves_fresh_first
+        firsts = self._order.firsts(self._patience.late(self._duration, now, fresh_first=fresh_first))
         blocked: set[object] = set()
         for ticket in sorted(firsts, key=lambda ticket: (-ticket.level, ticket.rank)):
             if ticket.lane in blocked:

@@ -120,7 +120,8 @@ class Supervisor:
     def _checked(self, slot: int, outcome: Outcome, status: int) -> None:
         now, unanswered = self._timeline.now, outcome is FIRST_BYTE_TIMEOUT
         passed = 200 <= status < 400
-        events = self._standings.checked(slot, passed, outcome.reason, now, unanswered=unanswered)
+        is_idle = unanswered and not any(worker.state.loads.own[slot] for worker in self.workers)
+        events = self._standings.checked(slot, passed, outcome.reason, now, unanswered=unanswered, is_idle=is_idle)
         if events or not passed or self._standings.has_changes:
             self._reported()
         tracker = self._trackers[slot]

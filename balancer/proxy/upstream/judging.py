@@ -93,7 +93,7 @@ def _is_fault_of_backend(state: PoolState, backend: BackendState, target: bytes,
     if previous is None and not is_before_backup:
         return is_new_url
     if previous is not None and page != previous:
-        return is_new_url or state.is_sticky
+        return True
     return is_new_url and any(page == page_of(b"", each.answered_target) for each in state.backends)
 
 

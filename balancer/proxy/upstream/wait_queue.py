@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 from balancer.balancing.backend import BackendState
 from balancer.balancing.queue.board import AWAY, END, NO_WORKER, Place, QueueBoard, vacancy_of
 from balancer.balancing.queue.order import ANY_CLIENT, LATE, QueueOrder, Ticket
-from balancer.balancing.queue.patience import Patience, all_but_fresh
+from balancer.balancing.queue.patience import Patience
 from balancer.clock import monotonic
 from balancer.errors import CLIENT_GONE, EXCHANGE_TIMEOUT, POOL_FULL, POOL_RESTING, QUEUE_TIMEOUT, Outcome
 from balancer.transport.scheduling.timers import Deadlines
@@ -280,9 +280,8 @@ class WaitQueue:
             ticket.request.got_no_backend(reason, now)
 
     def _firsts(self, now: float) -> "list[Ticket[Dispatch]]":
-        if self._pool.state.limiter.windows:
-            return self._order.firsts(all_but_fresh(now))
-        return self._order.firsts(self._patience.late(self._duration, now))
+        fresh_first = self._pool.state.limiter.serves_fresh_first
+        return self._order.firsts(self._patience.late(self._duration, now, fresh_first=fresh_first))
 
     def _publish(self, now: float) -> None:
         firsts, declined = self._firsts(now), self._declined

@@ -108,7 +108,7 @@ def test_an_overload_is_shown_with_the_missing_backends_and_stays_visible_after_
         assert wait_until(lambda: scene.metric("balancer_missing_backends", pool="crowd") > 0, PATIENCE)
         assert wait_until(held_back, PATIENCE)
         life = command(scene, "why", held_back()[0])
-    assert "held back by adaptive_concurrency" in life
+    assert "held back in an overload" in life
     assert "max_connections" not in life
     assert wait_until(lambda: has_problem(scene, "pool_overloaded", "crowd", "it was overloaded"), PATIENCE)
     assert has_problem(scene, "pool_overloaded", "crowd", "would need", "/api/v1/overview")

@@ -35,6 +35,7 @@ class Backend:
         self.reply: Reply | Callable[[Message], Reply] = Reply()  # a function gets the head of the request
         self.check_reply = Reply()  # for health checks
         self.capacity = math.inf  # further requests wait for a place, even if their connection has ended
+        self.checks_wait = False  # health checks need a place too
         self.requests: list[Message] = []  # the heads, without health checks
         self.held: deque[Served] = deque()
         self.connections: list[Served] = []
@@ -118,7 +119,9 @@ class Served(Peer):
                 return
             self.asked = head
             if self._is_check:
-                if backend.check_reply.after < math.inf:
+                if backend.checks_wait:
+                    backend.work(self, backend.check_reply)
+                elif backend.check_reply.after < math.inf:
                     self.loop.call_later(backend.check_reply.after, self.answer, backend.check_reply)
                 return
             backend.requests.append(head)

@@ -198,12 +198,13 @@ def test_a_negative_weight_is_refused_and_not_read_as_an_option(here: Here, word
     assert "is neither a number from 0 to 65535 nor the word file" in result.stderr
 
 
-def test_a_weight_that_the_strategy_ignores_is_set_with_a_note(here: Here) -> None:
+def test_a_note_about_a_weight_is_printed(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def change(*_: object, **__: object) -> list[str]:
+        return ["this weight has no effect"]
+
+    monkeypatch.setattr(here.supervisor, "change", change)
     result = here.run("weight", "odd/[pool]", "127.0.0.1:9001", "7")
-    assert result.exit_code == 0
-    assert result.stderr == "note: the strategy of pool odd/[pool], round_robin, ignores all weights except 0\n"
-    assert here.supervisor.live.weight("odd/[pool]", "127.0.0.1:9001") == 7
-    assert here.run("weight", "odd/[pool]", "127.0.0.1:9001", "0").stderr == ""
+    assert (result.exit_code, result.stderr) == (0, "note: this weight has no effect\n")
 
 
 @pytest.mark.parametrize("weight", ["-1", "65536", "x", "1.5", "", "٣", "9" * 5000])

@@ -44,7 +44,7 @@ def test_the_steps_of_a_request_are_in_the_order_of_time() -> None:
 
 def test_a_request_that_the_adaptive_limit_has_refused_names_this_limit() -> None:
     text = printed([record(attempts=(), status=503, reason="pool_full", concurrency_limit=24)], "id-0")
-    assert "held back by adaptive_concurrency: the limit of requests in flight was 24" in text
+    assert "held back in an overload: the limit of requests in flight was 24" in text
     assert "max_connections" not in text
 
 

@@ -272,6 +272,7 @@ def test_pools_are_converted(config: model.Config) -> None:
         queue_max=7,
     )
     assert spare == model.Pool(
+        strategy_is_default=True,
         name="spare",
         backends=(model.Backend(name="10.0.0.9:1", host="10.0.0.9", port=1),),
         outlier_detection=None,

@@ -13,8 +13,10 @@ from balancer.balancing.overload.places import Places
 from balancer.balancing.pool import PoolState
 from balancer.balancing.queue.tables import QueueTables, size_of
 from balancer.balancing.strategies.round_robin import RoundRobin
+from balancer.config.model import Pool
 
 PATIENCE = 0.2
+ADAPTIVE = Pool(name="web", adaptive_concurrency=True)
 
 
 class Worker:
@@ -24,7 +26,7 @@ class Worker:
         backends = [BackendState(pool="p", name=f"b{n}", address=Address("", n), slot=n) for n in range(2)]
         self.state = PoolState("p", RoundRobin(0.0), backends, LoadTable([0, 0]))
         self.limiter = self.state.limiter
-        self.limiter.configure(self.tables, backends, 0.0)
+        self.limiter.configure(ADAPTIVE, self.tables, backends, 0.0)
 
     def look(self, now, waits=True):
         if self.limiter.look(now, 0.01, self.state.eligible, waits=waits):
@@ -187,7 +189,7 @@ def test_switching_the_limit_off_frees_its_places(workers):
     first.look(1.0)
     assert first.start(1.0)
     assert first.start(1.0)
-    first.limiter.configure(None, first.state.backends, 1.0)
+    first.limiter.configure(Pool(name="web"), first.tables, first.state.backends, 1.0)
     first.state.apply_limits()
     second.look(1.0)
     assert second.start(1.0)
@@ -330,7 +332,7 @@ def test_the_leader_keeps_the_limit_when_the_other_worker_is_removed(workers):
     first, _ = workers
     assert first.overload(1.0)
     first.tables.use([0])
-    first.limiter.configure(first.tables, first.state.eligible, 1.1)
+    first.limiter.configure(ADAPTIVE, first.tables, first.state.eligible, 1.1)
     assert first.look(1.1)
     assert first.limiter.leads
 
@@ -341,7 +343,7 @@ def test_a_follower_keeps_its_places_in_use_at_a_reload(workers):
     assert second.look(1.0)
     assert second.start(1.0)
     assert second.start(1.0)
-    second.limiter.configure(second.tables, second.state.eligible, 1.0)
+    second.limiter.configure(ADAPTIVE, second.tables, second.state.eligible, 1.0)
     assert not second.start(1.0)
 
 

@@ -1,7 +1,7 @@
 """The tables through which workers share the turns of clients and the rests of backends."""
 
 from balancer.balancing.queue.board import _LEVEL_COUNT, _LEVEL_TURN_AT
-from balancer.balancing.queue.tables import BOARD_CELLS, QueueTables, size_of
+from balancer.balancing.queue.tables import BOARD_CELLS, WINDOW_CELLS, QueueTables, size_of
 from tests.support.samples.backends import make_backends
 
 
@@ -15,7 +15,7 @@ def two_workers(seed: int = 0) -> tuple[QueueTables, QueueTables]:
 
 
 def test_the_shared_queue_board_has_room_for_all_priority_levels() -> None:
-    assert _LEVEL_TURN_AT + _LEVEL_COUNT <= BOARD_CELLS == len(two_workers()[0].board(1, 1))
+    assert _LEVEL_TURN_AT + _LEVEL_COUNT <= BOARD_CELLS - WINDOW_CELLS == len(two_workers()[0].board(1, 1))
 
 
 def test_the_cell_of_a_client_depends_on_pool_and_secret_but_not_on_the_worker() -> None:
