@@ -73,8 +73,8 @@ def test_the_status_names_the_overload_and_streams_pass_the_windows(virtual: Vir
     next(backend for backend in site.backends if backend.held).take().answer()
     assert poll.wait().status == 200
     crowd(virtual, 25, patience=60)
-    [problem] = problems(virtual)
-    assert problem["kind"] == "pool_overloaded"
+    problem, *others = problems(virtual)
+    assert (problem["kind"], others) == ("pool_overloaded", [])
     assert problem["remedy"].startswith("Set `max_connections`")
     for _ in range(10):
         virtual.begin("/poll")

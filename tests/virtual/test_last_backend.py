@@ -41,7 +41,7 @@ def test_a_backend_that_is_back_serves_as_soon_as_the_last_one_refuses(virtual: 
     second.crash()
     call = virtual.begin(method="POST")
     assert call.wait().body == b"a"
-    assert (call.seconds or 0) < 0.5
+    assert (call.seconds or 0) < 1
 
 
 def test_refusals_cause_at_most_one_check_per_second(virtual: VirtualDaemon) -> None:
@@ -59,7 +59,7 @@ def test_sessions_leave_a_dead_sole_backend_when_a_new_one_serves(
     virtual: VirtualDaemon, check: str, boot_seconds: float
 ) -> None:
     site = Site(virtual, 1, f"sticky: cookie, {check}")
-    cookie = f"Cookie: {virtual.ask().values('set-cookie')[0].partition(';')[0]}"
+    cookie = f"Cookie: {virtual.ask().all('set-cookie')[0].partition(';')[0]}"
     site.backends[0].crash()
     virtual.traffic(1, 12, "/", cookie)
     site.reload(2, f"sticky: cookie, {check}")

@@ -71,6 +71,10 @@ def _shows(*symptoms: Symptom) -> _Fits:
     return lambda cause, effect: symptom_of(effect.reason) in symptoms
 
 
+def _check_timed_out(cause: Problem, effect: Problem) -> bool:
+    return "no answer within" in effect.text
+
+
 def _rejected_certificate(cause: Problem, effect: Problem) -> bool:
     is_invalid = cause.kind == kinds.CERTIFICATE_NOT_ORDERED.name or "expired" in cause.text
     return is_invalid and effect.reason == errors.TLS_REFUSED_BY_CLIENT.reason
@@ -86,7 +90,7 @@ _RULES = (
     _Rule(_names(kinds.FUNCTION_DOWN), REQUESTS_FAIL, fits=lambda cause, e: e.text.startswith(f"{cause.reason}: ")),
     _Rule(_names(kinds.KUBERNETES_SERVICE), _names(kinds.POOL_EMPTY), _POOL),
     _Rule(_names(kinds.KUBERNETES_API), _names(kinds.POOL_EMPTY), fits=lambda cause, _: "not known yet" in cause.text),
-    _Rule(_names(kinds.POOL_OVERLOADED), _CHECKS_FAIL, _POOL, _shows(Symptom.LATE)),
+    _Rule(_names(kinds.POOL_OVERLOADED), _CHECKS_FAIL, _POOL, _check_timed_out),
     _Rule(POOL_FAILS, BACKEND_FAILS, _POOL, _same_symptom),
     _Rule(POOL_OUT, ATTEMPTS_FAIL | _WAITING, _POOL, lambda _, effect: symptom_of(effect.reason) is not Symptom.LOGIN),
     _Rule(POOL_FAILS | _names(kinds.POOL_FULL), _LOST, _POOL),

@@ -181,7 +181,8 @@ class Window:
             self._try(GROWTH if self._had_backlog else 2.0, now)
         elif self._step > 1.0 and is_near_target:
             self._had_backlog = True
-            self._resize(round(self.size / self._step), now)
+            gain = max(self._rate / rate_before, 1.0)
+            self._resize(round(self.size / self._step * gain), now)
         elif is_near_target or self.size == FLOOR:
             self._step = 1.0
             if may_try_growth:
