@@ -34,6 +34,7 @@ class PoolWatch:
         "_after",
         "_busy_at",
         "_examine_at",
+        "_has_work",
         "_headroom",
         "_protects",
         "_sampled_at",
@@ -48,6 +49,7 @@ class PoolWatch:
         self._silences: dict[BackendState, Silence] = {}  # backends with waiting requests or a remembered silence
         self.suspects: dict[BackendState, Silence] = {}
         self._headroom = Headroom()
+        self._has_work = False  # at the last sample
         self._sampled_at = self._examine_at = self._busy_at = -math.inf
         self._totals: dict[BackendState, tuple[float, float, float]] = {}  # the counters at the last sample
         self.configure(pool)
@@ -111,6 +113,7 @@ class PoolWatch:
             self._sampled_at = now
             sample = self._sample()._replace(queued=queued)
             self._headroom.add(sample, now)
+            self._has_work = bool(sample.answers or sample.waiting)
             if sample.answers or sample.lost or sample.waiting or queued:
                 self._busy_at = now
         overloaded = self._headroom.is_overloaded(now) and self._has_protections()
@@ -124,7 +127,7 @@ class PoolWatch:
     def _update_limit(self, now: float, *, waits: bool) -> bool:
         state = self._state
         had_windows = bool(state.limiter.windows)
-        if not state.limiter.look(now, self._headroom.usual, state.eligible, waits=waits):
+        if not state.limiter.look(now, self._headroom.usual, state.eligible, waits=waits, has_work=self._has_work):
             return False
         if state.limiter.windows and not had_windows:
             state.waiters.take_places(now)

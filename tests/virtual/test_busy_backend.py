@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from balancer.balancing.overload.busy_pool import BusyPool
 from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD, SILENT, Reply
 from tests.support.virtual.daemon import Call, VirtualDaemon
@@ -113,3 +114,16 @@ def test_a_slow_site_survives_a_quiet_time_but_not_a_freeze(virtual: VirtualDaem
     only.reply = SILENT
     virtual.traffic(1, 15)
     assert virtual.ask().status == 503
+
+
+def test_a_pool_without_requests_keeps_no_windows(virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+    [only] = Site(virtual, 1, CHECK).backends
+    only.reply = only.check_reply = Reply(after=3)
+    virtual.traffic(1, 15)
+    virtual.advance(45)
+    looks: list[object] = []
+    monkeypatch.setattr(BusyPool, "look", lambda pool, *_, **__: looks.append(pool))
+    virtual.advance(10)
+    assert not looks
+    virtual.ask()
+    assert looks

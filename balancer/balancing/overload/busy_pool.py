@@ -1,7 +1,7 @@
 """Rule 8: while the health checks of a pool wait behind its work, each backend has a `Window`.
 
 That begins when the last check has timed out at most of the backends in use, or at one that serves only because it is
-needed. It ends when the checks pass, and no request waits.
+needed. It ends when the checks pass and no request waits, or when no requests come any more.
 
 Invariant: only the worker that leads the limit has windows. All workers read their sizes from its board.
 """
@@ -18,6 +18,7 @@ JOINS: Final = 0.1  # seconds in which the other workers count the requests that
 LINGERS: Final = 5.0  # seconds; at a small site, the queue can be empty for a while by chance
 OVERLOADED_AFTER: Final = 1.0  # seconds in which requests wait without a break
 RATES_FOLLOW: Final = 5.0  # seconds over which the rates are averaged
+FADED: Final = 0.05  # what is left of one request after 15 s
 # If the pool serves a smaller share of its requests, a backlog would be too long already to try a larger window.
 SERVED_MIN: Final = 0.5
 
@@ -62,7 +63,8 @@ class BusyPool:
     ) -> Decision | None:
         """Publish the sizes. Return None if the pool needs no windows any more. O(backends * workers)."""
         # A backend that finishes the work of clients that have left answers nothing, and is out of use meanwhile.
-        if waits or any(backend.check_timed_out for backend in in_use or backends):
+        checks_time_out = any(backend.check_timed_out for backend in in_use or backends)
+        if waits or (checks_time_out and self._arrived + self._answered > FADED):
             self._needed_at = now
         elif now >= self._needed_at + LINGERS:
             return None

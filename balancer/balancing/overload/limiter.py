@@ -241,9 +241,12 @@ class Limiter:
 
     # Decisions.
 
-    def look(self, now: float, usual: float, backends: Sequence[BackendState], *, waits: bool) -> bool:
+    def look(
+        self, now: float, usual: float, backends: Sequence[BackendState], *, waits: bool, has_work: bool = True
+    ) -> bool:
         """Return whether the limit has changed. `usual` is the usual response time, and `backends` are those in use.
-        `waits` says whether requests wait in the queue of any worker. O(workers).
+        `waits` says whether requests wait in the queue of any worker, and `has_work` whether this worker has any at the
+        backends. O(workers), and O(backends * workers) while this worker leads windows.
         """
         tables = self._tables
         alarm = self.waste.look(now, usual, self._client, self._known_rate)
@@ -254,7 +257,7 @@ class Limiter:
         if not self._is_adaptive:
             alarm = None
         check = self._check
-        is_busy = check is not None and needs_windows(backends)
+        is_busy = check is not None and has_work and needs_windows(backends)
         if alarm is None and not is_busy and self.places is None and now >= tables.last_limit() + AWAY:
             return False
         board = self._board = self._board or LimitBoard(tables, self._slot)

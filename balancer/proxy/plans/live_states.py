@@ -220,8 +220,6 @@ class LiveStates:
             state = self._plans[backend.pool].state
             if backend.fails_checks and backend.unanswered:  # its recovery ends a hang
                 state.wake()
-            if standing.check_timed_out:  # a window must already apply to the first request that this worker gets
-                state.wake()
             if backend.apply(standing):
                 touched[backend.pool] = None
             if standing.trial:
