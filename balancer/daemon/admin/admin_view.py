@@ -399,8 +399,7 @@ class AdminView:
         with contained("statistics"):
             await self._set_backends()
         with contained("statistics"):
-            with contained("series for alerts"):
-          for _ in self._alert_series.update(self.config):
+            for _ in self._alert_series.update(self.config):
                 await asyncio.sleep(0)
         with contained("problems"):
             await self.problem_view.set_metrics(await self.survey())
