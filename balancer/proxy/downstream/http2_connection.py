@@ -11,19 +11,21 @@ The connection ends in steps (RFC 9113 section 6.8), so that no request is lost:
     -> PRESSED         The client always has several streams under way. We hold back the ends of all responses, so the
                        client waits for them and opens no other streams. SETTLING follows when all responses are
                        complete, and ANNOUNCED if some responses take long.
-    -> SETTLING        We send the ends of all responses. Requests that arrive in the next moment wait. Then we drop
-                       these requests, so that the client repeats them on another connection, and ENDED follows. If the
-                       client probably cannot repeat them, we keep them, and ANNOUNCED follows.
+    -> SETTLING        We send the ends of all responses. Requests that arrive in the next moment wait. Then ANNOUNCED
+                       follows, and we serve them.
     -> ANNOUNCED       A first GOAWAY asked the client to open no more streams. Streams that it has already opened are
                        still served.
     -> ENDED           The final GOAWAY named the last stream that we serve. The client can repeat later streams on
                        another connection.
     -> LINGERING       The last response was sent. What the client still sends is dropped.
 
-Some clients lose requests when a GOAWAY arrives while streams are open. httpx loses all streams that the GOAWAY covers.
-Chromium loses requests that it is about to send. So we send the GOAWAY after the ends of all responses. We send it
-earlier only if some responses take long. If Chromium reads the GOAWAY together with these ends, the requests that wait
-for a free stream hang for ever. So if the client can have such a queue, SETTLING also waits for the answer to a PING.
+Chromium and Node lose requests that they are about to send when a GOAWAY arrives. So we send it while the client waits
+for us, after the ends of all responses that do not take long. If Chromium reads the GOAWAY together with these ends,
+the requests that wait for a free stream hang for ever. So if the client can have such a queue, SETTLING also waits for
+the answer to a PING.
+
+httpx fails all streams that a GOAWAY covers, and repeats the others. curl 7 and Node do the opposite, so no order of
+frames suits all. Only for httpx, we drop the waiting requests and skip ANNOUNCED.
 
 Clients of gRPC lose nothing at a GOAWAY in two steps, but their deadlines would expire while we hold back responses. So
 their connections go from LEAVING directly to ANNOUNCED, also when they are idle.
@@ -87,15 +89,17 @@ MOST_SETTLING: Final = 1.0  # SETTLING can last up to this many seconds if the e
 MOST_PINGING: Final = 10.0  # replaces MOST_SETTLING after a PING, which a busy browser answers only after seconds
 # Replaces LINGER_SECONDS when the worker stops. So clients that never close their connection do not delay the stop.
 LAST_SECONDS: Final = 1.0
+HTTPX_WINDOW: Final = 2**24 + 65_535  # how we recognise httpx, because programs often replace its User-Agent
 
 
 class Http2Connection(MultiplexedConnection):
-    __slots__ = ("_flushing", "_frames", "_lagged", "_piece")
+    __slots__ = ("_flushing", "_frames", "_is_httpx", "_lagged", "_piece")
 
     def __init__(
         self, server: "ConnectionServer", listener: "ListenerPlan", reported: "ConnectionEnds | None" = None
     ) -> None:
         super().__init__(server, listener, reported)
+        self._is_httpx = False
         self._lagged = False  # whether our PING had no answer at the last call of `_settle`
         self._flushing = False  # whether a call of `_flush` is planned
         self._piece = HIGH_WATER  # the maximum number of bytes to write at once
@@ -304,7 +308,7 @@ class Http2Connection(MultiplexedConnection):
             if now < self._next_step and next(reversed(self.streams.running)) > self._last_open:
                 self._watch_until(now + LULL)
             else:  # only long-running streams are still open
-                self._announce(now)
+                self._begin_to_settle(now)
         elif self.state == LEAVING and self.carries_calls:
             if self.streams.running and now < self._next_step:
                 self._watch_until(self._next_step)
@@ -321,7 +325,7 @@ class Http2Connection(MultiplexedConnection):
             self._watch_until(now + self._idle_seconds())
         elif self._frames.holds:
             self._begin_to_settle(now)
-        elif self.carries_calls and not self._frames.in_head:
+        elif self._needs_notice() and not self._frames.in_head:
             self._announce(now)
         elif self.requests or not self._reads_first(now):
             if self._frames.in_head:
@@ -329,6 +333,11 @@ class Http2Connection(MultiplexedConnection):
             elif not self.requests:
                 self.count_end(NO_REQUEST)
             self._end(now)
+
+    def _needs_notice(self) -> bool:
+        """Whether the end needs two GOAWAY frames, because the client would lose a request that is on its way."""
+        is_in_use = self.state != OPEN and self.requests > 0 and not self.refused
+        return self.carries_calls or (is_in_use and not self._is_httpx)
 
     def _leave(self, now: float, patience: float) -> None:
         """Wait for a moment when no stream is open. After `patience`, the next request triggers the next step."""
@@ -356,6 +365,8 @@ class Http2Connection(MultiplexedConnection):
 
     def admit_request(self, number: int, raw: bytes) -> bool:
         """A request on a connection that must end can trigger the next step."""
+        if not self.requests:
+            self._is_httpx = self._frames.credit(number) == HTTPX_WINDOW
         is_admitted = super().admit_request(number, raw)
         if not is_admitted or self.state == OPEN:
             return is_admitted
@@ -381,7 +392,7 @@ class Http2Connection(MultiplexedConnection):
         return True
 
     def _begin_to_settle(self, now: float) -> None:
-        """Send the ends of all responses. All other parts of these responses were already sent."""
+        """Send the ends of the complete responses. All their other parts were already sent."""
         if self.streams.waiting:
             self._announce(now)
             return
@@ -404,7 +415,7 @@ class Http2Connection(MultiplexedConnection):
             self._watch_until(now + SETTLING_SECONDS)
         elif now < self._next_step and self.may_have_unread():
             self._watch_until(now + READ_ON)
-        elif self.streams.drop_waiting():
+        elif not self._needs_notice() and self.streams.drop_waiting():
             self._end(now, self._last_open)
         else:
             self._announce(now)

@@ -64,10 +64,10 @@ def tls_client(daemon: Daemon) -> ssl.SSLSocket:
 
 
 def goaway(client: FrameClient) -> int:
-    """Return the number of the last stream that the next GOAWAY frame names."""
+    """Return the number of the last stream that the final GOAWAY frame names."""
     last, code = struct.unpack(">II", client.until(GOAWAY).payload[:8])
     assert code == 0
-    return int(last)
+    return goaway(client) if last == 2**31 - 1 else int(last)
 
 
 def change(daemon: Daemon, new: dict[str, Any]) -> None:
@@ -202,8 +202,23 @@ def test_a_busy_client_gets_the_ends_of_all_responses_before_a_goaway(shared: Sh
                 newest += 2
                 under_way.add(newest)
                 client.send(client.request(newest, "/hello"))
-        (last,) = struct.unpack(">I", frame.payload[:4])
-        assert under_way == set(range(last + 2, last + 10, 2)), "the client can repeat these elsewhere"
+        assert len(under_way) == 4
+        while under_way:  # these requests have waited, and are served now
+            frame = client.next()
+            if frame.stream and frame.flags & END_STREAM:
+                under_way.remove(frame.stream)
+        assert goaway(client) == newest
+
+
+@pytest.mark.ci
+@pytest.mark.real_part("curl")
+def test_curl_loses_no_request_at_the_end_of_a_connection(shared: SharedDaemon, origins: list[int]) -> None:
+    daemon = shared.begin(configuration(ports=origins, listeners=listeners(limits={"max_requests_per_connection": 3})))
+    host, port = daemon.address("secure")
+    url = f"https://{host}:{port}/[1-12]?size=0"
+    command = ["curl", "-sk", "--http2", "-o", "/dev/null", "-w", "%{http_code}/%{num_connects} ", url]
+    results = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=True).stdout.split()
+    assert set(results[1:]) == {"200/0", "200/1"}
 
 
 @pytest.mark.ci

@@ -24,6 +24,7 @@ from balancer.proxy.downstream.multiplexed_connection import (
 from balancer.proxy.downstream.request_turns import AT_ONCE
 from balancer.proxy.exchange.exchange import Exchange
 from tests.fuzz.in_memory import Proxy, Wire, run
+from tests.support.clients.frame_client import credit
 from tests.support.clients.frames import (
     ACK,
     DATA,
@@ -242,34 +243,35 @@ def test_an_endless_upload_does_not_block_a_stopping_worker() -> None:
         proxy.server.announce_close(1.0)
         client.connection.close_for_shutdown(0.5)
         proxy.server.wheel.advance(monotonic() + ANNOUNCED_SECONDS + 0.1)
+        proxy.server.wheel.advance(monotonic() + 2 * ANNOUNCED_SECONDS + 0.2)
         assert not client.wire.closed, "the client may still send the rest"
-        proxy.server.wheel.advance(monotonic() + ANNOUNCED_SECONDS + LINGER_SECONDS + 0.2)
+        proxy.server.wheel.advance(monotonic() + 2 * ANNOUNCED_SECONDS + LINGER_SECONDS + 0.3)
         assert client.wire.closed
         client.lose()
 
     run(story, CONFIG)
 
 
-def _after_last_response(proxy: Proxy) -> tuple[Client, float]:
+def _after_last_response(proxy: Proxy, window: int = 1) -> tuple[Client, float]:
     """Return a client that has just received the response to request 3 on a connection that must end. Also return the
     time.
     """
     client = Client(proxy)
     client.connection.close_in_order(30.0)
-    client.connection.data_received(client.request(3, "/own"))
+    client.connection.data_received(credit(0, window) + client.request(3, "/own") + credit(3, window))
     now = monotonic() + LULL + 0.05
     proxy.server.wheel.advance(now)
     return client, now
 
 
-@pytest.mark.parametrize(("length", "last"), [(0, 3), (5, 3), (-1, 2**31 - 1)], ids=["none", "known", "unknown"])
-def test_requests_after_a_goaway_are_dropped_only_if_clients_can_repeat_them(length: int, last: int) -> None:
-    """Clients repeat a request on another connection if the GOAWAY does not name it. Some clients cannot repeat an
-    upload of unknown length.
-    """
+@pytest.mark.parametrize(
+    ("window", "length", "last"), [(2**24, 0, 3), (2**24, 5, 3), (2**24, -1, 2**31 - 1), (2**25, 0, 2**31 - 1)]
+)
+def test_late_requests_are_dropped_only_if_their_client_repeats_them(window: int, length: int, last: int) -> None:
+    """httpx, whose window grows by 2**24, repeats what a GOAWAY does not name, but no upload of unknown length."""
 
     async def story(proxy: Proxy) -> None:
-        client, now = _after_last_response(proxy)
+        client, now = _after_last_response(proxy, window)
         ended = [one for one in frames_of(bytes(client.wire.written)) if "END_STREAM" in one.flags]
         assert [one.stream_id for one in ended] == [3]
         written = len(client.wire.written)
