@@ -33,6 +33,7 @@ from balancer.balancing.backend import BackendState
 from balancer.clock import monotonic
 from balancer.errors import Outcome, ProtocolError
 from balancer.protocols.http1.message import CHUNKED, PLAIN, RequestHead, ResponseHead
+from balancer.protocols.http1.ntlm import needs_ntlm
 from balancer.proxy.exchange import local_replies, webdav
 from balancer.proxy.exchange.admission import ANONYMOUS, Admission, Change, Decided
 from balancer.proxy.exchange.client_side import NO_CLIENT, ClientSide
@@ -285,7 +286,7 @@ class Exchange(Requester):
             self.reply(errors.LOOP)
         elif rare.destination and webdav.copies_elsewhere(self, route):
             self.reply(errors.DESTINATION_ELSEWHERE)
-        elif rare.login and not self.downstream.may_log_in:
+        elif rare.login and not self.downstream.may_log_in and needs_ntlm(self.head.raw):
             self.require_http1()
         else:
             return False

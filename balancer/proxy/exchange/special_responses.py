@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING, Final
 
 from balancer.clock import monotonic
 from balancer.protocols.http1.message import RequestHead, ResponseHead
+from balancer.protocols.http1.ntlm import needs_ntlm
 from balancer.proxy.exchange import local_replies
 from balancer.proxy.exchange.route_plan import RoutePlan
-from balancer.proxy.upstream.connections.login_connections import asks_for_login
+from balancer.proxy.upstream.connections.login_connections import KEEPS_NONE, asks_for_login
 from balancer.proxy.upstream.pool_plan import is_maintenance
 from balancer.routing.private_responses import for_status
 from balancer.telemetry import events
@@ -41,11 +42,13 @@ def try_replace(exchange: "Exchange", head: ResponseHead, content: bytes, last: 
         exchange.server.redirect_loops.watch(exchange, head)
         keep_stored_directives(exchange, status)
     if request.rare.login:
-        exchange.downstream.begin_login(request).reserve(attempt.stream)
+        # The streams of one connection can have different users, so the login of a stream ends with it.
+        logins = exchange.downstream.begin_login(request) if exchange.downstream.may_log_in else KEEPS_NONE
+        logins.reserve(attempt.stream)
     if asks_for_login(head):
         if attempt.running and attempt.backend is not None:
             attempt.backend.connections.expect_logins()
-        if not exchange.downstream.may_log_in:
+        if not exchange.downstream.may_log_in and needs_ntlm(head.raw):
             exchange.dispatch.drop_response(status, monotonic())
             exchange.require_http1()
             return True

@@ -223,7 +223,7 @@ def _add_fields_of_route(rng: Random, request: Request) -> None:
         path = one(rng, (b"/%b/to" % route.encode(),) * 4 + (b"/plain/to",))
         request.add("request: Destination", b"Destination: " + origin + path)
     if route in ("logins", "asked") and rng.random() < (0.4 if route == "logins" else 0.1):
-        request.add("request: NTLM", b"Authorization: " + one(rng, (b"NTLM TlRMTVNTUAAB", b"Negotiate YII=")))
+        request.add("request: NTLM", b"Authorization: " + one(rng, (b"NTLM TlRMTVNTUAAB", b"Negotiate TlRMTVNTUAAB")))
     if route in ("retried", "repeated") or request.is_hedged:
         request.lines.append(b"X-Key: %d" % rng.randrange(10))
     if route == "sticky" and rng.random() < 0.7:

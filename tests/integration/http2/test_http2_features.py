@@ -117,7 +117,7 @@ def client_of(scene: Scene, listener: str) -> Http2Client:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("scheme", ["NTLM", "Negotiate"])
+@pytest.mark.parametrize("scheme", ["NTLM", "ntlm"])
 def test_clients_must_use_http1_if_the_backend_asks_for_a_per_connection_login(scene: Scene, scheme: str) -> None:
     with client_of(scene, "plain") as client:
         assert client.ask(f"/login/{scheme}").reset == HTTP_1_1_REQUIRED
@@ -128,9 +128,10 @@ def test_clients_must_use_http1_if_the_backend_asks_for_a_per_connection_login(s
 
 def test_a_client_must_use_http1_if_it_sends_a_per_connection_login(scene: Scene, origins: dict[str, Origin]) -> None:
     with client_of(scene, "plain") as client:
-        assert client.ask("/1/sent", ("authorization", "Negotiate abc")).reset == HTTP_1_1_REQUIRED
+        assert client.ask("/1/sent", ("authorization", "Negotiate TlRMTVNTUAAB")).reset == HTTP_1_1_REQUIRED
         assert client.ask("/1/other", ("authorization", "Basic abc")).status == 200
-        assert client.ask("/login/Basic").status == 401
+        for offer in ("Basic", "Negotiate", "Negotiate,NTLM"):
+            assert client.ask(f"/login/{offer}").status == 401
     assert not origins["web"].seen("/1/sent")
 
 

@@ -7,6 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.support.clients.http2_talk import Http2Client
 from tests.support.daemons.scripted import Message, Origin, Scene, Talk, eventually, ok, request
 
 
@@ -50,7 +51,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     scene = Scene(
         {
             "listeners": {
-                "plain": {"bind": "127.0.0.1:0"},
+                "plain": {"bind": "127.0.0.1:0", "http2": True},
                 "behind": {"bind": "127.0.0.1:0", "trusted_proxies": ["127.0.0.1"]},
             },
             "routes": [{"name": name, "match": {"path_prefix": f"/{name}"}, "pool": name} for name in ports],
@@ -167,3 +168,11 @@ def test_a_logged_in_connection_is_not_reused_after_the_backend_announced_its_cl
             alice.send(request(path, "Authorization: NTLM proof-of-alice"))
             assert alice.response().status == 200
     assert len({message.connection for message in server.origin.seen(path)}) == 2
+
+
+def test_a_login_with_kerberos_over_http2_ends_with_its_request(scene: Scene) -> None:
+    address = scene.daemon.address("plain")
+    with Http2Client.connect(address) as alice, Http2Client.connect(address) as stranger:
+        for _ in range(3):
+            assert alice.ask("/choice", ("authorization", "Negotiate proof-of-alice")).body == b"alice"
+            assert stranger.ask("/choice").status == alice.ask("/choice").status == 401

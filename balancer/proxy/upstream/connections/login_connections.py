@@ -2,7 +2,7 @@
 
 With NTLM and Negotiate (RFC 4559), a login applies to the whole connection: the server assigns all later requests on it
 to the same user. Invariant: such a backend connection serves only the client connection that logged in, and is closed
-with it.
+with it. For a client of HTTP/2 or HTTP/3, it is closed after the one request.
 
 Every request with such an Authorization field counts as a login, because a client can send its credentials without
 being asked (Kerberos). The response does not always show whether the server accepted the credentials. A trusted proxy
