@@ -139,10 +139,13 @@ class Folder:
         entry = exchange.server.files.get(self._entries, path, exchange.started)
         if entry is not None:
             self._answer(exchange, entry)
-        elif b"%2F" in path:  # no name of a file contains a slash
+        elif b"%2F" in path and not self._may_name_script(exchange, path):
             self._answer(exchange, Entry(self._entries, path, Look(Nothing.MISSING, (), path), exchange.started))
         else:
             self._search(exchange, path, _name(exchange, path))
+
+    def _may_name_script(self, exchange: "Exchange", path: bytes) -> bool:
+        return self._php is not None and b".php" in _name(exchange, path)
 
     def _send_stub(self, exchange: "Exchange", path: bytes) -> bool:
         """Answer without a lookup, if the file has a stub."""
@@ -192,6 +195,9 @@ class Folder:
     def _answer(self, exchange: "Exchange", entry: Entry, *, last: bool = False) -> None:
         """Answer a request with the file or script in `entry`. `last` means that this is the fallback file."""
         result = entry.result
+        if not isinstance(result, Script) and b"%2F" in entry.key:  # no name of a file contains a slash
+            result = Nothing.MISSING
+            entry = Entry(self._entries, entry.key, Look(result, (), entry.key), exchange.started)
         reads = exchange.head.method in READING
         if self._guards is not None and self._takes_detour(exchange, entry, self._guards):
             return
