@@ -11,7 +11,6 @@ Invariant: a request is served only after step 1. Steps 2 and 3 raise `RerouteEr
 caller that does not follow it refuses the request.
 """
 
-import re
 from collections.abc import Callable
 from typing import Final, NamedTuple, TypeVar
 
@@ -21,12 +20,11 @@ from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.target import normalise_path, with_one_first_slash
 from balancer.routing.condition import Request
 from balancer.routing.guards import Guards
-from balancer.routing.readings import Kind, Reader, Reading, has_dot_segment, readings
+from balancer.routing.readings import Kind, Reader, Reading, has_dot_segment, readings, without_parameter_text
 
 T = TypeVar("T")
 
 REROUTES_MAX: Final = 4  # two for step 2, one for step 3, and one for the host that a proxy reports
-_ESCAPED_PARAMETERS: Final = re.compile(rb"%3B[^/]*")
 
 FindGuards = Callable[[Request, str], Guards | None]
 """Returns the guards of the route for a request and its client, or None if there is no route."""
@@ -89,9 +87,7 @@ def _rivals(request: Request, client: str, own: Guards, find: FindGuards) -> lis
         if is_for_other_paths and reading.kind is Kind.SIGNS and _names_escapes(own.match):
             continue  # a route that asks for escapes gets them
         if reading.kind is Kind.WHOLE_NAMES:
-            # Only a guard that the text after the semicolon triggers counts, such as one for `.*\.php`. A login for
-            # everything but `/login` must not close `/login;jsessionid=1`.
-            without_text = request.with_path(_ESCAPED_PARAMETERS.sub(b"%3B", reading.path))
+            without_text = request.with_path(without_parameter_text(reading.path))
             if route is not None and route.exceeds(own) and not route.covers(without_text, client):
                 rivals.append(_Rival(reading.path, route))
         elif route is None or _adds_guard(route, own, reading):

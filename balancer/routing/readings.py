@@ -4,6 +4,7 @@
 only here.
 """
 
+import re
 from collections.abc import Callable, Collection
 from enum import Enum, auto
 from typing import Final, NamedTuple
@@ -20,6 +21,8 @@ from balancer.protocols.http1.target import (
     url_readings,
     with_plain_signs,
 )
+
+_ESCAPED_PARAMETERS: Final = re.compile(rb"%3B[^/]*")
 
 
 class Kind(Enum):
@@ -46,8 +49,8 @@ class Reading(NamedTuple):
 COUNTED: Final[dict[Reader, tuple[Kind, ...]]] = {
     # The request passes the guards of each reading's route (`path_guards`).
     Reader.ROUTES: tuple(Kind),
-    # The function is called for each reading. It sees no parameters, so that it can open `/login;jsessionid=1`.
-    Reader.FUNCTION: (Kind.AS_SENT, Kind.SEPARATORS, Kind.SIGNS, Kind.UNRESOLVED, Kind.URL),
+    # The function is called for each reading.
+    Reader.FUNCTION: tuple(Kind),
     # The service is asked about each reading that has another route, and about that as a URL.
     Reader.LOGIN_SERVICE: (Kind.AS_SENT, Kind.SEPARATORS, Kind.URL),
     # No reading of the new path may leave its prefix.
@@ -77,6 +80,14 @@ _FORMS: Final[dict[Kind, Callable[[bytes], Collection[bytes]]]] = {
 def readings(received: bytes, reader: Reader) -> list[Reading]:
     """Return the readings of a path, in the same order in each process. Raises ProtocolError."""
     return [Reading(kind, path) for kind in COUNTED[reader] for path in sorted(_FORMS[kind](received))]
+
+
+def without_parameter_text(whole_names: bytes) -> bytes:
+    r"""Return `/a%3B` for `/a%3Bb.php`. A guard that also stops this path does not count for a reading of WHOLE_NAMES.
+
+    So a guard for `.*\.php` counts, but a login for everything but `/login` does not close `/login;jsessionid=1`.
+    """
+    return _ESCAPED_PARAMETERS.sub(b"%3B", whole_names)
 
 
 def has_dot_segment(received: bytes) -> bool:

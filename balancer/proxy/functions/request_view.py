@@ -6,7 +6,7 @@ credential that `headers.request` replaces.
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from balancer.config import model
 from balancer.config.model.function_fields import is_shown, spelling, stays_as_sent
@@ -26,6 +26,13 @@ if TYPE_CHECKING:
 _OF_CONNECTION: Final = field_names(model.UNEDITABLE_FIELDS)
 
 
+class Question(NamedTuple):
+    """One call that a request must pass. `control` is explained at `OtherHead`."""
+
+    reading: messages.Reading
+    control: messages.Reading | None = None
+
+
 class RequestView:
     """The view of one route. `captures` are the groups of its `path_regex`."""
 
@@ -36,11 +43,16 @@ class RequestView:
         self._is_strict = listener.ambiguous_path == "reject"
         self._edits = with_hosts(listener.hosts, route.match.hosts, partial(_visible_edits, listener, route, captures))
 
-    def describe(self, exchange: "Exchange") -> list[messages.Reading]:
+    def describe(self, exchange: "Exchange") -> list[Question]:
         """Return the request as routes read it, and then its other readings. Raises ProtocolError."""
         request = exchange.values()
         heads = other_heads(request.head, request.view.host, strict=self._is_strict)
-        return [self._describe(exchange, each) for each in (request, *map(request.of_head, heads))]
+        questions = [Question(self._describe(exchange, request))]
+        for other in heads:
+            reading = self._describe(exchange, request.of_head(other.head))
+            control = None if other.control is None else self._describe(exchange, request.of_head(other.control))
+            questions.append(Question(reading, control))
+        return questions
 
     def _describe(self, exchange: "Exchange", request: RequestValues) -> messages.Reading:
         if request.user is None:

@@ -17,7 +17,7 @@ from balancer.proxy.exchange.admission import Decided
 from balancer.proxy.exchange.held_body import HeldBody
 from balancer.proxy.functions import messages
 from balancer.proxy.functions.link import Link
-from balancer.proxy.functions.request_view import RequestView
+from balancer.proxy.functions.request_view import Question, RequestView
 from balancer.proxy.upstream.pool_plan import Destination
 from balancer.routing.networks import client_identity
 from balancer.telemetry.request_record import FUNCTION, UPLOAD
@@ -66,9 +66,21 @@ class Call:
     """The call for one request, and the `Wait` of its exchange. `_exchange` is None when it waits no longer.
 
     `_described` has the readings of the request that the function has yet to pass. The first one gives `_decided`.
+    `_refusal` waits for the answer about a control.
     """
 
-    __slots__ = ("_began", "_body", "_decided", "_described", "_exchange", "_function", "_sends", "_user", "client")
+    __slots__ = (
+        "_began",
+        "_body",
+        "_decided",
+        "_described",
+        "_exchange",
+        "_function",
+        "_refusal",
+        "_sends",
+        "_user",
+        "client",
+    )
 
     def __init__(self, function: RouteFunction, exchange: "Exchange") -> None:
         self.client = client_identity(exchange.client_address())
@@ -76,6 +88,7 @@ class Call:
         self._exchange: Exchange | None = exchange
         self._described = function.view.describe(exchange)
         self._decided: Decided | None = None
+        self._refusal: Callable[[], None] | None = None
         self._user = exchange.admission.user or b""
         self._body: HeldBody | None = None
         self._began = monotonic()
@@ -112,7 +125,7 @@ class Call:
 
     def message(self) -> bytes:
         self._sends += 1
-        described = self._described[0].pack(watch=len(self._described) > 1)
+        described = self._described[0].reading.pack(watch=len(self._described) > 1)
         return messages.pack_call(described, self._user, b"" if self._body is None else self._body.content)
 
     def may_resend(self, sends_max: int) -> bool:
@@ -144,9 +157,10 @@ class Call:
             return partial(self._go_on, exchange, _UNCHANGED)
         result, body = messages.unpack_answer(answer)
         if isinstance(result, messages.Raised):
-            return partial(self._refuse, exchange, FUNCTION_FAILED, result.traceback)
+            return self._after_refusal(exchange, partial(self._refuse, exchange, FUNCTION_FAILED, result.traceback))
         if isinstance(result, messages.Reply):
-            return partial(_reply, exchange, result.status, result.checked_fields(), body)
+            reply = partial(_reply, exchange, result.status, result.checked_fields(), body)
+            return self._after_refusal(exchange, reply)
         self._check_values(result.values)
         destination = None
         if result.pool is not None:
@@ -155,15 +169,34 @@ class Call:
                 raise ValueError(f"the pool {result.pool[:80]!r} is not in `python.pools` of the route")
         return partial(self._go_on, exchange, Decided(destination, result.checked_values()), result.unread)
 
+    def _after_refusal(self, exchange: "Exchange", refusal: Callable[[], None]) -> Callable[[], None]:
+        control = self._described[0].control
+        if control is not None:
+            self._refusal = refusal
+            self._described[0] = Question(control)
+        elif self._refusal is not None:  # the function refuses any parameter, so their text is not the cause
+            self._refusal = None
+            del self._described[0]
+        else:
+            return refusal
+        return partial(self._ask_next, exchange)
+
     def _check_values(self, values: Mapping[str, str]) -> None:
         if self._decided is None:  # those for further readings are not used
             self._function.check_values(values)
 
     def _go_on(self, exchange: "Exchange", decided: Decided, unread: frozenset[str] = frozenset()) -> None:
+        if self._refusal is not None:
+            self._refusal()
+            return
         self._decided = self._decided or decided
-        passed = self._described.pop(0)
+        passed = self._described.pop(0).reading
         if self._described:
-            self._described = [each for each in self._described if each.differs(passed, unread)]
+            self._described = [each for each in self._described if each.reading.differs(passed, unread)]
+        self._ask_next(exchange)
+
+    def _ask_next(self, exchange: "Exchange") -> None:
+        assert self._decided is not None
         if not self._described:
             exchange.follow(self._decided)
             return
