@@ -32,6 +32,7 @@ from balancer.admin.dashboard.files import page_file
 from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.pool_summary import Excerpt
 from balancer.admin.problems.kinds import Problem
+from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.scrape import Scrapes
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import PROBES, READABLE, Access, Tokens, TokenSource
@@ -88,6 +89,9 @@ class SupervisorView(Protocol):
 
     def cache_status(self) -> CacheStatus | None:
         """Return the statistics of the cache, or None if no route has `cache`."""
+
+    def refusals(self) -> list[RefusalStatus]:
+        """Return the heads and connections that were refused in the last minute."""
 
     def http3_listeners(self) -> list[Http3Status]:
         """Return the state of every listener with HTTP/3."""
@@ -254,6 +258,8 @@ class AdminApi:
             known["removed"] = removed
         if overrides := self._changes.overrides():
             known["overrides"] = overrides
+        if refusals := self._view.refusals():
+            known["refusals"] = refusals
         if udp := self._view.udp_listeners():
             known["udp"] = udp
         if http3 := self._view.http3_listeners():

@@ -15,6 +15,7 @@ from balancer.admin.overrides import Override
 from balancer.admin.pool_summary import PoolSummary, summary_of
 from balancer.admin.problems.current import current
 from balancer.admin.problems.kinds import Problem
+from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.status import (
     REMOVED,
     TABLES_MAX,
@@ -31,6 +32,7 @@ from balancer.cli.terminal import printable, styled
 
 # Without --all, at most this many problems are shown. Further problems usually have the same cause.
 _PROBLEMS_MAX = 20
+_REFUSALS_MAX = 8  # each has three lines
 _QUERY_MAX = 2000  # servers limit the length of a URL
 
 
@@ -44,6 +46,7 @@ class _Answer(msgspec.Struct, kw_only=True):
     remarks: list[Problem] = []
     certificates: list[CertificateStatus] = []
     cache: CacheStatus | None = None
+    refusals: list[RefusalStatus] = []
     udp: list[UdpStatus] = []
     http3: list[Http3Status] = []
     removed: dict[str, list[BackendStatus]] = {}
@@ -115,6 +118,7 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
         troubled_first = sorted(summaries, key=lambda pool: pool.name not in named)
         click.echo("\n".join(pool_lines(troubled_first)))
         click.echo("\n`balancer status POOL` shows the backends of a pool")
+    _show_refusals([] if pools else known.refusals, every=every)
     _show_udp([each for each in known.udp if not pools or each.pool in pools])
     _show_http3([] if pools else known.http3)
     if known.cache is not None and not pools:
@@ -175,6 +179,20 @@ def _show_overrides(overrides: Sequence[Override], *, every: bool) -> None:
         click.echo(printable(str(override)))
     if len(shown) < len(overrides):
         click.echo(f"and {len(overrides) - len(shown):,} more; --all shows them")
+
+
+def _show_refusals(refusals: Sequence[RefusalStatus], *, every: bool) -> None:
+    shown = refusals if every else refusals[:_REFUSALS_MAX]
+    if shown:
+        click.echo(f"\n{styled('refused in the last minute', bold=True)}  `balancer why` lists the newest")
+    for each in shown:
+        click.echo(printable(f"  listener {each.listener}: {each.count:,} {each.reason}, because {each.cause}"))
+        if each.example:
+            click.echo(printable(f"      for example {each.example}"))
+        if each.remedy:
+            click.echo(printable(f"      -> {each.remedy}"))
+    if len(shown) < len(refusals):
+        click.echo(f"  and {len(refusals) - len(shown):,} more; --all shows them")
 
 
 def _show_udp(listeners: Sequence[UdpStatus]) -> None:

@@ -11,6 +11,7 @@ from balancer.admin.problems.causes import LIMITED
 from balancer.cli.running_daemon import RunningDaemon, with_daemon_to_read
 from balancer.cli.terminal import printable
 from balancer.errors import BAD_REQUEST, COMPLETED, OUTCOMES, POOL_FULL
+from balancer.telemetry.failures import REFUSALS
 from balancer.telemetry.request_record import (
     CACHE,
     FUNCTION,
@@ -43,7 +44,7 @@ _TIME_WIDTH = 10
 @with_daemon_to_read
 def command(daemon: RunningDaemon, request_id: str, limit: int, as_json: bool) -> None:
     """Show the life of a recent request: its waits, its attempts at backends, and how it ended. The daemon keeps
-    requests that failed, were repeated or were slow.
+    requests that failed, were repeated or were slow, and heads and connections that it refused.
 
     REQUEST_ID is the X-Request-Id, as in the access log and on error pages, or the id of a trace. Without it, the
     newest kept requests are listed.
@@ -60,7 +61,7 @@ def command(daemon: RunningDaemon, request_id: str, limit: int, as_json: bool) -
     elif request_id:
         click.echo("\n\n".join("\n".join(map(printable, life(each, found.meanings))) for each in found.requests))
     else:
-        click.echo("\n".join(map(printable, _listed(found.requests))))
+        click.echo("\n".join(map(printable, [*_listed(found.requests), *_refusal_causes(found.requests)])))
     if found.total > len(found.requests):
         click.echo(f"\nthese are the newest {len(found.requests):,} of {found.total:,} requests; --limit shows more")
 
@@ -69,12 +70,31 @@ def _listed(records: Sequence[RequestRecord]) -> Iterator[str]:
     """Yield one line for each request. Ids are never cut or wrapped, because users copy them."""
     rows = [("time (UTC)", "id", "result", "took", "request")]
     for each in records:
-        status = each.status if each.scheme else 0  # TCP has no statuses
+        status = each.status if each.scheme or not each.protocol else 0  # TCP has no statuses
         result = f"{status or '-'} {each.kept_as if each.reason == COMPLETED.reason else each.reason}"
-        asked = f"{each.method} {each.host}{each.path}" if each.scheme else f"TCP {each.host or each.listener}"
-        rows.append((f"{each.time:%m-%d %H:%M:%S}", each.id, result, _span(each.duration_ms), asked))
+        rows.append((f"{each.time:%m-%d %H:%M:%S}", each.id, result, _span(each.duration_ms), _asked(each)))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+
+
+def _asked(record: RequestRecord) -> str:
+    if record.scheme:
+        return f"{record.method} {record.host}{record.path}"
+    if record.protocol:
+        return f"TCP {record.host or record.listener}"
+    request = f"{record.method} {record.path}".strip() or "connection"
+    return f"{request} from {record.client}"
+
+
+def _refusal_causes(records: Sequence[RequestRecord]) -> Iterator[str]:
+    """Explain refusals in the list itself, because their clients get no id to ask for."""
+    for reason in dict.fromkeys(each.reason for each in records if each.reason in REFUSALS):
+        outcome = OUTCOMES[reason]
+        yield ""
+        yield f"{reason}: {outcome.cause}"
+        yield from dict.fromkeys(f"    {each.refusal}" for each in records if each.reason == reason and each.refusal)
+        if outcome.remedy:
+            yield f"    -> {outcome.remedy}"
 
 
 def life(record: RequestRecord, meanings: Mapping[str, str]) -> Iterator[str]:
@@ -82,6 +102,8 @@ def life(record: RequestRecord, meanings: Mapping[str, str]) -> Iterator[str]:
     yield f"request {record.id}, {record.time:%Y-%m-%d %H:%M:%S}.{record.time.microsecond // 1000:03} UTC"
     if record.scheme:
         yield f"{record.method} {record.scheme}://{record.host}{record.path} from {record.client} ({record.protocol})"
+    elif not record.protocol:
+        yield _asked(record)
     else:
         yield f"TCP connection from {record.client}" + (f" to {record.host}" if record.host else "")
     pool = f"{record.pool} as the fallback for {record.left_pool}" if record.left_pool else record.pool
@@ -131,7 +153,7 @@ def _ending(record: RequestRecord, meanings: Mapping[str, str]) -> list[str]:
     if record.grpc_status and record.status:
         got = f"the client got {record.grpc_status} of gRPC"
         got += f", which counts as {record.status}" if record.status >= 400 else ""
-    if not record.scheme:
+    if record.protocol and not record.scheme:
         got = "the connection ended"
     if record.reason != COMPLETED.reason:
         remedy = OUTCOMES[record.reason].remedy if record.reason in OUTCOMES else ""
@@ -144,7 +166,7 @@ def _ending(record: RequestRecord, meanings: Mapping[str, str]) -> list[str]:
             return [f"{got}: {record.reason}", record.refusal]
         if record.login:  # the exact cause replaces the general one, and the advice to run this command
             return [f"{got}: {record.reason}", f"because {record.login}", "" if "`balancer why`" in remedy else remedy]
-        return [f"{got}: {record.reason}", meanings.get(record.reason, ""), remedy]
+        return [f"{got}: {record.reason}", meanings.get(record.reason, ""), record.refusal, remedy]
     if record.status < 400:
         return [got]
     if record.attempts and record.attempts[-1].status == record.status:

@@ -62,7 +62,7 @@ class WorkerContext:
         self.reports = self.upstream.reports
         self.redirect_loops = RedirectLoops()
         self.refusals = Refusals()
-        self.recorder = Recorder()
+        self.recorder = Recorder(self.next_request_id)
         self.tracer: Tracer | None = None  # None while tracing is off
         self.rate_limits = RateLimits(registry)
         self.encoding_turns = EncodingTurns(self.loop)

@@ -9,7 +9,7 @@ Not every failed attempt leads to an ejection: `health.retry.failure_reason` dec
 """
 
 from balancer import errors
-from balancer.errors import Outcome, Source
+from balancer.errors import Outcome, Phase, Source
 from balancer.health.retry import NOT_A_FAULT
 from balancer.telemetry.metrics import ERROR_RESPONSE
 
@@ -21,6 +21,13 @@ BREAKING = frozenset(
     or outcome in (errors.ENCODING_FAILED, errors.CACHE_BODY_LOST)
 )
 """The reasons with which a backend or the balancer breaks off a request."""
+REFUSALS = frozenset(
+    outcome.reason
+    for outcome in errors.OUTCOMES.values()
+    if outcome.phase in (Phase.CONNECTION, Phase.REQUEST_HEAD)
+    and outcome not in (errors.NO_REQUEST, errors.TLS_CLIENT_GONE, errors.MISDIRECTED, errors.BACKEND_HEAD_LIMIT)
+)
+"""The reasons with which the balancer refuses a head or a connection. Any scanner can cause many of them."""
 
 
 def request_failed(outcome: Outcome, status: int) -> bool:

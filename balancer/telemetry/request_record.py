@@ -60,7 +60,7 @@ class Trace(msgspec.Struct, frozen=True, gc=False):
 
 
 class RequestRecord(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """One request. `route` and `pool` are "" if it had none."""
+    """One request. `route` and `pool` are "" if it had none. A refused head or connection has no `protocol`."""
 
     id: str
     time: datetime  # the end of the request's head
@@ -84,7 +84,7 @@ class RequestRecord(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     concurrency_limit: int = 0  # the adaptive limit because of which the request waited or was refused, or 0
     login: str = ""  # why `jwt` or `oidc` refused the request, as a clause
     function_error: str = ""  # why the Python function failed, such as a traceback
-    refusal: str = ""  # what is wrong with an invalid or ambiguous request
+    refusal: str = ""  # what is wrong with an invalid or ambiguous request, or with a connection
     removed_upgrade: str = ""  # the value of an Upgrade field that was not passed on
     waits: tuple[Wait, ...] = ()
     attempts: tuple[AttemptRecord, ...] = ()

@@ -586,7 +586,8 @@ CLIENTS_REFUSED = _kind(
     "clients_refused",
     "requests",
     "A listener refused many requests or TLS handshakes for one reason: 100 and 90 % of its traffic for logins, 100 "
-    "and 50 % for reasons that scanners cause too, otherwise 20 and 5 %.",
+    "and 50 % for reasons that scanners cause too, otherwise 20 and 5 %. Invalid or oversized heads, and handshakes "
+    "that scanners fail too, must also come from 5 addresses.",
     _LOOK_UP,
 )
 FILE_NOT_SENT = _kind(

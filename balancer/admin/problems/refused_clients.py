@@ -1,7 +1,8 @@
 """Finds the listeners and rate limits that refused many clients in the last minute.
 
 Scanners cause some refusals at every address on the internet. So refusals are a problem only above a minimum count and
-a minimum share of the traffic.
+a minimum share of the traffic. One scanner can reach both with invalid heads or handshakes, so these also need several
+clients. `statuses` shows them from the first one on.
 """
 
 import asyncio
@@ -10,11 +11,15 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from balancer import errors
+from balancer.admin.kept_requests import KeptRequests
 from balancer.admin.problems.kinds import CLIENTS_REFUSED, RATE_LIMITED, Problem
+from balancer.admin.refusal_status import RefusalStatus
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
+from balancer.telemetry.failures import REFUSALS
 from balancer.telemetry.last_minute import LastMinute
 from balancer.telemetry.recent_events import RecentEvents
+from balancer.telemetry.request_record import RequestRecord
 
 LOGGED_WITHIN = 75.0  # seconds; the counts cover this time, and workers log each reason once a minute
 CLIENTS_SHOWN = 3
@@ -26,15 +31,18 @@ _UNTRUSTED = (
 
 class _Level(NamedTuple):
     """A threshold. Refusals with the same reason are a problem if they reach both this count and this share of the
-    listener's traffic.
+    listener's traffic, and come from this many addresses.
     """
 
     least: int
     share: float
+    clients: int = 0
 
 
 _SCANNERS = _Level(100, 0.5)  # for refusals caused by scanners; a quiet scanner sends at most one request a second
 _USERS = _Level(20, 0.05)  # for refusals that almost always affect real clients
+_INVALID = _SCANNERS._replace(clients=5)
+_OVERSIZED = _USERS._replace(clients=5)
 _LOGINS = _Level(100, 0.9)  # many clients first try each request without a login, so 50 % refusals are normal
 
 _LEVELS = {
@@ -46,21 +54,21 @@ _LEVELS = {
     errors.TOKEN_REQUIRED.reason: _LOGINS,
     errors.TOKEN_INVALID.reason: _LOGINS,
     errors.USER_DENIED.reason: _LOGINS,
-    errors.BAD_REQUEST.reason: _SCANNERS,
-    errors.HEAD_TIMEOUT.reason: _SCANNERS,
+    errors.BAD_REQUEST.reason: _INVALID,
+    errors.HEAD_TIMEOUT.reason: _INVALID,
     errors.BODY_TIMEOUT.reason: _USERS,
     errors.BODY_TOO_LARGE.reason: _USERS,
-    errors.HEAD_TOO_LARGE.reason: _USERS,
-    errors.URI_TOO_LONG.reason: _USERS,
+    errors.HEAD_TOO_LARGE.reason: _OVERSIZED,
+    errors.URI_TOO_LONG.reason: _OVERSIZED,
     errors.CLIENT_CONNECTIONS.reason: _USERS,
     errors.TLS_REFUSED_BY_CLIENT.reason: _USERS,
     errors.TLS_CERTIFICATE_REFUSED.reason: _USERS,
-    errors.TLS_CERTIFICATE_MISSING.reason: _SCANNERS,
-    errors.TLS_NO_SHARED_VERSION.reason: _SCANNERS,
-    errors.TLS_NO_SHARED_CIPHER.reason: _SCANNERS,
-    errors.TLS_HANDSHAKE_BROKEN.reason: _SCANNERS,
-    errors.TLS_HANDSHAKE_TIMEOUT.reason: _SCANNERS,
-    errors.TLS_NOT_SPOKEN.reason: _SCANNERS,
+    errors.TLS_CERTIFICATE_MISSING.reason: _INVALID,
+    errors.TLS_NO_SHARED_VERSION.reason: _INVALID,
+    errors.TLS_NO_SHARED_CIPHER.reason: _INVALID,
+    errors.TLS_HANDSHAKE_BROKEN.reason: _INVALID,
+    errors.TLS_HANDSHAKE_TIMEOUT.reason: _INVALID,
+    errors.TLS_NOT_SPOKEN.reason: _INVALID,
     errors.PROXY_HEADER_INVALID.reason: _USERS,
     errors.PROXY_HEADER_TIMEOUT.reason: _USERS,
 }
@@ -71,7 +79,8 @@ _EXAMPLES = (events.HANDSHAKE_FAILED, events.PROXY_HEADER_REFUSED, events.REQUES
 class RefusedClients:
     """The refusals of the last minute. The caller must keep `counts` and `requests` up to date."""
 
-    def __init__(self, counted: Aggregate, now: float, requests: LastMinute) -> None:
+    def __init__(self, counted: Aggregate, now: float, requests: LastMinute, kept: KeptRequests) -> None:
+        self._kept = kept
         self._requests = requests
         self.ended = LastMinute(counted, now, metrics.TERMINATIONS)
         self._limited = LastMinute(counted, now, metrics.RATE_LIMITED)
@@ -80,6 +89,25 @@ class RefusedClients:
     async def problems(self, recent: RecentEvents, now: float) -> list[Problem]:
         """Return the problems. Example clients are taken from `recent`. `now` is in Unix time."""
         return [*self._of_rate_limits(recent, now), *await self._of_listeners(recent, now)]
+
+    def statuses(self, now: float) -> list[RefusalStatus]:
+        """Return the refused heads and connections, the most frequent first. `now` is in Unix time."""
+        statuses = []
+        for (listener, _, _, reason), cells in self.ended.each():
+            if reason not in REFUSALS or not cells or not round(cells[0]):
+                continue
+            outcome = errors.OUTCOMES[reason]
+            records = self._kept.refusals(listener, reason, now - LOGGED_WITHIN)
+            status = RefusalStatus(
+                listener=listener,
+                reason=reason,
+                count=round(cells[0]),
+                cause=outcome.cause,
+                remedy=outcome.remedy,
+                example=_describe(records[-1]) if records else "",
+            )
+            statuses.append(status)
+        return sorted(statuses, key=lambda each: -each.count)
 
     async def _of_listeners(self, recent: RecentEvents, now: float) -> list[Problem]:
         many = [
@@ -105,7 +133,8 @@ class RefusedClients:
             else:
                 total = max(requests[listener], count)
                 text = f"{count:,} of {total:,} requests were refused"
-            if count >= total * _LEVELS[reason].share:
+            clients = {each.client for each in self._kept.refusals(listener, reason, now - LOGGED_WITHIN)}
+            if count >= total * _LEVELS[reason].share and len(clients) >= _LEVELS[reason].clients:
                 example = examples.get((listener, reason))
                 problem = CLIENTS_REFUSED.problem(
                     f"{text} in the last minute, because {refusal.cause}: {reason}",
@@ -138,3 +167,9 @@ class RefusedClients:
                 text = f"{text}, of clients such as {', '.join(clients[:CLIENTS_SHOWN])}"
             listener = str(logged[-1]["listener"]) if logged else None
             yield RATE_LIMITED.problem(text, remedy=remedy, listener=listener, reason=errors.RATE_LIMITED.reason)
+
+
+def _describe(record: RequestRecord) -> str:
+    request = f"{record.method} {record.path}".strip() or "a connection"
+    text = f"{request} from {record.client}"
+    return f"{text}: {record.refusal}" if record.refusal else text

@@ -31,6 +31,7 @@ from balancer.admin.problems.refused_clients import RefusedClients
 from balancer.admin.problems.rejected_requests import rejected_requests
 from balancer.admin.problems.silent_backends import SilentBackends
 from balancer.admin.problems.worker_load import Reading, WorkerLoad
+from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.status import (
     MEDIAN_OF,
     TABLES_MAX,
@@ -143,7 +144,8 @@ class AdminView:
         self._failing = FailingRequests(self.counted, now, self.traffic.requests)
         self._lost_logs = LostLogs(self.counted, now)
         self._full = FullConnections(self.counted, now)
-        self._refusals = RefusedClients(self.counted, now, self.traffic.requests)
+        self.kept = KeptRequests()
+        self._refusals = RefusedClients(self.counted, now, self.traffic.requests, self.kept)
         self._udp = UdpListeners(self.counted, now, self._refusals.ended)
         self._silent = SilentBackends(self.counted, now, self.traffic.attempts)
         self._http3 = Http3Listeners(self.counted, now)
@@ -152,7 +154,6 @@ class AdminView:
         self.cache = CacheView(workers.cache, counted, parts.purges if parts else None)
         self._recent += (self.cache.recent,)
         self._load = WorkerLoad()
-        self.kept = KeptRequests()
         self.problem_view = ProblemView(counted, self.kept)
         self._alert_series = AlertSeries(counted)
         self._started = wall()
@@ -367,6 +368,9 @@ class AdminView:
 
     def cache_status(self) -> CacheStatus | None:
         return self.cache.status()
+
+    def refusals(self) -> list[RefusalStatus]:
+        return self._refusals.statuses(wall())
 
     def http3_listeners(self) -> list[Http3Status]:
         return self._http3.statuses(self.config)

@@ -19,6 +19,7 @@ from balancer.errors import (
     TLS_REFUSED_BY_CLIENT,
     Outcome,
 )
+from balancer.proxy.exchange.recorder import Recorder
 from balancer.telemetry import events, metrics
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
@@ -73,20 +74,22 @@ def protocol_of(first: bytes) -> str:
 
 
 class HandshakeFailures:
-    def __init__(self, registry: Registry) -> None:
+    def __init__(self, registry: Registry, recorder: Recorder) -> None:
+        self._recorder = recorder
         self._registry = registry
         self._limit = LineLimit(LINES_PER_MINUTE)
 
-    def count(self, listener: str, outcome: Outcome) -> int | None:
-        """Count a failure. Return None if it must not be logged. Otherwise, return how many failures were skipped since
-        the last log line.
+    def count(self, listener: str, client: str, outcome: Outcome, detail: str) -> int | None:
+        """Count and record a failure. Return None if it must not be logged. Otherwise, return how many failures were
+        skipped since the last log line.
         """
+        self._recorder.add_refusal(listener, client, outcome, detail)
         self._registry.cells(metrics.TERMINATIONS, listener, outcome.source, outcome.phase, outcome.reason)[0] += 1
         return self._limit.admit((listener, outcome.reason), monotonic())
 
     def happened(self, listener: str, client: str, outcome: Outcome, detail: str) -> None:
         """Record that the handshake with `client` failed."""
-        unlogged = self.count(listener, outcome)
+        unlogged = self.count(listener, client, outcome, detail)
         if unlogged is not None:
             log.info(
                 events.HANDSHAKE_FAILED,

@@ -43,8 +43,8 @@ class Handshakes:
         self.hellos = server.hellos
         self.wheel = server.wheel
         self.layer = server.transports.tls_layer()
-        self._failures = HandshakeFailures(server.registry)
-        self._headers = ProxyHeaders(server.registry)
+        self._failures = HandshakeFailures(server.registry, server.recorder)
+        self._headers = ProxyHeaders(server.registry, server.recorder)
 
     def _has_room(self, plan: ListenerPlan, descriptor: int) -> bool:
         """Whether there are enough descriptors for another connection. `under_way` counts the connections in their

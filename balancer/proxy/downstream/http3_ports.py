@@ -55,7 +55,7 @@ class Http3Port:
         self._server = server
         self._listener = listener
         self._sock = sock
-        self._failures = HandshakeFailures(server.registry)
+        self._failures = HandshakeFailures(server.registry, server.recorder)
         self._tickets = b""
         self._has_news = partial(readable, sock.fileno())
         self._quic = QuicServer(

@@ -10,6 +10,7 @@ import socket
 from balancer.errors import PROXY_HEADER_INVALID, PROXY_HEADER_TIMEOUT, Outcome
 from balancer.proxy.downstream.handshake_failures import HandshakeFailures
 from balancer.proxy.exchange.listener_plan import ListenerPlan
+from balancer.proxy.exchange.recorder import Recorder
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.registry import Registry
@@ -27,8 +28,8 @@ log = get_logger()
 
 
 class ProxyHeaders:
-    def __init__(self, registry: Registry) -> None:
-        self._failures = HandshakeFailures(registry)
+    def __init__(self, registry: Registry, recorder: Recorder) -> None:
+        self._failures = HandshakeFailures(registry, recorder)
 
     async def read(self, plan: ListenerPlan, connection: socket.socket) -> ConnectionEnds | None:
         """Return the addresses that the load balancer reports, or None if it reports none.
@@ -50,12 +51,13 @@ class ProxyHeaders:
     def _refused(
         self, plan: ListenerPlan, connection: socket.socket, outcome: Outcome, detail: str
     ) -> ConnectionAbortedError:
-        unlogged = self._failures.count(plan.name, outcome)
+        client = peer_of(connection) or "unix"
+        unlogged = self._failures.count(plan.name, client, outcome, detail)
         if unlogged is not None:
             log.info(
                 events.PROXY_HEADER_REFUSED,
                 listener=plan.name,
-                client=peer_of(connection) or "unix",
+                client=client,
                 reason=outcome.reason,
                 detail=detail,
                 unlogged=unlogged,

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from balancer.errors import BAD_REQUEST, Outcome
 from balancer.protocols.http2.session import ENHANCE_YOUR_CALM, ERRORS, NO_ERROR
 from balancer.proxy.exchange.local_replies import for_outcome
-from balancer.proxy.exchange.refusals import request_line
+from balancer.proxy.exchange.refusals import UNREADABLE, request_line
 from balancer.proxy.exchange.report import report_refusal
 
 if TYPE_CHECKING:
@@ -44,6 +44,7 @@ def _record(
     """Count and log a refusal. `request` is the method and the target, and `out` the response."""
     listener, server = client.listener, client.context
     report_refusal(server, listener, client.peer_bytes, outcome, request=request, out=out, seconds=seconds)
+    server.recorder.add_refusal(listener.name, client.peer, outcome, detail, None if request == UNREADABLE else request)
     server.refusals.happened(
         listener=listener.name, client=client.peer, outcome=outcome, detail=detail, method=request[0], target=request[1]
     )
@@ -66,4 +67,4 @@ def record_fault(client: "ClientConnection", code: int) -> None:
     if code in (NO_ERROR, ENHANCE_YOUR_CALM):
         return
     name = ERRORS[code] if code < len(ERRORS) else str(code)
-    _record(client, BAD_REQUEST, f"the frames are invalid: {name}", (b"-", b"-"))
+    _record(client, BAD_REQUEST, f"the frames are invalid: {name}", UNREADABLE)

@@ -1,17 +1,19 @@
-"""Records failed, retried, slow and traced requests, and keeps the records until they go to the supervisor.
+"""Records refused, failed, retried, slow and traced requests, and keeps the records until they go to the supervisor.
 
 Invariant: a worker makes a limited number of records per second, so a flood of failures hardly slows it. Each kind of
 request has its own limit, so a flood of 404 does not hide a 502.
 """
 
+from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 from balancer.clock import wall
-from balancer.errors import CLIENT_GONE_IN_RESPONSE, COMPLETED, DEADLINE_IN_RESPONSE, Phase, Source
+from balancer.errors import CLIENT_GONE_IN_RESPONSE, COMPLETED, DEADLINE_IN_RESPONSE, Outcome, Phase, Source
 from balancer.protocols import grpc
 from balancer.protocols.http1.message import PLAIN, RequestHead
 from balancer.proxy.upstream.journal import TEXT_MAX, milliseconds, path_of
+from balancer.telemetry.failures import REFUSALS
 from balancer.telemetry.logged_request import PROTOCOLS
 from balancer.telemetry.request_record import FAILED, REPEATED, SLOW, WAS_SLOW, Recorded, RequestRecord
 
@@ -25,6 +27,7 @@ EACH_KIND_MAX: Final = 50
 CROWDED: Final = 200
 RARE: Final = 3
 KEPT_MAX: Final = 500
+EACH_REFUSAL_MAX: Final = 20  # per second and reason; these have their own limit, so scanners hide no failure
 TRACED_MAX: Final = 1000  # trace records per second and worker; the supervisor exports the records of all workers
 
 
@@ -33,9 +36,11 @@ class Recorder:
     for being kept.
     """
 
-    __slots__ = ("_by_kind", "_kept", "_records", "_skipped", "_traced", "_untraced")
+    __slots__ = ("_by_kind", "_kept", "_next_id", "_records", "_refusals", "_skipped", "_traced", "_untraced")
 
-    def __init__(self) -> None:
+    def __init__(self, next_id: Callable[[], bytes]) -> None:
+        self._next_id = next_id
+        self._refusals: dict[str, int] = {}  # the number of records in this second, by reason
         self._records: list[RequestRecord] = []
         self._by_kind: dict[tuple[str, int, str, str], int] = {}  # the number of records in this second
         self._kept = self._traced = 0  # counted for this second
@@ -57,7 +62,44 @@ class Recorder:
         if kept_as or traced:
             self._records.append(_record(exchange, seconds, kept_as, traced))
 
+    def add_refusal(
+        self, listener: str, client: str, outcome: Outcome, detail: str, request: tuple[bytes, bytes] | None = None
+    ) -> None:
+        """Record a refusal without an exchange. `request` is the method and the target, if they are readable."""
+        if outcome.reason not in REFUSALS:
+            return
+        if not self._may_keep_refusal(outcome):
+            self._skipped += 1
+            return
+        method, target = (b"", b"") if request is None else request
+        record = RequestRecord(
+            id=self._next_id().decode("ascii"),
+            time=datetime.fromtimestamp(wall(), UTC),
+            client=client or "unix",
+            protocol="",
+            method=method[:TEXT_MAX].decode("ascii"),
+            scheme="",
+            host="",
+            path=path_of(target) if target.startswith(b"/") else "",  # a complete URL can have a password
+            listener=listener,
+            route="",
+            pool="",
+            status=outcome.status,
+            reason=outcome.reason,
+            duration_ms=0.0,
+            kept_as=FAILED,
+            refusal=detail[:TEXT_MAX],
+        )
+        self._records.append(record)
+
+    def _may_keep_refusal(self, outcome: Outcome) -> bool:
+        count = self._refusals.get(outcome.reason, 0) + 1
+        self._refusals[outcome.reason] = count
+        return count <= EACH_REFUSAL_MAX
+
     def _may_keep(self, exchange: "Exchange", kept_as: str) -> bool:
+        if exchange.outcome.reason in REFUSALS:
+            return self._may_keep_refusal(exchange.outcome)
         route = exchange.route
         kind = "" if route is None else route.name, exchange.status, exchange.outcome.reason, kept_as
         count = self._by_kind.get(kind, 0)
@@ -70,6 +112,7 @@ class Recorder:
     def each_second(self) -> None:
         """Reset the limits for the next second. The caller must also call `take` each second."""
         self._by_kind.clear()
+        self._refusals.clear()
         self._kept = self._traced = 0
 
     def take(self) -> Recorded | None:

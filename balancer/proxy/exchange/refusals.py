@@ -19,13 +19,14 @@ log = get_logger()
 LINES_PER_MINUTE = 20  # per worker, which is at most 20 MB a day
 TARGET_BYTES = 300
 DETAIL_CHARACTERS = 200  # a detail can quote the request
-_request_line = re.compile(rb"(" + TOKEN + rb") ([!-~]+)").match
+UNREADABLE = (b"-", b"-")
+_request_line = re.compile(rb"(" + TOKEN + rb") +([!-~]+)").match
 
 
 def request_line(begun: bytes | bytearray) -> tuple[bytes, bytes]:
     """Return the method and target of a request that may be invalid. Both are b"-" if they cannot be read."""
     match = _request_line(begun)
-    return (match[1], match[2]) if match else (b"-", b"-")
+    return (match[1], match[2]) if match else UNREADABLE
 
 
 class Refusals:

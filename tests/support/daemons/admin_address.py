@@ -12,6 +12,7 @@ from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.overrides import Override
 from balancer.admin.problems.current import current
 from balancer.admin.problems.kinds import Problem
+from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolFacts, PoolStatus, pool_statuses
 from balancer.admin.udp_listeners import UdpStatus
 from balancer.config import model
@@ -74,6 +75,9 @@ class Supervisor:
 
     def remark(self) -> str:
         return ""
+
+    def refusals(self) -> list[RefusalStatus]:
+        return []
 
     def http3_listeners(self) -> list[Http3Status]:
         return []

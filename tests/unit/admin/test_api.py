@@ -13,6 +13,7 @@ from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.problems.current import current
 from balancer.admin.problems.kinds import MEMBER_DOWN, Problem
+from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import Tokens
 from balancer.admin.udp_listeners import UdpStatus
@@ -62,6 +63,9 @@ class View:
 
     async def pools(self) -> list[PoolStatus]:
         return [PoolStatus(name="web", strategy="random", backends=(BackendStatus(name="a", address="x:1"),))]
+
+    def refusals(self) -> list[RefusalStatus]:
+        return []
 
     def http3_listeners(self) -> list[Http3Status]:
         return []

@@ -12,6 +12,7 @@ from balancer.admin.api import AdminApi
 from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.problems.current import current
 from balancer.admin.problems.kinds import FILE_NEEDS_CARE, Problem
+from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.status import BackendStatus, CertificateStatus, Connections, Lately, Latency, PoolStatus
 from balancer.admin.tokens import Tokens
 from balancer.admin.udp_listeners import UdpStatus
@@ -129,6 +130,9 @@ class View:
 
     def remark(self) -> str:
         return ""
+
+    def refusals(self) -> list[RefusalStatus]:
+        return []
 
     def http3_listeners(self) -> list[Http3Status]:
         return []

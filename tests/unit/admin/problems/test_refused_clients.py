@@ -2,6 +2,7 @@
 
 import asyncio
 
+from balancer.admin.kept_requests import KeptRequests
 from balancer.admin.problems.refused_clients import RefusedClients
 from balancer.errors import NO_ROUTE, TLS_NO_SHARED_VERSION, TLS_REFUSED_BY_CLIENT, Outcome
 from balancer.telemetry import events, metrics
@@ -13,7 +14,7 @@ from balancer.telemetry.registry import Sample
 
 def texts(*samples: Sample, clients: str = "") -> list[str]:
     counted, recent = Aggregate(), RecentEvents()
-    refused = RefusedClients(counted, 0.0, LastMinute(counted, 0.0, metrics.REQUESTS))
+    refused = RefusedClients(counted, 0.0, LastMinute(counted, 0.0, metrics.REQUESTS), KeptRequests())
     counted.add(0, [*samples])
     recent.add(
         LoggedEvent(1.0, "info", events.RATE_LIMIT_EXCEEDED, {"listener": "web", "client": each, "rate_limit": "api"})

@@ -6,6 +6,7 @@ from structlog.testing import capture_logs
 from balancer.errors import OUTCOMES, TLS_CERTIFICATE_MISSING, TLS_NOT_SPOKEN
 from balancer.proxy.downstream import handshake_failures
 from balancer.proxy.downstream.handshake_failures import LINES_PER_MINUTE, HandshakeFailures
+from balancer.proxy.exchange.recorder import Recorder
 from balancer.telemetry import metrics
 from balancer.telemetry.line_limit import MINUTE
 from balancer.telemetry.registry import Registry
@@ -29,7 +30,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 def test_repeated_handshake_failures_are_counted_in_one_line_a_minute(clock: Clock) -> None:
     registry = Registry()
-    failures = HandshakeFailures(registry)
+    failures = HandshakeFailures(registry, Recorder(bytes))
     with capture_logs() as logged:
         for _ in range(3):
             for _ in range(1000):
@@ -42,7 +43,7 @@ def test_repeated_handshake_failures_are_counted_in_one_line_a_minute(clock: Clo
 
 
 def test_each_reason_and_each_listener_has_its_own_lines(clock: Clock) -> None:
-    failures = HandshakeFailures(Registry())
+    failures = HandshakeFailures(Registry(), Recorder(bytes))
     with capture_logs() as logged:
         for listener in ("web", "api"):
             for outcome in (TLS_NOT_SPOKEN, TLS_CERTIFICATE_MISSING):
@@ -51,7 +52,7 @@ def test_each_reason_and_each_listener_has_its_own_lines(clock: Clock) -> None:
 
 
 def test_the_total_number_of_lines_is_limited(clock: Clock) -> None:
-    failures = HandshakeFailures(Registry())
+    failures = HandshakeFailures(Registry(), Recorder(bytes))
     with capture_logs() as logged:
         for minute in range(2):
             for listener in range(10):

@@ -108,7 +108,12 @@ def test_a_stopping_worker_serves_its_waiting_clients_before_it_ends(
 
     async def story() -> None:
         server: Any = SimpleNamespace(
-            registry=Registry(), hellos=None, wheel=None, transports=transports(), is_busy=lambda: waiting
+            registry=Registry(),
+            recorder=None,
+            hellos=None,
+            wheel=None,
+            transports=transports(),
+            is_busy=lambda: waiting,
         )
         made = listeners.WorkerListeners(server)
         served = asyncio.create_task(asyncio.sleep(0.05 if waiting else 20.0))
