@@ -66,6 +66,7 @@ nav:
       - reference/limits.md
       - reference/unsupported.md
       - reference/guards.md
+      - reference/sloppy-messages.md
       - reference/reloads.md
       - reference/cache.md
       - reference/discovery.md

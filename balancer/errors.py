@@ -131,7 +131,8 @@ METHOD_REFUSED = _row(
 HEAD_TIMEOUT = _row(
     "head_timeout", _D, Phase.REQUEST_HEAD, 408,
     cause="the client does not send the head of its request within `timeouts.head`",
-    remedy="Set `limits.max_connections_per_client` against attacks.",
+    remedy="Raise `timeouts.head` of the listener for slow clients. Set `limits.max_connections_per_client` against "
+    "attacks.",
 )
 BODY_TIMEOUT = _row(
     "body_timeout", _D, Phase.REQUEST_BODY, 408,
@@ -170,8 +171,8 @@ MISDIRECTED = _row(
 )
 METHOD_UNKNOWN = _row(
     "method_unknown", _D, Phase.REQUEST_HEAD, 501,
-    cause="the method is unknown",
-    remedy="Add it to `extra_methods` of the listener.",
+    cause="the method is not in capitals, or it is unknown and would pass a guard for other methods",
+    remedy="Add it to `limits.extra_methods` of the listener, and to the `methods` of each guard that must apply.",
 )
 CODING_UNKNOWN = _row(
     "coding_unknown", _D, Phase.REQUEST_HEAD, 501,
@@ -361,7 +362,7 @@ METHOD_NOT_ROUTED = _row(
 )
 CONNECTION_LOGIN = _row(  # NTLM logs in a whole connection, so it needs HTTP/1.1
     "connection_login", _I, Phase.LOGIN, 0,
-    cause="NTLM and Negotiate need HTTP/1.1, so the client is asked to repeat the request with it",
+    cause="NTLM needs HTTP/1.1, so the client is asked to repeat the request with it",
     remedy="Browsers do this by themselves. Let other clients use HTTP/1.1.",
 )
 LOGINS_BUSY = _row(

@@ -18,7 +18,7 @@ _STRICTER: Final = (
     ("head", "Clients have 10 s for a request's head."),
     ("connect", "Backends have 3.5 s to accept a connection."),
     ("ejection", "Failing backends are ejected."),
-    ("", "Ambiguous requests are normalised or refused; TRACE and unknown methods (`extra_methods`) are refused."),
+    ("", "Ambiguous requests are normalised or refused; TRACE is refused."),
     ("pools", "Only `trusted_proxies` can send fields such as X-Forwarded-For."),
     ("", "docs/reference/import-defaults.md lists all defaults."),
 )

@@ -12,6 +12,10 @@ class Request(Protocol):
         """The method as it was received. Methods are case-sensitive (RFC 9110 section 9.1)."""
 
     @property
+    def has_unknown_method(self) -> bool:
+        """Whether the client's method is neither a known one, nor in `extra_methods`."""
+
+    @property
     def host(self) -> bytes:
         """The host in lower case, without port and trailing dot, or b""."""
 

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import Final
 
 from balancer.config.model.value_names import PLACEHOLDER
+from balancer.routing.parameters import with_last_parameters
 
 # Characters that a URI must not contain (RFC 3986 appendix A), including CR, LF and the backslash, which browsers treat
 # as a slash. "%" is allowed, because it begins an escape.
@@ -13,6 +14,7 @@ _unsafe_in_template = re.compile(rb"[^!#$-;=?-\[\]_a-z~{}]")  # also allows a fr
 _unsafe_in_host = re.compile(rb"[^A-Za-z0-9._~%-]")
 _leading_slashes = re.compile(rb"^/+")
 _authority = re.compile(r"(?:[a-z]+:|\{scheme\}:)?//((?:(?!\{path\}|\{target\}|\{query\})[^/?#])*)", re.IGNORECASE)
+_origin_and_path = re.compile(rb"\A((?:[^/?#]*//[^/?#]*)?)([^?#]*)")
 _ORIGIN: Final = ("scheme", "host", "port")
 """The values that can be used in the scheme, host and port of a URL."""
 
@@ -59,6 +61,11 @@ class Location:
             return _path(value_of("path")) + _escaped(value_of("query"))
         filled = b"".join([text + (escape(value_of(name)) if name else b"") for text, name, escape in self._pieces])
         return filled if self._keeps_slashes else _leading_slashes.sub(b"/", filled)
+
+
+def keep_parameters(url: bytes, last_segment: bytes) -> bytes:
+    """Apply `with_last_parameters` to the path of a URL."""
+    return _origin_and_path.sub(lambda parts: parts[1] + with_last_parameters(parts[2], _escaped(last_segment)), url)
 
 
 def _literal(text: str) -> bytes:

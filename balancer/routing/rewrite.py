@@ -19,6 +19,7 @@ from balancer.protocols.http1.target import (
     without_parameters,
 )
 from balancer.routing.match import normal_pattern
+from balancer.routing.parameters import capture_whole, enclosed, with_last_parameters
 from balancer.routing.readings import Reader, readings
 
 # This many pairs of prefixes are remembered. If a configuration has more, some are computed again for each request.
@@ -27,7 +28,6 @@ _CUT_ESCAPE: Final = re.compile(rb"%.?\Z").search
 _SLASHES: Final = re.compile(rb"//+")
 _LONE_PERCENT: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _LEAVES_FOLDER: Final = re.compile(rb"[/\\]\.\.?(?:[/\\;?#]|\Z)|[\x00-\x1f]").search  # in a decoded path
-_ASSIGNMENT: Final = re.compile(rb";[^/;=]*=").search  # such as ;jsessionid=1
 _OF_FUNCTION: Final = "python."
 
 Values = Mapping[str, bytes] | None
@@ -71,8 +71,9 @@ class Rewriter:
 class _NewPath:
     """Fills the groups of a pattern, and the values of a function, into a new path.
 
-    Invariant: each adds text only at its own place. It cannot add a dot segment, an escape, parameters of a segment,
-    a query, or a parameter of the query. Groups come from the normalised path, which has only visible ASCII characters.
+    Invariant: each adds text only at its own place. It cannot add a dot segment, an escape, a query or a parameter of
+    the query, and cannot turn later text into parameters. Groups come from the normalised path, which has only visible
+    ASCII characters.
     """
 
     __slots__ = ("_has_values", "_keeps_query", "_match", "_must_match", "_path", "_query", "_sees_parameters")
@@ -90,11 +91,17 @@ class _NewPath:
         raw, own_query = split_query(target)
         if not raw.startswith(b"/"):
             return target  # the target `*` of OPTIONS
-        groups = self._groups(normalise_path(raw))
+        normal = normalise_path(raw)
+        has_parameters = b";" in normal and not self._sees_parameters
+        groups: Mapping[str, bytes] | None = self._match(without_parameters(normal) if has_parameters else normal)
         if groups is None:
             if self._must_match:
                 raise ProtocolError(BAD_REQUEST, "the path matches path_regex only with its parameters")
             return target
+        last_segment = b""
+        if has_parameters:
+            groups, last_segment = capture_whole(self._match, normal, groups)
+            groups = self._enclosed(groups)
         path = query = b""
         if self._has_values:
             path = self._path_with_values(groups, values)
@@ -108,6 +115,8 @@ class _NewPath:
                 query = b"%b%b%b" % (query, text, _for_query(self._checked(groups.get(name, b""))))
         if not path.startswith(b"/"):
             path = b"/" + path
+        if last_segment:
+            path = with_last_parameters(path, last_segment)
         if b"//" in path:
             path = _SLASHES.sub(b"/", path)
         if b"." in path and find_dot_segment(path) is not None:
@@ -116,17 +125,15 @@ class _NewPath:
             query = b"%b&%b" % (query, own_query) if query else own_query
         return b"%b?%b" % (path, query) if query else path
 
-    def _groups(self, path: bytes) -> dict[str, bytes] | None:
-        """Groups lose `;jsessionid=1`. But `a;b.txt` stays whole, because `a` would be another file."""
-        if self._sees_parameters or b";" not in path:
-            return self._match(path)
-        groups = self._match(without_parameters(path))
-        if groups is None or _ASSIGNMENT(path):
-            return groups
-        whole = self._match(path)
-        if whole is None:
-            return groups
-        return {name: text.replace(b";", b"%3B") for name, text in whole.items()}
+    def _enclosed(self, groups: Mapping[str, bytes]) -> Mapping[str, bytes]:
+        safe = dict(groups)
+        rest = b""
+        for text, name in reversed(self._path):
+            if name in safe:
+                safe[name] = enclosed(safe[name], rest)
+            filling = b"value" if name.startswith(_OF_FUNCTION) else safe.get(name, b"")
+            rest = text + filling + rest
+        return safe
 
     def _path_with_values(self, groups: Mapping[str, bytes], values: Values) -> bytes:
         path = b""
@@ -150,9 +157,8 @@ class _NewPath:
         return path
 
     def _checked(self, group: bytes) -> bytes:
-        is_cut = b"%" in group and _CUT_ESCAPE(group) is not None
-        if is_cut or (b";" in group and not self._sees_parameters):
-            raise ProtocolError(BAD_REQUEST, "a group for the rewritten path has a parameter or half an escape")
+        if b"%" in group and _CUT_ESCAPE(group) is not None:
+            raise ProtocolError(BAD_REQUEST, "a group for the rewritten path has half an escape")
         return group
 
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from balancer.config import model
 from balancer.config.model.value_names import is_known
-from balancer.routing.redirect import Location
+from balancer.routing.redirect import Location, keep_parameters
 from balancer.routing.values import RequestValues, Text, for_header
 
 
@@ -36,6 +36,13 @@ class RouteAnswer:
 
     def fields(self, values: RequestValues) -> bytes:
         if self._location is not None:
-            return b"Location: " + self._location.fill(values.get) + b"\r\n"
+            return b"Location: " + _url(self._location, values) + b"\r\n"
         pairs = [(name, text, text.fill(values)) for name, text in self._fields]
         return b"".join([b"%b: %b\r\n" % (name, value) for name, text, value in pairs if value or text.is_constant])
+
+
+def _url(location: Location, values: RequestValues) -> bytes:
+    if b";" not in values.head.target:
+        return location.fill(values.get)
+    whole, last_segment = values.for_new_url()
+    return keep_parameters(location.fill(whole.get), last_segment)

@@ -9,6 +9,7 @@ from balancer.protocols.http1.message import ALLOW
 from balancer.routing.condition import Condition, Request
 from balancer.routing.guards import Guards
 from balancer.routing.match import compile_beside_paths, compile_methods, compile_paths, needs_values, parts_of
+from balancer.routing.method_guards import check_unknown_method, tested_methods
 from balancer.routing.path_beginnings import ANY, ByBeginning, beginnings
 from balancer.routing.path_guards import check_readings
 
@@ -132,6 +133,8 @@ class RoutingTable(Generic[T]):
         "_merged_below",
         "_merged_size",
         "_parts",
+        "_strict",
+        "_tested_methods",
         "_wild",
         "needs_values",
     )
@@ -141,7 +144,10 @@ class RoutingTable(Generic[T]):
         routes: Iterable[tuple[Match, T]] = (),
         *,
         guards_of: Callable[[T], Guards] | None = None,
+        strict: bool = True,
     ) -> None:
+        self._strict = strict
+        self._tested_methods: set[bytes] = set()
         self._guards_of = guards_of
         self._all: _Entry[T] | None = None  # the first route, if it takes all requests
         self._exact: dict[bytes, list[_Entry[T]]] = {}
@@ -166,6 +172,7 @@ class RoutingTable(Generic[T]):
         """
         entry = _Entry(self._count, match, target)
         self._count += 1
+        self._tested_methods |= tested_methods(match)
         self.needs_values = self.needs_values or needs_values(match)
         self._merged.clear()
         self._merged_below.clear()
@@ -187,7 +194,7 @@ class RoutingTable(Generic[T]):
         """Return the target of the first matching route, or None. `client` is the client's address as text.
 
         Raises ProtocolError if a route needs the path and the path cannot be normalised. With `guards_of`, it also
-        does so if another reading of the path adds a guard (see `path_guards`).
+        does so for `method_guards`, and if it is `strict`, for `path_guards`.
         """
         if self._all is not None:
             return self._all.target
@@ -197,8 +204,12 @@ class RoutingTable(Generic[T]):
         found = candidates.find(request, client)
         if found is None:
             return None
-        if self._guards_of is not None and request.unusual_path:
+        if self._guards_of is None:
+            return found.target
+        if self._strict and request.unusual_path:
             check_readings(request, client, self._guards_of(found.target), self._guards_for)
+        if len(self._tested_methods) > 0 and request.has_unknown_method:
+            check_unknown_method(request, client, self._guards_of(found.target), self._guards_for, self._tested_methods)
         return found.target
 
     def _guards_for(self, request: Request, client: str) -> Guards | None:

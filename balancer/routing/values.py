@@ -18,6 +18,7 @@ from balancer.protocols.http1.client_view import UNKNOWN, ClientView
 from balancer.protocols.http1.message import RequestHead
 from balancer.routing.named_parts import query_values, raw_query_value
 from balancer.routing.networks import client_identity
+from balancer.routing.parameters import capture_whole
 
 if TYPE_CHECKING:
     from balancer.routing.lookup_tables import LookupTables
@@ -109,6 +110,14 @@ class RequestValues:
             self._captured = {} if capture is None else capture(head.path) or capture(head.path_with_parameters)
         return self._captured.get(group, b"")
 
+    def for_new_url(self) -> "tuple[RequestValues, bytes]":
+        """Return values whose groups keep the path's parameters, and a segment, as `capture_whole` does."""
+        capture = self._capture
+        if capture is None:
+            return self, b""
+        groups, last_segment = capture_whole(capture, self.head.path_with_parameters, capture(self.head.path))
+        return self.with_groups(groups), last_segment
+
     def with_groups(self, groups: Mapping[str, bytes]) -> "RequestValues":
         copy = self.of_head(self.head)
         copy._captured = groups
@@ -139,6 +148,10 @@ class RequestValues:
     @property
     def method(self) -> bytes:
         return self.head.method
+
+    @property
+    def has_unknown_method(self) -> bool:
+        return self.head.has_unknown_method
 
     @property
     def host(self) -> bytes:

@@ -345,7 +345,7 @@ _LIMITS_CASES: list[Case] = [
     case(
         "error-type",
         "4.2/error-form",
-        request("FOO / HTTP/1.1"),
+        request("foo / HTTP/1.1"),
         (),
         Own((501,), ((b"content-type", rb"text/plain.*"), (b"content-length", rb"[1-9][0-9]*")), close=True),
         "closed",

@@ -64,7 +64,7 @@ _bad_ids = {
     "markup": "<script>",
     "quote": 'a"b',
     "obs-text": "a\xe9",
-    "semicolon": "a;b",
+    "dollar": "${a}",
 }
 _FORWARDED_CASES: list[Case] = [
     passes("forwarded-added", _X, "GET / HTTP/1.1", "A: 1", compared=_NAMED),

@@ -54,19 +54,10 @@ def _lengths() -> list[Case]:
         "comma-last": "5,",
         "minus-zero": "-0",
     }
-    zeros = ("05", "00", "005", "010", "0000000000000000005")
     return [
         *(
             refused(f"cl-{name}", _CL, _post(f"Content-Length: {value}", body=b"hello"))
             for name, value in invalid.items()
-        ),
-        *(
-            refused(
-                f"cl-leading-zero-{n}",
-                "4.3/cl-leading-zero 4.1/9112-6.3-invalid-cl",
-                _post(f"Content-Length: {value}", body=b"hello"),
-            )
-            for n, value in enumerate(zeros)
         ),
         refused("cl-equal-lines", _CLCL, _post("Content-Length: 5", "Content-Length: 5", body=b"hello")),
         refused("cl-different-lines", _CLCL, _post("Content-Length: 5", "Content-Length: 6", body=b"hello")),

@@ -18,7 +18,6 @@ def _empty_lines() -> list[Case]:
         case("empty-line-4", _EMPTY, b"\r\n" * 4 + _GET, sent_on(), OK),
         refused("empty-line-5", _EMPTY, b"\r\n" * 5 + _GET),
         refused("empty-line-only", _EMPTY, b"\r\n" * 6),
-        refused("empty-line-lf", f"{_EMPTY} {_LF}", b"\n" + _GET),
         refused("empty-line-cr", f"{_EMPTY} {_CR}", b"\r\r\n" + _GET),
         refused("empty-line-space", _EMPTY, b" \r\n" + _GET),
         case(
@@ -53,14 +52,7 @@ def _empty_lines() -> list[Case]:
 
 def _line_ends() -> list[Case]:
     lf = {
-        "request-line": b"GET / HTTP/1.1\nHost: a\r\n\r\n",
-        "field": b"GET / HTTP/1.1\r\nHost: a\nX: y\r\n\r\n",
-        "last-field": b"GET / HTTP/1.1\r\nHost: a\n\r\n",
-        "empty-line": b"GET / HTTP/1.1\r\nHost: a\r\n\n",
-        "everywhere": b"GET / HTTP/1.1\nHost: a\n\n",
         "smuggles-a-field": b"GET / HTTP/1.1\r\nHost: a\r\nX: y\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
-        "request-line-unfinished": b"GET / HTTP/1.1\n",
-        "field-unfinished": b"GET / HTTP/1.1\r\nHost: a\n",
         "lf-cr": b"GET / HTTP/1.1\n\rHost: a\n\r\n\r",
     }
     cr = {
@@ -89,7 +81,7 @@ def _line_ends() -> list[Case]:
 
 
 def _versions() -> list[Case]:
-    other = ("HTTP/1.2", "HTTP/0.9", "HTTP/3.0", "HTTP/9.9", "HTTP/2.1")
+    other = ("HTTP/0.9", "HTTP/3.0", "HTTP/9.9", "HTTP/2.1")
     malformed = (
         "HTTP/1",
         "HTTP/11",
@@ -113,7 +105,6 @@ def _versions() -> list[Case]:
         *(refused(f"version-{v[5:]}", _VERSION, request(f"GET / {v}"), 505) for v in other),
         refused("version-2.0", f"{_VERSION} 4.3/http2-version", request("GET / HTTP/2.0"), 505),
         *(refused(f"version-malformed-{n}", _VERSION, request(f"GET / {v}")) for n, v in enumerate(malformed)),
-        refused("version-space-behind", _VERSION, b"GET / HTTP/1.1 \r\nHost: a\r\n\r\n"),
         *(
             refused(f"http09-{name}", _V09, data)
             for name, data in {
@@ -144,11 +135,11 @@ def _methods() -> list[Case]:
     return [
         *(
             passes(f"method-{method.lower()}", "4.3/foreign-protocol", f"{method} / HTTP/1.1")
-            for method in ("DELETE", "PATCH", "PUT", "POST", "PROPFIND", "OPTIONS")
+            for method in ("DELETE", "PATCH", "PUT", "POST", "PROPFIND", "OPTIONS", "LIST", "X-Y", "RPC_IN_DATA")
         ),
         *(
             refused(f"method-unknown-{n}", "4.4/path-confusion 4.1/9112-3-long-target", request(f"{m} / HTTP/1.1"), 501)
-            for n, m in enumerate(("get", "Get", "FOO", "GETT", "G", "X-Y", "A" * 40))
+            for n, m in enumerate(("get", "Get", "Foo", "GET.", "%47ET", "A" * 40))
         ),
         *(
             refused(f"method-malformed-{n}", "4.4/path-confusion", lines.encode("latin-1") + b"\r\nHost: a\r\n\r\n")
@@ -203,9 +194,6 @@ def _targets() -> list[Case]:
         "control": "/a\x01b",
         "del": "/a\x7fb",
         "vt": "/a\x0bb",
-        "latin-1": "/a\xe9b",
-        "utf-8": "/\xc3\xa9",
-        "nbsp": "/a\xa0b",
     }
     no_form = {"name": "a", "question": "?x", "relative": "../a", "colon": "http:/a", "scheme-only": "http://"}
     return [
@@ -213,8 +201,6 @@ def _targets() -> list[Case]:
             refused(f"target-{name}", f"{_TARGET} 4.3/strict-list", request(f"GET {t} HTTP/1.1"))
             for name, t in bad.items()
         ),
-        refused("target-double-space", f"{_TARGET} 4.3/line-oddities", request("GET  / HTTP/1.1")),
-        refused("target-double-space-version", f"{_TARGET} 4.3/line-oddities", request("GET /  HTTP/1.1")),
         refused("target-tab-separator", _TARGET, request("GET\t/\tHTTP/1.1")),
         refused("target-missing", _TARGET, request("GET  HTTP/1.1")),
         *(
@@ -275,7 +261,6 @@ def _confusion() -> list[Case]:
         *(refused(f"path-other-reading-{n}", row, request(f"GET {it} HTTP/1.1")) for n, it in enumerate(hiding)),
         refused("path-encoded-nul", row, request("GET /a%00b HTTP/1.1")),
         refused("path-encoded-nul-private", row, request("GET /private%00 HTTP/1.1")),
-        refused("path-backslash", row, request("GET /a\\b HTTP/1.1")),
         refused("path-backslash-dots", row, request("GET /public\\..\\private HTTP/1.1")),
         *(
             passes(f"path-raw-{n}", f"{row} 4.2/9110-7.7-transformation", f"GET {target} HTTP/1.1")

@@ -35,13 +35,8 @@ def _status_lines() -> list[Case]:
         "letters": "HTTP/1.1 abc OK",
         "no-code": "HTTP/1.1 OK",
         "protocol": "HTP/1.1 200 OK",
-        "version-2": "HTTP/2 200 OK",
-        "version-2.0": "HTTP/2.0 200 OK",
-        "version-0.9": "HTTP/0.9 200 OK",
         "lower": "http/1.1 200 OK",
         "space-front": " HTTP/1.1 200 OK",
-        "two-spaces": "HTTP/1.1  200 OK",
-        "tab": "HTTP/1.1\t200 OK",
         "nul-in-reason": "HTTP/1.1 200 O\x00K",
         "cr-in-reason": "HTTP/1.1 200 O\rK",
         "control-in-reason": "HTTP/1.1 200 O\x01K",
@@ -82,10 +77,6 @@ def _status_lines() -> list[Case]:
 
 
 _bad = {
-    "lf-line": ("4.1/9112-2.2-bare-lf", b"HTTP/1.1 200 OK\nContent-Length: 2\r\n\r\nok"),
-    "lf-field": ("4.1/9112-2.2-bare-lf", b"HTTP/1.1 200 OK\r\nX: 1\nContent-Length: 2\r\n\r\nok"),
-    "lf-end": ("4.1/9112-2.2-bare-lf", b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\nok\r\n\r\n"),
-    "lf-everywhere": ("4.1/9112-2.2-bare-lf", b"HTTP/1.1 200 OK\nContent-Length: 2\n\nok"),
     "cr-in-value": (
         "4.1/9112-2.2-bare-cr",
         b"HTTP/1.1 200 OK\r\nX: a\rSet-Cookie: b\r\nContent-Length: 2\r\n\r\nok",
@@ -183,7 +174,6 @@ _lengths = {
     "list-equal": "2, 2",
     "letter": "2a",
     "huge": "9" * 40,
-    "leading-zero": "02",
     "space": "2 2",
     "point": "2.0",
     "obs-text": "2\xa0",
@@ -238,16 +228,6 @@ _FRAMING_CASES: list[Case] = [
         "response-te-two-lines",
         f"4.3/response-coding {_SPLITTING}",
         reply(_LINE, "Transfer-Encoding: chunked", "Transfer-Encoding: chunked", body=_body),
-    ),
-    bad_gateway(
-        "response-te-http10",
-        "4.3/response-coding 4.1/9112-6.1-te-on-http10",
-        reply("HTTP/1.0 200 OK", "Transfer-Encoding: chunked", body=_body),
-    ),
-    bad_gateway(
-        "response-te-http10-keep-alive",
-        "4.3/response-coding 4.1/9112-6.1-te-on-http10",
-        reply("HTTP/1.0 200 OK", "Connection: keep-alive", "Transfer-Encoding: chunked", body=_body),
     ),
     _simple(
         "response-cl-not-canonical",

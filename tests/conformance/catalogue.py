@@ -12,6 +12,7 @@ from tests.conformance import (
     cases_interim,
     cases_length,
     cases_lines,
+    cases_repairs,
     cases_response,
     cases_upgrade,
 )
@@ -23,6 +24,7 @@ _MODULES = (
     cases_fields,
     cases_length,
     cases_chunks,
+    cases_repairs,
     cases_response,
     cases_bodies,
     cases_interim,

@@ -11,6 +11,7 @@ from typing import NamedTuple
 token = re.compile(rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+").fullmatch
 text = re.compile(rb"[\t -~\x80-\xff]*").fullmatch  # SP, HTAB, VCHAR and obs-text: RFC 9110 section 5.5
 plain_number = re.compile(rb"0|[1-9][0-9]{0,17}").fullmatch
+bare_lf = re.compile(rb"(?<!\r)\n").search
 
 CHUNKED = "chunked"
 UNTIL_CLOSE = "until close"
@@ -73,6 +74,28 @@ def read_fields(lines: list[bytes]) -> Fields | None:
     return Fields(fields)
 
 
+def split_head(data: bytes, at: int) -> tuple[list[bytes], int]:
+    """The complete lines from `at` on, and the offset after the empty line, or -1. A line may end with a bare LF."""
+    lines: list[bytes] = []
+    while (behind := data.find(b"\n", at)) >= 0:
+        line = data[at:behind].removesuffix(b"\r")
+        at = behind + 1
+        if lines and not line:
+            return lines, at
+        lines.append(line)
+    return lines, -1
+
+
+def with_plain_numbers(lines: list[bytes]) -> list[bytes]:
+    """The lines of a repaired head, whose numbers have no padding."""
+    written = []
+    for line in lines:
+        name, _, value = line.partition(b":")
+        is_number = name.lower() in (b"content-length", b"max-forwards") and value.strip(b" \t").isdigit()
+        written.append(b"%b: %d" % (name, int(value)) if is_number else line)
+    return written
+
+
 def members(lines: list[bytes]) -> list[bytes]:
     """The members of a list that can have several field lines, in lower case (RFC 9110 section 5.6.1)."""
     return [member.strip(b" \t").lower() for line in lines for member in line.split(b",")]
@@ -108,7 +131,7 @@ def read_body(data: bytes, at: int, framing: Framing) -> Body:
 _size_line = re.compile(
     rb"([0-9A-Fa-f]{1,16})"
     rb"((?:[ \t]*;[ \t]*[!#$%&'*+\-.^_`|~0-9A-Za-z]+(?:[ \t]*=[ \t]*(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]+"
-    rb'|"(?:[\t !#-\[\]-~\x80-\xff]|\\[\t -~\x80-\xff])*"))?)*)'
+    rb'|"(?:[\t !#-\[\]-~\x80-\xff]|\\[\t -~\x80-\xff])*"))?)*[ \t]*)'
 ).fullmatch
 trailer_start = re.compile(rb"(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]+(?::[\t -~\x80-\xff]*\r?)?|\r)?").fullmatch
 _COMPLETIONS = (b"", b"0", b"a", b'"', b'a"', b";a")
@@ -126,7 +149,7 @@ def _good_size(match: re.Match[bytes] | None) -> bool:
 
 
 def read_chunks(data: bytes, at: int) -> Body:
-    """A chunked body (RFC 9112 section 7.1). White space may only surround the `;` and `=` of extensions."""
+    """A chunked body (RFC 9112 section 7.1). White space may surround `;` and `=`, and end a size line."""
     content = b""
     extensions = 0
     while True:

@@ -15,27 +15,21 @@ from tests.fuzz.model import (
     Body,
     Framing,
     Pairs,
+    bare_lf,
     members,
     nominated,
     plain_number,
     read_body,
     read_fields,
+    split_head,
     token,
     trailer_start,
     valid_host,
+    with_plain_numbers,
 )
 
 FRAMING_TWINS = frozenset((b"content-length", b"transfer-encoding"))
-# RFC 9110 section 9 and the registry, as far as WebDAV, UPnP and HTTP caches use it.
-METHODS = frozenset(
-    b"GET HEAD POST PUT DELETE OPTIONS PATCH ACL BIND CHECKOUT COPY LINK LOCK M-SEARCH MERGE MKACTIVITY MKCALENDAR "
-    b"MKCOL MOVE NOTIFY PROPFIND PROPPATCH PURGE QUERY REBIND REPORT SEARCH SOURCE SUBSCRIBE UNBIND UNLINK UNLOCK "
-    b"UNSUBSCRIBE".split()
-) | {method.encode() for method in EXTRA_METHODS}
-# Methods of RTSP and of the preface of HTTP/2: not HTTP's, and refused as such or as unknown.
-FOREIGN = frozenset(
-    b"PRI DESCRIBE ANNOUNCE SETUP PLAY PAUSE TEARDOWN GET_PARAMETER SET_PARAMETER REDIRECT RECORD FLUSH".split()
-)
+_method = re.compile(rb"[A-Z0-9_-]{1,20}").fullmatch
 
 
 @dataclass(slots=True)
@@ -88,17 +82,19 @@ def read_requests(data: bytes, listener: Listener) -> list[Verdict]:
     at = 0
     while True:
         skipped = 0
-        while data.startswith(b"\r\n", at):
-            at += 2
+        while data.startswith((b"\r\n", b"\n"), at):
+            at = data.index(b"\n", at) + 1
             skipped += 1
         if skipped > EMPTY_LINES:
             return [*verdicts, Rejected(frozenset((400,)))]
         if at >= len(data):
             return verdicts
-        end = data.find(b"\r\n\r\n", at) + 4
-        if end == 3:
+        lines, end = split_head(data, at)
+        if end < 0:
             return [*verdicts, _unfinished(data[at:], listener)]
-        verdict = _request(data, at, end, listener)
+        verdict = _request(data, (at, end), _read_head(lines, listener), listener)
+        if isinstance(verdict, Rejected) or bare_lf(data, at, end):
+            verdict = _request(data, (at, end), _read_head(_repaired(lines), listener, escapes=True), listener)
         verdicts.append(verdict)
         at = _behind(verdict)
         if at < 0:
@@ -114,16 +110,40 @@ def _behind(verdict: Verdict) -> int:
     return -1
 
 
-def _request(data: bytes, at: int, end: int, listener: Listener) -> Verdict:
-    head = _read_head(data[at : end - 4], listener)
+def _repaired(lines: list[bytes]) -> list[bytes]:
+    first, *fields = with_plain_numbers(lines)
+    first = re.sub(rb" +", b" ", first).removesuffix(b" ")
+    first = re.sub(rb" HTTP/1\.[2-9]\Z", b" HTTP/1.1", first)
+    first = re.sub(rb"(?i) ws(s?://)", rb" http\1", first)
+    expects = [line for line in fields if line.lower().startswith(b"expect:") and b"\r" not in line]
+    wishes = members([line.partition(b":")[2] for line in expects])
+    distinct = set(wishes) - {b""}
+    if len(distinct) < min(2, len(wishes)):
+        fields = [line for line in fields if line not in expects] + [b"Expect: " + wish for wish in distinct]
+    url = re.match(rb"(?i)[^ ]+ http(s?)://([^/?# ]*)", first)
+    hosts = [line[5:].strip(b" \t") for line in fields if line.lower().startswith(b"host:")]
+    if url and hosts:
+        port = rb":(443)?\Z" if url[1] else rb":(80)?\Z"
+        if re.sub(port, b"", url[2].lower()) == re.sub(port, b"", hosts[0].lower()):
+            first = first[: url.start(2)] + hosts[0] + first[url.end(2) :]
+    return [first, *fields]
+
+
+def _request(data: bytes, span: tuple[int, int], head: RequestHead, listener: Listener) -> Verdict:
+    at, end = span
     faults = head.faults
+    has_bare_lf = bool(bare_lf(data, at, end))
+    if has_bare_lf and data[at:].partition(b"\n")[0].endswith(b"\r"):
+        hides_coding = re.search(rb"(?i)(?<!\r)\ntransfer-encoding:", data[at:end])
+        if listener.trusted or hides_coding:
+            faults.add(400)
     if end - at > listener.head_bytes:
         faults.add(431)
-    if faults and data.find(b"\r\n", at) - at > listener.uri_bytes:
+    if faults and data.find(b"\n", at) - at > listener.uri_bytes:
         faults.add(414)
     if faults and b" " not in data[at : at + 21]:  # no method is that long
         faults.add(501)
-    if data.count(b"\n", at, end) - 2 > listener.header_count:
+    if len(head.fields.lines or split_head(data, at)[0][1:]) > listener.header_count:
         faults.add(431)
     if head.fields.lines or not faults:
         _framing(head)
@@ -133,29 +153,26 @@ def _request(data: bytes, at: int, end: int, listener: Listener) -> Verdict:
             faults.add(413)
     if faults:
         return Rejected(frozenset(faults | head.may_refuse), head.method == b"HEAD")
-    return _settle(head, data, end, listener)
+    return _settle(head, data, end, listener, has_bare_lf)
 
 
-_bare_lf = re.compile(rb"(?<!\r)\n").search
 _line_start = re.compile(
     rb"\r?|[!#$%&'*+\-.^_`|~0-9A-Za-z]+(?: (?:[!-~]+(?: (?:H(?:T(?:T(?:P(?:/(?:\d(?:\.(?:\d\r?)?)?)?)?)?)?)?)?)?)?)?"
 ).fullmatch
-_line = re.compile(rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+ [^ ]+ HTTP/\d\.\d").fullmatch
+_line = re.compile(rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+ +[^ ]+ +HTTP/\d\.\d *").fullmatch
 
 
 def _unfinished(rest: bytes, listener: Listener) -> Unfinished:
-    """Judge a head without its end. A line that ends with LF alone or is too long is refused before the head is
-    complete.
-    """
+    """Judge a head without its end. A line that is too long is refused before the head is complete."""
     must: set[int] = set()
     may: set[int] = set()
-    if _bare_lf(rest):
-        must.add(400)
     if len(rest) > listener.head_bytes:
         must.add(431)
     if b" " not in rest[:21] and len(rest) > 20:  # no method is that long
         may.add(501)
-    first, ended, lines = rest.partition(b"\r\n")
+    lines, _ = split_head(rest, 0)
+    ended = bool(lines)
+    first = lines[0] if ended else rest
     if ended and len(first) >= listener.uri_bytes + 32:  # a read may end before the LF
         may.add(414)
     if not ended:
@@ -166,16 +183,15 @@ def _unfinished(rest: bytes, listener: Listener) -> Unfinished:
     elif not _line(first):
         must.add(400)
     else:
-        complete, _, start = lines.rpartition(b"\r\n")
-        may |= _read_head(first + b"\r\n" + complete if complete else first, listener).faults
-        if not trailer_start(start):
+        may |= _read_head(_repaired(lines), listener, escapes=True).faults
+        if not trailer_start(rest.rpartition(b"\n")[2]):
             may.add(400)
     return Unfinished(frozenset(must), frozenset(may), rest.startswith(b"HEAD "))
 
 
-def _settle(head: RequestHead, data: bytes, end: int, listener: Listener) -> Verdict:
+def _settle(head: RequestHead, data: bytes, end: int, listener: Listener, has_bare_lf: bool) -> Verdict:
     options = members(head.fields(b"connection"))
-    close = head.minor == 0 or b"close" in options
+    close = head.minor == 0 or b"close" in options or has_bare_lf
     body = read_body(data, end, head.framing)
     gone = nominated(options)
     body = body._replace(trailers=[pair for pair in body.trailers if pair[0].lower() not in gone])
@@ -208,20 +224,20 @@ _version = re.compile(rb"HTTP/[0-9]\.[0-9]").fullmatch
 _visible = re.compile(rb"[!-~]+").fullmatch
 
 
-def _read_head(raw: bytes, listener: Listener) -> RequestHead:
-    """Read a head without its last two CRLF, and note the errors in its syntax."""
+def _read_head(head_lines: list[bytes], listener: Listener, *, escapes: bool = False) -> RequestHead:
+    """Read the lines of a head, and note the errors in their syntax."""
     head = RequestHead()
-    line, *lines = raw.split(b"\r\n")
+    line, *lines = head_lines
     fields = read_fields(lines)
     if fields is None:
         head.faults.add(400)
     else:
         head.fields = fields
-    _read_line(head, line, listener.uri_bytes)
+    _read_line(head, line, listener.uri_bytes, escapes)
     return head
 
 
-def _read_line(head: RequestHead, line: bytes, uri_bytes: int) -> None:
+def _read_line(head: RequestHead, line: bytes, uri_bytes: int, escapes: bool) -> None:
     parts = line.split(b" ")
     if parts[0] == b"HEAD":
         head.method = b"HEAD"  # whatever else is wrong: such an answer has no content
@@ -234,19 +250,26 @@ def _read_line(head: RequestHead, line: bytes, uri_bytes: int) -> None:
     head.minor = int(version[7:])
     if head.method in (b"CONNECT", b"TRACE"):
         head.faults.add(405)
-    elif head.method in FOREIGN:
-        head.faults |= {400, 501}
-    elif head.method not in METHODS:
+    elif head.method == b"PRI" or not (_method(head.method) or head.method.decode() in EXTRA_METHODS):
         head.faults.add(501)
-    head.target = target
     if len(target) > uri_bytes:
         head.faults.add(414)
+    head.target = target = _escaped(target) if escapes else target
     if not _visible(target) or not _read_target(head, target):
         head.faults.add(400)
 
 
 _absolute = re.compile(rb"https?://([^/?#]*)([/?].*)?", re.IGNORECASE | re.DOTALL).fullmatch
 _bad_escape = re.compile(rb"%(?![0-9A-Fa-f]{2})|%00").search
+
+
+def _escaped(target: bytes) -> bytes:
+    url = _absolute(target)
+    written = target[: url.end(1)] if url else b""
+    for octet in target[len(written) :]:
+        is_raw = octet > 127 or (octet == ord("\\") and b"?" not in written)
+        written += b"%%%02X" % octet if is_raw else b"%c" % octet
+    return written
 
 
 def _read_target(head: RequestHead, target: bytes) -> bool:

@@ -1,6 +1,7 @@
 """Predicts what a client gets of a backend's bytes, by a strict reading of RFC 9112 and by our own decisions."""
 
 import re
+from contextlib import suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
 
@@ -11,11 +12,14 @@ from tests.fuzz.model import (
     Fields,
     Framing,
     Pairs,
+    bare_lf,
     members,
     nominated,
     plain_number,
     read_body,
     read_fields,
+    split_head,
+    with_plain_numbers,
 )
 
 HEAD_BYTES = 80 * 1024
@@ -104,17 +108,16 @@ def _read(data: bytes, asked: Asked, expected: Expected, *, ended: bool) -> None
     at = 0
     persists = True  # as far as interim responses say
     while True:
-        end = data.find(b"\r\n\r\n", at) + 4
-        if (end if end > 3 else len(data)) - at > HEAD_BYTES:
+        lines, end = split_head(data, at)
+        if (end if end >= 0 else len(data)) - at > HEAD_BYTES:
             raise _BadResponseError
-        if end == 3:
+        if end < 0:
             expected.said = len(data) - at
             expected.ending = "lost" if ended else "waiting"
             begun = data[at:]
-            bare = begun.replace(b"\r\n", b"").count(b"\n")
-            expected.doomed = not begun.startswith(b"HTTP/"[: expected.said]) or bare > 0
+            expected.doomed = not begun.startswith(b"HTTP/"[: expected.said])
             return
-        parsed = _parse(data[at : end - 4], asked)
+        parsed = _parse_any(lines, asked, has_bare_lf=bool(bare_lf(data, at, end)))
         at = end
         if parsed.status >= 200:
             _final(data[at:], parsed, asked, expected)
@@ -133,8 +136,25 @@ def _read(data: bytes, asked: Asked, expected: Expected, *, ended: bool) -> None
 _status_line = re.compile(rb"HTTP/1\.([01]) ([1-9][0-9][0-9])(?: ([\t -~\x80-\xff]*))?").fullmatch
 
 
-def _parse(raw: bytes, asked: Asked) -> _Parsed:
-    first, *lines = raw.split(b"\r\n")
+def _parse_any(head: list[bytes], asked: Asked, *, has_bare_lf: bool) -> _Parsed:
+    if not has_bare_lf:
+        with suppress(_BadResponseError):
+            return _parse(head, asked)
+    first, *lines = with_plain_numbers(head)
+    line = re.fullmatch(rb"(HTTP/\d(?:\.\d)?)[ \t]+(\d+)(?:[ \t]|$)(.*)", first)
+    fields = read_fields(lines)
+    if line is None or fields is None:
+        raise _BadResponseError
+    is_chunked = b"chunked" in map(bytes.lower, fields(b"transfer-encoding"))
+    version = b"HTTP/1.0" if line[1] == b"HTTP/1.0" and not is_chunked else b"HTTP/1.1"
+    parsed = _parse([b" ".join((version, line[2], line[3])), *lines], asked)
+    if has_bare_lf or version != line[1]:
+        parsed.options.append(b"close")
+    return parsed
+
+
+def _parse(head: list[bytes], asked: Asked) -> _Parsed:
+    first, *lines = head
     line = _status_line(first)
     fields = read_fields(lines)
     if line is None or fields is None or len(lines) > HEADER_COUNT:
@@ -211,7 +231,7 @@ def _switch(behind: bytes, parsed: _Parsed, asked: Asked, expected: Expected) ->
     it.
     """
     offer = [value.lower() for value in parsed.fields(b"upgrade")]
-    if not asked.upgrade or offer != [b"websocket"] or b"upgrade" not in parsed.options:
+    if not asked.upgrade or set(offer) != {b"websocket"} or b"upgrade" not in parsed.options:
         raise _BadResponseError
     kept, _ = _passed(parsed, drop_length=True)
     kept += [(b"Connection", b"upgrade"), (b"Upgrade", b"websocket")]

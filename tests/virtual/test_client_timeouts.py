@@ -9,7 +9,7 @@ from tests.support.virtual.backends import HOLD, Backend, Reply
 from tests.support.virtual.clock import on_time
 from tests.support.virtual.daemon import VirtualDaemon
 
-HEAD, BODY_IDLE, KEEPALIVE_IDLE, SEND = 10, 30, 75, 30
+HEAD, BODY_IDLE, KEEPALIVE_IDLE, SEND = 10, 30, 75, 60
 BIG = b"x" * 2**21  # more than fits into the buffers between a backend and a client that does not read
 
 

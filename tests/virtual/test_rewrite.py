@@ -9,6 +9,7 @@ routes:
   - {name: cut, match: {path_regex: '/cut/(.)(.*)'}, rewrite: {to: "/public/{1}2e/{2}"}, pool: app}
   - {name: png, match: {path_regex: '/png/(.+)/x'}, rewrite: {to: "/{1}.png?"}, pool: app}
   - {name: both, match: {path_prefix: /v1}, rewrite: {strip_prefix: /v1, regex: '/a/(.*)', to: "/{1}/a"}, pool: app}
+  - {name: java, match: {path_regex: '/(\w+)\.do'}, rewrite: {to: "/shop/{1}.do"}, pool: app}
   - {name: fixed, match: {path_prefix: /old}, rewrite: {to: /new}, pool: app}
   - {name: rest, rewrite: {regex: '/(?P<page>.+)\.html', to: "/pages/{page}"}, pool: app}
 pools: {app: {backends: [10.0.0.1:80]}}
@@ -20,9 +21,15 @@ TARGETS = {
     "/img/a%3Fb": "/public/a%3Fb",
     "/x/../img/%61": "/public/a",
     "/png/secret.txt;/x?a=1": "/secret.txt%3B.png",
-    "/img/a;b.txt": "/public/a%3Bb.txt",
+    "/img/a;b.txt": "/public/a;b.txt",
+    "/img/a;v=1/b;jsessionid=1A": "/public/a;v=1/b;jsessionid=1A",
+    "/img/;jsessionid=1A": "/public/;jsessionid=1A",
+    "/png/secret.txt;a=1/x": "/secret.txt%3Ba=1.png",
+    "/v1/a/b;v=1": "/b;v=1/a",
+    "/v1/a/;v=1": "/%3Bv=1/a",
+    "/cart.do;jsessionid=1A": "/shop/cart.do;jsessionid=1A",
     "/u/Steins;Gate": "/profile?id=Steins%3BGate",
-    "/u/7;jsessionid=1": "/profile?id=7",
+    "/u/7;jsessionid=1": "/profile?id=7%3Bjsessionid%3D1",
     "/a.html;b": "/pages/a",
     "/v1/a/b": "/b/a",
     "/v1/c": "/c",
@@ -44,3 +51,24 @@ def test_a_group_cannot_leave_its_place(virtual: VirtualDaemon) -> None:
     targets += ("/img..;a/secret", "/img/..;/secret", "/img/a;%2F..%2F..%2Fsecret")
     assert {target: virtual.ask(target).status for target in targets} == dict.fromkeys(targets, 400)
     assert virtual.backends()[0].requests == []
+
+
+def test_a_redirect_keeps_what_follows_a_semicolon(virtual: VirtualDaemon) -> None:
+    virtual.start(r"""
+routes:
+  - {name: any, match: {path_regex: '/old/(.*)'}, redirect: {to: "/new/{1}"}}
+  - {name: java, match: {path_regex: '/(\w+\.do)'}, redirect: {to: "https://b.test/shop/{1}{query}"}}
+  - {name: host, match: {path_regex: '/go/(\w+)'}, redirect: {to: "https://{1}"}}
+  - {name: fixed, match: {path: /login}, redirect: {to: "https://b.test/login"}}
+  - {name: rest, pool: app}
+pools: {app: {backends: [10.0.0.1:80]}}
+""")
+    locations = {
+        "/old/a;b.txt": "/new/a;b.txt",
+        "/old/a;v=1/b;jsessionid=1A": "/new/a;v=1/b;jsessionid=1A",
+        "/old/a?b;c": "/new/a",
+        '/cart.do;id="1"?a': "https://b.test/shop/cart.do;id=%221%22?a",
+        "/go/wiki;@evil.test": "https://wiki",
+        "/login;jsessionid=1A": "https://b.test/login",
+    }
+    assert {target: virtual.ask(target).field("location") for target in locations} == locations

@@ -19,7 +19,7 @@ from tests.support.virtual.http2_peers import Http2Backend
 
 KIB, MIB = 1024, 1024 * 1024
 PHOTO = bytes(600_000)
-SEND = 30
+SEND = 60
 POOR_LINK = 20_000  # bytes per second
 
 
@@ -222,7 +222,7 @@ def test_throttling_ends_with_its_cause(virtual, hog):
     visitor = Visitor(virtual, 0)
     visitor.ask("/click")
     hog.close()
-    virtual.until(lambda: not server(virtual).unread_responses.is_full, within=5)
+    virtual.until(lambda: not server(virtual).unread_responses.is_full, within=SEND / 6)
 
 
 @pytest.mark.parametrize(("size", "reason"), [(40_000, None), (200_000, "unread_flood")])

@@ -9,9 +9,9 @@ from balancer.config.checks.foreign_variables import hint
 from balancer.config.checks.headers import nearest, same_name
 from balancer.config.hints.file_names import is_file_name
 from balancer.config.hints.path_patterns import literal_advice, pattern_advice
+from balancer.config.model.methods import METHODS, needs_no_entry
 from balancer.config.model.value_names import is_known, named
 from balancer.config.reading.source import KEY, Path, Source
-from balancer.config.schema.addresses import METHODS
 from balancer.config.schema.fields import did_you_mean
 from balancer.config.schema.file import File
 from balancer.config.schema.match import Match, used_conditions
@@ -209,12 +209,13 @@ def _method(name: str, place: Path, source: Source, file: File) -> Iterator[Prob
     if name in METHODS or any(name in listener.limits.extra_methods for listener in file.listeners.values()):
         return
     near = get_close_matches(name.upper(), METHODS, n=1, cutoff=0.65)
-    yield source.problem(
-        place,
-        f"no listener accepts the method {shown(name)}; "
-        + (f"did you mean {near[0]}? If not, " if near else "")
-        + "add it to limits.extra_methods of a listener",
-    )
+    advice = "add it to limits.extra_methods of a listener"
+    if near:
+        advice = f"did you mean {near[0]}? If not, {advice}"
+    if not needs_no_entry(name):
+        yield source.problem(place, f"no listener accepts the method {shown(name)}; {advice}")
+    elif near:
+        yield source.problem(place, f"the method {shown(name)} is unknown; {advice}", warning=True)
 
 
 def check_conditions(file: File, source: Source) -> Iterator[Problem]:

@@ -65,7 +65,7 @@ class ListenerLimits(Struct, frozen=True, kw_only=True):
     max_connections: int | None = None
     max_connections_per_client: int | None = None
     max_requests_per_connection: int = 10_000
-    extra_methods: tuple[str, ...] = ()  # accepted in addition to the methods that the HTTP parser knows
+    extra_methods: tuple[str, ...] = ()  # known in addition to METHODS
 
 
 class ListenerTimeouts(Struct, frozen=True, kw_only=True):
@@ -76,7 +76,7 @@ class ListenerTimeouts(Struct, frozen=True, kw_only=True):
     head: float = 10.0
     body_idle: float = 30.0
     keepalive_idle: float = 75.0
-    send: float = 30.0
+    send: float = 60.0
 
 
 class Http2(Struct, frozen=True, kw_only=True):

@@ -10,6 +10,7 @@ import unicodedata
 
 from balancer.config.hints.near_networks import network_advice
 from balancer.config.hints.server_lines import server_line_advice
+from balancer.config.model.methods import METHOD_BYTES, METHODS, needs_no_entry
 from balancer.config.schema.scalars import shown
 
 UNIX_PATH_MAX = 107  # sun_path has 108 bytes, and the last one is a NUL
@@ -27,17 +28,6 @@ _BAD_ESCAPE = re.compile(r"\\|%00|%(?![0-9A-Fa-f]{2})", re.ASCII)
 _PORT = re.compile(r"[0-9]{1,5}(?![0-9.])", re.ASCII)
 _HOST_PORT = re.compile(r"(\[([^\]]*:[^\]]*)\]|[^:\[\]]*):([0-9]{1,5})(?![0-9])", re.ASCII)
 
-# The methods that the configuration may name. The HTTP parser has its own list. Requests with CONNECT and TRACE get
-# status 405, and unknown methods get status 501.
-# fmt: off
-METHODS = (
-    "GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "ACL", "BIND", "CHECKOUT", "COPY", "LINK",
-    "LOCK", "M-SEARCH", "MERGE", "MKACTIVITY", "MKCALENDAR", "MKCOL", "MOVE", "NOTIFY", "PROPFIND", "PROPPATCH",
-    "PURGE", "QUERY", "REBIND", "REPORT", "SEARCH", "SOURCE", "SUBSCRIBE", "UNBIND", "UNLINK", "UNLOCK",
-    "UNSUBSCRIBE",
-)
-# fmt: on
-METHOD_BYTES = 20  # the same as METHOD_MAX in http1/partial.py, which refuses a longer method in an incomplete head
 _OTHER_METHOD = re.compile(rf"[!#$%&'*+.^_`|~0-9A-Za-z-]{{1,{METHOD_BYTES}}}", re.ASCII)
 SCHEMES = {
     **dict.fromkeys(("https", "wss"), (443, ("tls: {}",))),
@@ -292,8 +282,8 @@ def method(text: str, *, others: bool = False) -> str:
         raise ValueError(f"{shown(text)} is not a method, they are case-sensitive; did you mean {text.upper()}?")
     if text.upper() in ("CONNECT", "TRACE", "PRI"):
         raise ValueError(f"{shown(text)} is refused by the balancer before any route; remove it")
-    if not others:
-        raise ValueError(f"{shown(text)} is not a method that the balancer takes; the methods are {', '.join(METHODS)}")
+    if not others and not needs_no_entry(text):
+        raise ValueError(f"{shown(text)} is not a method; write one word of at most {METHOD_BYTES} capitals")
     if not _OTHER_METHOD.fullmatch(text):
         raise ValueError(f"{shown(text)} is not a method; write one word of at most {METHOD_BYTES} letters")
     return text
@@ -356,7 +346,9 @@ def url_path(text: str) -> str:
     if any(char < " " or char == "\x7f" for char in text):
         raise ValueError(f"{shown(text)} contains a control character, which no path has; remove it")
     if _BAD_ESCAPE.search(text):
-        raise ValueError(f"{shown(text)} contains a backslash, %00 or a % without two hex digits; no request has those")
+        raise ValueError(
+            f"{shown(text)} contains a backslash, %00 or a % without two hex digits; write \\ as %5C, % as %25"
+        )
     if any(segment in (".", "..") for segment in text.split("/")):
         raise ValueError(f"{shown(text)} contains . or .., which are resolved before routes are matched; remove them")
     return text

@@ -228,9 +228,9 @@ class ListenerLimits(Base):
     )
     extra_methods: Annotated[list[AnyMethod], OneOrMany()] = key(
         list,
-        description="Further request methods that are accepted, such as BAN or VERSION-CONTROL. Other unknown methods "
-        "get 501. The usual methods, PURGE, and the common ones of WebDAV and CalDAV need no entry. CONNECT and TRACE "
-        "are always refused. Empty: nearly all applications use only methods that are known.",
+        description="Further methods that count as known. An unknown method, such as BAN, gets 501 only if it is not "
+        "in capitals, or if a route guards the same URL for another method. CONNECT and TRACE are always refused. "
+        "Empty: nearly no site needs an entry.",
     )
 
 
@@ -255,9 +255,9 @@ class ListenerTimeouts(Base):
         "connection.",
     )
     send: Annotated[float, duration("1ms", "24h")] = key(
-        "30s",
-        description="Time during which a client accepts no data of a response. 30s: this frees the memory that "
-        "clients without progress occupy.",
+        "60s",
+        description="Time during which a client accepts no data of a response. 60s: as in nginx, a download survives "
+        "a short pause, and clients without progress give their memory back.",
     )
 
 

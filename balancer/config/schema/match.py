@@ -36,7 +36,7 @@ def _matched_path(text: str) -> str:
 
 _MatchedPath = Annotated[str, of("URL path", _matched_path)]
 AnyMethod = Annotated[str, of("method", partial(addresses.method, others=True))]
-"""A method: either a standard method, or a method that a listener can allow with `limits.extra_methods`."""
+"""A method: either a word in capitals, or another one that a listener can allow with `limits.extra_methods`."""
 _CookieName = Annotated[str, of("cookie name", _cookie_name)]
 
 

@@ -3,6 +3,7 @@
 import re
 from typing import Annotated, Any, ClassVar
 
+from balancer.config.model.methods import METHODS
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, OneOrMany, OrOff, key
 from balancer.config.schema.fields import (
@@ -67,7 +68,7 @@ def check_method(text: str) -> str:
     """Check the method of a health check. CONNECT and TRACE are refused, because they do not test the health."""
     if text.upper() in ("CONNECT", "TRACE"):
         raise ValueError(f"{shown(text)} asks for a tunnel or an echo, not for health; write GET, HEAD or OPTIONS")
-    if text not in addresses.METHODS and text.upper() in addresses.METHODS:
+    if text not in METHODS and text.upper() in METHODS:
         raise ValueError(f"{shown(text)} is not a method, they are case-sensitive; did you mean {text.upper()}?")
     if not _METHOD.fullmatch(text):
         raise ValueError(f"{shown(text)} is not a method; write GET, HEAD or OPTIONS")

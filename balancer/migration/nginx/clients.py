@@ -27,7 +27,7 @@ _TIMEOUTS: Final = {  # our key, its default and its maximum, in seconds
     "client_header_timeout": ("head", 10, 3600),
     "client_body_timeout": ("body_idle", 30, 86400),
     "keepalive_timeout": ("keepalive_idle", 75, 86400),
-    "send_timeout": ("send", 30, 86400),
+    "send_timeout": ("send", 60, 86400),
 }
 _URI_BYTES, _HEAD_BYTES, _BYTES_MAX = 8 << 10, 64 << 10, 1 << 20
 _OF_PROXIES: Final = re.compile(  # header fields that only proxies send
@@ -40,7 +40,7 @@ _CHAIN: Final = "If a CDN or proxy stands in front, add it to `trusted_proxies`,
 
 def limit_clients(listener: Listener, servers: list[Scope], plan: Plan) -> None:
     """Set `timeouts` and `limits` of a listener."""
-    timeouts = {"body_idle": "60s", "send": "60s"}  # the defaults of nginx
+    timeouts = {"body_idle": "60s"}  # the default of nginx
     limits: dict[str, Any] = {}
     for scope in _shared("keepalive_requests", servers, plan):
         if (count := scope.parsed("keepalive_requests", whole_number)) is not None:

@@ -477,17 +477,40 @@ static PyObject *plain_response(PyObject *Py_UNUSED(module), PyObject *raw) {
     return tuple_of(items, 6);
 }
 
+/* Returns the end of the empty line that follows the LF at `at`, or NULL if none follows. */
+static inline const char *behind_empty_line(const char *at, const char *end) {
+    if (end - at > 2 && at[1] == '\r')
+        at++;
+    return end - at > 1 && at[1] == '\n' ? at + 2 : NULL;
+}
+
+/* Skips the blocks in which no LF has another one among the next two bytes. `memchr` alone would stop at each line. */
+static inline const char *skip_full_lines(const char *at, const char *end) {
+#ifdef __SSE2__
+    for (Py_ssize_t blocks = (end - at - 2) / 16; blocks > 0; blocks--, at += 16) {
+        __m128i second = _mm_or_si128(places_of('\n', at + 1), places_of('\n', at + 2));
+        int hits = _mm_movemask_epi8(_mm_and_si128(places_of('\n', at), second));
+        if (hits != 0)
+            return at + __builtin_ctz((unsigned)hits);
+    }
+#endif
+    return at;
+}
+
 static PyObject *head_end(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t count) {
     if (count != 2 || !PyBytes_Check(args[0]))
         return PyErr_Format(PyExc_TypeError, "head_end takes bytes and an integer");
     Py_ssize_t offset = PyLong_AsSsize_t(args[1]), size = PyBytes_GET_SIZE(args[0]);
     if (offset < 0) /* -1 may also mean that PyLong_AsSsize_t failed */
         return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_ValueError, "an offset is not negative");
-    const char *data = PyBytes_AS_STRING(args[0]);
+    const char *data = PyBytes_AS_STRING(args[0]), *end = data + size;
+    const char *at = skip_full_lines(data + Py_MIN(offset, size), end);
 
-    for (const char *at = data + Py_MIN(offset, size); (at = find_pair(at, data + size, '\n', 3)) != NULL; at++)
-        if (memcmp(at, "\r\n\r\n", 4) == 0)
-            return PyLong_FromSsize_t(at - data + 4);
+    for (; (at = memchr(at, '\n', (size_t)(end - at))) != NULL; at++) {
+        const char *behind = behind_empty_line(at, end);
+        if (behind != NULL)
+            return PyLong_FromSsize_t(behind - data);
+    }
     return PyLong_FromLong(-1);
 }
 

@@ -5,8 +5,8 @@ that may come next. Any other byte is refused as soon as it is read. The result 
 network split the input.
 
 The reader adds size limits to the grammar; they are defined below. It never accepts a single CR or LF as the end of a
-line. Spaces and tabs may only surround the `;` and `=` of extensions (RFC 9112 section 7.1.1). So a size such as `1 2`
-is refused, because another parser might read it differently.
+line. Spaces and tabs may only surround the `;` and `=` of extensions (RFC 9112 section 7.1.1), or end a size line. So a
+size such as `1 2` is refused, because another parser might read it differently.
 
 Hot path: a chunk normally costs one regular expression and one slice. Only extensions, trailers, very long sizes and
 lines that arrive in several pieces are read byte by byte. With the table alone, all chunks would take three times as
@@ -33,6 +33,8 @@ EXTENSION_BYTES_TOTAL_MAX: Final = 16 * 1024
 """All extensions of a message together may have this many bytes. Extensions cost work although they carry no data (see
 CVE-2023-39326 in Go).
 """
+PADDING_FREE: Final = SIZE_DIGITS_MAX
+"""Spaces this close behind a size do not count for that total, because some servers pad each size to a fixed width."""
 TRAILER_BYTES_MAX: Final = 8 * 1024
 """A trailer section may have this many bytes. They stay in memory until the body ends. nginx allows the same number of
 bytes for a single header line.
@@ -56,8 +58,8 @@ _VALUE: Final = 6
 _QUOTED: Final = 7
 _ESCAPED: Final = 8
 _QUOTE_END: Final = 9
-_GAP: Final = 10  # in the space before ";"
-_NAME_GAP: Final = 11  # in the space before "=" or ";"
+_GAP: Final = 10  # in the space before ";" or CR
+_NAME_GAP: Final = 11  # in the space before "=", ";" or CR
 _LINE_END: Final = 12
 _TRAILER: Final = 13  # at the beginning of a trailer line
 _TRAILER_NAME: Final = 14
@@ -88,8 +90,8 @@ _TRANSITIONS: dict[int, list[tuple[bytes, int]]] = {
     _QUOTED: [(_TEXT, _QUOTED), (b"\\", _ESCAPED), (b'"', _QUOTE_END)],
     _ESCAPED: [(_TEXT, _QUOTED)],
     _QUOTE_END: [(b";", _EXTENSION), (_SPACE, _GAP), (b"\r", _SIZE_LF)],
-    _GAP: [(_SPACE, _GAP), (b";", _EXTENSION)],
-    _NAME_GAP: [(_SPACE, _NAME_GAP), (b"=", _EQUALS), (b";", _EXTENSION)],
+    _GAP: [(_SPACE, _GAP), (b";", _EXTENSION), (b"\r", _SIZE_LF)],
+    _NAME_GAP: [(_SPACE, _NAME_GAP), (b"=", _EQUALS), (b";", _EXTENSION), (b"\r", _SIZE_LF)],
     _TRAILER: [(_TOKEN, _TRAILER_NAME), (b"\r", _LAST_LF)],
     _TRAILER_NAME: [(_TOKEN, _TRAILER_NAME), (b":", _TRAILER_VALUE)],
     _TRAILER_VALUE: [(_TEXT, _TRAILER_VALUE), (b"\r", _TRAILER_LF)],
@@ -270,14 +272,15 @@ class ChunkedDecoder:
             elif following == _REFUSED:
                 raise _refuse(state, octet)
             elif following != _SIZE_LF:
-                self._count_extension_byte()
+                self._count_extension_byte(following)
             state = following
         self._state = state
         return len(data)
 
-    def _count_extension_byte(self) -> None:
+    def _count_extension_byte(self, state: int) -> None:
         self._extension += 1
-        self._extensions += 1
+        if state != _GAP or self._extension > PADDING_FREE:
+            self._extensions += 1
         if self._extension > self._extension_max:
             raise ProtocolError(BAD_BODY, f"chunk extension over {self._extension_max} bytes")
         if self._extensions > EXTENSION_BYTES_TOTAL_MAX:

@@ -88,9 +88,11 @@ class RareFields:
         "host_from_target",
         "login",
         "max_forwards",
+        "mixed_line_ends",
         "offer",
         "rewritten_length",
         "te_trailers",
+        "unknown_method",
         "upgrade",
         "via",
     )
@@ -103,9 +105,11 @@ class RareFields:
         self.host_from_target = False  # an absolute target replaces the Host field
         self.login = False  # Authorization uses a scheme that logs in the whole connection (NTLM or Negotiate)
         self.max_forwards = -1  # the Max-Forwards of an OPTIONS request, or -1 if there is none
+        self.mixed_line_ends = False  # the request line ended with CRLF, and another line with a bare LF
         self.offer = b""  # the value of a valid Upgrade to another protocol than WebSocket
         self.rewritten_length = False  # Content-Length was removed and must be written again in its usual form
         self.te_trailers = False
+        self.unknown_method = False  # neither one of METHODS, nor in `extra_methods`
         self.upgrade: bytes | None = None  # the protocol for the backend: WEBSOCKET, or an allowed `offer`
         self.via = b""
 
@@ -118,8 +122,8 @@ TE_TRAILERS.te_trailers = True
 class RequestHead:
     """The head of a request. Do not change it after parsing.
 
-    - `raw` is the head as received, up to and including the empty line. `line_end` is the offset of the CRLF after the
-      request line.
+    - `raw` is the head as received or repaired, up to and including the empty line. `line_end` is the offset of the
+      CRLF after the request line.
     - `target` is the target to send on: a path with its query, or b"*".
     - `minor` is 0 for HTTP/1.0, 1 for HTTP/1.1, and 2 or 3 for HTTP/2 or HTTP/3, whose heads are translated.
     - `host` is in lower case, without port and final dot, or b"" in an HTTP/1.0 request without Host. `host_field` is
@@ -206,6 +210,10 @@ class RequestHead:
         if is_normal and b";" not in path and not has_ambiguous_escape(path):
             return b""
         return split_query(target)[0]
+
+    @property
+    def has_unknown_method(self) -> bool:
+        return self.rare.unknown_method
 
     def route_as(self, path: bytes) -> None:
         """Let routes and their values see another reading of the path."""

@@ -7,6 +7,7 @@ only the handling of its packets. An invalid head is refused at once, not after 
 import re
 from typing import Final
 
+from balancer.config.model.methods import METHOD_BYTES
 from balancer.errors import (
     BAD_REQUEST,
     BAD_RESPONSE,
@@ -17,16 +18,14 @@ from balancer.errors import (
     ProtocolError,
 )
 from balancer.protocols.http1.message import TOKEN
+from balancer.protocols.http1.plain_heads import HEAD_END
 
-METHOD_MAX: Final = 20  # bytes; the longest registered method has 17 (UPDATEREDIRECTREF)
 LINE_SLACK: Final = 32  # bytes in a request line besides the target: method, version and two spaces
-_BARE_LF: Final = re.compile(rb"(?<!\r)\n")
 # The offset for a search, such as `known - 3`, may be below 0. `search` treats it as 0, but `find` would count it from
 # the end. So all searches from an offset use regular expressions.
-_LINE_END: Final = re.compile(rb"\r\n")
-_HEAD_END: Final = re.compile(rb"\r\n\r\n")
+_LINE_END: Final = re.compile(rb"\r?\n")
 _BEGINNING: Final = re.compile(TOKEN + rb"(?: |$)|\r$")
-REQUEST_LINE: Final = re.compile(rb"(" + TOKEN + rb") (\S+) HTTP/(\d)\.(\d)")
+REQUEST_LINE: Final = re.compile(rb"(" + TOKEN + rb") +(\S+) +HTTP/(\d)\.(\d) *")
 
 
 class PartialRequest:
@@ -50,12 +49,10 @@ class PartialRequest:
         buffer = self.begun
         known = len(buffer)
         buffer += data
-        if _HEAD_END.search(buffer, known - 3) or buffer[:2] == b"\r\n":
+        if HEAD_END.search(buffer, known - 3) or buffer[:2] == b"\r\n":
             return bytes(buffer)
         if not self._line_done:
             self._check_line(known)
-        if _BARE_LF.search(buffer, known):
-            raise ProtocolError(BAD_REQUEST, "a line ends with a bare LF")
         if len(buffer) > self._head_bytes:
             raise ProtocolError(HEAD_TOO_LARGE, "the head is over head_bytes")
         return None
@@ -66,7 +63,7 @@ class PartialRequest:
         if not _BEGINNING.match(buffer[:64]):
             # Most likely the client speaks TLS on a port without TLS.
             raise ProtocolError(BAD_REQUEST, "a request begins with a method")
-        if len(buffer) > METHOD_MAX and b" " not in buffer[: METHOD_MAX + 1]:
+        if len(buffer) > METHOD_BYTES and b" " not in buffer[: METHOD_BYTES + 1]:
             raise ProtocolError(METHOD_UNKNOWN, "no method is that long")
         if line_end is None:
             if len(buffer) > self._uri_bytes + LINE_SLACK:
@@ -97,12 +94,10 @@ class PartialResponse:
         buffer = self.begun
         known = len(buffer)
         buffer += data
-        if _HEAD_END.search(buffer, known - 3):
+        if HEAD_END.search(buffer, known - 3):
             return bytes(buffer)
         if buffer[:5] != b"HTTP/"[: len(buffer)]:
             raise ProtocolError(BAD_RESPONSE, "the response does not begin with HTTP/")
-        if _BARE_LF.search(buffer, known):
-            raise ProtocolError(BAD_RESPONSE, "a line ends with a bare LF")
         if len(buffer) > self._head_bytes:
             raise ProtocolError(RESPONSE_HEAD_TOO_LARGE, "the response head is over 80 KiB")
         return None

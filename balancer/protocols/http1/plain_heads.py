@@ -15,6 +15,7 @@ specification and with the full parsers. The product does not use the specificat
 parsers.
 """
 
+import re
 from collections.abc import Callable
 from typing import Final
 
@@ -28,14 +29,15 @@ PlainResponse = tuple[int, int, int, list[tuple[int, int]], bool, bool]
 """These attributes of ResponseHead: status, line_end, length, cuts, has_date, keep_alive. `length` assumes that the
 request was a GET.
 """
+HEAD_END: Final = re.compile(rb"\n\r?\n")
 
 
 def head_end_twin(data: bytes, offset: int) -> int:
     """Return the offset after the next empty line, or -1 if there is none. The search begins at `offset` and includes
-    the CRLF before the empty line.
+    the LF before the empty line. Lines may end with a bare LF.
     """
-    found = data.find(b"\r\n\r\n", offset)
-    return found + 4 if found >= 0 else -1
+    found = HEAD_END.search(data, offset)
+    return -1 if found is None else found.end()
 
 
 def _no_request(_raw: bytes, _uri_bytes: int, _header_count: int) -> None:

@@ -3,21 +3,17 @@
 Hot path: every request passes through here once. `plain_heads` checks and reads the common heads. For all other heads,
 llhttp checks the grammar. One search in a lower-case copy of the head then finds the fields that a proxy must
 understand. Parts that must not be sent on are recorded as spans to cut, and all other bytes are forwarded unchanged
-(RFC 9112 sections 2 to 6, RFC 9110 section 7.6.1).
+(RFC 9112 sections 2 to 6, RFC 9110 section 7.6.1). A head that fails gets one more try, in the form that `repair`
+gives it.
 """
 
 import re
 from collections.abc import Collection
 from typing import Final, Protocol
 
-from httptools import (
-    HttpParserCallbackError,
-    HttpParserError,
-    HttpParserInvalidMethodError,
-    HttpParserUpgrade,
-    HttpRequestParser,
-)
+from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrade, HttpRequestParser
 
+from balancer.config.model.methods import METHOD_BYTES, METHODS, needs_no_entry
 from balancer.errors import (
     BAD_REQUEST,
     HEAD_TOO_LARGE,
@@ -30,10 +26,13 @@ from balancer.errors import (
 from balancer.protocols.http1.message import CHUNKED, PLAIN, TE_TRAILERS, RareFields, RequestHead
 from balancer.protocols.http1.partial import REQUEST_LINE
 from balancer.protocols.http1.plain_heads import PlainRequest, plain_request
+from balancer.protocols.http1.repair import has_bare_lf, has_mixed_line_ends, repair_request
 from balancer.protocols.http1.request_fields import RequestFields
 from balancer.protocols.http1.target import check_host, parse_target
 
-_REQUEST_ID: Final = re.compile(rb"[A-Za-z0-9._:/+=\-]{1,128}")
+# No quotes, spaces, `$` or `<`, because backends write the id into their logs and pages.
+_REQUEST_ID: Final = re.compile(rb"[A-Za-z0-9._:/+=\-{}\[\]()|@#~,;]{1,128}")
+_KNOWN_METHODS: Final = frozenset([method.encode("ascii") for method in METHODS])
 _WITHOUT_LENGTH: Final = b"\r\ntransfer-encoding: chunked\r\n\r\n"  # the session of HTTP/2 ends such a head in this way
 
 # The pattern begins with a line feed, so the search jumps from line to line (memchr). It also finds names with "_"
@@ -58,7 +57,7 @@ _VERDICT_ONLY: Final = _NoCallbacks()
 
 
 class HeadLimits(Protocol):
-    """The limits for a request head, and the methods that are accepted although llhttp does not know them."""
+    """The limits for a request head, and the methods that the file names."""
 
     @property
     def uri_bytes(self) -> int:
@@ -70,7 +69,7 @@ class HeadLimits(Protocol):
 
     @property
     def extra_methods(self) -> Collection[str]:
-        """The methods that are accepted although llhttp does not know them."""
+        """The methods that count as known, besides METHODS."""
 
 
 class RequestParser:
@@ -94,9 +93,40 @@ class RequestParser:
         """
         plain = plain_request(raw, self._uri_bytes, self._header_count)
         if plain is None:
-            _check_grammar(raw, self._limits)
-            return _read_head(raw, self._uri_bytes, self._header_count, self._keeps_id)
+            return self._parse_unusual(raw, False)
         return self._plain_head(raw, plain)
+
+    def _parse_unusual(self, raw: bytes, is_translated: bool) -> RequestHead:
+        if has_bare_lf(raw):
+            return self._parse_sloppy(raw, is_translated)
+        try:
+            return self._parse_strictly(raw, self._uri_bytes)
+        except ProtocolError:
+            return self._parse_sloppy(raw, is_translated)
+
+    def _parse_sloppy(self, raw: bytes, is_translated: bool) -> RequestHead:
+        repaired = repair_request(raw, is_translated=is_translated)
+        head = self._parse_strictly(repaired.raw, self._uri_bytes + repaired.growth)
+        if repaired.closes:
+            head.keep_alive = False
+            _own_rare(head).mixed_line_ends = has_mixed_line_ends(raw)
+        return head
+
+    def _parse_strictly(self, raw: bytes, uri_bytes: int) -> RequestHead:
+        method, _, rest = raw.partition(b" ")
+        is_known = method in _KNOWN_METHODS or method.decode("latin-1") in self._limits.extra_methods
+        if not is_known and not needs_no_entry(method.decode("latin-1")):
+            raise _method_error(raw)
+        try:
+            HttpRequestParser(_VERDICT_ONLY).feed_data(b"POST " + rest)  # llhttp has a list of methods
+        except HttpParserUpgrade:
+            pass  # our own code decides whether it really is an upgrade
+        except (HttpParserError, HttpParserCallbackError) as error:
+            raise _verdict(raw, error) from None
+        head = _read_head(raw, uri_bytes, self._header_count, self._keeps_id)
+        if not is_known:
+            _own_rare(head).unknown_method = True
+        return head
 
     def _plain_head(self, raw: bytes, plain: PlainRequest) -> RequestHead:
         line_end, method, target, minor, host_field, request_id, length, cuts, keep_alive, te_trailers, proxied = plain
@@ -120,7 +150,11 @@ class RequestParser:
 
     def parse_translated(self, raw: bytes, minor: int = 2) -> RequestHead:
         """Parses the head of a request that a session of HTTP/2 or HTTP/3 translated. Raises ProtocolError."""
-        head = self._parse_without_length(raw) if raw.endswith(_WITHOUT_LENGTH) else self.parse(raw)
+        if raw.endswith(_WITHOUT_LENGTH):
+            head = self._parse_without_length(raw)
+        else:
+            plain = plain_request(raw, self._uri_bytes, self._header_count)
+            head = self._parse_unusual(raw, True) if plain is None else self._plain_head(raw, plain)
         head.minor = minor
         return head
 
@@ -132,7 +166,7 @@ class RequestParser:
         start = len(raw) - len(_WITHOUT_LENGTH)
         plain = plain_request(raw[:start] + b"\r\n\r\n", self._uri_bytes, self._header_count - 1)
         if plain is None or b"\ncontent-length:" in raw or (not self._keeps_id and plain[5]):
-            return self.parse(raw)
+            return self._parse_unusual(raw, True)
         head = self._plain_head(raw, plain)
         head.length = CHUNKED
         head.cuts.append((start, len(raw) - 4))
@@ -144,36 +178,18 @@ def parse_request_head(raw: bytes, limits: HeadLimits) -> RequestHead:
     return RequestParser(limits).parse(raw)
 
 
-def _check_grammar(raw: bytes, limits: HeadLimits) -> None:
-    try:
-        HttpRequestParser(_VERDICT_ONLY).feed_data(raw)
-    except HttpParserUpgrade:
-        pass  # our own code below decides whether it really is an upgrade
-    except (HttpParserError, HttpParserCallbackError) as error:
-        _accept_extra_method(raw, limits, error)
-
-
-def _accept_extra_method(raw: bytes, limits: HeadLimits, error: Exception) -> None:
-    """Accept a head that llhttp refused only because of its method, if `limits` allows this method.
-
-    Otherwise raise ProtocolError. `error` is the error of llhttp.
-    """
-    method, _, rest = raw.partition(b" ")
-    if method.decode("latin-1") not in limits.extra_methods:
-        raise _verdict(raw, error) from None
-    try:
-        HttpRequestParser(_VERDICT_ONLY).feed_data(b"POST " + rest)
-    except HttpParserUpgrade:
-        pass
-    except (HttpParserError, HttpParserCallbackError) as other:
-        raise _verdict(raw, other) from None
+def _own_rare(head: RequestHead) -> RareFields:
+    """Return rare fields that no other head shares, for a head from `_read_head`."""
+    if head.rare is PLAIN:
+        head.rare = RareFields()
+    return head.rare
 
 
 def _read_head(raw: bytes, uri_bytes: int, header_count: int, keeps_id: bool = True) -> RequestHead:
     """Parses any head that llhttp accepted."""
     line_end = raw.find(b"\r\n")
     parts = raw[:line_end].split(b" ")
-    if len(parts) != 3 or raw[0] < 33:  # llhttp skips CR and LF before a method
+    if len(parts) != 3:
         raise ProtocolError(BAD_REQUEST, "request line is not METHOD SP target SP version")
     method, target, version = parts
     minor = 1
@@ -185,7 +201,7 @@ def _read_head(raw: bytes, uri_bytes: int, header_count: int, keeps_id: bool = T
         raise ProtocolError(URI_TOO_LONG, "request target is longer than uri_bytes")
     if raw.count(b"\n") - 2 > header_count:
         raise ProtocolError(HEAD_TOO_LARGE, "more fields than header_count")
-    if method == b"PRI":  # llhttp accepts it with HTTP/1.0, but RFC 9113 section 3.4 reserves it
+    if method == b"PRI":  # RFC 9113 section 3.4 reserves it
         raise ProtocolError(METHOD_UNKNOWN, "PRI is no method of HTTP/1")
     if method in _REFUSED:
         raise ProtocolError(METHOD_REFUSED, "CONNECT and TRACE are not proxied")
@@ -194,9 +210,7 @@ def _read_head(raw: bytes, uri_bytes: int, header_count: int, keeps_id: bool = T
         head.keep_alive = False
     _read_fields(head, raw, keeps_id)
     if method in _TO_DESTINATION:
-        if head.rare is PLAIN:
-            head.rare = RareFields()
-        head.rare.destination = True
+        _own_rare(head).destination = True
     if not _PLAIN_TARGET(target):
         _apply_target(head, method, target)
     if head.host_field:
@@ -226,9 +240,7 @@ def _apply_target(head: RequestHead, method: bytes, target: bytes) -> None:
         if not head.host_field and head.minor:
             raise ProtocolError(BAD_REQUEST, "HTTP/1.1 without Host")
         if head.host_field != parsed.authority:  # there is no Host, or its case differs
-            if head.rare is PLAIN:
-                head.rare = RareFields()
-            head.rare.host_from_target = True
+            _own_rare(head).host_from_target = True
             head.host_field = parsed.authority
 
 
@@ -263,14 +275,18 @@ def _version_error(version: bytes) -> ProtocolError:
     return ProtocolError(BAD_REQUEST, "not an HTTP version")
 
 
+def _method_error(raw: bytes) -> ProtocolError:
+    if REQUEST_LINE.fullmatch(raw[: raw.find(b"\r\n")]) is None:
+        return ProtocolError(BAD_REQUEST, "request line is not METHOD SP target SP version")
+    return ProtocolError(METHOD_UNKNOWN, f"the method is not a word of at most {METHOD_BYTES} capitals")
+
+
 def _verdict(raw: bytes, error: Exception) -> ProtocolError:
     """Return the outcome for a head that llhttp refused. A valid head may ask for something unsupported."""
     line = REQUEST_LINE.fullmatch(raw[: raw.find(b"\r\n")])
     if line is not None:
         if (line[3], line[4]) not in ((b"1", b"0"), (b"1", b"1")):
             return ProtocolError(VERSION_UNSUPPORTED, "only HTTP/1.0 and HTTP/1.1 are supported")
-        if isinstance(error, HttpParserInvalidMethodError):
-            return ProtocolError(METHOD_UNKNOWN, "the method is not known")
         if line[1] in _REFUSED:
             return ProtocolError(METHOD_REFUSED, "CONNECT and TRACE are not proxied")
     return ProtocolError(BAD_REQUEST, str(error))

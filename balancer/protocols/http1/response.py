@@ -2,7 +2,7 @@
 
 Hot path: every response passes through here once. `plain_heads` checks and reads the common heads. In all other heads,
 llhttp checks the grammar, and then framing and hop-by-hop fields are read in one pass (RFC 9112 sections 4 and 6.3, RFC
-9110 sections 7.6.1 and 15).
+9110 sections 7.6.1 and 15). A head that fails gets one more try, in the form that `repair` gives it.
 """
 
 import math
@@ -15,6 +15,7 @@ from balancer.errors import BAD_RESPONSE, BAD_RESPONSE_FRAMING, RESPONSE_HEAD_TO
 from balancer.protocols.http1.answers import REASONS, STATUS_LINE
 from balancer.protocols.http1.message import CHUNKED, NO_BODY, PLAIN_LENGTH, UNTIL_CLOSE, ResponseHead, cut_nominated
 from balancer.protocols.http1.plain_heads import plain_response
+from balancer.protocols.http1.repair import has_bare_lf, repair_response
 
 # Limits for the head of a response. The parsers h11 and llhttp have similar limits. The default of nginx is only 4 KiB,
 # and larger heads are a well-known cause of 502 errors there.
@@ -31,7 +32,7 @@ _FIELDS: Final = re.compile(
 # section 15.3.6).
 _WITHOUT_CONTENT: Final = re.compile(rb"HTTP/1\.[01] (?:204|205|304)[ \r]").match
 _FRAMING_LINES: Final = re.compile(rb"\r\n(?:content-length|transfer-encoding):[\t -~\x80-\xff]*", re.IGNORECASE)
-_ANSWERED: Final = re.compile(rb"HTTP/1\.[01] ([2-9][0-9]{2})[ \r\n]").match
+_ANSWERED: Final = re.compile(rb"HTTP/[0-9](?:\.[0-9])?[ \t]+([2-9][0-9]{2})[ \t\r\n]").match
 _IDLE_TIMEOUT: Final = re.compile(
     rb'\nkeep-alive:(?:[^\r]*[ \t,;])?timeout[ \t]?=[ \t]?"?([0-9]{1,9})(?![0-9])', re.IGNORECASE
 ).search
@@ -70,6 +71,25 @@ _WITHOUT_REASON: Final = len(b"HTTP/1.1 200 ")  # Tomcat, for example, sends no 
 
 
 def _read_any_head(raw: bytes, method: bytes) -> ResponseHead:
+    if has_bare_lf(raw):
+        return _read_sloppy(raw, method)
+    try:
+        return _read_strictly(raw, method)
+    except ProtocolError:
+        return _read_sloppy(raw, method)
+
+
+def _read_sloppy(raw: bytes, method: bytes) -> ResponseHead:
+    if len(raw) > HEAD_BYTES:
+        raise ProtocolError(RESPONSE_HEAD_TOO_LARGE, "the response head is over 80 KiB")
+    repaired = repair_response(raw)
+    head = _read_strictly(repaired.raw, method)
+    if repaired.closes:
+        head.keep_alive = False
+    return head
+
+
+def _read_strictly(raw: bytes, method: bytes) -> ResponseHead:
     try:
         HttpResponseParser(_VERDICT_ONLY).feed_data(raw)
     except HttpParserUpgrade:
@@ -213,7 +233,7 @@ def _read_fields(head: ResponseHead, raw: bytes, old: bool) -> None:
             if old or length != UNTIL_CLOSE or value != b"chunked":
                 raise ProtocolError(BAD_RESPONSE_FRAMING, "Transfer-Encoding is not one 'chunked' of HTTP/1.1")
             length = CHUNKED
-        elif name == b"upgrade":
+        elif name == b"upgrade" and value != head.upgrade:
             head.upgrade = head.upgrade + b"," + value if head.upgrade else value
     if options is not None:
         keep_alive = options == b"keep-alive" or _connection_options(head, options, keep_alive)

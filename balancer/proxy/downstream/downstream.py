@@ -74,6 +74,8 @@ CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 # The beginnings of PROXY headers of versions 1 and 2. The signature of version 2 begins with empty lines. We strip them
 # here, because the parser has already skipped empty lines before a request.
 _PROXY_HEADERS: Final = (b"PROXY ", SIGNATURE.lstrip(b"\r\n"))
+# If a proxy has passed the LF on inside a value, its client could forge the fields that we believe.
+_LF_FROM_PROXY: Final = "a sender in `trusted_proxies` ends some lines with CRLF, and others with a bare LF"
 
 
 class Downstream(ClientConnection):
@@ -288,7 +290,7 @@ class Downstream(ClientConnection):
         if listener.outdated:
             listener = self.server.retired.renew(self)
         while True:
-            if data[offset] == 13:  # CR
+            if data[offset] <= 13:  # perhaps CR or LF
                 offset = self._skip_empty_lines(data, offset)
                 if offset < 0:
                     return
@@ -299,7 +301,7 @@ class Downstream(ClientConnection):
                 self._begin_partial(data[offset:] if offset else data)
                 return
             if end - offset > listener.head_bytes:
-                long_line = data.find(b"\r\n", offset) - offset > listener.limits.uri_bytes + LINE_SLACK
+                long_line = data.find(b"\n", offset) - offset - 1 > listener.limits.uri_bytes + LINE_SLACK
                 outcome, limit = (URI_TOO_LONG, "uri_bytes") if long_line else (HEAD_TOO_LARGE, "head_bytes")
                 self._refuse(outcome, f"over {limit}", data[offset:])
                 return
@@ -311,6 +313,9 @@ class Downstream(ClientConnection):
             exchange = self.exchange = spare.pop().create_successor(self) if spare else Exchange(self, self.server)
             try:
                 head = listener.parser.parse(data[offset:end] if offset or end != len(data) else data)
+                if self.trusted and head.rare.mixed_line_ends:
+                    self._refuse(BAD_REQUEST, _LF_FROM_PROXY, head.raw)
+                    return
                 self.state = BUSY
                 self.bytes_in = end - offset
                 self.bytes_out = 0
@@ -355,8 +360,8 @@ class Downstream(ClientConnection):
             self._go_on()
 
     def _skip_empty_lines(self, data: bytes, offset: int) -> int:
-        while data[offset : offset + 2] == b"\r\n":
-            offset += 2
+        while data.startswith((b"\r\n", b"\n"), offset):
+            offset = data.index(b"\n", offset) + 1
             self._empty_lines += 1
             if self._empty_lines > EMPTY_LINES:
                 self._refuse(BAD_REQUEST, f"more than {EMPTY_LINES} empty lines before a request")
@@ -386,7 +391,7 @@ class Downstream(ClientConnection):
         complete head.
         """
         self._ahead = self._ahead + data if self._ahead else data
-        if len(self._ahead) > AHEAD_BYTES or b"\r\n\r\n" in self._ahead:
+        if len(self._ahead) > AHEAD_BYTES or head_end(self._ahead, 0) >= 0:
             self.pause_reading()
 
     # Request bodies.
@@ -655,7 +660,7 @@ class Downstream(ClientConnection):
     def resume_reading(self) -> None:
         if self._paused and not self.closed and not self.transport.is_closing():
             if self.state == BUSY and (
-                self._stall is not None or len(self._ahead) > AHEAD_BYTES or b"\r\n\r\n" in self._ahead
+                self._stall is not None or len(self._ahead) > AHEAD_BYTES or head_end(self._ahead, 0) >= 0
             ):
                 return
             self._paused = False

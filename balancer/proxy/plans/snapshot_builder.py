@@ -487,8 +487,8 @@ class SnapshotBuilder:
 
 
 def _empty_table(listener: model.Listener) -> RoutingTable[RoutePlan]:
-    strict = listener.ambiguous_path == "reject" and listener.is_http
-    return RoutingTable(guards_of=attrgetter("guards") if strict else None)
+    strict = listener.ambiguous_path == "reject"
+    return RoutingTable(guards_of=attrgetter("guards") if listener.is_http else None, strict=strict)
 
 
 def with_http2(tls: model.ListenerTls, wanted: bool) -> model.ListenerTls:

@@ -25,6 +25,7 @@ from balancer.config.model import HealthCheck
 from balancer.errors import ProtocolError
 from balancer.protocols.http1.framing import LAST_CHUNK, ChunkedDecoder
 from balancer.protocols.http1.message import CHUNKED, NO_BODY, UNTIL_CLOSE
+from balancer.protocols.http1.plain_heads import HEAD_END
 from balancer.protocols.http1.response import HEAD_BYTES, parse_response_head
 from balancer.transport.probes.datagram_check import DatagramCheck
 from balancer.transport.probes.farewell import close, farewells
@@ -401,7 +402,8 @@ class _Probe:
             if buffer.startswith(b"\0\0") and buffer[3:4] == _SETTINGS:
                 raise FailedError("it answers with HTTP/2; write protocol: http2 in the pool, or in health_check")
             raise FailedError(f"not HTTP: it begins with {ascii(bytes(buffer[:20]))[1:]}")
-        while (end := buffer.find(b"\r\n\r\n", searched) + 4) > 3:
+        while empty_line := HEAD_END.search(buffer, searched):
+            end = empty_line.end()
             head = parse_response_head(bytes(buffer[:end]), self._check.method.encode())
             del buffer[:end]
             if head.status >= 200 or head.status == 101:

@@ -102,7 +102,7 @@ def _broken() -> list[Http2Case]:
     cut_chunks = reply("HTTP/1.1 200 OK", DATE, _CODED, body=b"5\r\nhello\r\n")
     bad = {
         "101": reply("HTTP/1.1 101 Switching Protocols", "Upgrade: h2c", "Connection: Upgrade"),
-        "bare-lf": b"HTTP/1.1 200 OK\nContent-Length: 2\n\nok",
+        "bare-cr": b"HTTP/1.1 200 OK\rContent-Length: 2\r\n\r\nok",
         "nul": reply("HTTP/1.1 200 OK", "X: a\0b", "Content-Length: 2", body=b"ok"),
         "two-lengths": reply("HTTP/1.1 200 OK", "Content-Length: 2", "Content-Length: 3", body=b"ok"),
         "not-http": b"hello\r\n\r\n",

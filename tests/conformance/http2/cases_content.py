@@ -105,7 +105,7 @@ def _lengths() -> list[Http2Case]:
         malformed("length-twice-different", both, post(_length("5"), _length("0")) + data(b"hello")),
         malformed("length-and-coding", both, post(_length("5"), ("transfer-encoding", "chunked")) + data(b"hello")),
         *(malformed(f"length-{name}", both, post(_length(value)) + data(b"hello")) for name, value in invalid.items()),
-        refused("length-leading-zero", both, post(_length("05")) + data(b"hello")),
+        case("length-leading-zero", _LENGTH, post(_length("05")) + data(b"hello"), _counted(b"hello")),
     ]
 
 

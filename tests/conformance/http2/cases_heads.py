@@ -60,7 +60,7 @@ def _methods() -> list[Http2Case]:
     return [
         *(malformed(f"method-{name}", downgrade, headers(pseudo(value))) for name, value in invalid.items()),
         refused("method-lower-case", _METHOD, headers(pseudo("get")), 400, 501),
-        refused("method-unknown", _METHOD, headers(pseudo("BREW")), 501),
+        case("method-unknown", _METHOD, headers(pseudo("BREW")), forwarded("BREW / HTTP/1.1")),
         refused("method-trace", _METHOD, headers(pseudo("TRACE")), 405),
         refused("method-pri", _METHOD, headers(pseudo("PRI")), 400, 501),
         refused("connect", "4.6/9113-8.5-connect", headers([(":method", "CONNECT"), (":authority", "b:443")]), 405),
@@ -110,9 +110,7 @@ def _paths() -> list[Http2Case]:
     }
     refused_paths = {
         "fragment": "/a#b",
-        "obs-text": "/caf\xe9",
         "percent-00": "/a%00b",
-        "backslash": "/a\\b",
         "bad-escape": "/a%zz",
     }
     passed = {
@@ -131,6 +129,8 @@ def _paths() -> list[Http2Case]:
             case(f"path-{name}", _PATH, headers(pseudo(path=value)), forwarded(f"GET {value} HTTP/1.1"))
             for name, value in passed.items()
         ),
+        case("path-obs-text", _PATH, headers(pseudo(path="/caf\xe9")), forwarded("GET /caf%E9 HTTP/1.1")),
+        case("path-backslash", _PATH, headers(pseudo(path="/a\\b")), forwarded("GET /a%5Cb HTTP/1.1")),
         case("path-asterisk-options", _PATH, headers(pseudo("OPTIONS", "*")), forwarded("OPTIONS * HTTP/1.1")),
         refused(
             "path-private", f"{_PATH} 4.4/path-confusion", headers(pseudo(path="/x/..%2fprivate/../../private")), 403

@@ -141,8 +141,8 @@ def test_a_listener_accepts_extra_methods(scene: Scene, origin: Origin) -> None:
     assert body(ask(scene, "/ban", method="BAN")) == "ban"
     assert ask(scene, "/app/x", "Content-Length: 0", method="VERSION-CONTROL").status == 200
     assert [message.method for message in origin.seen("/app/x")] == ["VERSION-CONTROL"]
-    assert ask(scene, "/app/x", method="LABEL").status == 501
-    assert ask(scene, "/app/x", method="BAN", listener="plain").status == 501
+    assert ask(scene, "/app/x", method="Label").status == 501
+    assert ask(scene, "/app/x", method="BAN", listener="plain").status == 200
     assert ask(scene, "/app/x", "Bad Field: 1", method="BAN").status == 400
 
 

@@ -4,14 +4,15 @@ Real backends are the oracle: only guarded pages have the text SECRET. No code o
 """
 
 import re
+import socket
 from collections.abc import Iterator, Mapping
 from contextlib import closing
-from http.client import HTTPConnection
+from http.client import HTTPConnection, HTTPResponse
 from itertools import product
 from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes
 
 import pytest
 import yaml
@@ -55,6 +56,14 @@ def only_public(request):
     if not request.path.startswith("/public/"):
         return Reply(403)
 
+def no_dumps(request):
+    if request.path.endswith(".sql"):
+        return Reply(403)
+
+def only_one(request):
+    if request.path != "/public/a":
+        return Reply(403)
+
 def not_private(request):
     if request.path.startswith(("/admin/", "/users/@admin")) or request.host.startswith("admin."):
         return Reply(403)
@@ -88,8 +97,19 @@ class Site(NamedTuple):
             connection.request("GET" if body is None else "POST", target, body, {"Host": f"{host}.test", **fields})
             return connection.getresponse().read().decode()
 
+    def ask_sloppily(self, host: str, target: str, method: bytes = b"GET") -> str:
+        """Send raw UTF-8, a backslash for some slashes, two spaces and bare LFs."""
+        rng = Random(target)
+        raw = re.sub(rb"%[89A-Fa-f].|%5C", lambda escape: unquote_to_bytes(escape[0]), target.encode())
+        raw = re.sub(rb"(?<=.)/|%2F", lambda slash: rng.choice((slash[0], slash[0], b"\\")), raw)
+        with socket.create_connection(self.daemon.address("web"), 60) as link, HTTPResponse(link) as response:
+            link.sendall(b"%b  %b HTTP/1.1\nHost: %b.test\n\n" % (method, raw, host.encode()))
+            response.begin()
+            return response.read().decode()
+
     def leaks(self, host: str, targets: list[str]) -> list[str]:
-        return [f"{host} {target}" for target in targets if "SECRET" in self.ask(host, target)]
+        answers = {target: self.ask(host, target) + self.ask_sloppily(host, target) for target in targets}
+        return [f"{host} {target}" for target, answer in answers.items() if "SECRET" in answer]
 
 
 def _usual(path: str) -> str:
@@ -101,7 +121,8 @@ def _spelling(rng: Random, path: str) -> str:
     form = rng.choice(("%{:02X}", "%{:02x}"))
     text = "".join("".join(map(form.format, char.encode())) if char in escaped else _usual(char) for char in path[1:])
     starts = ("//", "/./", "//public/", "/public/../", "/public/..%2F", "/public/%2e%2e/", "/public/..;/", "/x//../")
-    ends = ("/", ";x", "%3Bx", "/.", "/x/..", "/x", "%2Fx", "?a=b", "/../../public/page")
+    starts += ("/%5C", "/%5Cpublic/", "/public/..%5C", "/index.php/..%2F", "/index.php%2F..%2F")
+    ends = ("/", ";x", "%3Bx", "/.", "/x/..", "/x", "%2Fx", "?a=b", "/../../public/page", "%5C", "%C2%A0", "%85")
     return rng.choice(("/", rng.choice(starts))) + text + rng.choice(("", "", rng.choice(ends)))
 
 
@@ -133,6 +154,12 @@ def _routes(root: Path) -> Iterator[dict[str, Any]]:
     for name in BACKENDS:
         yield {"match": {"hosts": f"folder.{name}.test"}, "python": "rules.py:only_public", "pool": name}
         yield {"match": {"hosts": f"list.{name}.test"}, "python": "rules.py:not_private", "pool": name}
+    yield {"match": {"hosts": "dumps.test"}, "python": "rules.py:no_dumps", "pool": "nginx"}
+    yield {"match": {"hosts": "one.test"}, "python": "rules.py:only_one", "pool": "nginx"}
+    for name, action in actions.items():
+        named = {"methods": ["GET", "POST"], "any": [{"path_prefix": path} for path in ("/admin", *FILES)]}
+        yield {"match": {"hosts": f"methods.{name}.test", **named}, **GUARDS["password"], **action}
+        yield {"match": {"hosts": f"methods.{name}.test"}, **action}
     yield {"match": {"hosts": "groups.test"}, "forward_auth": login, "python": "rules.py:only_admins", "pool": "flask"}
 
 
@@ -144,6 +171,10 @@ def php(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PhpFpm]:
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_text("SECRET" if path in (*PAGES, *FILES) else "public")
         running.script("/tools/index.php", 'echo "SECRET ", $_SERVER["REQUEST_URI"], file_get_contents("php://input");')
+        running.script("/rest.php", 'echo "rest ", $_SERVER["PATH_INFO"];')
+        for name, text in {"a;b.sql": "SECRET", "a;b=c.sql": "SECRET", "a;jsessionid=1": "public"}.items():
+            (running.root / "public" / name).write_text(text)
+        (running.root / "a.php.txt").write_text("a file")
         yield running
 
 
@@ -220,6 +251,28 @@ def test_no_spelling_of_a_path_passes_a_function_that_tests_it(site: Site, rule:
     for name in BACKENDS:
         assert not site.leaks(f"{rule}.{name}", _spellings(rng, ("/users/@admin", "/admin/page"), 80))
         assert site.ask(f"{rule}.{name}", "/public/%40a%2Fb") == "public"
+
+
+def test_a_semicolon_hides_no_ending_from_a_function(site: Site) -> None:
+    assert not site.leaks("dumps", ["/public/a;b.sql", "/public/a;b=c.sql", "/public%2Fa;b.sq%6C", "/public/a%3Bb.sql"])
+    assert site.ask("dumps", "/public/a;jsessionid=1") == site.ask("one", "/public/a;jsessionid=1") == "public"
+
+
+def test_no_new_method_passes_a_guard_for_others(site: Site) -> None:
+    targets = ("/admin/page", "/cron.php", "/cron.php%2Fx", "/tools/")
+    for name, method in product((*BACKENDS, "php", "files"), (b"FOO", b"get", b"GET_")):
+        for target in targets[:1] if name in BACKENDS else targets:
+            assert "SECRET" not in site.ask_sloppily(f"methods.{name}", target, method), (name, target, method)
+    assert site.ask_sloppily("methods.php", "/caf%C3%A9", b"FOO") == "public"
+
+
+@pytest.mark.parametrize("host", ["network.files", "network.php"])
+def test_an_escaped_slash_may_follow_a_script(site: Site, host: str) -> None:
+    for _ in range(2):  # the second round finds the results in the cache
+        assert site.ask(host, "/rest.php/page/Help%2FStart") == "rest /page/Help/Start"
+        assert site.ask(host, "/rest.php%2Fpage") == "rest /page"
+        assert site.ask(host, "/missing.php/a%2Fb") == site.ask(host, "/missing.php/a/b")
+        assert site.ask(host, "/%2Fa.php.txt") == "public"
 
 
 def test_no_spelling_of_a_field_makes_a_function_believe_a_client(site: Site) -> None:

@@ -35,6 +35,10 @@ class FakeRequest:
         return normalise_path(split_query(self._target)[0])
 
     @property
+    def has_unknown_method(self) -> bool:
+        return False
+
+    @property
     def unusual_path(self) -> bytes:
         """Each path counts as unusual, once it was asked for."""
         return split_query(self._target)[0] if "path" in self.touched else b""

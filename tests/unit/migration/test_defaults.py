@@ -56,8 +56,8 @@ def test_a_location_that_streams_uploads_gets_its_own_pool(tmp_path: Path) -> No
 
 
 def test_a_timeout_that_equals_our_default_replaces_that_of_nginx(tmp_path: Path) -> None:
-    made = imported(NGINX.format(ONE, "send_timeout 30s;"), tmp_path, "site.conf")
-    assert made.whole["listeners"]["http"]["timeouts"] == {"body_idle": "60s"}
+    made = imported(NGINX.format(ONE, "send_timeout 30s; client_body_timeout 30s;"), tmp_path, "site.conf")
+    assert made.whole["listeners"]["http"]["timeouts"] == {"send": "30s"}
 
 
 def test_containers_get_the_defaults_of_traefik(tmp_path: Path) -> None:

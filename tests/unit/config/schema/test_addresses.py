@@ -236,7 +236,7 @@ def test_no_accepted_header_value_contains_a_line_break(text: str) -> None:
 
 @pytest.mark.parametrize(
     ("text", "right"),
-    [("get", "did you mean GET"), ("TRACE", "refused"), ("connect", "refused"), ("FETCH", "methods are")],
+    [("get", "did you mean GET"), ("TRACE", "refused"), ("connect", "refused"), ("Fetch", "capitals")],
 )
 def test_the_error_for_a_wrong_method_shows_a_correct_method(text: str, right: str) -> None:
     with pytest.raises(ValueError, match=right):

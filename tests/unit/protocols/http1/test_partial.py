@@ -23,9 +23,9 @@ def feed(partial: PartialRequest | PartialResponse, data: bytes, step: int) -> b
 @pytest.mark.parametrize(
     ("data", "outcome"),
     [
-        (b"GET /x HTTP/1.1\n", errors.BAD_REQUEST),
-        (b"GET /x HTTP/1.1\r\nA: b\n", errors.BAD_REQUEST),
-        (b"GET /x HTTP/1.1\r\nA: b\r\nC\n", errors.BAD_REQUEST),
+        (b"GET /x HTTP/1.1\n", None),
+        (b"GET /x HTTP/1.1\r\nA: b\n", None),
+        (b"GET /x\n", errors.BAD_REQUEST),
         (b"GET /x\r\n", errors.BAD_REQUEST),
         (b"\x16\x03\x01\x02", errors.BAD_REQUEST),
         (b"GET /" + b"x" * 200, errors.URI_TOO_LONG),
@@ -93,8 +93,7 @@ def test_a_complete_request_is_returned_unchanged(step: int) -> None:
     [
         (b"SSH-2.0", errors.BAD_RESPONSE),
         (b"HTTQ", errors.BAD_RESPONSE),
-        (b"HTTP/1.1 200 OK\n", errors.BAD_RESPONSE),
-        (b"HTTP/1.1 200 OK\r\nA: b\n\n", errors.BAD_RESPONSE),
+        (b"HTTP/1.1 200 OK\n", None),
         (b"HTTP/1.1 200 OK\r\nA: " + b"b" * 3000, errors.RESPONSE_HEAD_TOO_LARGE),
         (b"HTTP/1.1 200 OK\r\nA: b\r\n", None),
         (b"HT", None),

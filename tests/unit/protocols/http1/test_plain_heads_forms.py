@@ -64,7 +64,12 @@ def test_the_compiled_form_is_used_if_it_exists() -> None:
 def test_a_head_ends_at_its_first_empty_line(form: str) -> None:
     head_end = head_end_twin if form == "twin" else plain_heads.head_end
     data = b"\r\nA\r\n\r\n\r\n\r\nB\r\r\n\r"
-    assert [head_end(data, offset) for offset in (0, 3, 4, 5, 6, 7, 8, 9, 99)] == [7, 7, 9, 9, 11, 11, -1, -1, -1]
+    assert [head_end(data, offset) for offset in (0, 3, 4, 5, 6, 7, 8, 9, 99)] == [7, 7, 7, 9, 9, 11, 11, -1, -1]
+    for size in range(50):  # the compiled form reads blocks of 16 bytes
+        for ending in (b"\n\n", b"\r\n\n", b"\n\r\n", b"\nx\n\r\r\n\n"):
+            head = b"x" * size + ending
+            assert head_end(head, 0) == head_end(head + b"body\r\n\r\n" * 3, 0) == len(head)
+            assert head_end(head[:-1], 0) == -1
     assert head_end(b"", 0) == -1
     assert head_end(b"\r\n\r\n", 0) == 4
 
