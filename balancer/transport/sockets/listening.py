@@ -225,7 +225,8 @@ def _bind_unix(bind: Bind, *, ahead: bool) -> socket.socket:
     try:
         sock.setblocking(False)
         if ahead:
-            os.makedirs(os.path.dirname(bind.path) or ".", mode=0o755, exist_ok=True)
+            with contextlib.suppress(FileExistsError):  # only one level, because more are likely a typing error
+                os.mkdir(os.path.dirname(bind.path) or ".", 0o755)
         _clear_stale(bind)
         # The umask sets the mode when the file is created. It would be unsafe to call chmod later, because another
         # program may have replaced the file by a link.

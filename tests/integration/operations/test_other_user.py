@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from tests.support.daemons.daemon import Daemon, children_of, wait_until
-from tests.support.daemons.queries import HELLO, PATIENCE, configuration, get
+from tests.support.daemons.queries import HELLO, PATIENCE, configuration, get, problems_of
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.certificates import authority, issued
@@ -275,16 +275,18 @@ def test_the_access_log_is_created_and_rotated_in_a_folder_writable_only_by_root
         assert wait_until(lambda: len(daemon.events("worker.became_ready")) == 3, PATIENCE), "it has a file to open"
 
 
-def test_an_impossible_log_file_is_refused_with_the_reason(folder: Path) -> None:
+def test_an_impossible_log_file_is_named_and_used_after_its_repair(folder: Path) -> None:
     (folder / "var").chmod(0o700)
     path = folder / "var" / "access.log"
-    with Daemon(of_user(folder, log={"access": str(path)}), folder / "etc", ready_within=0) as daemon:
-        assert daemon.process.wait(PATIENCE) == 1
-        assert (
-            f"balancer: log.access: user {USER} may not write to {path}; give {USER} access to the folder"
-            in daemon.stderr
-        )
-        assert "Errno" not in daemon.stderr
+    with Daemon(of_user(folder, log={"access": str(path)}), folder / "etc") as daemon:
+        assert str(path) in problems_of(daemon, "part_missing")[0]
+        daemon.write(of_user(folder, log={"access": str(path), "level": "debug"}))
+        refusal = f"log.access: user {USER} may not write to {path}; give {USER} access to the folder"
+        assert refusal in by_request(daemon).text
+        (folder / "var").chmod(0o755)
+        assert wait_until(lambda: not problems_of(daemon, "part_missing", "not_saved"), PATIENCE)
+        get(daemon.address("web"), "/hello")
+        assert wait_until(path.read_text, PATIENCE)
 
 
 # ---- the commands of root

@@ -55,7 +55,6 @@ def test_a_ready_daemon_prints_its_addresses_and_serves_there(tmp_path: Path) ->
             2,
             "cannot bind 192.0.2.1:80: this machine does not have this",
         ),
-        ({"log": {"access": "/nonexistent/folder/access.log"}}, 1, "there is no folder /nonexistent/folder"),
         pytest.param(
             {"admin": {"bind": "unix:/nonexistent/folder/s"}},
             2,

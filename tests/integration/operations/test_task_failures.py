@@ -103,7 +103,7 @@ def raise_everywhere(folder: Path, origins: list[int], containers: ContainerApi,
         processes = {daemon.pid: VITAL_TO_SUPERVISOR, daemon.workers()[0]: VITAL_TO_WORKER}
         assert wait_until(lambda: "Grant._watch" in Tasks(daemon.pid).living() and kubernetes.watches, PATIENCE)
         assert wait_until(lambda: daemon.events("certificate.order_failed"), PATIENCE)
-        kubernetes.slices = [slice_of(pod("a", "127.0.0.2"))]  # only a new list shows it
+        kubernetes.slices = [slice_of(pod("a", "192.0.2.1"))]  # only a new list shows it
         with SteadyLoad(daemon.address("web"), clients=1, target="/?size=10", pause=0.1) as load:
             for pid, vital in processes.items():
                 names = long_lived(Tasks(pid), load)

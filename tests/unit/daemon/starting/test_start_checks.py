@@ -87,7 +87,7 @@ def test_a_file_at_the_path_of_a_unix_socket_causes_a_warning(folder: Path) -> N
     (folder / "file").touch()
     status, text = check(folder, listeners={"web": {"bind": "unix:file"}})
     assert status == 0
-    assert "cannot be used now: there is no folder" in text
+    assert "warning: `balancer run` fails here with unix:" in text
     assert "this file is not a socket" in text
 
 
