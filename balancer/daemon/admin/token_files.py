@@ -9,7 +9,7 @@ from pathlib import Path
 
 from balancer.admin.tokens import Tokens
 from balancer.config.model import Admin
-from balancer.daemon.loading.replaced_files import Look, look_at
+from balancer.daemon.loading.file_states import Look, look_at
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger

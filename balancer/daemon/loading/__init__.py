@@ -2,4 +2,6 @@
 
 `config_watch` notices changes of the configuration, and `replaced_files` notices new certificates, error pages and
 password files.
+
+`file_states` has the rule of all watchers for "changed, and at rest".
 """

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 from balancer.clock import monotonic
 from balancer.config.model.network_lists import FILE, is_file
 from balancer.daemon.loading.file_contents import FileContents
+from balancer.daemon.loading.file_states import PATHS_PER_SECOND, Debouncer, Look, look_at
 from balancer.daemon.loading.network_files import excess
-from balancer.daemon.loading.replaced_files import PATHS_PER_SECOND, Look, look_at
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 log = get_logger()
 
-EVERY: Final = 0.5  # seconds between two looks; a file is at rest if both find the same
+EVERY: Final = 0.5  # seconds between two looks
 IDLE_EVERY: Final = 2.0  # without any files
 WAIT_MAX: Final = 1.5
 EMPTY_REST: Final = 2.5  # `download > list` leaves the file empty at first, which must not end all bans
@@ -33,7 +33,7 @@ RETRY_AFTER: Final = 10.0  # a problem can end without a change of the file, suc
 
 @dataclass
 class _Watched:
-    look: Look
+    file: Debouncer
     changed_at: float
     due_since: float | None  # None if the present content was read
     in_use: bytes
@@ -68,26 +68,25 @@ class NetworkWatch:
     async def _check(self, entry: str, in_use: bytes) -> None:
         look = await _look(entry)
         now = monotonic()
-        watched = self._watched.setdefault(entry, _Watched(look, now, now, in_use))
-        if look != watched.look:
-            watched.look = look
+        watched = self._watched.setdefault(entry, _Watched(Debouncer(), now, now, in_use))
+        watched.file.observe(look)
+        if not watched.file.rests:
             watched.changed_at = now
-        rests = watched.changed_at < now
         was_reloaded = in_use != watched.in_use  # a slow reload can bring back an older content
         watched.in_use = in_use
         is_retry = bool(watched.problem) and now - watched.read_at >= RETRY_AFTER
         if watched.due_since is None:
-            if rests and not was_reloaded and not is_retry:
+            if not watched.file.has_changed and not was_reloaded and not is_retry:
                 return
             watched.due_since = now
         if _is_empty(look) and now - watched.changed_at < EMPTY_REST:
             return
-        if rests or now - watched.due_since >= WAIT_MAX:
-            await self._take(entry, watched, rests=rests)
+        if watched.file.rests or now - watched.due_since >= WAIT_MAX:
+            await self._take(entry, watched, look)
 
-    async def _take(self, entry: str, watched: _Watched, *, rests: bool) -> None:
+    async def _take(self, entry: str, watched: _Watched, look: Look) -> None:
         answer = await self._read([entry])
-        if entry in answer.unterminated and not (rests and await _look(entry) == watched.look):
+        if entry in answer.unterminated and not (watched.file.rests and await _look(entry) == look):
             return
         problems = answer.problems or await self._apply(entry, answer.files[entry])
         problem = f"{problems[0]}; the previous list stays in use" if problems else ""
@@ -96,6 +95,7 @@ class NetworkWatch:
         elif problem != watched.problem:
             log.warning(events.ADDRESS_LIST_NOT_REPLACED, problem=problem)
         watched.problem = problem
+        watched.file.mark_read()
         watched.due_since = None
         watched.read_at = monotonic()
 
@@ -111,4 +111,4 @@ async def _look(entry: str) -> Look:
 
 
 def _is_empty(look: Look) -> bool:
-    return look is not None and look[-1] == 0
+    return look is not None and look.size == 0

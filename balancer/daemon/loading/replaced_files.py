@@ -2,14 +2,13 @@
 because other programs may renew certificates at any time.
 
 Such a program writes to the file, replaces it, or replaces a link to its folder. So this module checks the file to
-which each path leads. A change counts only when two checks in a row find the same state.
+which each path leads.
 
 Invariant: new files come into use only if they fit together. A new certificate waits for its key, and the old pair
 stays in use until then.
 """
 
 import asyncio
-import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -18,11 +17,11 @@ from balancer.clock import monotonic, wall
 from balancer.config.model.errors import UNREAD
 from balancer.config.model.login_files import login_files
 from balancer.daemon.loading.file_contents import FileContents
+from balancer.daemon.loading.file_states import PATHS_PER_SECOND, Debouncer, Look, look_at
 from balancer.daemon.loading.login_files import LOGIN_PREFIX
 from balancer.daemon.loading.password_files import PREFIX
 from balancer.daemon.loading.tls_files import TlsFiles, tls_files, watched_files
 from balancer.daemon.loading.worker_files import error_pages, passwords
-from balancer.daemon.privileges.privileges import as_starter
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -32,21 +31,9 @@ if TYPE_CHECKING:
 log = get_logger()
 
 EVERY = 1.0  # seconds between two checks
-# At most this many paths are checked per second, which takes 0.3 % of a core. If there are more paths, the time between
-# two checks is longer than EVERY.
-PATHS_PER_SECOND = 500
-# If a file was changed less than this many seconds before the first check, the daemon may have read its old content. So
-# the file is read again.
-JUST_NOW = 60.0
 # A problem is logged only if it lasts this many seconds. An example is a new certificate whose new key is missing.
 # Programs that renew certificates normally write both files within this time.
 LASTS = 10.0
-
-Look = tuple[int, int, int, int] | None
-"""The state of the file to which a path leads: its inode, the times of its last change (mtime and ctime), and its size.
-It is None if this process cannot see the file.
-"""
-_ANOTHER: Look = (-1, 0, 0, 0)  # no real file has this state, so it forces the file to be read again
 
 
 class ReplacedFiles:
@@ -57,8 +44,7 @@ class ReplacedFiles:
     def __init__(self, use: "Reloader", read: Callable[[Sequence[TlsFiles | str]], Awaitable[FileContents]]) -> None:
         self._use = use
         self._read = read
-        self._last: dict[str, Look] = {}
-        self._known: dict[str, Look] = {}  # the state of each file when its content was last read
+        self._files: dict[str, Debouncer] = {}
         self._examining: set[str] = set()  # the files that changed last
         self._unused: set[str] = set()  # the files whose new contents are unusable or do not fit together
         self._since: dict[str, float] = {}  # for each problem, the time when it was first found
@@ -71,8 +57,10 @@ class ReplacedFiles:
 
     async def run(self) -> None:
         """Check the files regularly, until cancelled."""
-        self._known |= {path: None for path, content in self._use.generation.files.items() if content == UNREAD}
-        self._known |= dict.fromkeys(self._examining, _ANOTHER)  # an error has interrupted the last run
+        for path, content in self._use.generation.files.items():
+            if content == UNREAD:
+                self._begin(path, None, was_read=True)  # it counts as changed as soon as it exists
+        self._read_again(self._examining)  # an error has interrupted the last run
         config = None
         paths: list[str] = []
         while True:
@@ -86,17 +74,28 @@ class ReplacedFiles:
     async def looked(self, found: Mapping[str, Look]) -> None:
         """Process the result of a check. `found` has the present state of each file."""
         for path, look in found.items():
-            if path not in self._known and not _is_recent(look):
-                self._known[path] = look
-        settled = {path for path, look in found.items() if path in self._last and self._last[path] == look}
-        changed = {path for path in settled if path not in self._known or self._known[path] != found[path]}
-        self._last = dict(found)
-        self._known = {path: look for path, look in self._known.items() if path in found}
+            if path in self._files:
+                self._files[path].observe(look)
+            else:
+                self._begin(path, look, was_read=look is not None and not look.is_recent(wall()))
+        self._files = {path: self._files[path] for path in found}
+        changed = {path for path, file in self._files.items() if file.is_due}
         if changed:
-            self._known |= {path: found[path] for path in changed}
+            for path in changed:
+                self._files[path].mark_read()
             self._examining = changed
             await self._examine(changed)
         self._log_what_lasts()
+
+    def _begin(self, path: str, look: Look, *, was_read: bool) -> None:
+        file = self._files[path] = Debouncer()
+        file.observe(look)
+        if was_read:
+            file.mark_read()
+
+    def _read_again(self, paths: Iterable[str]) -> None:
+        for path in self._files.keys() & paths:
+            self._files[path].mark_unread()
 
     async def _examine(self, changed: set[str]) -> None:
         generation = self._use.generation
@@ -121,7 +120,7 @@ class ReplacedFiles:
                 problems += result.problems
                 self._unused |= replaced.keys()
                 if isinstance(result, TransientRefusal):
-                    self._known |= dict.fromkeys(replaced, _ANOTHER)
+                    self._read_again(replaced)
         self._since = {problem: self._since.get(problem, monotonic()) for problem in problems}
         self._logged &= self._since.keys()
 
@@ -145,27 +144,3 @@ def _sharing(changed: set[str], wanted: Iterable[TlsFiles]) -> list[TlsFiles]:
         left = [one for one in left if one not in more]
         paths.update(path for one in more for path in one.paths)
     return found
-
-
-async def look_at(paths: Sequence[str]) -> dict[str, Look]:
-    """Return the present state of the files. A thread reads the state, because a file system can hang. If root started
-    the daemon, an inaccessible file is checked again as root.
-    """
-    found = await asyncio.to_thread(lambda: {path: _look(path) for path in paths})
-    unseen = [path for path, look in found.items() if look is None]
-    if unseen:
-        with as_starter():
-            found |= {path: _look(path) for path in unseen}
-    return found
-
-
-def _look(path: str) -> Look:
-    try:
-        at = os.stat(path)
-    except OSError:
-        return None
-    return at.st_ino, at.st_mtime_ns, at.st_ctime_ns, at.st_size
-
-
-def _is_recent(look: Look) -> bool:
-    return look is None or look[2] / 1e9 > wall() - JUST_NOW

@@ -7,21 +7,22 @@ from pathlib import Path
 
 import pytest
 
-from balancer.daemon.loading import config_watch
+from balancer.daemon.loading import config_watch, file_states
 from balancer.daemon.loading.config_watch import ConfigWatch, Look, look
+from balancer.daemon.loading.file_states import FileState
 from tests.support.running.polling import until
 from tests.support.virtual.clock import SteppedLoop
 
 
 def at(number: int) -> Look:
-    return ("f", number, 0, 0), ("f", number, 0, 0)
+    return (("f", FileState(number, 0, 0, 0)),)
 
 
 class Told:
     def __init__(self, first: Look) -> None:
         self.times = 0
         self.watch = ConfigWatch("", self.changed, lambda: True)
-        self.watch.known(first)
+        self.watch.begin(first, 1001.0)
 
     def changed(self) -> None:
         self.times += 1
@@ -61,7 +62,7 @@ def test_a_change_that_is_reverted_at_once_does_not_count() -> None:
 def test_a_file_modified_just_before_the_watch_began_is_reported_as_changed() -> None:
     """The file may have changed after the daemon read it and before the first check."""
     told = Told(None)
-    old, new = (("f", 1, 0, 0),), (("f", 1, 10**12, 0),)
+    old, new = at(1), (("f", FileState(1, 0, 10**12, 0)),)
     told.watch.begin(old, 1001.0)
     assert told.after(old, old) == 0
     told.watch.begin(new, 1001.0)
@@ -83,6 +84,18 @@ def test_every_way_to_change_a_file_is_noticed(tmp_path: Path) -> None:
     path.write_text("ab")
     longer = look(str(path))
     assert len({first, touched, replaced, longer}) == 4
+
+
+def test_repaired_permissions_are_noticed(tmp_path: Path) -> None:
+    path = tmp_path / "f"
+    path.touch(mode=0o000)
+    unreadable = look(str(path))
+
+    def is_noticed() -> bool:
+        path.chmod(0o644)  # repeated, because the times of files move in ticks
+        return look(str(path)) != unreadable
+
+    asyncio.run(until(is_noticed, 10))
 
 
 def test_a_replaced_link_in_a_parent_folder_is_noticed(tmp_path: Path) -> None:
@@ -119,7 +132,7 @@ def test_changes_of_included_files_are_noticed(tmp_path: Path) -> None:
 
 def test_changes_made_while_the_watch_was_off_do_not_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config_watch, "EVERY", 0.001)
-    monkeypatch.setattr(config_watch, "BEFORE_FIRST_CHECK", 0.0)
+    monkeypatch.setattr(file_states, "BEFORE_FIRST_CHECK", 0.0)
     path = tmp_path / "f"
     path.write_text("a")
     times = 0

@@ -26,7 +26,8 @@ from balancer.config.model import (
 )
 from balancer.daemon.loading import replaced_files
 from balancer.daemon.loading.file_contents import FileContents, read_replaced
-from balancer.daemon.loading.replaced_files import LASTS, Look, ReplacedFiles
+from balancer.daemon.loading.file_states import FileState, Look
+from balancer.daemon.loading.replaced_files import LASTS, ReplacedFiles
 from balancer.daemon.loading.tls_files import Purpose, TlsFiles
 from tests.support.network.certificates import authority, issued
 
@@ -41,8 +42,8 @@ CONFIG = Config(
     routes=(),
     pools=(),
 )
-OLD: Look = (1, 0, 0, 1)
-NEW: Look = (2, 0, 0, 1)
+OLD: Look = FileState(1, 0, 0, 1)
+NEW: Look = FileState(2, 0, 0, 1)
 
 
 @dataclass
@@ -127,7 +128,7 @@ def test_files_with_the_same_contents_change_nothing(clock: list[float]) -> None
 def test_a_file_that_was_replaced_while_the_daemon_started_is_noticed(clock: list[float]) -> None:
     it = Scene()
     it.replace("b", "b.key")
-    it.looks |= dict.fromkeys(("b", "b.key"), (3, 0, int(999_999_999 * 1e9), 1))
+    it.looks |= dict.fromkeys(("b", "b.key"), FileState(3, 0, int(999_999_999 * 1e9), 1))
     it.look(2)
     assert it.taken == [{"b": b"new", "b.key": b"new"}]
 
@@ -208,7 +209,7 @@ def test_an_emptied_page_stays_in_use_but_an_emptied_password_file_applies(clock
     it.look(2)
     assert it.taken == [{str(users): b""}]
     page.write_text("new")
-    it.looks[str(page)] = (3, 0, 0, 3)
+    it.looks[str(page)] = FileState(3, 0, 0, 3)
     it.look(2)
     assert it.taken[1:] == [{str(page): b"new"}]
 
@@ -222,6 +223,6 @@ def test_the_secret_of_a_login_is_replaced_only_by_a_usable_one(clock: list[floa
     it.look()
     for size in (5, 32):
         path.write_text("s" * size)
-        it.looks[str(path)] = (1, 0, 0, size)
+        it.looks[str(path)] = FileState(1, 0, 0, size)
         it.look(2)
     assert it.taken == [{str(path): b"s" * 32}]

@@ -1,0 +1,76 @@
+"""The state of a file on disk, and the rule by which all watchers decide that it has changed and is at rest.
+
+A file is at rest when two checks in a row find the same state. Before that, its writer may still be at work.
+"""
+
+import asyncio
+import os
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from balancer.daemon.privileges.privileges import as_starter
+
+PATHS_PER_SECOND = 500  # this takes 0.3 % of a core; with more paths, a watcher checks less often
+# Even on a busy machine, fewer seconds pass between reading a file and its first check.
+BEFORE_FIRST_CHECK = 60.0
+_UNKNOWN = object()  # unlike any state
+
+
+class FileState(NamedTuple):
+    inode: int
+    mtime_ns: int
+    ctime_ns: int  # also moves when a `chmod` or `chown` makes the file readable
+    size: int
+
+    def is_recent(self, now: float) -> bool:
+        """Whether the daemon may have read an older content before its first check, at the Unix time `now`."""
+        return self.ctime_ns / 1e9 > now - BEFORE_FIRST_CHECK
+
+
+Look = FileState | None
+"""None if this process cannot see the file."""
+
+
+class Debouncer:
+    """Follows the state of a file, or of a group of files. At first, their content counts as unread."""
+
+    def __init__(self) -> None:
+        self.rests = False
+        self._last = _UNKNOWN
+        self._read = _UNKNOWN
+
+    @property
+    def has_changed(self) -> bool:
+        return self._last != self._read
+
+    @property
+    def is_due(self) -> bool:
+        return self.has_changed and self.rests
+
+    def observe(self, state: object) -> None:
+        self.rests = state == self._last
+        self._last = state
+
+    def mark_read(self) -> None:
+        self._read = self._last
+
+    def mark_unread(self) -> None:
+        self._read = _UNKNOWN
+
+
+def state_of(path: str, *, follow_symlinks: bool = True) -> Look:
+    try:
+        found = os.stat(path, follow_symlinks=follow_symlinks)
+    except OSError:
+        return None
+    return FileState(found.st_ino, found.st_mtime_ns, found.st_ctime_ns, found.st_size)
+
+
+async def look_at(paths: Sequence[str]) -> dict[str, Look]:
+    """A thread reads the states, because a file system can hang. An inaccessible file is checked as the starter."""
+    found = await asyncio.to_thread(lambda: {path: state_of(path) for path in paths})
+    unseen = [path for path, look in found.items() if look is None]
+    if unseen:
+        with as_starter():
+            found |= {path: state_of(path) for path in unseen}
+    return found
