@@ -17,7 +17,7 @@ from balancer.balancing.strategies.least_connections import LeastConnections
 from balancer.balancing.strategies.random_choice import RandomChoice
 from balancer.balancing.strategies.response_times import ResponseTimes
 from balancer.balancing.strategies.round_robin import RoundRobin
-from balancer.balancing.strategies.strategy import NamedStrategy, Strategy
+from balancer.balancing.strategies.strategy import NamedStrategy, Strategy, finished_of
 from balancer.balancing.strategies.weighted import Weighted
 from balancer.balancing.strategies.weighted_random import WeightedRandom
 from balancer.balancing.unary_methods import UnaryMethods
@@ -113,7 +113,7 @@ class PoolState:
     - `limiter`: finds a limit while the pool is overloaded. `is_limited` says whether this limit is on. Backends are
       then full when their places are taken, and the caller takes the place.
     - `absent`: placeholders for backends that have just left, and whose sessions wait in case they return.
-    - `counts_attempts`: whether the strategy needs calls of `strategy.started` and `strategy.finished`.
+    - `on_finished`: the method `finished` of the strategy, if it has one.
     - `trials`: backends that wait for a trial request, each with the time from which any request may be the trial.
     - `overloaded`: the backends have no room for further traffic, so no protection moves traffic (see `headroom`).
     - `down`: no backend is usable. `outage` also covers the time in which all refuse connections.
@@ -137,7 +137,6 @@ class PoolState:
         "backends",
         "backoff_until",
         "broken_urls",
-        "counts_attempts",
         "doubtful",
         "down",
         "eligible",
@@ -148,6 +147,7 @@ class PoolState:
         "limiter",
         "loads",
         "name",
+        "on_finished",
         "outage",
         "overloaded",
         "pick",
@@ -171,7 +171,7 @@ class PoolState:
         self.loads = loads
         self.abandoned = None if loads.abandoned is None else AbandonedRequests(loads.abandoned.own)
         self.is_sticky = False
-        self.counts_attempts = strategy.counts_attempts
+        self.on_finished = finished_of(strategy)
         self.down = False
         self.was_emptied = False  # a source such as Docker also removes a server that only restarts
         self.is_awake = True
@@ -200,7 +200,7 @@ class PoolState:
         self.was_emptied = not backends and (self.was_emptied or bool(self.backends))
         self.backends = tuple(backends)
         self.strategy = strategy
-        self.counts_attempts = strategy.counts_attempts
+        self.on_finished = finished_of(strategy)
         members = set(backends)
         self.trials = {backend: time for backend, time in self.trials.items() if backend in members}
         self.recent_failures.keep(members)

@@ -61,16 +61,14 @@ def measure(name: StrategyName, size: int) -> Row:
 
     def begin_and_end(backend: BackendState, now: float) -> None:
         loads.own[backend.slot] += 1
-        if pool.counts_attempts:
-            strategy.started(backend, now)
         if times is not None:
             times.answered(times.asked(backend, "route", now - 0.01), now)
         live.append(backend)
         if len(live) > LIVE:
             done = live.popleft()
             loads.own[done.slot] -= 1
-            if pool.counts_attempts:
-                strategy.finished(done, COMPLETED, 0.01, 0.01, now)
+            if pool.on_finished is not None:
+                pool.on_finished(done, COMPLETED, 0.01, 0.01, now)
 
     def one_round(pace: int, *, picking: bool, attempts: bool) -> float:
         start = clock()

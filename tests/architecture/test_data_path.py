@@ -88,7 +88,7 @@ def test_only_the_object_that_owns_a_field_changes_this_field(sources: dict[Path
 
 def test_only_the_account_tells_a_pool_about_an_attempt(project: Path) -> None:
     tells = re.compile(
-        r"loads\.own\[.*\] [-+]=|\.answering [-+]=|strategy\.(started|finished)\(|waiters\.(add|remove|lose)\("
+        r"loads\.own\[.*\] [-+]=|\.answering [-+]=|state\.on_finished\(|waiters\.(add|remove|lose)\("
         r"|limiter\.(started|answered|wasted|ended|streams)\(|judging import|stopwatch import"
     )
     files = [file for folder in ("proxy", "diagnosis") for file in (project / "balancer" / folder).rglob("*.py")]

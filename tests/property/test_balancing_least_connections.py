@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.strategies.least_connections import LeastConnections
-from balancer.errors import COMPLETED
 from tests.support.running.tiers import others_in_ci
 from tests.support.samples.backends import make_backends
 
@@ -70,11 +69,9 @@ def test_the_picks_equal_those_of_a_simple_search(count: int, seed: int, weights
             assert backend is plain.pick(exclude)
             if backend is not None and rng.random() < 0.9:
                 loads.own[backend.slot] += 1
-                strategy.started(backend, 1.0)
                 live.append(backend)
         elif step < 0.9 and live:
             backend = live.pop(rng.randrange(len(live)))
             loads.own[backend.slot] -= 1
-            strategy.finished(backend, COMPLETED, 0.1, 0.1, 1.0)
         elif rows:
             rng.choice(rows)[rng.randrange(count)] = rng.randrange(4)

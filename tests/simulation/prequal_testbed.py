@@ -124,7 +124,6 @@ class Machine:
 class Rule:
     """The base of the rules that the balancer does not have. Each client has its own object."""
 
-    counts_attempts = False
     honours_weights = False
     rotates = False
 
@@ -149,12 +148,6 @@ class Rule:
             if (slot := int(rng.random() * self.servers)) not in drawn:
                 drawn.append(slot)
         return drawn
-
-    def started(self, backend: BackendState, now: float) -> None:
-        pass
-
-    def finished(self, backend: BackendState, outcome: Outcome, latency: float, first_byte: float, now: float) -> None:
-        pass
 
 
 class Uniform(Rule):
@@ -293,7 +286,6 @@ class C3(Probing):
     expects that all other clients have as many requests at a server as it has itself.
     """
 
-    counts_attempts = True
     STEP = 0.3  # of the moving averages, as in Elasticsearch; the paper gives none
 
     def __init__(self, machines: Sequence[Machine], loads: LoadTable, rng: Random) -> None:

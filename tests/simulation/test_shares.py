@@ -14,7 +14,6 @@ from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.pool import PoolState, strategy_of
 from balancer.config import model
 from balancer.config.model.sticky import Sticky
-from balancer.errors import COMPLETED
 from tests.support.running.rows import failing
 from tests.support.running.tiers import others_in_ci, scaled
 from tests.support.samples.backends import make_backends
@@ -64,7 +63,6 @@ class Workers:
             backend = pool.pick(now=self.now, key=b"%d" % self.number, exclude=(), rng=self.rng)
             assert backend is not None
             pool.loads.own[backend.slot] += 1
-            pool.strategy.started(backend, self.now)
             heappush(self.under_way, (self.now + self.rng.uniform(0.5, 1.5), self.number, pool, backend))
             served[backend.name] += 1
         return served
@@ -73,7 +71,6 @@ class Workers:
         """End the request whose time is over first."""
         self.now, _, pool, backend = heappop(self.under_way)
         pool.loads.own[backend.slot] -= 1
-        pool.strategy.finished(backend, COMPLETED, 1.0, 1.0, self.now)
 
 
 @pytest.mark.parametrize("strategy", [name for name in STRATEGIES if name != "sticky_cookie"])

@@ -21,7 +21,6 @@ from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.strategies.response_times import ResponseTimes
 from balancer.balancing.strategies.track_record import TrackRecord
 from balancer.balancing.strategies.two_choices import EXACT_MAX
-from balancer.errors import Outcome
 
 if TYPE_CHECKING:
     from random import Random
@@ -80,7 +79,6 @@ class Adaptive:
     description: ClassVar[str] = "the shares apply while the backends answer equally fast"
     honours_weights: ClassVar[bool] = True
     rotates: ClassVar[bool] = False
-    counts_attempts = False
 
     @staticmethod
     def create(loads: LoadTable, rng: "Random") -> "Adaptive":
@@ -161,9 +159,3 @@ class Adaptive:
         if count and streams is not None and not with_streams:
             count -= streams.total(candidate.slot)
         return count * candidate.per_request
-
-    def started(self, backend: BackendState, now: float) -> None:
-        """Does nothing, because attempts are reported to `times` instead."""
-
-    def finished(self, backend: BackendState, outcome: Outcome, latency: float, first_byte: float, now: float) -> None:
-        """Does nothing, because attempts are reported to `times` instead."""

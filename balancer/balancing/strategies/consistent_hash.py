@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, ClassVar
 
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.load_reader import LoadReader, counts
-from balancer.errors import Outcome
 
 if TYPE_CHECKING:
     from random import Random
@@ -58,7 +57,6 @@ class ConsistentHash:
     description: ClassVar[str] = "the shares are parts of all keys"
     honours_weights: ClassVar[bool] = True
     rotates: ClassVar[bool] = False
-    counts_attempts = False
 
     @staticmethod
     def create(loads: LoadTable, rng: "Random") -> "ConsistentHash":
@@ -151,12 +149,6 @@ class ConsistentHash:
         weight = 1 if self._weights is None else self._weights[self._backends.index(backend)]
         whole = len(self._backends) if self._weights is None else self._whole
         return load >= self._factor * (total + 1) * weight / whole
-
-    def started(self, backend: BackendState, now: float) -> None:
-        """Does nothing, because the table of loads has all counts."""
-
-    def finished(self, backend: BackendState, outcome: Outcome, latency: float, first_byte: float, now: float) -> None:
-        """Does nothing, because this strategy ignores the results."""
 
 
 def _time(number: int, place: float, weight: float) -> float:

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, ClassVar
 from balancer.balancing.backend import BackendState
 from balancer.balancing.strategies.round_robin import RoundRobin
 from balancer.balancing.strategies.weighted import Weighted
-from balancer.errors import Outcome
 
 if TYPE_CHECKING:
     from random import Random
@@ -19,7 +18,6 @@ class DefaultRotation:
 
     honours_weights: ClassVar[bool] = True
     rotates: ClassVar[bool] = True
-    counts_attempts = False
 
     def __init__(self, offset: float) -> None:
         self._round_robin = RoundRobin(offset)
@@ -40,9 +38,3 @@ class DefaultRotation:
         if self._weighted is None:
             return self._round_robin.pick(now, key, exclude, rng)
         return self._weighted.pick(now, key, exclude, rng)
-
-    def started(self, backend: BackendState, now: float) -> None:
-        """Does nothing, because this strategy ignores the load."""
-
-    def finished(self, backend: BackendState, outcome: Outcome, latency: float, first_byte: float, now: float) -> None:
-        """Does nothing, because this strategy ignores the results."""

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, ClassVar
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.strategies.two_choices import EXACT_MAX, TwoChoices
 from balancer.balancing.strategies.weighted_turns import WeightedTurns
-from balancer.errors import Outcome
 
 if TYPE_CHECKING:
     from random import Random
@@ -46,7 +45,6 @@ class LeastConnections:
     description: ClassVar[str] = "the shares apply while the backends answer equally fast"
     honours_weights: ClassVar[bool] = True
     rotates: ClassVar[bool] = False
-    counts_attempts = False
 
     @staticmethod
     def create(loads: LoadTable, rng: "Random") -> "LeastConnections":
@@ -95,9 +93,3 @@ class LeastConnections:
             return self._variant.waits()
         count = len(self._rotation)
         return {backend: (rank + 0.5) / count for rank, backend in enumerate(self._rotation)}
-
-    def started(self, backend: BackendState, now: float) -> None:
-        """Does nothing, because the LoadTable counts."""
-
-    def finished(self, backend: BackendState, outcome: Outcome, latency: float, first_byte: float, now: float) -> None:
-        """Does nothing, because the LoadTable counts."""

@@ -4,7 +4,6 @@ from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from balancer.balancing.backend import BackendState, LoadTable
-from balancer.errors import Outcome
 
 if TYPE_CHECKING:
     from random import Random
@@ -22,7 +21,6 @@ class RandomChoice:
     description: ClassVar[str] = "each request gets a backend at random"
     honours_weights: ClassVar[bool] = False
     rotates: ClassVar[bool] = False
-    counts_attempts = False
 
     @staticmethod
     def create(loads: LoadTable, rng: "Random") -> "RandomChoice":
@@ -48,9 +46,3 @@ class RandomChoice:
                 return backend
         rest = [backend for backend in backends if backend not in exclude]
         return rest[int(rng.random() * len(rest))] if rest else None
-
-    def started(self, backend: BackendState, now: float) -> None:
-        """Does nothing, because this strategy ignores the load."""
-
-    def finished(self, backend: BackendState, outcome: Outcome, latency: float, first_byte: float, now: float) -> None:
-        """Does nothing, because this strategy ignores the results."""

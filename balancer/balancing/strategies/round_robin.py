@@ -4,7 +4,6 @@ from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, ClassVar
 
 from balancer.balancing.backend import BackendState, LoadTable
-from balancer.errors import Outcome
 
 if TYPE_CHECKING:
     from random import Random
@@ -23,7 +22,6 @@ class RoundRobin:
     description: ClassVar[str] = "the backends take turns"
     honours_weights: ClassVar[bool] = False
     rotates: ClassVar[bool] = True
-    counts_attempts = False
 
     @staticmethod
     def create(loads: LoadTable, rng: "Random") -> "RoundRobin":
@@ -65,9 +63,3 @@ class RoundRobin:
                 self._next = index
                 return backend
         return None
-
-    def started(self, backend: BackendState, now: float) -> None:
-        """Does nothing, because this strategy ignores the load."""
-
-    def finished(self, backend: BackendState, outcome: Outcome, latency: float, first_byte: float, now: float) -> None:
-        """Does nothing, because this strategy ignores the results."""

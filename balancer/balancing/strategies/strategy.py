@@ -1,6 +1,6 @@
 """The interface of all strategies. Retries, ejection, limits and drains rely on it."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, ClassVar, Protocol
 
 from balancer.balancing.backend import BackendState, LoadTable
@@ -8,6 +8,9 @@ from balancer.errors import Outcome
 
 if TYPE_CHECKING:
     from random import Random
+
+Finished = Callable[[BackendState, Outcome, float, float, float], None]
+"""`finished(backend, outcome, latency, first_byte, now)`, in seconds. If no byte arrived, `first_byte` is negative."""
 
 
 class Strategy(Protocol):
@@ -17,12 +20,12 @@ class Strategy(Protocol):
     and backends with weight 0 are not among them. `pick` receives a small set to skip: backends that were tried already
     or are full.
 
-    `counts_attempts` is False if `started` and `finished` do nothing, so that callers can skip them. `honours_weights`
-    means that the strategy uses the weights. `rotates` means that each pick advances a fixed order; the pool then draws
-    the backends for hedged copies itself.
+    `honours_weights` means that the strategy uses the weights. `rotates` means that each pick advances a fixed order;
+    the pool then draws the backends for hedged copies itself.
+
+    The LoadTable has the attempts in flight. A strategy that also needs their results adds a method `finished`.
     """
 
-    counts_attempts: bool
     honours_weights: ClassVar[bool]
     rotates: ClassVar[bool]
 
@@ -33,12 +36,6 @@ class Strategy(Protocol):
         self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
     ) -> BackendState | None:
         """Return the backend for one attempt, or None if all eligible ones are in `exclude`."""
-
-    def started(self, backend: BackendState, now: float) -> None:
-        """Called when an attempt at `backend` begins. The LoadTable already counts this attempt."""
-
-    def finished(self, backend: BackendState, outcome: Outcome, latency: float, first_byte: float, now: float) -> None:
-        """Called after an attempt. The times are in seconds. If no byte arrived, `first_byte` is negative."""
 
 
 class NamedStrategy(Strategy, Protocol):
@@ -53,3 +50,7 @@ class NamedStrategy(Strategy, Protocol):
     @staticmethod
     def create(loads: LoadTable, rng: "Random") -> Strategy:
         """Create one worker's instance. A strategy with an order draws its start, so that the workers differ."""
+
+
+def finished_of(strategy: Strategy) -> Finished | None:
+    return getattr(strategy, "finished", None)

@@ -30,7 +30,6 @@ from heapq import heappop, heappush
 from typing import TYPE_CHECKING, ClassVar
 
 from balancer.balancing.backend import BackendState, LoadTable
-from balancer.errors import Outcome
 
 if TYPE_CHECKING:
     from random import Random
@@ -90,7 +89,6 @@ class Weighted:
     description: ClassVar[str] = "the backends take turns by weight"
     honours_weights: ClassVar[bool] = True
     rotates: ClassVar[bool] = True
-    counts_attempts = False
 
     @staticmethod
     def create(loads: LoadTable, rng: "Random") -> "Weighted":
@@ -202,9 +200,3 @@ class Weighted:
         for weight_class, place in aside:
             weight_class.put((debts[place], place))
         return self._backends[best_turn[1]]
-
-    def started(self, backend: BackendState, now: float) -> None:
-        """Does nothing, because this strategy ignores the load."""
-
-    def finished(self, backend: BackendState, outcome: Outcome, latency: float, first_byte: float, now: float) -> None:
-        """Does nothing, because this strategy ignores the results."""

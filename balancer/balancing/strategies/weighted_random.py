@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, ClassVar
 
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.strategies.random_choice import DRAWS_MAX
-from balancer.errors import Outcome
 
 if TYPE_CHECKING:
     from random import Random
@@ -50,7 +49,6 @@ class WeightedRandom:
     description: ClassVar[str] = "each request gets a backend at random, by weight"
     honours_weights: ClassVar[bool] = True
     rotates: ClassVar[bool] = False
-    counts_attempts = False
 
     @staticmethod
     def create(loads: LoadTable, rng: "Random") -> "WeightedRandom":
@@ -86,9 +84,3 @@ class WeightedRandom:
     def _pick_among_rest(self, exclude: Collection[BackendState], rng: "Random") -> BackendState | None:
         rest = [pair for pair in zip(self._backends, self._weights, strict=True) if pair[0] not in exclude]
         return rng.choices([backend for backend, _ in rest], [weight for _, weight in rest])[0] if rest else None
-
-    def started(self, backend: BackendState, now: float) -> None:
-        """Does nothing, because this strategy ignores the load."""
-
-    def finished(self, backend: BackendState, outcome: Outcome, latency: float, first_byte: float, now: float) -> None:
-        """Does nothing, because this strategy ignores the results."""

@@ -316,7 +316,7 @@ class Attempt:
         exchange.running.append(self)
         self.account = account = Account(worker)
         account.set_trial(trial)
-        account.enter(worker.state, backend, now)
+        account.enter(worker.state, backend)
         account.ask(request.method, request.target, b"", now)
         if exchange.is_under_limit(now):
             account.take_limited_place(now)

@@ -78,7 +78,7 @@ class UdpAttempt(Reader):
         if plan.spreads:
             self._account.bind(plan.pool.state, backend)
             return
-        self._account.enter(plan.pool.state, backend, now, False)
+        self._account.enter(plan.pool.state, backend, False)
         if not plan.has_queries:  # the backend owes no answer
             self._account.stop_waiting(TUNNEL, now)
 

@@ -78,7 +78,7 @@ class Account(Waiter):
         state.wake()
         self._state, self._backend = state, backend
 
-    def enter(self, state: PoolState, backend: BackendState, now: float, is_picked: bool = True) -> None:
+    def enter(self, state: PoolState, backend: BackendState, is_picked: bool = True) -> None:
         """If the backend `is_picked` for this attempt, it takes over the room that the pick has reserved."""
         if not state.is_awake:
             state.wake()
@@ -88,8 +88,6 @@ class Account(Waiter):
             self.keeps_place = False
         elif backend.max_connections is None or not is_picked:
             state.loads.own[backend.slot] += 1
-        if state.counts_attempts:
-            state.strategy.started(backend, now)
 
     def leave(self, outcome: Outcome, seconds: float, first_byte: float, now: float) -> None:
         state, backend = self._state, self._backend
@@ -102,8 +100,8 @@ class Account(Waiter):
                 self._streams = None
         if not self.keeps_place:
             state.loads.own[backend.slot] -= 1
-        if state.counts_attempts:
-            state.strategy.finished(backend, outcome, seconds, first_byte, now)
+        if state.on_finished is not None:
+            state.on_finished(backend, outcome, seconds, first_byte, now)
 
     def keep_place(self) -> None:
         """Call this before `settle`. Afterwards, `enter` or `free_place` must follow."""

@@ -157,7 +157,7 @@ class Attempt(ResponseReceiver):
         self.started = self.asked = now
         self.number += 1
         account = self.account
-        account.enter(pool.state, backend, now)
+        account.enter(pool.state, backend)
         account.set_retry(self.number > 1)
         head = self.requester.head
         if self.requester.call is not None:

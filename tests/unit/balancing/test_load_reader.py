@@ -47,7 +47,6 @@ def test_workers_that_start_after_a_pool_was_built_count_in_its_picks(name: Stra
         for number in range(4 * count):
             backend = pool.pick(now=0.0, key=b"%d" % (number % 5), exclude=(), rng=rng)
             assert backend is not None  # the pick has counted the request, because there is a limit
-            pool.strategy.started(backend, 0.0)
             picked.append(backend)
         picks.append(picked)
     assert picks[0] == picks[1]

@@ -10,7 +10,6 @@ import pytest
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.strategies.least_connections import LeastConnections
 from balancer.balancing.strategies.two_choices import EXACT_MAX
-from balancer.errors import COMPLETED
 from tests.support.samples.backends import make_backends, make_loads, names_of_picks
 
 SIZES = [3, 9, EXACT_MAX]
@@ -33,11 +32,9 @@ class Pool:
 
     def start(self, backend: BackendState) -> None:
         self.loads.own[backend.slot] += 1
-        self.strategy.started(backend, self.now)
 
     def finish(self, backend: BackendState) -> None:
         self.loads.own[backend.slot] -= 1
-        self.strategy.finished(backend, COMPLETED, 0.1, 0.1, self.now)
 
 
 @pytest.mark.parametrize("others", [0, 2])
@@ -255,7 +252,6 @@ def test_the_picks_are_the_same_with_shared_memory_and_with_lists(count: int, ga
             backend = strategy.pick(now=step * 0.01, key=None, exclude=(), rng=draws)
             assert backend is not None
             own[backend.slot] += 1
-            strategy.started(backend, step * 0.01)
             others[0][(step * 7) % count] = step % 3
             picked.append(backend)
         picks.append(picked)

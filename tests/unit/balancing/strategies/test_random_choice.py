@@ -7,7 +7,6 @@ from random import Random
 import pytest
 
 from balancer.balancing.strategies.random_choice import DRAWS_MAX, RandomChoice
-from balancer.errors import COMPLETED
 from tests.support.samples.backends import make_backends, names_of_picks
 
 
@@ -46,13 +45,3 @@ def test_the_only_backend_that_is_not_excluded_is_picked() -> None:
 
 def test_an_empty_pool_picks_no_backend() -> None:
     assert names_of_picks(RandomChoice(), 1) == ["-"]
-
-
-def test_attempts_do_not_affect_random_picks() -> None:
-    strategy = RandomChoice()
-    (backend,) = make_backends([1])
-    strategy.rebuild([backend], [1])
-    strategy.started(backend, 0.0)
-    strategy.finished(backend, COMPLETED, 0.1, 0.1, 0.1)
-    assert not strategy.counts_attempts
-    assert names_of_picks(strategy, 1) == ["a"]

@@ -6,7 +6,6 @@ from random import Random
 import pytest
 
 from balancer.balancing.strategies.round_robin import RoundRobin
-from balancer.errors import COMPLETED
 from tests.support.samples.backends import make_backends, names_of_picks
 
 
@@ -72,12 +71,3 @@ def test_the_following_backend_is_picked_if_the_next_one_was_removed() -> None:
     assert names_of_picks(strategy, 1) == ["c"]
     strategy.rebuild([d], [1])
     assert names_of_picks(strategy, 2) == ["d", "d"]
-
-
-def test_attempts_do_not_change_the_order_of_picks() -> None:
-    strategy = strategy_of(2)
-    assert not strategy.counts_attempts
-    a, _ = make_backends([1, 1])
-    strategy.started(a, 0.0)
-    strategy.finished(a, COMPLETED, 0.1, 0.1, 0.1)
-    assert names_of_picks(strategy, 2) == ["a", "b"]

@@ -28,7 +28,6 @@ class Traffic:
         self.loads = make_loads(len(weights))
         self.strategy = kind.create(self.loads, self.rng)
         self.pool = PoolState("p", self.strategy, self.backends, self.loads)
-        self.reports_attempts = True
         self.now = 0.0
         self._in_flight: list[BackendState] = []
 
@@ -51,13 +50,11 @@ class Traffic:
     def _start(self, backend: BackendState) -> None:
         self._in_flight.append(backend)
         self.loads.own[backend.slot] += 1
-        if self.reports_attempts:
-            self.strategy.started(backend, self.now)
 
     def _finish(self, backend: BackendState) -> None:
         self.loads.own[backend.slot] -= 1
-        if self.reports_attempts:
-            self.strategy.finished(backend, COMPLETED, 0.01, 0.01, self.now)
+        if self.pool.on_finished is not None:
+            self.pool.on_finished(backend, COMPLETED, 0.01, 0.01, self.now)
 
 
 def uneven(size: int) -> list[int]:
@@ -103,11 +100,10 @@ def test_weights_change_the_shares_exactly_if_the_strategy_says_so(kind: type[Na
 
 @each_strategy
 @each_size
-def test_the_same_inputs_give_the_same_picks_without_needless_reports(kind: type[NamedStrategy], size: int) -> None:
-    """Simulations must repeat, and callers skip `started` and `finished` unless `counts_attempts` is set."""
+def test_the_same_inputs_give_the_same_picks(kind: type[NamedStrategy], size: int) -> None:
+    """Simulations must repeat."""
     reference = Traffic(kind, uneven(size))
     traffic = Traffic(kind, uneven(size))
-    traffic.reports_attempts = traffic.strategy.counts_attempts
     for _ in range(50):
         assert traffic.attempt().name == reference.attempt().name
 

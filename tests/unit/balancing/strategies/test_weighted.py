@@ -6,7 +6,6 @@ from random import Random
 import pytest
 
 from balancer.balancing.strategies.weighted import Weighted
-from balancer.errors import COMPLETED
 from tests.support.samples.backends import make_backends, names_of_picks
 
 
@@ -165,12 +164,3 @@ def test_a_large_pool_that_shrinks_to_two_backends_alternates_between_them_at_on
     strategy.rebuild(backends[:2], [1, 1])
     counts = Counter(names_of_picks(strategy, 20))
     assert abs(counts["a"] - counts["b"]) <= 2
-
-
-def test_attempts_do_not_change_the_order_of_picks() -> None:
-    strategy = strategy_of([2, 1])
-    a, _ = make_backends([2, 1])
-    strategy.started(a, 0.0)
-    strategy.finished(a, COMPLETED, 0.1, 0.1, 0.1)
-    assert not strategy.counts_attempts
-    assert names_of_picks(strategy, 3) == list("aba")

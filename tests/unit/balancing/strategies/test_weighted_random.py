@@ -9,7 +9,6 @@ import pytest
 
 from balancer.balancing.strategies.random_choice import DRAWS_MAX
 from balancer.balancing.strategies.weighted_random import WeightedRandom, alias_table
-from balancer.errors import COMPLETED
 from tests.support.samples.backends import make_backends, names_of_picks
 
 
@@ -82,12 +81,3 @@ def test_the_highest_random_number_picks_an_existing_backend() -> None:
 def test_an_empty_pool_picks_no_backend() -> None:
     assert names_of_picks(WeightedRandom(), 1) == ["-"]
     assert names_of_picks(strategy_of([]), 1) == ["-"]
-
-
-def test_attempts_do_not_affect_random_picks() -> None:
-    strategy = strategy_of([1])
-    (backend,) = make_backends([1])
-    strategy.started(backend, 0.0)
-    strategy.finished(backend, COMPLETED, 0.1, 0.1, 0.1)
-    assert not strategy.counts_attempts
-    assert names_of_picks(strategy, 1) == ["a"]
