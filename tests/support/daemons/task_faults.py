@@ -12,6 +12,7 @@ import sys
 from collections.abc import Coroutine, Iterator
 from itertools import count
 from pathlib import Path
+from types import FrameType
 from typing import Any
 
 import uvloop
@@ -31,7 +32,7 @@ class Tasks:
 
     def living(self) -> dict[str, int]:
         """The name and the serial number of each task."""
-        return json.loads(self._ask(""))
+        return dict(json.loads(self._ask("")))
 
     def raise_in(self, name: str) -> None:
         self._ask(name)
@@ -56,7 +57,7 @@ def program(folder: Path) -> list[str]:
     return [str(script)]
 
 
-class _Work(Coroutine):
+class _Work(Coroutine[Any, Any, Any]):
     """A coroutine that can get an InjectedError in place of a cancellation."""
 
     def __init__(self, work: Any) -> None:
@@ -70,9 +71,13 @@ class _Work(Coroutine):
     def throw(self, error: Any, *_: Any) -> Any:
         if self.is_armed:
             self.is_armed = False
-            asyncio.current_task().uncancel()
+            task: Any = asyncio.current_task()
+            task.uncancel()
             error = InjectedError()
         return self.work.throw(error)
+
+    def close(self) -> None:
+        self.work.close()
 
     def __await__(self) -> Any:
         return self.work.__await__()
@@ -87,7 +92,7 @@ class _Work(Coroutine):
         part = frames[0].f_locals.get("part")  # many tasks of the cluster have the same function
         return frames[0].f_code.co_qualname + (f" {part}" if isinstance(part, str) else "")
 
-    def _frames(self) -> Iterator[Any]:
+    def _frames(self) -> Iterator[FrameType]:
         work = self.work
         while frame := getattr(work, "cr_frame", None):
             yield frame
@@ -99,9 +104,8 @@ def _address(pid: int) -> str:
 
 
 def _answer(listener: socket.socket) -> None:
-    tasks = {
-        task.get_coro().name(): task for task in sorted(asyncio.all_tasks(), key=lambda each: each.get_coro().number)
-    }
+    running: set[Any] = asyncio.all_tasks()
+    tasks = {task.get_coro().name(): task for task in sorted(running, key=lambda each: each.get_coro().number)}
     tasks.pop("", None)
     with listener.accept()[0] as sock, sock.makefile() as question:
         name = question.readline().strip()
@@ -113,10 +117,11 @@ def _answer(listener: socket.socket) -> None:
         sock.sendall(json.dumps({name: task.get_coro().number for name, task in tasks.items()}).encode())
 
 
-def _new_loop() -> asyncio.AbstractEventLoop:
-    if certificates := sys.modules.get("balancer.daemon.acme.automatic_certificates"):
+def _new_loop() -> uvloop.Loop:
+    modules: dict[str, Any] = sys.modules
+    if certificates := modules.get("balancer.daemon.acme.automatic_certificates"):
         certificates._AFTER_ERROR = 0.1
-    sys.modules["balancer.transport.scheduling.containment"].LONGEST_PAUSE = 0.1
+    modules["balancer.transport.scheduling.containment"].LONGEST_PAUSE = 0.1
     loop = uvloop.Loop()
     loop.set_task_factory(lambda loop, work, **options: asyncio.Task(_Work(work), loop=loop, **options))
     listener = socket.create_server(_address(os.getpid()), family=socket.AF_UNIX)
