@@ -60,7 +60,7 @@ class Tolerance(msgspec.Struct, frozen=True, kw_only=True):
             text = f"{machines} may fail"
         else:
             text = f"the failure tolerance is at most {self.failures}"
-            text += f" ({', '.join(self.unreported)} do not report their links)"
+            text += f" (the links between {', '.join(self.unreported)} were not reported)"
         return f"{text}, although {self.members} members should tolerate {self.expected}" if self.is_low else text
 
     def causes(self) -> Iterator[str]:

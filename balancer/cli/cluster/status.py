@@ -48,7 +48,7 @@ _NO_MAJORITY = (
 class Findings(NamedTuple):
     """`trouble` is why the cluster cannot write, or "". `missing` has a line for each member that does not take part.
     `skipped` are the members about which nothing is known. `notes` do not affect the exit status. `tolerance` is None
-    without an agreed list of members, or if some were skipped.
+    if it is not known.
     """
 
     found: list[ServerStatus]
@@ -162,13 +162,14 @@ async def examine(client: Coordination) -> Findings:
     known = members or await _last_known(client)
     found += await client.status_at(unasked(found, known))
     trouble = _without_room(found) or trouble
+    local = {member.ID: member.name for member in local_only(found, known)}
     survey = PeerStatesResponse()
     try:
         if known:
             survey = await client.survey()
     except CoordinationError as error:
-        trouble = trouble or str(error)
-    local = {member.ID: member.name for member in local_only(found, known)}
+        if local:  # otherwise only the links stay unknown, as at a proxy that passes only etcd's paths
+            trouble = trouble or str(error)
     peers = [peer for peer in survey.peers if peer.ID in local]
     skipped = [name for number, name in local.items() if number not in {peer.ID for peer in peers}]
     missing = problems(found, members, peers if members else ())
@@ -179,6 +180,8 @@ async def examine(client: Coordination) -> Findings:
         if any(peer.problem for peer in survey.peers):
             notes.append(_NO_MAJORITY)
     tolerance = tolerance_of(members, states) if members and not skipped else None
+    if trouble and tolerance is not None and tolerance.failures:
+        tolerance = None  # a cluster that cannot write now promises nothing
     has_failed = trouble or missing or silent or (tolerance is not None and tolerance.is_low)
     return Findings(found, known, trouble, missing, skipped, REFUSED if has_failed else 0, notes, tolerance)
 

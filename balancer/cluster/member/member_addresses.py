@@ -72,7 +72,10 @@ def moved(members: Sequence[Member], node_id: int, listed: Mapping[str, Address]
     )
     if len(in_place.intersection(voters)) < majority(len(voters)):
         return f"{difference}. Or move the cluster, which has no majority at its old addresses: {REFOUND}"
-    return f"{difference}, or, to move the member, {rejoin_steps(own.name, in_file)}"
+    return (
+        f"{difference}, or, to move the member, {rejoin_steps(own.name, in_file)}. If half of the members or more "
+        f"have moved, {REFOUND}"
+    )
 
 
 def _host_of(address: Address) -> str:

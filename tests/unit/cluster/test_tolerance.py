@@ -50,7 +50,7 @@ def test_the_number_and_its_causes(size, state, failures, is_low, causes) -> Non
 def test_a_link_between_two_older_members_is_neither_a_promise_nor_a_problem() -> None:
     tolerance = cluster(3, old=[2, 3])
     assert (tolerance.is_known, tolerance.is_low) == (False, False)
-    assert tolerance.summary() == "the failure tolerance is at most 1 (n2, n3 do not report their links)"
+    assert tolerance.summary() == "the failure tolerance is at most 1 (the links between n2, n3 were not reported)"
 
 
 def test_after_the_promised_failures_a_connected_majority_remains() -> None:
