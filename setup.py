@@ -46,9 +46,10 @@ protocols: grpc
 protocols/compression: accepted codings media_types response_fields
 config/schema: pattern_matcher
 telemetry: cells chosen_log line_formats line_queue logged_request
-health: retry_budget
+health: outage retry_budget
 routing: backend_urls condition cors edits header_editor host_edits late_edits lookup_tables match named_parts
        networks path_beginnings private_responses rewrite table values
+routing/rate_limits: client_tags
 cache/rules: cache_status keys logins selection stored urls
 cache/store: entry store
 balancing: backend failover load_reader pool room unary_methods waiters

@@ -5,11 +5,12 @@ once. Only one waiting request at a time tries the backends, because thousands m
 """
 
 import math
+from typing import Final
 
-POLL = 0.125  # seconds between two looks of a waiting request
-PROBE = 0.5  # seconds between two tries of all waiting requests together
-WAITERS_MAX = 1000  # as in the queue of a pool; the backend that returns gets all of them at once
-LONG = 10.0  # seconds; HAProxy's checks end its retries after about 6
+POLL: Final = 0.125  # seconds between two looks of a waiting request
+PROBE: Final = 0.5  # seconds between two tries of all waiting requests together
+WAITERS_MAX: Final = 1000  # as in the queue of a pool; the backend that returns gets all of them at once
+LONG: Final = 10.0  # seconds; HAProxy's checks end its retries after about 6
 
 
 class Outage:

@@ -8,7 +8,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 from balancer.config.model import Rewrite
 from balancer.config.model.value_names import PLACEHOLDER
-from balancer.config.schema.path_pattern import Groups
+from balancer.config.schema.path_pattern import capturing_matcher
 from balancer.errors import BAD_REQUEST, ProtocolError
 from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.target import (
@@ -76,10 +76,10 @@ class _NewPath:
     ASCII characters.
     """
 
-    __slots__ = ("_has_values", "_keeps_query", "_match", "_must_match", "_path", "_query", "_sees_parameters")
+    __slots__ = ("_has_values", "_keeps_query", "_matcher", "_must_match", "_path", "_query", "_sees_parameters")
 
     def __init__(self, regex: str | None, to: str, must_match: bool) -> None:
-        self._match = Groups(".*" if regex is None else regex, always=True).match
+        self._matcher = capturing_matcher(".*" if regex is None else regex)
         self._must_match = must_match
         self._sees_parameters = ";" in (regex or "")
         self._keeps_query = not to.endswith("?")
@@ -93,25 +93,25 @@ class _NewPath:
             return target  # the target `*` of OPTIONS
         normal = normalise_path(raw)
         has_parameters = b";" in normal and not self._sees_parameters
-        groups: Mapping[str, bytes] | None = self._match(without_parameters(normal) if has_parameters else normal)
+        groups = self._matcher.groups(without_parameters(normal) if has_parameters else normal)
         if groups is None:
             if self._must_match:
                 raise ProtocolError(BAD_REQUEST, "the path matches path_regex only with its parameters")
             return target
         last_segment = b""
         if has_parameters:
-            groups, last_segment = capture_whole(self._match, normal, groups)
-            groups = self._enclosed(groups)
+            whole, last_segment = capture_whole(self._matcher.groups, normal, groups)
+            groups = self._enclosed(whole)
         path = query = b""
         if self._has_values:
             path = self._path_with_values(groups, values)
         else:
             for text, name in self._path:
-                path = b"%b%b%b" % (path, text, self._checked(groups.get(name, b"")))
+                path = b"%b%b%b" % (path, text, self._checked(groups.get(name, b"")) if name else b"")
         for text, name in self._query:
             if name.startswith(_OF_FUNCTION):
                 query += text + quote(_value(name, values), safe="/:@,").encode("ascii")
-            else:
+            elif text or name:
                 query = b"%b%b%b" % (query, text, _for_query(self._checked(groups.get(name, b""))))
         if not path.startswith(b"/"):
             path = b"/" + path
@@ -125,7 +125,7 @@ class _NewPath:
             query = b"%b&%b" % (query, own_query) if query else own_query
         return b"%b?%b" % (path, query) if query else path
 
-    def _enclosed(self, groups: Mapping[str, bytes]) -> Mapping[str, bytes]:
+    def _enclosed(self, groups: Mapping[str, bytes]) -> dict[str, bytes]:
         safe = dict(groups)
         rest = b""
         for text, name in reversed(self._path):

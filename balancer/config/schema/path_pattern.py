@@ -29,8 +29,23 @@ def compile_path_pattern(pattern: str) -> Callable[[bytes], bool]:
     return matcher_of(pattern).matches
 
 
+@functools.lru_cache(maxsize=256)  # a route and its rewrite share one; without that, they only match twice
 def matcher_of(pattern: str) -> Matcher:
     return Matcher(pattern, _compiled(pattern))
+
+
+def capturing_matcher(pattern: str) -> Matcher:
+    """Return the matcher of a valid pattern whose groups each request needs."""
+    compiled = _compiled(pattern, capture=True)
+    matcher = matcher_of(pattern)
+    matcher.capture_with(compiled, _group_numbers(compiled))
+    return matcher
+
+
+def _group_numbers(compiled: Any) -> dict[str, int]:
+    numbers = {str(number): number for number in range(1, compiled.groups + 1)}
+    numbers.update((name.decode("ascii"), number) for name, number in compiled.groupindex.items())
+    return numbers
 
 
 class Groups:
@@ -46,8 +61,7 @@ class Groups:
         self.names: tuple[str, ...] = ()
         if pattern is not None and (always or "(" in pattern):
             compiled = _compiled(pattern, capture=True)
-            numbers = {str(number): number for number in range(1, compiled.groups + 1)}
-            numbers.update((name.decode("ascii"), number) for name, number in compiled.groupindex.items())
+            numbers = _group_numbers(compiled)
             self.names = tuple(numbers)
             self.match = Matcher(pattern, compiled, numbers).groups
 

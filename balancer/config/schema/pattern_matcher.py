@@ -51,7 +51,7 @@ def required_literal(pattern: str) -> bytes:
 class Matcher:
     """Compares whole texts with `compiled`, which RE2 has made from `pattern`."""
 
-    __slots__ = ("_folds", "_literal", "_match", "_numbers")
+    __slots__ = ("_folds", "_latest", "_literal", "_match", "_numbers")
 
     def __init__(self, pattern: str, compiled: Any, numbers: dict[str, int] | None = None) -> None:
         """`numbers` has the number of each group, by name."""
@@ -60,18 +60,29 @@ class Matcher:
         self._folds = flags is not None and "i" in flags[0] and literal.lower() != literal.upper()
         self._literal = literal.lower() if self._folds else literal
         self._match = _match_function(compiled)
-        self._numbers = numbers or {}
+        self._numbers = list((numbers or {}).items())
+        self._latest: tuple[bytes, Spans] | None = None
+
+    def capture_with(self, compiled: Any, numbers: dict[str, int]) -> None:
+        """From now on, `matches` also finds the groups, so that `groups` needs no second match of the same text."""
+        self._match = _match_function(compiled)
+        self._numbers = list(numbers.items())
 
     def matches(self, text: bytes) -> bool:
-        return self._spans(text) is not None
+        captures = bool(self._numbers)
+        spans = self._spans(text)
+        if spans is not None and captures:
+            self._latest = text, spans
+        return spans is not None
 
     def groups(self, text: bytes) -> dict[str, bytes] | None:
         """Return the groups that have matched, or None if the pattern does not match."""
-        spans = self._spans(text)
+        latest = self._latest
+        spans = latest[1] if latest is not None and latest[0] == text else self._spans(text)
         if spans is None:
             return None
         groups = {}
-        for name, number in self._numbers.items():
+        for name, number in self._numbers:
             start, end = spans[number]
             if start >= 0:
                 groups[name] = text[start:end]

@@ -32,6 +32,10 @@ SCHEMES: Final = {
 """The words with which proxies report a scheme, also in fields such as X-Forwarded-Ssl. Traefik writes ws and wss for
 WebSocket.
 """
+_READ: Final = frozenset(
+    [b"forwarded", b"x-forwarded-for", b"x-forwarded-proto", b"x-forwarded-host", b"x-forwarded-port", *SCHEME_FIELDS]
+)
+"""The fields that can change the view of a request that has an address in X-Forwarded-For."""
 
 
 class ClientView:
@@ -62,6 +66,29 @@ class ClientView:
 
 def through_proxies(head: RequestHead, peer: str, scheme: bytes, proxies: TrustedProxies) -> ClientView:
     """Return the view of a request that the trusted proxy at `peer` sent us by `scheme`. O(fields)."""
+    usual = _usual_view(head, scheme, proxies)
+    return _any_view(head, peer, scheme, proxies) if usual is None else usual
+
+
+def _usual_view(head: RequestHead, scheme: bytes, proxies: TrustedProxies) -> ClientView | None:
+    """A quicker `_any_view` for what a CDN sends: one address, and perhaps one scheme. Returns None for all else."""
+    address: str | None = None
+    reported: bytes | None = None
+    for name, value, _ in head.rare.forwarding:
+        if name == b"x-forwarded-for" and address is None and b"," not in value:
+            address = node_address(value)
+            if address is None:
+                return None
+        elif name in proxies.ignored:
+            continue
+        elif name == b"x-forwarded-proto" and reported is None and value in SCHEMES:
+            reported = SCHEMES[value]
+        elif name in _READ:
+            return None
+    return None if address is None else ClientView(address, reported or scheme, head.host_field, b"", [address])
+
+
+def _any_view(head: RequestHead, peer: str, scheme: bytes, proxies: TrustedProxies) -> ClientView:
     received: dict[bytes, bytes] = {}
     for name, value, _ in head.rare.forwarding:
         if name not in proxies.ignored:

@@ -18,7 +18,8 @@ def ipv4_number(text: bytes) -> int:
     number = 0
     octet = -1
     dots = 0
-    for byte in text:
+    for index in range(len(text)):  # compiled, an index is cheaper than an iterator
+        byte = text[index]
         if ord("0") <= byte <= ord("9") and octet != 0:
             octet = max(octet, 0) * 10 + byte - ord("0")
         elif byte == ord(".") and octet >= 0:
@@ -32,12 +33,17 @@ def ipv4_number(text: bytes) -> int:
     return number * 256 + octet if dots == 3 and octet >= 0 else -1
 
 
+def ipv4_of(client: str) -> int:
+    """Like `ipv4_number`. It costs less than a miss in the cache of `ip_number`."""
+    return ipv4_number(client.encode()) if client.isascii() else -1
+
+
 @functools.lru_cache(maxsize=CLIENTS_REMEMBERED)
 def ip_number(client: str) -> IpNumber | None:
     """Return the address of a client as a number. None means that `client` is no address: the client uses a Unix
     socket, or a trusted proxy reported a name instead of an address (RFC 7239 section 6).
     """
-    number = ipv4_number(client.encode("ascii", "replace"))
+    number = ipv4_of(client)
     if number >= 0:
         return 4, number
     try:

@@ -10,7 +10,7 @@ from functools import lru_cache
 from typing import Final
 
 from balancer.config.model.network_lists import is_file
-from balancer.protocols.http1.ip_numbers import CLIENTS_REMEMBERED, ip_number
+from balancer.protocols.http1.ip_numbers import CLIENTS_REMEMBERED, ip_number, ipv4_of
 from balancer.protocols.http1.network_table import UNLISTED, NetworkTable, pack, parse_network
 
 UNIX: Final = "unix"
@@ -79,10 +79,13 @@ class Networks:
         return length
 
     def _search(self, address: str) -> int:
-        number = ip_number(address)
-        if number is None:
-            return UNLISTED
-        version, value = number
+        version = 4
+        value = ipv4_of(address)
+        if value < 0:
+            number = ip_number(address)
+            if number is None:
+                return UNLISTED
+            version, value = number
         length = UNLISTED if self._written is None else self._written.longest_prefix(version, value)
         for entry in self.files:
             length = max(length, NETWORK_FILES.tables[entry].longest_prefix(version, value))

@@ -18,6 +18,7 @@ Network = tuple[int, int, int]
 
 UNLISTED: Final = -1
 _HEADER: Final = struct.Struct("4I")  # networks, IPv4 ranges, IPv6 ranges, and bits of the index
+_SHORT: Final = 32  # so many IPv4 ranges are also kept as a list, whose scan costs less than reading the views
 _LOW_HALF: Final = 2**64 - 1
 _IPV4_LENGTHS: Final = {str(length): length for length in range(33)}
 
@@ -74,7 +75,7 @@ def _ranges(networks: list[Network], bits: int) -> dict[int, int]:
 class NetworkTable:
     """A view of the result of `pack`. `count` is the number of its networks."""
 
-    __slots__ = ("_high", "_index", "_ipv4_lengths", "_ipv6_lengths", "_low", "_shift", "_starts", "count")
+    __slots__ = ("_high", "_index", "_ipv4_lengths", "_ipv6_lengths", "_low", "_shift", "_short", "_starts", "count")
 
     def __init__(self, packed: bytes) -> None:
         count, ipv4, ipv6, bits = _HEADER.unpack_from(packed)
@@ -91,10 +92,16 @@ class NetworkTable:
         self._index = columns[3].cast("I")
         self._ipv4_lengths = columns[4].cast("h")
         self._ipv6_lengths = columns[5].cast("h")
+        self._short: list[tuple[int, int]] = []  # starts and prefix lengths, descending
+        if ipv4 <= _SHORT:
+            self._short = sorted(zip(self._starts, self._ipv4_lengths, strict=True), reverse=True)
 
     def longest_prefix(self, version: int, address: int) -> int:
         """Return the prefix length of the smallest network that contains the address, or UNLISTED."""
         if version == 4:
+            for start, length in self._short:
+                if start <= address:
+                    return length
             prefix = address >> self._shift
             after = bisect_right(self._starts, address, self._index[prefix], self._index[prefix + 1])
             return self._ipv4_lengths[after - 1]

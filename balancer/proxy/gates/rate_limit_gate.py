@@ -34,7 +34,7 @@ class ClientLimit:
         if meter is None:
             meter = self._meter = exchange.server.rate_limits.meter(self.limit)
         client = exchange.client_address()
-        return _judge(exchange, meter, meter.tags.get(client) or meter.tag_of_address(client))
+        return _judge(exchange, meter, meter.tags.of(client))
 
 
 class TextLimit:

@@ -12,8 +12,7 @@ from weakref import WeakValueDictionary
 from balancer.clock import monotonic
 from balancer.config.model.rate_limits import RateLimit
 from balancer.proxy.gates.shared_use import SharedUse
-from balancer.routing.networks import client_identity
-from balancer.routing.rate_limits.client_tags import identity_of, tag_of
+from balancer.routing.rate_limits.client_tags import AddressTags, identity_of, tag_of
 from balancer.routing.rate_limits.in_flight import InFlight
 from balancer.routing.rate_limits.shared_counts import CELL, SECOND, cells_for, number_of, opened, plan_of, take
 from balancer.telemetry import events, metrics
@@ -24,7 +23,6 @@ from balancer.telemetry.registry import Registry
 log = get_logger()
 
 ALONE: Final = 10_000  # the number of clients that a worker can count without shared memory
-TAGS_KEPT: Final = 10_000  # the number of client tags that a limit caches; each takes about 150 bytes
 LINES_PER_MINUTE: Final = 20  # per worker, which is at most 8 MB a day
 WAITING_MAX: Final = 10_000  # at most this many requests per worker wait for a rate limit; each needs about 20 KB
 _LONGEST: Final = 2**61  # nanoseconds, which is 73 years: a longer burst has no practical limit
@@ -33,7 +31,7 @@ _LONGEST: Final = 2**61  # nanoseconds, which is 73 years: a longer burst has no
 class Meter:
     """A rate limit in this worker.
 
-    `cells` and `plan` are arguments of `take`. `tags` has the tags of recent clients, by address. The other
+    `cells` and `plan` are arguments of `take`. `tags` has the tags of clients, by address. The other
     attributes are counters.
     """
 
@@ -60,7 +58,7 @@ class Meter:
         self.plan = b""
         self.interval = 0  # the part of the limit that a request uses, in nanoseconds
         self.shared_use: SharedUse | None = None  # set if the limit is shared with other balancers
-        self.tags: dict[str, bytes] = {}
+        self.tags = AddressTags(limit)
         self._identity = identity_of(limit)
         self.count_in(registry)
 
@@ -80,19 +78,6 @@ class Meter:
         interval = self.interval = max(round(limit.period * SECOND / limit.count), 1)
         depth = min((limit.burst - 1) * interval, _LONGEST)
         self.plan = plan_of(tables, interval=interval, depth=depth, patience=self.patience)
-
-    def tag_of_address(self, address: str) -> bytes:
-        """Return the tag of a client, or b"" if its address is unknown. Such clients are not counted. Call this only if
-        {client} is the only placeholder in `by`.
-        """
-        client = client_identity(address)
-        if not client:
-            return b""
-        if len(self.tags) >= TAGS_KEPT:
-            self.tags.clear()
-        text = self.limit.by.replace("{client}", client)
-        tag = self.tags[address] = tag_of(self._identity, text.encode())
-        return tag
 
     def tag_of_text(self, text: bytes) -> bytes:
         """Return the tag of the requests with this text. Requests with an empty text are not counted."""
@@ -220,7 +205,7 @@ class RateLimits:
         """Count a new connection of `client` for these limits. Return False if the connection must be refused."""
         for each in limits:
             meter = each.meter or each.begin(self)
-            tag = meter.tags.get(client) or meter.tag_of_address(client)
+            tag = meter.tags.of(client)
             if not tag or not take(meter.cells, meter.plan, tag, now):
                 meter.passed[0] += 1
                 if tag and meter.shared_use is not None:

@@ -6,7 +6,7 @@ caches. If we add the cookie to a response, we mark the response as private.
 """
 
 import re
-from functools import lru_cache, partial
+from functools import partial
 from hashlib import sha256
 from typing import Final
 
@@ -155,12 +155,19 @@ def is_for_shared_caches(lines: bytes) -> bool:
 
 def cookie_values(head: RequestHead, name: bytes) -> list[bytes]:
     """Return the values of a cookie. `name` is its name with the `=`."""
-    values: list[bytes] = _pattern_of(name).findall(b";".join(head.field(b"cookie")))
+    values = []
+    for field in head.field(b"cookie"):
+        start = field.find(name)
+        while start >= 0:
+            end = start + len(name)
+            if start == 0 or field[start - 1] in b" \t;:":
+                start = end
+                while end < len(field) and not _ends_value(field[end]):
+                    end += 1
+                values.append(field[start:end])
+            start = field.find(name, end) if end < len(field) else -1
     return values
 
 
-@lru_cache(maxsize=4096)  # each pool has its own name
-def _pattern_of(name: bytes) -> re.Pattern[bytes]:
-    """The name comes before the test of its delimiter, because `re` searches quickly for a literal beginning."""
-    literal = re.escape(name)
-    return re.compile(rb"%b(?<![^ \t;:]%b)([^; \t]*)" % (literal, literal))
+def _ends_value(byte: int) -> bool:
+    return byte == ord(";") or byte == ord(" ") or byte == ord("\t")

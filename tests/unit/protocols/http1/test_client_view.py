@@ -1,5 +1,8 @@
 """The address, scheme and host of a client, from the header fields in which trusted proxies report them."""
 
+from itertools import product
+from operator import attrgetter
+
 import pytest
 
 from balancer.config.model import ListenerLimits
@@ -156,3 +159,19 @@ def test_only_a_limited_number_of_proxies_is_evaluated(lines: int, before: str, 
     line = f"{name}: {before}9.9.9.9" + f", {entry}10.3.3.3" * (2_500 // lines)
     view = seen(*[line] * lines, f"{name}: {entry}10.2.2.2", proxies=proxies)
     assert (view.address, proxies.asked) == ("10.3.3.3", 32)
+
+
+@pytest.mark.parametrize("trusted_for", [(), ("scheme", "host")])
+def test_the_quick_way_agrees_with_the_general_one(trusted_for: tuple[str, ...], monkeypatch) -> None:
+    lines = [f"X-Forwarded-For: {value}" for value in ("9.9.9.9", "10.2.2.2:80", "junk", "", "8.8.8.8, 10.2.2.2")]
+    lines += [f"X-Forwarded-{field}" for field in ("Proto: https", "Proto: HTTP", "Ssl: on", "Host: a:1", "Port: 2")]
+    lines += ["X-Real-IP: 7.7.7.7", "Forwarded: for=6.6.6.6;proto=https"]
+    proxies = TrustedProxies(["10.0.0.0/8"], trusted_for)
+
+    def views() -> list[object]:
+        parts = attrgetter(*ClientView.__slots__)
+        return [parts(seen(*fields, proxies=proxies)) for fields in product(lines, repeat=3)]
+
+    quick = views()
+    monkeypatch.setattr(client_view, "_usual_view", lambda *_: None)
+    assert quick == views()
