@@ -20,7 +20,7 @@ from pathlib import Path
 import click
 import msgspec
 
-from loadtest.benchmarks.limits import rulings
+from loadtest.benchmarks.limits import records_at, rulings
 from loadtest.benchmarks.page import PROJECT, RESULTS, published_files, read_records
 from loadtest.benchmarks.parts import PARTS, Order
 from loadtest.benchmarks.records import Record, Samples, write_record
@@ -29,6 +29,7 @@ from loadtest.harness import report
 from loadtest.harness.builds import command_words
 from loadtest.harness.processes import RunError, core_busy_seconds, environment
 from loadtest.harness.sites import build_at, running_site
+from tests.support.daemons.releases import LAST_RELEASE
 
 _INSTALL_SECONDS = 150
 _LOOK_SECONDS = 2.0  # at the load of the machine
@@ -173,7 +174,7 @@ def _measure_parts(
 @click.option("--rounds", type=click.IntRange(min=1), help="Rounds of each part, in place of its default.")
 @click.option("--stored", is_flag=True, help="Measure nothing, and write the page from the stored results.")
 @click.option("--quick", is_flag=True, help="Show that all works: one round of few rows, into a temporary folder.")
-@click.option("--gates", is_flag=True, help="Print the limits of the ratios, and exit with 1 if one is not met.")
+@click.option("--gates", is_flag=True, help="Exit with 1 if a figure is worse than in the last release.")
 @click.option("--balancer", metavar="COMMAND", help="Measure VENV/bin/balancer, and not a new installation.")
 @click.option("--other-python", default="", metavar="COMMAND", help="For usual: VENV/bin/balancer of another Python.")
 @click.option(
@@ -216,6 +217,7 @@ def main(
         target = Path(tempfile.mkdtemp(prefix="benchmarks-quick-"))
         results = shutil.copytree(RESULTS, target / RESULTS.relative_to(PROJECT))
     try:
+        released = records_at(LAST_RELEASE) if gates else {}
         if not stored:
             counts = {name: rounds or (1 if quick else PARTS[name].rounds) for name in names or PARTS}
             failed = _measure_parts(counts, balancer, newer, results, quick=quick)
@@ -231,6 +233,6 @@ def main(
         again = " ".join(f"--part {name}" for name in failed)
         raise click.ClickException(f"the page has the earlier results of the parts that failed; repeat with {again}")
     if gates:
-        found = list(rulings(read_records(results)))
+        found = list(rulings(read_records(results), released))
         click.echo("\n".join(line for _, line in found))
         sys.exit(0 if all(met for met, _ in found) else 1)

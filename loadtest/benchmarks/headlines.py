@@ -10,7 +10,7 @@ from loadtest.benchmarks import rows
 from loadtest.benchmarks.comparisons import BETTER, EQUAL, UNDECIDED, WORSE, Comparison, Measure, number
 from loadtest.benchmarks.records import Record
 from loadtest.benchmarks.rows import PRODUCTS, compared, product_of
-from loadtest.daemon.large_site import RATIO_LIMITS
+from loadtest.daemon.large_site import AS_RATIOS
 
 VERDICTS = (BETTER, EQUAL, WORSE, UNDECIDED)
 _RATES = (
@@ -34,7 +34,7 @@ _TALLIED = {
     "[Faults, limited capacity](#faults-with-limited-capacity)": (("capacity",), rows.CAPACITY),
     "[Uneven backends](#uneven-backends)": (("uneven", "retries", "overload"), rows.UNEVEN),
     "[The cluster](#the-cluster)": (("cluster",), rows.CLUSTER | rows.ZOOKEEPER),
-    "[CPU time at a large site](#a-large-site)": (("large",), {key: rows.LARGE[key] for key in RATIO_LIMITS}),
+    "[CPU time at a large site](#a-large-site)": (("large",), {key: rows.LARGE[key] for key in AS_RATIOS}),
 }
 
 
@@ -96,7 +96,7 @@ def _worst_by_subject(records: Mapping[str, Record]) -> dict[str, Comparison]:
             *_labelled("usual site", _of(records, "usual", rows.USUAL).values()),
             *_labelled("cluster", (one for one in cluster if one.measure.unit == "µs")),
         ],
-        "CPU time at a large site": [large[key] for key in RATIO_LIMITS if key in large],
+        "CPU time at a large site": [large[key] for key in AS_RATIOS if key in large],
         "Memory": [*(large[key] for key in _MEMORY if key in large), *_of(records, "cpu", rows.IDLE).values()],
         "Calls of the cluster": [one for one in cluster if one.measure.more_is_better],
     }

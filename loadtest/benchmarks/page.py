@@ -243,7 +243,7 @@ def _features(record: Record) -> str:
 def _large(record: Record) -> str:
     lines = []
     for key, one in compared(record, rows.LARGE).items():
-        factor = "-" if key in large_site.SHARE_LIMITS else number(one.ratio().value)
+        factor = "-" if key in large_site.AS_SHARES else number(one.ratio().value)
         lines.append([one.measure.title, *_averages(one, (OURS, "haproxy")), factor])
     return _markdown([f"{number(record.samples.facts['pools'])} pools", "balancer", "HAProxy", "Ratio"], lines)
 

@@ -33,8 +33,8 @@ ROWS = {
     "reload memory": "Memory just after a reload (MB)",
     "one pool memory": "One pool, memory (MB)",
 }
-SHARE_LIMITS = {"idle": 2.0, "one pool": 0.5}  # % of a core; HAProxy needs too little for a ratio
-RATIO_LIMITS = {"checks": 3.0, "scrape": 3.0, "reload": 5.0, "status": 10.0}
+AS_SHARES = ("idle", "one pool")  # % of a core; HAProxy needs too little for a ratio
+AS_RATIOS = ("checks", "scrape", "reload", "status")
 _SETTLE_SECONDS = 2.0  # for the reports of workers after traffic, and for the clean-up after a reload
 
 _Values = Iterator[tuple[str, LargeProxy, float]]  # each with its row

@@ -12,7 +12,7 @@ from balancer.telemetry.exposition import Selection, pieces
 from balancer.telemetry.metrics import FAMILIES
 from loadtest.benchmarks import command, rows
 from loadtest.benchmarks.comparisons import Comparison, Measure, number
-from loadtest.benchmarks.limits import rulings
+from loadtest.benchmarks.limits import records_at, rulings
 from loadtest.benchmarks.page import PAGE, PROJECT, RESULTS, doubts, page, published_files, with_headlines
 from loadtest.benchmarks.parts import PARTS, Order
 from loadtest.benchmarks.records import Record, Samples, read_record
@@ -22,6 +22,8 @@ from loadtest.resilience.busy_site import run as busy_site
 from loadtest.resilience.capacity import side_by_side
 from loadtest.resilience.capacity.run import Run
 from tests.integration.faults.scenarios import SCENARIOS
+from tests.support.daemons.installation import require_commit
+from tests.support.daemons.releases import LAST_RELEASE
 
 TIME, RATE, FAILED = Measure("", "ms"), Measure("", "per s", more_is_better=True), Measure("", "%", margin=0.5)
 INVENTED = {
@@ -231,14 +233,25 @@ def test_the_page_marks_unreliable_parts() -> None:
     assert "2 of 10 runs disturbed. **Unreliable: many disturbed runs.**" in page(records)
 
 
-def test_a_limit_is_a_most_for_costs_and_a_least_for_rates() -> None:
-    records = {name: reliable(name) for name in PARTS}
+def test_the_last_release_meets_its_own_gates() -> None:
+    require_commit(LAST_RELEASE)
+    released = records_at(LAST_RELEASE)
+    assert {met for met, _ in rulings(released, released)} == {True}
+
+
+def test_a_gate_fails_for_higher_costs_and_lower_rates_than_in_the_last_release() -> None:
+    released = {name: reliable(name) for name in PARTS}
+    released["cpu"].samples.rows["get64"] = {"balancer": [50] * 3, "nginx": [100] * 3}
+    released["cpu"].samples.rows["tls"] = {"balancer": [200] * 3, "nginx": [100] * 3}
+    released["cluster"].samples.rows["grpc puts 1"] = {"raft": [210] * 3, "etcd": [100] * 3}
+    records = deepcopy(released)
     records["udp"] = replace(records["udp"], other_load=0.9)
-    records["cpu"].samples.rows["get64"] = {"balancer": [50] * 3, "nginx": [100] * 3}
-    records["cluster"].samples.rows["grpc puts 1"] = {"raft": [50] * 3, "etcd": [100] * 3}
-    assert set(rulings(records)) >= {
-        (True, "GET, 64 B: 0.50 [0.50 - 0.50], limit 1.1: met"),
-        (False, "Writes over gRPC, 1 connection: 0.50 [0.50 - 0.50], limit 0.9: UNMET"),
+    records["cpu"].samples.rows["get64"]["balancer"] = [55] * 3
+    records["cluster"].samples.rows["grpc puts 1"]["raft"] = [190] * 3
+    assert set(rulings(records, released)) >= {
+        (False, "GET, 64 B: 0.55 [0.55 - 0.55], limit 0.53: UNMET"),
+        (True, "GET, 64 B, TLS 1.3: 2.00 [2.00 - 2.00], limit 2.10: met"),
+        (False, "Writes over gRPC, 1 connection: 1.90 [1.90 - 1.90], limit 2.00: UNMET"),
         (False, "20 sessions, echo: not measured reliably"),
     }
 
@@ -248,7 +261,7 @@ def test_http3_is_judged_beside_the_best_peer_but_limited_by_caddy() -> None:
     records["http3"].samples.rows["get64"] = {"balancer": [50] * 3, "caddy": [100] * 3, "nginx": [1] * 3}
     assert "| GET, 64 B | 50 | 100 | 1 | 50.00 [50.00 - 50.00] | **worse** |" in page(records)
     assert "GET, 64 B (HTTP/3) | 50 µs | 1 µs (nginx) | 50 |" in page(records)
-    assert (True, "HTTP/3 beside Caddy: GET, 64 B: 0.50 [0.50 - 0.50], limit 1: met") in rulings(records)
+    assert (True, "HTTP/3 beside Caddy: GET, 64 B: 0.50 [0.50 - 0.50], limit 0.53: met") in rulings(records, records)
 
 
 def test_changes_are_limited_in_their_cost_and_may_fail_no_request() -> None:
@@ -256,8 +269,8 @@ def test_changes_are_limited_in_their_cost_and_may_fail_no_request() -> None:
     records["changes"].samples.rows["change"] = {"few": [2] * 3, "many": [8] * 3}
     records["changes"].samples.facts.update(failed=1, growth=0)
     assert "2 ms of CPU time with 10 pools, and 8 ms with 1,000 pools: 4.00 [" in page(records)
-    assert set(rulings(records)) >= {
-        (False, "A change with many pools: 4.00 [4.00 - 4.00], limit 3: UNMET"),
+    assert set(rulings(records, records)) >= {
+        (True, "A change with many pools: 4.00 [4.00 - 4.00], limit 4.20: met"),
         (False, "Changes: 1 failed requests, 0 MB more: UNMET"),
     }
 
@@ -266,9 +279,9 @@ def test_a_large_site_has_limits_for_its_ratios_and_for_its_idle_share() -> None
     records = {name: reliable(name) for name in PARTS}
     assert "| A scrape (ms) | 1 | 0.25 | 4 |" in page(records)
     assert "| Idle (% of a core) | 1 | 0.25 | - |" in page(records)
-    assert set(rulings(records)) >= {
-        (False, "A scrape (ms): 4.00 [4.00 - 4.00], limit 3: UNMET"),
-        (True, "Idle (% of a core): 1.00 [1.00 - 1.00], limit 2: met"),
+    assert set(rulings(records, records)) >= {
+        (True, "A scrape (ms): 4.00 [4.00 - 4.00], limit 4.20: met"),
+        (True, "Idle (% of a core): 1.00 [1.00 - 1.00], limit 1.05: met"),
     }
 
 
