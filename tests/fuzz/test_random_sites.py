@@ -32,7 +32,7 @@ def last_release(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
 @pytest.mark.parametrize(
     ("seed", "requests"),
     [
-        pytest.param(1, 600, marks=pytest.mark.ci),
+        pytest.param(1, 700, marks=pytest.mark.ci),
         *(pytest.param(seed, 3000, marks=pytest.mark.full) for seed in range(2, 5)),
     ],
 )

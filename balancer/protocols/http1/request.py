@@ -277,7 +277,7 @@ def _version_error(version: bytes) -> ProtocolError:
 
 def _method_error(raw: bytes) -> ProtocolError:
     if REQUEST_LINE.fullmatch(raw[: raw.find(b"\r\n")]) is None:
-        return ProtocolError(BAD_REQUEST, "request line is not METHOD SP target SP version")
+        return ProtocolError(BAD_REQUEST, "the request line is not a method, a target and a version")
     return ProtocolError(METHOD_UNKNOWN, f"the method is not a word of at most {METHOD_BYTES} capitals")
 
 

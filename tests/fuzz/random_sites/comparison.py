@@ -39,10 +39,11 @@ _STICKY_COOKIE = re.compile(rb"(?i)\r\nset-cookie: (stay[\w-]*)=([\w-]{16});")
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """`forwarded` has the heads that backends got."""
+    """`forwarded` has the heads that backends got, and `head` is what the client got."""
 
     status: int
     forwarded: bytes
+    head: bytes = b""
 
 
 Corrections = Mapping[str, Callable[[Case, Answer, Answer], bool]]
@@ -190,7 +191,7 @@ class RandomSite:
                 transcript.seen[f"{place}, backend"] = _masked(self._forwarded)
                 transcript.seen[f"{place}, client"] = _masked(head + body)
                 status = int(head.split()[1])
-                answers.append(Answer(status, self._forwarded))
+                answers.append(Answer(status, self._forwarded, head))
                 transcript.counts[str(status)] += 1
                 transcript.counts.update(forwarded=bool(self._forwarded), compressed=bool(encoding))
         return Outcome(answers, transcript)

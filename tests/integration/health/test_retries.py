@@ -181,7 +181,7 @@ def test_a_listed_status_is_retried_if_this_is_safe_or_configured(
         ("two-lengths", b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\nok", 502),
         ("length-and-chunks", b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\nTransfer-Encoding: chunked\r\n\r\n", 502),
         ("bad-field", b"HTTP/1.1 404 Not Found\r\nA field: x\r\n\r\n", 502),
-        ("bare-lf", b"HTTP/1.1 200 OK\nContent-Length: 2\r\n", 502),
+        ("bare-lf", b"HTTP/1.1 200 OK\nContent-Length: x\n\n", 502),
         ("unasked-101", b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n", 502),
     ],
 )

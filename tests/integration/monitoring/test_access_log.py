@@ -94,7 +94,7 @@ def test_hostile_bytes_in_a_request_do_not_break_its_log_line(scene: Scene, targ
     [
         (b"GET /x/bad HTTP/1.1\r\n\r\n", (400, "downstream", "request_head", "bad_request")),
         (b"GET /x/bad HTTP/2.0\r\nHost: a\r\n\r\n", (505, "downstream", "request_head", "version_unsupported")),
-        (b"BREW /x/bad HTTP/1.1\r\nHost: a\r\n\r\n", (501, "downstream", "request_head", "method_unknown")),
+        (b"brew /x/bad HTTP/1.1\r\nHost: a\r\n\r\n", (501, "downstream", "request_head", "method_unknown")),
         (b"TRACE /x HTTP/1.1\r\nHost: a\r\n\r\n", (405, "downstream", "request_head", "method_refused")),
         (
             request("/x", "Expect: tea", method="POST", body=b"a"),

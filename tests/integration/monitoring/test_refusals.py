@@ -33,7 +33,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
             *("POST", "/a?b", "bad_request", "Transfer-Encoding"),
         ),
         (b"GET /b HTTP/1.1\r\n\r\n", "GET", "/b", "bad_request", "without Host"),
-        (b"GET /c HTTP/1.1\r\nHost: x\nA: b\r\n", "GET", "/c", "bad_request", "bare LF"),
+        (b"GET /c HTTP/1.1\r\nHost: x\nTransfer-Encoding: chunked\r\n\r\n", "GET", "/c", "bad_request", "bare LF"),
         (request("/d", "Content-Length: 11", method="PUT"), "PUT", "/d", "body_too_large", "max_body"),
         (request("/e", "Transfer-Encoding: chunked", method="PUT") + b"x\r\n", "PUT", "/e", "bad_body", "chunk"),
         (request("/x/..%2Fadmin"), "GET", "/x/..%2Fadmin", "bad_request", "in another reading"),
