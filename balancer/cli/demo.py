@@ -54,7 +54,6 @@ routes:
   - {{name: everything, pool: demo}}
 pools:
   demo:
-    strategy: round_robin
     # These times are shorter than the defaults, so that you can watch a backend leave and return.
     health_check: {{path: /, interval: 1s, timeout: 1s}}
     outlier_detection: {{base_ejection: 2s, max_ejection: 2s}}

@@ -159,7 +159,7 @@ def ejecting(monkeypatch: pytest.MonkeyPatch, allowed: Callable[[int], int]) -> 
 @pytest.mark.ci
 def test_the_simulation_finds_an_ejection_beyond_the_allowed_share(monkeypatch: pytest.MonkeyPatch) -> None:
     ejecting(monkeypatch, lambda count: count)
-    found("are ejected", first=80)
+    found("are ejected", first=122)
 
 
 @pytest.mark.ci

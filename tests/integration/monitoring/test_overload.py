@@ -113,7 +113,8 @@ def test_an_overload_is_shown_with_the_missing_backends_and_stays_visible_after_
     assert wait_until(lambda: has_problem(scene, "pool_overloaded", "crowd", "it was overloaded"), PATIENCE)
     assert has_problem(scene, "pool_overloaded", "crowd", "would need", "/api/v1/overview")
     assert has_problem(scene, "pool_limited", "crowd", "refused with 503")
-    assert "max_connections" not in command(scene, "status", "--problems", "crowd")
+    shown = command(scene, "status", "--problems", "crowd")
+    assert shown.count("max_connections") == shown.count("-> Set `max_connections`") == 1
     assert wait_until(lambda: scene.metric("balancer_concurrency_limit", pool="crowd") == 0, PATIENCE)
     assert scene.metric("balancer_concurrency_limited_seconds_total", pool="crowd") > 0
     assert wait_until(lambda: events(scene, "began") and events(scene, "ended"), PATIENCE)

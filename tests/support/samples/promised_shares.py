@@ -18,7 +18,7 @@ STRATEGIES: dict[str, dict[str, Any]] = {
     "sticky_address": {"sticky": "address"},
 }
 """The settings of a pool for each strategy, and for both kinds of sticky sessions with the default strategy."""
-_WITHOUT_WEIGHTS = ("round_robin", "random", "sticky_cookie")
+_WITHOUT_WEIGHTS = ("round_robin", "random")
 _BY_CHANCE = ("random", "weighted_random", "consistent_hash", "sticky_address")
 """These draw a backend for each request, or compute it from an address or a value."""
 

@@ -79,7 +79,13 @@ def test_a_minimal_file_has_the_defaults_of_the_model() -> None:
         admin=model.Admin(bind=model.Bind(host="127.0.0.1", port=9901)),
         listeners=(model.Listener(name="web", bind=(model.Bind(host="127.0.0.1", port=8080),), routes=("all",)),),
         routes=(model.Route(name="all", action=model.PoolAction(pool="app")),),
-        pools=(model.Pool(name="app", backends=(model.Backend(name="127.0.0.1:9001", host="127.0.0.1", port=9001),)),),
+        pools=(
+            model.Pool(
+                name="app",
+                strategy_is_default=True,
+                backends=(model.Backend(name="127.0.0.1:9001", host="127.0.0.1", port=9001),),
+            ),
+        ),
     )
     assert config == expected
 

@@ -251,7 +251,7 @@ A, B = '{name: a, address: "127.0.0.1:1", weight: 5}', '{name: b, address: "127.
     [
         ("backends: []", "pools.app.backends", "no backends", True),
         ("host: keep", "pools.app", "no backends", True),
-        (f"backends: [{A}, {B}]", "pools.app.backends[0].weight", "strategy: weighted", True),
+        (f"strategy: round_robin, backends: [{A}, {B}]", "pools.app.backends[0].weight", "strategy: weighted", True),
         (f"strategy: random, backends: [{A}, {B}]", "pools.app.backends[0].weight", "weighted_random", True),
         ('backends: [{address: "a:1", weight: 0}]', "pools.app.backends", "every weight is 0", True),
         (f"strategy: weighted, backends: [{A}, {A}]", "pools.app.backends[1]", "line 3; give one of the two", False),
@@ -283,6 +283,7 @@ def test_the_error_for_a_mistake_in_a_pool_shows_its_position(keys: str, path: s
 @pytest.mark.parametrize(
     "keys",
     [
+        f"backends: [{A}, {B}]",
         f"strategy: weighted, backends: [{A}, {B}]",
         'backends: [{address: "a:1", weight: 1}, {address: "b:1", weight: 0}]',
         'tls: {server_name: a.b, cert: c, key: d}, backends: ["unix:/a"]',

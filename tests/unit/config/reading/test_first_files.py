@@ -98,7 +98,11 @@ def test_listeners_that_share_an_anchor_or_an_address_stay_apart() -> None:
         ("pools", checked("httpGet: {path: /a}, retries: 5"), checked("path: /a, unhealthy_after: 5")),
         ("pools", "{app: [a:1]}", ""),
         ("pools", "[{name: app, protocol: http, servers: [{host: a, port: 1}]}]", ""),
-        ("pools", "{app: {algorithm: round robin, targets: [{url: 'http://a:1'}]}}", ""),
+        (
+            "pools",
+            "{app: {algorithm: round robin, targets: [{url: 'http://a:1'}]}}",
+            "{app: {strategy: round_robin, backends: [a:1]}}",
+        ),
         ("pools", checked("enabled: true, interval: 10, rise: 4"), checked("interval: 10s, healthy_after: 4")),
         ("pools", checked("periodSeconds: 90, timeout_ms: 50"), checked("interval: 90s, timeout: 50ms")),
         ("pools", checked("protocol: TCP"), checked("type: tcp")),

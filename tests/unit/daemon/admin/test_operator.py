@@ -27,7 +27,7 @@ from tests.support.daemons.saved_files import loaded
 def file_with(**weights: int) -> model.Config:
     """Return a configuration with these backends in the pool `api`. Each backend has its own address."""
     backends = tuple(backend(name, weight=weight, port=ord(name)) for name, weight in weights.items())
-    return file_of(model.Pool(name="api", backends=backends))
+    return file_of(model.Pool(name="api", strategy_is_default=True, backends=backends))
 
 
 class Everywhere:
