@@ -93,7 +93,8 @@ class RunningDaemon:
             raise RefusedError(f"{self.url} refused the token; check that --token-file names the file of this daemon")
         if answer.status == 401:
             raise RefusedError(
-                f"{self.url} requires a token; add --token-file FILE, or use an account that may read its token_file"
+                f"{self.url} requires a token; add --token-file FILE. The token of a local daemon is found if this "
+                "account may read its file, and if --admin is left out or has the first address of `admin.bind`"
             )
         if answer.status not in good:
             raise _refusal(self.url, answer)
