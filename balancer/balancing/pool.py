@@ -242,7 +242,7 @@ class PoolState:
         self.is_limited = self.limiter.places is not None
         self._limits: dict[BackendState, int] = {}  # those of `limiter`
         if self.limiter.windows:
-            self._limits = {each: self.limiter.windows.get(each, FLOOR) for each in self.eligible}
+            self._limits = {each: self.limiter.windows.get(each, FLOOR) for each in self.backends}
         elif self.is_limited and self.eligible:
             weights = [each.weight * each.portion for each in self.eligible]
             unit = self.limiter.limit * len(weights) / max(sum(weights), 1e-9)

@@ -127,3 +127,12 @@ def test_a_pool_without_requests_keeps_no_windows(virtual: VirtualDaemon, monkey
     assert not looks
     virtual.ask()
     assert looks
+
+
+@pytest.mark.ci
+def test_a_backup_serves_the_excess_without_being_flooded(virtual: VirtualDaemon) -> None:
+    small_site(virtual, backup=True)
+    crowd(virtual, 90)
+    calls = crowd(virtual, 15)
+    crowd(virtual, 10)
+    assert sum(call.status == 200 for call in calls) >= 0.85 * 15 * CAPACITY

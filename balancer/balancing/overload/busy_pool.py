@@ -69,14 +69,15 @@ class BusyPool:
         elif now >= self._needed_at + LINGERS:
             return None
         self._note_load(now, waits=waits)
+        serving = [*in_use, *(each for each in backends if each.reserve)]  # backups get requests that have waited long
         if places is not None and now >= self._began_at + JOINS:
-            self._add_windows(in_use, now)
+            self._add_windows(serving, now)
             self._windows = {each: self._windows[each] for each in backends if each in self._windows}
             self._update_windows(places, now)
         for backend in backends:
             window = self._windows.get(backend)
             self._board.set_window(backend.slot, OPEN if window is None else window.size)
-        return self._decision(in_use, now)
+        return self._decision(serving, now)
 
     def _note_load(self, now: float, *, waits: bool) -> None:
         counts = self._board.counts()

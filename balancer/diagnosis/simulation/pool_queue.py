@@ -95,7 +95,7 @@ class PoolQueue:
                 self._order.remove(ticket.request)
                 return True
             # Another worker may still have the previous limit. In the daemon, it waits for this request too.
-            if ticket.request.worker.state.is_limited:
+            if ticket.request.worker.state.limiter.limit:
                 blocked.add(ticket.lane)
         return False
 
