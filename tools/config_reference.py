@@ -8,6 +8,7 @@ from typing import Any, get_args
 from pydantic.fields import FieldInfo
 from pydantic_core import PydanticUndefined
 
+from balancer.config.hints.examples import BY_PLACE
 from balancer.config.reading.key_aliases import ALIASES, NESTED, WRAPPERS
 from balancer.config.schema.base import DERIVED, Base, OrOff, element
 from balancer.config.schema.fields import Kind
@@ -41,7 +42,7 @@ _VALUES = """
 - **Numbers** are decimal, hexadecimal (`0x1f`) or octal (`0o17`). They may be in quotes. Leading zeros are ignored,
   except in a file mode, which is always octal.
 - **Durations** have a unit: `250ms`, `2s`, `1m`, `1h`, `1h30m`.
-- **Sizes** have a unit: `512B`, `64KiB`, `1MiB`, `2GiB`.
+- **Sizes** have a unit: `512B`, `64KiB`, `1MiB`, `2GiB`. `KB`, `MB` and `GB` mean the same.
 - **Shares** are percentages: `20%`.
 - **off** switches a feature or a limit off. `false` has the same effect. `0` is refused if it could mean "none" or
   "no limit".
@@ -195,6 +196,8 @@ def _list(places: list[tuple[str, type[Base]]], described_at: dict[type[Base], s
 def _section(path: str, model: type[Base], described_at: dict[type[Base], str]) -> Iterator[str]:
     yield f"\n## {path or 'The file'}\n"
     yield " ".join((model.__doc__ or "").split())
+    if example := BY_PLACE.get(path.removesuffix("[]").removesuffix(".NAME")):
+        yield f"\nFor example: `{example}`"
     shared = next((parent for parent in model.__mro__[1:] if parent in described_at), None)
     if shared is not None:
         place = described_at[shared]

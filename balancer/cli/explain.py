@@ -16,8 +16,8 @@ _TIMEOUT: Final = 60.0  # seconds; the daemon tests every route, and answers onl
 
 
 @click.command()
-@click.argument("method")
-@click.argument("url")
+@click.argument("method", metavar="[METHOD]")
+@click.argument("url", metavar="URL", required=False)
 @click.option("-H", "--header", "headers", multiple=True, metavar="'NAME: VALUE'", help="A header field; repeatable.")
 @click.option("--client", metavar="IP", help="The address that connects, or `unix`. Default: 127.0.0.1.")
 @click.option("--user", metavar="NAME", help="Assume that the client logs in as this user.")
@@ -28,7 +28,7 @@ _TIMEOUT: Final = 60.0  # seconds; the daemon tests every route, and answers onl
 @token_option
 def command(
     method: str,
-    url: str,
+    url: str | None,
     headers: tuple[str, ...],
     client: str | None,
     user: str | None,
@@ -39,7 +39,7 @@ def command(
     token_file: Path | None,
 ) -> None:
     """Show the listener, the route and the backends that would get a request, and why other routes would not. The
-    request is not sent.
+    request is not sent. The default METHOD is GET.
 
     \b
     balancer explain GET https://shop.example/cart -H 'Cookie: beta=1'
@@ -50,6 +50,11 @@ def command(
     Exit status: 0 the request is explained (also if the balancer would refuse it), 1 the request or the file is not
     valid, 2 the daemon was not reached.
     """
+    if url is None:
+        if method.isalpha():
+            raise click.UsageError("Missing argument 'URL'.")
+        url = method
+        method = {"tcp": "TCP", "tls": "TCP", "udp": "UDP"}.get(url.partition("://")[0], "GET")
     question = Question(method=method, url=url, headers=headers, client=client, user=user, listener=listener)
     try:
         asked = checked(question)

@@ -53,6 +53,12 @@ _INSTEAD = {
     "init": "Use `balancer example minimal > balancer.yaml`.",
     "version": "Use `balancer --version`.",
     "logs": "The daemon logs to its standard output and error. `balancer why` shows the requests that failed.",
+    "disable": "Use `balancer drain POOL BACKEND`.",
+    "enable": "Use `balancer undrain POOL BACKEND`.",
+    "add": "Write the backend into the file, and use `balancer reload`.",
+    "remove": "Use `balancer drain POOL BACKEND --wait`. Then delete it from the file, and use `balancer reload`.",
+    **dict.fromkeys(("backends", "pools", "list"), "Use `balancer status`."),
+    "config": "Use `balancer check` to test the file, or `balancer reload --dry-run` to see what it would change.",
     "validate": "Use `balancer check`.",
 }
 
@@ -105,6 +111,9 @@ class LazyGroup(click.Group):
         rows = [(name, entry.summary if name in usable else _NEEDS_LINUX) for name, entry in _COMMANDS.items()]
         with formatter.section("Commands"):
             formatter.write_dl(rows)
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        return super().parse_args(ctx, [*args[1:], "--help"] if args[:1] == ["help"] else args)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]

@@ -45,7 +45,7 @@ def _within(text: str, least: int, most: int) -> int:
 def _weight(text: str) -> tuple[str, int]:
     name, _, weight = text.rpartition("=")
     if not name:
-        raise ValueError(f"{scalars.shown(text)} is not a backend with its weight; write for example app-1=2")
+        raise ValueError(f"{scalars.shown(text)} is not a backend with its weight; write, for example, app-1=2")
     return name, _within(weight, 0, WEIGHT_MAX)
 
 
@@ -70,7 +70,7 @@ def _factor(text: str) -> float:
     except ValueError:
         factor = math.nan
     if not 0.001 <= factor <= 1000:
-        raise ValueError(f"{scalars.shown(text)} is not a factor from 0.001 to 1000; write for example 1.5")
+        raise ValueError(f"{scalars.shown(text)} is not a factor from 0.001 to 1000; write, for example, 1.5")
     return factor
 
 

@@ -13,6 +13,7 @@ from pydantic_core import ErrorDetails
 from balancer.config import model
 from balancer.config.checks.validate import check
 from balancer.config.convert import convert
+from balancer.config.hints.examples import BY_PLACE, likely_example, place_of
 from balancer.config.hints.file_names import is_file_name
 from balancer.config.hints.look_alikes import in_value
 from balancer.config.hints.nginx_haproxy_hints import LOCAL_CERTIFICATE, key_here, key_in_section
@@ -209,14 +210,14 @@ def _example(path: Path, value: str) -> str:
         return "write its content here, because it cannot be read from a file"
     parent = model_at(File, path[:-1])
     field = parent.model_fields.get(str(path[-1])) if parent is not None else None
-    return f"write for example {path[-1]}: {field.examples[0]}" if field is not None and field.examples else ""
+    return f"write, for example, {path[-1]}: {field.examples[0]}" if field is not None and field.examples else ""
 
 
 def _missing(path: Path) -> str:
     parent = model_at(File, path[:-1])
     assert parent is not None  # only models can lack a key
     field = parent.model_fields[str(path[-1])]
-    example = f"; write for example {path[-1]}: {field.examples[0]}" if field.examples else ""
+    example = f"; write, for example, {path[-1]}: {field.examples[0]}" if field.examples else ""
     return f"is missing: {(field.description or '').partition('. ')[0].rstrip('.').lower()}{example}"
 
 
@@ -233,7 +234,19 @@ def _unknown_key(path: Path) -> str:
     if not elsewhere and not is_typo(key, names):
         elsewhere = key_here(key) or _header_edit(path) or _longer(key, names) or right_place(path)
     letter = "" if key.isascii() or in_value(key) else f", in Latin letters ({_foreign_letter(key)})"
-    return f"unknown key {shown(key)}; {elsewhere or did_you_mean(key, names, likeness=_KEY_LIKENESS)}{letter}"
+    return f"unknown key {shown(key)}; {elsewhere or _guess(path, names)}{letter}"
+
+
+def _guess(path: Path, names: list[str]) -> str:
+    """An example saves a round, because the keys inside an unknown key are not checked."""
+    key = str(path[-1])
+    similar = did_you_mean(key, names, likeness=_KEY_LIKENESS)
+    if is_typo(key, names):
+        return similar
+    place = place_of(path[:-1])
+    if place in BY_PLACE and not similar.endswith("?"):
+        return f"write, for example, {BY_PLACE[place]}; {similar}"
+    return likely_example(key, place) or similar
 
 
 def _needless_switch(path: Path) -> str:

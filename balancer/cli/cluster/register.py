@@ -16,7 +16,7 @@ from balancer.daemon.sources.registered.registrations import backend_of
 
 def _key(context: click.Context, argument: click.Parameter, key: str) -> bytes:
     if not key or key.endswith("/"):
-        raise click.BadParameter("the backend's name is missing; write for example /services/api/app-1")
+        raise click.BadParameter("the backend's name is missing; write, for example, /services/api/app-1")
     return os.fsencode(key)
 
 

@@ -89,7 +89,7 @@ def _text(text: str, place: Path, source: Source, captures: Collection[str]) -> 
     names = list(named(text))
     if not names and place[-1] == "format":
         yield source.problem(
-            place, "contains no value, so all lines would be the same; write such as {client} {status}"
+            place, "contains no value, so all lines would be the same; write, for example, {client} {status}"
         )
     elif not names and is_loggable(text, captures):
         yield source.problem(place, f"is a text without values; write {{{text}}}", warning=True)

@@ -33,7 +33,7 @@ def without_certificates(place: Path, source: Source) -> Iterator[Problem]:
         return
     yield source.problem(
         place,
-        f"is missing: the certificates for this listener; write for example certificates: [{pair}], or acme: "
+        f"is missing: the certificates for this listener; write, for example, certificates: [{pair}], or acme: "
         "{agree_to_terms: true} to get them automatically",
         missing="certificates",
     )

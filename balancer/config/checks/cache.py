@@ -63,4 +63,4 @@ def _text(text: str, place: Path, source: Source, groups: Collection[str], examp
     elif wrong:
         yield source.problem(place, f"{{{wrong[0]}}} is no value of the request; {nearest(wrong[0], groups)}")
     elif not names:
-        yield source.problem(place, f"{shown(text)} has no value of the request; write such as {example}")
+        yield source.problem(place, f"{shown(text)} has no value of the request; write, for example, {example}")

@@ -52,5 +52,5 @@ def _problem(name: str, setting: Setting, *, is_secret: bool) -> str:
         try:
             addresses.server_with_port(value, 53)
         except ValueError:
-            return "is no address of a DNS server; write for example ns1.example.com or 192.0.2.1:53"
+            return "is no address of a DNS server; write, for example, ns1.example.com or 192.0.2.1:53"
     return ""

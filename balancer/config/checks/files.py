@@ -49,7 +49,7 @@ def check_files(route: Route, place: Path, pools: Mapping[str, Pool], source: So
     for index, name in enumerate(() if files.listing is None else files.listing.hide):
         if "/" in name:
             hide = (*spot, "listing", "hide")
-            message = f"{shown(name)} is a path, and patterns match single names; write for example '*.log' or drafts"
+            message = f"{shown(name)} is a path, and patterns match single names; write, for example, '*.log' or drafts"
             yield source.problem((*hide, index) if source.given((*hide, index)) else hide, message)
     extension = files.default_extension
     if extension is not None and _EXTENSION(extension) is None:

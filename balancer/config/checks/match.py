@@ -128,8 +128,8 @@ def check_path_regex(pattern: str, refused: bool, place: Path, source: Source) -
     if idle and not refused:
         yield source.problem(
             place,
-            f"no path matches {shown(pattern)}: it has to cover the whole path, which begins with /; write such as "
-            f"{shown(with_any_beginning(pattern))}",
+            f"no path matches {shown(pattern)}: it has to cover the whole path, which begins with /; write, "
+            f"for example, {shown(with_any_beginning(pattern))}",
             warning=True,
         )
     elif _ANCHORED_START.match(pattern) and not _EXPLICIT_END.search(pattern) and not refused:
@@ -188,7 +188,8 @@ def value_pattern(pattern: str, place: Path, source: Source, field: str = "") ->
     if field.lower() in _LONG_TEXTS and pattern and not set(pattern) & set("*+{"):
         yield source.problem(
             place,
-            f"has to cover the whole value of {field}, which is longer; write such as {shown(f'.*({pattern}).*')}",
+            f"has to cover the whole value of {field}, which is longer; "
+            f"write, for example, {shown(f'.*({pattern}).*')}",
             warning=True,
         )
 
@@ -201,7 +202,7 @@ def compared_text(text: str, place: Path, source: Source) -> Iterator[Problem]:
         reason = "; the groups of path_regex are known only after the route was found" if wrong[0].isdigit() else ""
         yield source.problem(place, f"{{{wrong[0]}}} is no value of the request here; {nearest(wrong[0])}{reason}")
     elif not names:
-        advice = hint(text).partition("; ")[2] or "write such as {host} or {header.Accept-Language}"
+        advice = hint(text).partition("; ")[2] or "write, for example, {host} or {header.Accept-Language}"
         yield source.problem(place, f"{shown(text)} has no value of the request; {advice}")
 
 

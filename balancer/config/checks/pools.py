@@ -69,7 +69,9 @@ def _backends_from(section: BackendsFrom, place: Path, source: Source) -> Iterat
     service = section.kubernetes
     if service is None:
         if section.prefix is None:
-            yield source.problem(place, "has no source; write such as {prefix: /services/api/} or {kubernetes: shop}")
+            yield source.problem(
+                place, "has no source; write, for example, {prefix: /services/api/} or {kubernetes: shop}"
+            )
     elif section.prefix is not None:
         yield source.problem(place, "has two sources; keep either prefix or kubernetes")
     elif service.context is not None and service.kubeconfig is None:

@@ -106,7 +106,7 @@ def _limit(limit: RateLimit, place: Path, source: Source) -> Iterator[Problem]:
     if limit.concurrent is not None:
         yield from _concurrent(limit, place, source)
     elif limit.requests is None and limit.connections is None:
-        yield source.problem(place, "has no rate; write such as requests: 10/s")
+        yield source.problem(place, "has no rate; write, for example, requests: 10/s")
     if limit.requests is not None and limit.connections is not None:
         yield source.problem(
             (*place, "connections", KEY), "a limit is either for requests or for connections; write two limits"

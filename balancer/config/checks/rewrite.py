@@ -20,7 +20,7 @@ def check_rewrite(route: Route, place: Path, source: Source, groups: Collection[
     strip = rewrite.strip_prefix
     paths = [*route.match.path, *route.match.path_prefix]
     if strip is None and (rewrite.replace_prefix or (rewrite.to is None and rewrite.regex is None)):
-        message = "is missing: prefix to remove; write for example strip_prefix: /api, or write the new path as `to`"
+        message = "is missing: prefix to remove; write, for example, strip_prefix: /api, or write the new path as `to`"
         yield source.problem(place, message, missing="strip_prefix")
     elif strip and paths and not any(below_prefix(strip, path) or below_prefix(path, strip) for path in paths):
         yield source.problem(
@@ -40,7 +40,7 @@ def _new_path(rewrite: Rewrite, place: Path, source: Source, groups: Collection[
     if rewrite.regex is not None:
         yield from check_path_regex(rewrite.regex, False, (*place, "regex"), source)
         if rewrite.to is None:
-            yield source.problem(place, "is missing: new path; write for example to: /new/{1}", missing="to")
+            yield source.problem(place, "is missing: new path; write, for example, to: /new/{1}", missing="to")
         try:
             groups = Groups(rewrite.regex).names
         except PatternError:  # reported above

@@ -57,9 +57,11 @@ def _sticky(sticky: Sticky, place: Path, source: Source) -> Iterator[Problem]:
 
 def _header(name: str | None, place: Path, source: Source) -> Iterator[Problem]:
     if name is None:
-        yield source.problem(place, "needs the name of the field; write such as {header: Mcp-Session-Id}")
+        yield source.problem(place, "needs the name of the field; write, for example, {header: Mcp-Session-Id}")
     elif name.lower() in ("cookie", "set-cookie"):
-        yield source.problem((*place, "header"), "is not for cookies; write such as application_cookie: JSESSIONID")
+        yield source.problem(
+            (*place, "header"), "is not for cookies; write, for example, application_cookie: JSESSIONID"
+        )
     elif name.lower() in _RESERVED_FIELDS:
         yield source.problem(
             (*place, "header"),

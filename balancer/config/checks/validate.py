@@ -121,7 +121,7 @@ def _traffic(file: File, source: Source) -> Iterator[Problem]:
     if not source.given(("listeners",)):
         yield source.problem(
             (),
-            "is missing: addresses to listen on, by name; write for example "
+            "is missing: addresses to listen on, by name; write, for example, "
             'listeners: {web: {bind: "0.0.0.0:8080", pool: app}}; '
             "a file that another one includes is checked with that one",
             missing="listeners",
@@ -155,7 +155,7 @@ def _not_redirecting(listeners: list[str], source: Source) -> list[str]:
 
 def _without_pool(listener: str, source: Source) -> Problem:
     pool = next(iter(source.names(("pools",))), "app")
-    message = f"is missing: where requests go; write for example pool: {pool}, or give the file `routes`"
+    message = f"is missing: where requests go; write, for example, pool: {pool}, or give the file `routes`"
     return source.problem(("listeners", listener), message, missing="pool")
 
 
@@ -295,7 +295,9 @@ def _unix_peers(listener: Listener, place: Path, source: Source) -> Iterator[Pro
 
 
 def _redirects(file: File, source: Source) -> Iterator[Problem]:
-    """Warn about `redirect_to_https` if no listener speaks https, or if all clients use https already."""
+    """Warn about `redirect_to_https` if no listener speaks https at its port, or if all clients use https already."""
+    addresses = [bind.address for each in file.listeners.values() if each.tls is not None for bind in each.bind]
+    ports = [int(address.rpartition(":")[2]) for address in addresses if address]
     speaks_https = any(listener.tls is not None for listener in file.listeners.values())
     for name, listener in file.listeners.items():
         place: Path = ("listeners", name, "redirect_to_https")
@@ -308,6 +310,13 @@ def _redirects(file: File, source: Source) -> Iterator[Problem]:
                 place,
                 "no listener speaks https; add one with tls. If a proxy in front speaks https, name it in "
                 "trusted_proxies, because its clients would be redirected without end",
+                warning=True,
+            )
+        elif ports and 0 not in ports and listener.redirect_to_https not in ports:
+            yield source.problem(
+                place,
+                f"it leads to port {listener.redirect_to_https}, where no listener speaks https; write "
+                f"redirect_to_https: {ports[0]}, unless a container or firewall maps that port",
                 warning=True,
             )
 

@@ -367,7 +367,7 @@ IN_SECTION = {
             "write http2: on or http2: off; it is on by default with tls",
         ),
         **dict.fromkeys(("sni", "ssl_passthrough"), "write tls.passthrough, or tcp.server_names"),
-        **dict.fromkeys(("client_max_body_size", "max_body_size"), "write such as limits: {max_body: 10MiB}"),
+        **dict.fromkeys(("client_max_body_size", "max_body_size"), "write, for example, limits: {max_body: 10MiB}"),
         "redirect": "write redirect_to_https: true; for other targets, write redirect of a route",
         "default_server": "the first route that matches wins, and one without match.hosts takes every name",
         **dict.fromkeys(("hsts", "strict_transport_security"), "write headers.response.set"),
@@ -388,7 +388,7 @@ IN_SECTION = {
         "rule": "write the conditions as keys, such as match: {hosts: shop.example, path_prefix: /api}",
         "proxy_pass": "write pool: NAME, without http://; if the URL ends in /, nginx removes the prefix, so add such "
         "as rewrite: {strip_prefix: /api}",
-        "proxy_set_header": 'write such as headers: {request: {set: {X-Real-IP: "{client}"}}}',
+        "proxy_set_header": 'write, for example, headers: {request: {set: {X-Real-IP: "{client}"}}}',
         **dict.fromkeys(
             ("listener", "listeners", "entry_points", "entrypoints"),
             "remove it, and give each listener the names of its routes, such as routes: [api]; a listener without "

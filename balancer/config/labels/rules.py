@@ -76,7 +76,7 @@ class _Parser:
 
     def whole(self) -> Conditions:
         if not self._tokens:
-            raise LabelError("the rule is empty; write for example Host(`example.com`)")
+            raise LabelError("the rule is empty; write, for example, Host(`example.com`)")
         found = self._either()
         if self._next is not _END:
             raise LabelError(f"the rule has {shown(self._next.text)} where && or || is expected")

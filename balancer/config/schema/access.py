@@ -6,7 +6,7 @@ from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, OneOrMany, key
 from balancer.config.schema.fields import FilePath, HeaderValue, Kind, networks
 from balancer.config.schema.password_lines import read_line
-from balancer.config.schema.scalars import is_off, shown
+from balancer.config.schema.scalars import is_off, is_on, shown
 
 
 def _clients(text: str) -> str:
@@ -64,7 +64,7 @@ class BasicAuth(Base):
 
     @classmethod
     def from_short(cls, text: str) -> dict[str, Any]:
-        if text.lower() in ("true", "on", "yes"):
+        if is_on(text):
             raise ValueError(
                 f"{shown(text)} is not a file with users; write the path of one that `htpasswd` has written"
             )

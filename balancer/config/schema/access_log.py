@@ -80,7 +80,7 @@ def _statuses(text: str) -> tuple[int, int]:
     """Parse `404`, `200-399` or `2xx` into the first and last status."""
     found = _STATUSES.fullmatch(text)
     if found is None:
-        raise ValueError(f"{shown(text)} is no status; write such as 404, 200-399 or 2xx")
+        raise ValueError(f"{shown(text)} is no status; write, for example, 404, 200-399 or 2xx")
     if found["whole"]:
         return int(found["whole"]) * 100, int(found["whole"]) * 100 + 99
     first, last = int(found["first"]), int(found["last"] or found["first"])
@@ -98,7 +98,7 @@ class _Field(Kind, frozen=True, eq=False):
         if not isinstance(value, str):
             raise ValueError(f"a list is here instead of a field; {self.label}")  # noqa: TRY004
         if "{" in value:
-            raise ValueError(f"{shown(value)} has no name; write such as user_agent: {shown(value)}")
+            raise ValueError(f"{shown(value)} has no name; write, for example, user_agent: {shown(value)}")
         return ((_field_name(value), "" if value == ALL else f"{{{value}}}"),)
 
 

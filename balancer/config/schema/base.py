@@ -11,7 +11,7 @@ from pydantic import BaseModel, ConfigDict, Field, GetCoreSchemaHandler, GetJson
 from pydantic_core import CoreSchema, core_schema
 
 from balancer.config import model
-from balancer.config.schema.scalars import is_off
+from balancer.config.schema.scalars import is_off, is_on
 
 DERIVED = object()
 """Marks a key that users may leave out, because the loader adds it before the schema sees the file."""
@@ -77,7 +77,7 @@ class OrOff:
         def switched(value: Any) -> Any:
             if isinstance(value, str) and is_off(value):
                 return None
-            return {} if has_defaults and value in ("on", "true") else value
+            return {} if has_defaults and isinstance(value, str) and is_on(value) else value
 
         return core_schema.no_info_before_validator_function(switched, handler(source))
 

@@ -10,7 +10,7 @@ from balancer.config import model
 from balancer.config.schema import fields
 from balancer.config.schema.base import Base, OneOrMany, key, same
 from balancer.config.schema.fields import Text, duration, duration_or_off, of
-from balancer.config.schema.scalars import is_off, looks_off, shown
+from balancer.config.schema.scalars import is_off, is_on, looks_off, shown
 
 USUAL_STATUSES = (200, 203, 204, 301, 308)
 """The statuses to which the key `time` applies: successes and permanent redirects that caches may store by default."""
@@ -29,7 +29,9 @@ def _status(text: str) -> int:
 def _cookie(text: str) -> str:
     if _COOKIE.fullmatch(text):
         return text
-    raise ValueError(f"{shown(text)} is not the name of a cookie; write such as session, or wordpress_logged_in_*")
+    raise ValueError(
+        f"{shown(text)} is not the name of a cookie; write, for example, session, or wordpress_logged_in_*"
+    )
 
 
 Cookie = Annotated[str, of("cookie name", _cookie)]
@@ -91,7 +93,7 @@ class Cache(Base):
 
     @classmethod
     def from_short(cls, text: str) -> dict[str, Any]:
-        if text in ("on", "true"):
+        if is_on(text):
             return {}
         if looks_off(text) or text[:1].isalpha():
             raise ValueError(f"{shown(text)} is not possible here; write on, off or a time such as 10m")
@@ -121,7 +123,7 @@ class CacheStore(Base):
     @model_validator(mode="before")
     @classmethod
     def _refuse_switch(cls, value: Any) -> Any:
-        if isinstance(value, str) and (value in ("on", "true") or is_off(value)):
+        if isinstance(value, str) and (is_on(value) or is_off(value)):
             raise ValueError("each route switches its cache on or off; write this into a route")
         return value
 

@@ -9,7 +9,7 @@ from pydantic_core import CoreSchema
 from balancer.config.model.compression import DEFAULT_TYPES
 from balancer.config.schema.base import Base, OneOrMany, key
 from balancer.config.schema.fields import Kind, did_you_mean, of, size
-from balancer.config.schema.scalars import is_off, looks_off, shown
+from balancer.config.schema.scalars import is_off, is_on, looks_off, shown
 
 ALGORITHMS = ("zstd", "br", "gzip")
 _FULL_NAMES = {"brotli": "br", "zstandard": "zstd"}
@@ -33,7 +33,7 @@ def _media_type(text: str) -> str:
         return "*/*"
     if _TYPE(name) is None:
         bare = name.partition(";")[0].strip()
-        right = f"write {bare}" if _TYPE(bare) else "write for example text/html, text/* or application/*+json"
+        right = f"write {bare}" if _TYPE(bare) else "write, for example, text/html, text/* or application/*+json"
         raise ValueError(f"{shown(text)} is not a media type; {right}")
     return name
 
@@ -74,9 +74,9 @@ class Compression(Base):
     def from_short(cls, text: str) -> dict[str, Any]:
         if is_off(text):
             return {"algorithms": []}
-        if text in ("on", "true"):
+        if is_on(text):
             return {}
-        if looks_off(text) or text.lower() in ("on", "true", "yes"):
+        if looks_off(text):
             raise ValueError(f"{shown(text)} is not possible here; write {'off' if looks_off(text) else 'on'}")
         return {"algorithms": [text]}
 

@@ -15,7 +15,7 @@ def _member_address(text: str) -> str:
         raise ValueError(f"{shown(text)} cannot be reached from other machines; write host:port")
     _, port = addresses.backend_address(text)
     if not port:
-        raise ValueError(f"{shown(text)} has no port; write such as 10.0.0.1:7001")
+        raise ValueError(f"{shown(text)} has no port; write, for example, 10.0.0.1:7001")
     return text
 
 
@@ -31,7 +31,7 @@ def _etcd_address(text: str) -> str:
     scheme, separator, rest = text.partition("://")
     if not separator or scheme not in ("http", "https"):
         raise ValueError(
-            f"{shown(text)} is no address of an etcd; write such as http://10.0.0.9:2379, with https:// for TLS"
+            f"{shown(text)} is no address of an etcd; write, for example, http://10.0.0.9:2379, with https:// for TLS"
         )
     addresses.backend_address(rest.removesuffix("/"))
     return text.removesuffix("/")

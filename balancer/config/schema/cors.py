@@ -9,7 +9,7 @@ from pydantic_core import CoreSchema
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, OneOrMany, key
 from balancer.config.schema.fields import Boolean, HeaderName, duration_or_off, of
-from balancer.config.schema.scalars import is_off, shown
+from balancer.config.schema.scalars import is_off, is_on, shown
 
 _SCHEME = re.compile(r"([a-z][a-z0-9+.-]*)://", re.IGNORECASE)
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
@@ -19,7 +19,7 @@ def _origin(text: str) -> str:
     """Return an origin as browsers send it, or `*`, or a wildcard such as `*.example.com`."""
     if text == "*":
         return text
-    if text.lower() in ("true", "on", "yes"):
+    if is_on(text):
         raise ValueError(f'{shown(text)} names no origin; write https://app.example, or "*" for all origins')
     if text.lower() == "null":
         raise ValueError(

@@ -10,7 +10,7 @@ from balancer.config.model.errors import BUILT_IN, EXTENSIONS
 from balancer.config.schema import fields
 from balancer.config.schema.base import Base, OneOrMany, key
 from balancer.config.schema.fields import Kind, of
-from balancer.config.schema.scalars import is_off, shown
+from balancer.config.schema.scalars import is_off, is_on, shown
 
 _STATUSES = re.compile(r"[45](?:[0-9]{2}|xx)", re.ASCII | re.IGNORECASE)
 _LIKE_A_STATUS = re.compile(r"[0-9][0-9xX*?, -]*", re.ASCII)
@@ -28,7 +28,7 @@ def error_statuses(text: str) -> str:
 def _page(text: str) -> str | None:
     if is_off(text):
         return None
-    if text.lower() in ("on", "true"):
+    if is_on(text):
         return BUILT_IN
     if not text.lower().endswith(EXTENSIONS):
         known = ", ".join(EXTENSIONS)
@@ -39,7 +39,7 @@ def _page(text: str) -> str | None:
 def _replaced(text: str) -> str:
     if is_off(text):
         return "off"
-    return "on" if text.lower() in ("on", "true") else error_statuses(text)
+    return "on" if is_on(text) else error_statuses(text)
 
 
 _FORM: dict[str, Any] = {"type": ["string", "boolean"]}

@@ -5,22 +5,22 @@ from typing import Annotated, ClassVar
 
 from balancer.config.schema.base import Base, key
 from balancer.config.schema.fields import Text, of
-from balancer.config.schema.scalars import shown
+from balancer.config.schema.scalars import is_on, shown
 
 _is_name = re.compile(r"[A-Za-z_][A-Za-z0-9_]*").fullmatch
 
 
 def _folder(text: str) -> str:
-    if text.lower() in ("true", "on", "yes"):
+    if is_on(text):
         raise ValueError(f"{shown(text)} is no folder; write {{}}, or the folder of the scripts such as /var/www/html")
     if not text.startswith("/"):
-        raise ValueError(f"{shown(text)} is relative, but PHP needs the whole path; write such as /var/www/html")
+        raise ValueError(f"{shown(text)} is relative, but PHP needs the whole path; write, for example, /var/www/html")
     return text
 
 
 def _param(text: str) -> str:
     if not _is_name(text):
-        raise ValueError(f"{shown(text)} is not the name of a parameter; write such as APP_ENV")
+        raise ValueError(f"{shown(text)} is not the name of a parameter; write, for example, APP_ENV")
     return text
 
 

@@ -17,7 +17,7 @@ from pydantic_core import CoreSchema, core_schema
 
 from balancer.config.model.network_lists import FILE
 from balancer.config.schema import addresses, scalars
-from balancer.config.schema.scalars import shown
+from balancer.config.schema.scalars import is_on, shown
 
 TYPO_LIKENESS = 0.85
 
@@ -119,7 +119,7 @@ def on_off_or_duration(least: str, most: str) -> Kind:
     seconds = _within(scalars.duration, least, most, off_ok=True)
 
     def parse(text: str) -> Any:
-        if text.lower() in ("on", "true"):  # programs for YAML 1.1 write true instead of on
+        if is_on(text):  # programs for YAML 1.1 write true instead of on
             return "on"
         if text.isalpha() and not scalars.is_off(text):
             raise ValueError(f"{shown(text)} is not possible; write on, off or a duration such as 50ms")
@@ -181,6 +181,10 @@ def choice(*choices: str) -> Kind:
     def parse(text: str) -> str:
         if text.lower() in choices:
             return text.lower()
+        if "on" in choices and scalars.is_on(text):
+            return "on"
+        if "off" in choices and scalars.is_off(text):
+            return "off"
         # Look for a valid choice inside the text, such as `tls` in `tls-alpn-01`.
         words = [word for word in re.split("[^a-z0-9]+", text.lower()) if word in choices]
         raise ValueError(f"{shown(text)} is not possible; {did_you_mean(words[0] if words else text, choices)}")
@@ -246,7 +250,7 @@ class _NetworksKind(Kind, frozen=True, eq=False):
             return self._value(value)
         path = value.get("file")
         if len(value) != 1 or not isinstance(path, str):
-            raise ValueError("a mapping here names one file of networks; write such as {file: banned.txt}")
+            raise ValueError("a mapping here names one file of networks; write, for example, {file: banned.txt}")
         return FILE + located(file_path(path), (info.context or {}).get("base", ""))
 
     def __get_pydantic_core_schema__(self, source: object, handler: GetCoreSchemaHandler) -> CoreSchema:

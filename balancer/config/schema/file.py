@@ -283,10 +283,10 @@ INSTEAD: dict[tuple[str, ...], str] = {
     ("pools", "*", "backends_from", "dns"): "write srv:NAME as the address of a backend, for SRV records",
     **dict.fromkeys(
         (("cluster",), ("raft",), ("members",), ("embedded",)),
-        'write such as coordination: {embedded: {name: n1, members: {n1: "10.0.0.1:7001"}, '
+        'write, for example, coordination: {embedded: {name: n1, members: {n1: "10.0.0.1:7001"}, '
         "data_dir: /var/lib/balancer}}",
     ),
-    ("etcd",): 'write such as coordination: {etcd: {endpoints: ["http://10.0.0.9:2379"]}}',
+    ("etcd",): 'write, for example, coordination: {etcd: {endpoints: ["http://10.0.0.9:2379"]}}',
     **{("coordination", name): "move it into `coordination.embedded`" for name in Embedded.model_fields},
     **{("coordination", name): "move it into `coordination.etcd`" for name in Etcd.model_fields},
     **{
@@ -295,18 +295,28 @@ INSTEAD: dict[tuple[str, ...], str] = {
     },
     **{("coordination", "embedded", name): "write members" for name in ("peers", "nodes", "initial_cluster")},
     ("backend_pools",): "write pools",
-    ("logging",): "write such as log: {level: info, access: access.log}",
+    ("logging",): "write, for example, log: {level: info, access: access.log}",
     ("log_level",): "write log: {level: info}",
     ("loglevel",): "write log: {level: info}",
     ("version",): "the file has no version; remove it",
-    ("backends",): 'they belong to a pool; write such as pools: {app: {backends: ["127.0.0.1:9001"]}}',
-    ("prometheus",): 'write such as metrics: {bind: "0.0.0.0:9100"}',
+    ("backends",): 'they belong to a pool; write, for example, pools: {app: {backends: ["127.0.0.1:9001"]}}',
+    ("prometheus",): 'write, for example, metrics: {bind: "0.0.0.0:9100"}',
     ("metrics", "path"): "the path is always /metrics; remove it",
     ("metrics", "token_file"): "this port has no token; for metrics behind one, use admin.read_token_file",
     ("strategy",): "move it into each pool, beside `backends`",
     ("health_check",): "move it into each pool, beside `backends`",
-    ("pools", "*", "timeouts", "idle"): "for TCP and WebSocket, write such as tunnel_idle: 30m beside `timeouts`; "
-    "for HTTP, first_byte and body_idle here; for UDP, udp.idle of the listener",
+    (
+        "pools",
+        "*",
+        "timeouts",
+        "idle",
+    ): "for TCP and WebSocket, write, for example, tunnel_idle: 30m beside `timeouts`; "
+    "for HTTP, first_byte and body_idle here; for unused connections to backends, keepalive.idle of the pool; "
+    "for UDP, udp.idle of the listener",
+    **{
+        ("pools", "*", "retry", name): "remove it, because a retry goes to another backend at once"
+        for name in ("backoff", "delay", "interval", "initial_interval")
+    },
     ("admin", "port"): 'write bind, such as bind: "127.0.0.1:9901"',
     ("pools", "*", "health_check", "http"): "write its keys, such as path, directly in health_check",
     ("pools", "*", "health_check", "tcp"): "write type: tcp",

@@ -19,7 +19,7 @@ def _name(text: str) -> str:
 def _service(text: str) -> str:
     if re.search("[./:]", text):
         raise ValueError(
-            f"{shown(text)} is more than the name of a Service; write such as "
+            f"{shown(text)} is more than the name of a Service; write, for example, "
             "{service: shop, namespace: prod, port: http}"
         )
     return _name(text)

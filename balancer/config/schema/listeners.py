@@ -76,7 +76,7 @@ def _https_port(text: str) -> int | None:
 def _protocol(text: str) -> str:
     if _PROTOCOL.fullmatch(text):
         return text
-    raise ValueError(f"{shown(text)} is not the name of a protocol; write such as postgresql or h2")
+    raise ValueError(f"{shown(text)} is not the name of a protocol; write, for example, postgresql or h2")
 
 
 def _server_name(text: str) -> str:

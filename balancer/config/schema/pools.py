@@ -89,9 +89,9 @@ def _http_address(rest: str) -> str:
 
 def _prefix(text: str) -> str:
     if not text.startswith("/") or not text.endswith("/") or len(text) < 2:
-        raise ValueError(f"{shown(text)} must begin and end with a slash; write such as /services/api/")
+        raise ValueError(f"{shown(text)} must begin and end with a slash; write, for example, /services/api/")
     if text.startswith("/balancer/"):
-        raise ValueError(f"{shown(text)} is reserved for the data of balancers; write such as /services/api/")
+        raise ValueError(f"{shown(text)} is reserved for the data of balancers; write, for example, /services/api/")
     if len(text) > PREFIX_MAX:
         raise ValueError(f"has more than {PREFIX_MAX} characters; shorten it")
     return text

@@ -15,9 +15,9 @@ Rate = tuple[int, float]
 
 # In the shortest period (1 ms), this is one request per nanosecond; the counters cannot measure less.
 COUNT_MAX = 1_000_000
-_RATE = re.compile(r"([0-9]+) ?/ ?(([0-9.]*) ?([a-z]+))", re.ASCII | re.IGNORECASE)
+_RATE = re.compile(r"([0-9]+) ?/ ?([0-9.]*) ?([a-z]+)", re.ASCII | re.IGNORECASE)
 _NGINX = re.compile(r"([0-9]+)r/([sm])", re.ASCII)
-_UNITS = {"second": "s", "sec": "s", "minute": "m", "min": "m", "hour": "h", "hr": "h", "day": "24h", "d": "24h"}
+_UNITS = {"second": "s", "sec": "s", "minute": "m", "min": "m", "hour": "h", "hr": "h", "day": "d"}
 
 
 def rate(text: str) -> Rate:
@@ -34,11 +34,9 @@ def rate(text: str) -> Rate:
         raise ValueError(
             f"{shown(text)} is not a rate; write a whole number and a time, such as {right}, 600/m or 100/10s"
         )
-    count, time, number, unit = found.groups()
-    right = _UNITS.get(unit.lower().removesuffix("s"), "")
-    if right and not (number and right == "24h"):  # for several days, `duration` suggests the right number of hours
-        raise ValueError(f"{shown(text)} has the unit {shown(unit)}; write {count}/{number}{right}")
-    seconds = scalars.duration(time if number else f"1{time}")
+    count, number, unit = found.groups()
+    unit = _UNITS.get(unit.lower().removesuffix("s"), unit)
+    seconds = scalars.duration(f"{number or 1}h") * 24 if unit == "d" else scalars.duration(f"{number or 1}{unit}")
     if not 1 <= int(count) <= COUNT_MAX:
         raise ValueError(f"{shown(text)} is out of range; the number is 1 to {COUNT_MAX:,}")
     if not 0.001 <= seconds <= 86400:

@@ -23,7 +23,7 @@ from balancer.config.schema.fields import (
 )
 from balancer.config.schema.pool_tls import PoolTls
 from balancer.config.schema.scalars import integer as whole_number
-from balancer.config.schema.scalars import is_off, shown
+from balancer.config.schema.scalars import is_off, is_on, shown
 
 FAILURES = ("connect_failure", "reset", "timeout")
 _A_STATUS = "a status of 400 to 599"
@@ -90,7 +90,7 @@ def status_range(text: str) -> tuple[int, int]:
         raise ValueError(f"{shown(text)} is not one status; write a list, such as [200-299, 404]")
     found = _RANGE.fullmatch(text)
     if found is None:
-        raise ValueError(f"{shown(text)} is not a status or a range of them; write such as 204 or 200-399")
+        raise ValueError(f"{shown(text)} is not a status or a range of them; write, for example, 204 or 200-399")
     first = int(found[1])
     last = int(found[2] or found[1])
     if first > last:
@@ -139,7 +139,7 @@ def _hex(text: str) -> str:
 
 def _dns_name(text: str) -> str:
     if not _DNS_NAME.fullmatch(text) or len(text.removesuffix(".")) > 253:
-        raise ValueError(f"{shown(text)} is not a DNS name; write such as www.example.com, in ASCII (xn--)")
+        raise ValueError(f"{shown(text)} is not a DNS name; write, for example, www.example.com, in ASCII (xn--)")
     return str(text).removesuffix(".")
 
 
@@ -157,7 +157,7 @@ def _mode(text: str) -> str:
 
 def _role(text: str) -> str:
     if is_off(text) or text.lower() in ("true", "on", "yes", "no"):
-        raise ValueError(f"{shown(text)} does not name a role; write such as `primary`, or remove the key")
+        raise ValueError(f"{shown(text)} does not name a role; write, for example, `primary`, or remove the key")
     if not text.strip() or len(text) > ROLE_MAX or not text.isprintable():
         raise ValueError(f"must be a short name of 1 to {ROLE_MAX} printable characters, such as primary")
     return str(text)
@@ -176,7 +176,7 @@ class HealthCheck(Base):
     def from_short(cls, text: str) -> dict[str, Any]:
         if text in ("tcp", "grpc", "udp", "dns"):
             return {"type": text}
-        if text in ("true", "on", "yes"):
+        if is_on(text):
             raise ValueError(f"{shown(text)} does not say what to check; write the path, such as /healthz, or {{}}")
         if text in ("false", "no", "none"):
             raise ValueError(f"{shown(text)} is not possible; write off")

@@ -35,6 +35,8 @@ _NUMBER = re.compile(r"[-+]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][-+]?[0-9]+)?
 _SHARE = re.compile(r"([0-9]{1,3}(?:\.[0-9]+)?) ?%", re.ASCII)
 _SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
 _BYTES = {"B": 1, "KiB": 1024, "MiB": 1024**2, "GiB": 1024**3, "TiB": 1024**4}
+# Sizes are limits, so the larger reading of MB refuses nothing that its author meant to allow.
+_BINARY_UNITS = {"kB": "KiB", "KB": "KiB", "MB": "MiB", "GB": "GiB", "TB": "TiB"}
 _SUBSTITUTION = re.compile(r"\$(?:\$|\{([^}]*)(\}?))")
 _VARIABLE = re.compile(r"([A-Za-z_][A-Za-z0-9_]*)(:-(.*))?", re.ASCII | re.DOTALL)
 # Text from web pages can have a no-break space after the colon. YAML does not treat this character as a space.
@@ -56,7 +58,7 @@ def with_space(text: str) -> str:
 
 def boolean(text: str) -> bool:
     lowered = text.lower()
-    if lowered in ("true", "yes", "on"):
+    if is_on(text):
         return True
     if lowered in ("false", "no", "off"):
         return False
@@ -65,6 +67,10 @@ def boolean(text: str) -> bool:
     if lowered in _LOOKS_FALSE:
         raise ValueError(f"{shown(text)} is not a boolean here; write false")
     raise ValueError(f"{shown(text)} is not a boolean; write true or false")
+
+
+def is_on(text: str) -> bool:
+    return text.lower() in ("true", "yes", "on")
 
 
 def is_off(text: str) -> bool:
@@ -124,6 +130,7 @@ def size(text: str) -> int:
     if found is None:
         raise ValueError(f"{shown(text)} is not a size; write a number and its unit, such as 512B, 64KiB or 1MiB")
     number, unit = found.groups()
+    unit = _BINARY_UNITS.get(unit, unit)
     if unit not in _BYTES:
         near = {name[0].lower(): name for name in _BYTES}.get(unit[0].lower())
         hint = f"; did you mean {number}{near}?" if near else ""

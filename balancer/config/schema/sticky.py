@@ -16,7 +16,7 @@ from balancer.config.schema.fields import (
     duration_or_off,
     of,
 )
-from balancer.config.schema.scalars import shown
+from balancer.config.schema.scalars import is_on, shown
 
 BY = ("cookie", "address", "header")
 _OF_APPLICATION = ("application_cookie", "learn", "prefix", "rewrite")  # words for a cookie of the application
@@ -50,14 +50,14 @@ def _cookie(text: str) -> str:
 def _path(text: str) -> str:
     if _PATH.fullmatch(text):
         return text
-    raise ValueError(f"{shown(text)} is not the path of a cookie; write such as /shop")
+    raise ValueError(f"{shown(text)} is not the path of a cookie; write, for example, /shop")
 
 
 def _domain(text: str) -> str:
     domain = text.removeprefix(".")
     if _DOMAIN.fullmatch(domain):
         return domain
-    raise ValueError(f"{shown(text)} is not the domain of a cookie; write such as example.com")
+    raise ValueError(f"{shown(text)} is not the domain of a cookie; write, for example, example.com")
 
 
 CookieName = Annotated[str, Kind("cookie name", _cookie, {"type": "string"})]
@@ -133,4 +133,4 @@ class Sticky(Base):
 
     @classmethod
     def from_short(cls, text: str) -> dict[str, Any]:
-        return {cls.short: "cookie" if text.lower() in ("on", "true") else text}
+        return {cls.short: "cookie" if is_on(text) else text}

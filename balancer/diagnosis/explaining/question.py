@@ -131,8 +131,8 @@ def _host_and_port(authority: str) -> tuple[str, int | None]:
     found = _AUTHORITY.fullmatch(authority)
     if found is None or _CONTROL.search(authority) or not 0 < int(found[2] or 1) <= 65535:
         raise QuestionError(
-            f"{shown(authority)} is not a host with an optional port from 1 to 65535; write for example shop.example, "
-            "shop.example:8080 or [::1]:8080"
+            f"{shown(authority)} is not a host with an optional port from 1 to 65535; write, for example, "
+            "shop.example, shop.example:8080 or [::1]:8080"
         )
     try:
         host = found[1] if found[1].isascii() else found[1].encode("idna").decode("ascii")

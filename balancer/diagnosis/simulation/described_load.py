@@ -72,7 +72,9 @@ def _explained(detail: ErrorDetails, source: Source) -> Problem:
         return source.problem((*path, KEY), f"unknown key {shown(key)}; {advice}")
     if detail["type"] == "missing":
         example = _keys(path[:-1])[str(path[-1])].examples[0]
-        return source.problem(path[:-1], f"is missing; write for example {path[-1]}: {example}", missing=str(path[-1]))
+        return source.problem(
+            path[:-1], f"is missing; write, for example, {path[-1]}: {example}", missing=str(path[-1])
+        )
     return source.problem(path, f"{described(detail['input'])} is here instead of the keys {', '.join(_keys(path))}")
 
 

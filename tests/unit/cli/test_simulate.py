@@ -147,7 +147,7 @@ REFUSALS = {
     "load.yaml --config balancer.yaml --pool api": (1, "there is no pool `api`; the configuration has `web`"),
     "load.yaml --config load.yaml": (1, "the configuration has errors"),
     "load.yaml --pool web": (2, "add --config FILE"),
-    "load.yaml --weight 3": (2, "write for example app-1=2"),
+    "load.yaml --weight 3": (2, "write, for example, app-1=2"),
     "load.yaml --max-connections 0": (2, "`0` is out of range"),
     "load.yaml --hedge 5": (2, "`5` has no unit"),
     "load.yaml --rate nan": (2, "is not a factor"),

@@ -56,7 +56,7 @@ def test_media_types_and_sizes_are_read() -> None:
         ("snappy", "`snappy` is not possible; possible here: zstd, br, gzip"),
         ("gzp", "`gzp` is not possible; did you mean gzip?"),
         ("deflate", "deflate is not offered, because browsers read it in different ways; write gzip"),
-        ("{types: text}", "`text` is not a media type; write for example text/html, text/* or application/*+json"),
+        ("{types: text}", "`text` is not a media type; write, for example, text/html, text/* or application/*+json"),
         ("{types: text/html; charset=utf-8}", "`text/html; charset=utf-8` is not a media type; write text/html"),
         ("{types: []}", "is empty, so nothing is compressed; remove it, or write compress: off"),
     ],

@@ -120,7 +120,7 @@ def test_the_error_of_a_missing_section_shows_an_example() -> None:
 
 def test_the_error_for_a_missing_key_shows_an_example_value() -> None:
     found = problems(MINIMAL.replace('"127.0.0.1:8080"', '"127.0.0.1:8080", cors: {max_age: 1s}'))
-    assert "such as https://app.example; write for example origins: https://app.example" in found[0].message
+    assert "such as https://app.example; write, for example, origins: https://app.example" in found[0].message
 
 
 def test_the_error_for_a_missing_key_shows_the_position_of_its_section() -> None:
@@ -167,10 +167,10 @@ def test_an_empty_section_is_refused_too() -> None:
         ("coordination", "{etcd: {endpoints: []}}", "at least one address"),
         ("coordination", '{etcd: {endpoints: ["etcd://10.0.0.9:2379"]}}', "with https:// for TLS"),
         ("coordination", '{etcd: {endpoints: ["http://a:b@10.0.0.9:2379"]}}', "write `user` and `password_file`"),
-        ("coordination", '{etcd: {endpoints: ["10.0.0.9:2379"]}}', "write such as http://10.0.0.9:2379"),
+        ("coordination", '{etcd: {endpoints: ["10.0.0.9:2379"]}}', "write, for example, http://10.0.0.9:2379"),
         ("coordination", '{etcd: {endpoints: ["http://10.0.0.9"]}}', "has no port"),
         ("coordination", "{embedded: {name: n1, members: {n1: x}, data_dir: d}}", "port"),
-        ("coordination", '{embedded: {name: n1, members: ["a:1"], data_dir: d}}', "write for example members: {n1: "),
+        ("coordination", '{embedded: {name: n1, members: ["a:1"], data_dir: d}}', "write, for example, members: {n1: "),
         ("coordination", "{}", "is empty; write embedded"),
         ("watch", "enabled", "write true"),
     ],

@@ -150,7 +150,7 @@ def _address(server: str) -> tuple[str, str]:
     except (ValueError, HttpClientError):
         url = ""
     if not url.startswith("http") or not server.isascii():
-        raise CredentialsError("`server` is not an address; write such as https://10.0.0.1:6443")
+        raise CredentialsError("`server` is not an address; write, for example, https://10.0.0.1:6443")
     return url, parts.path.rstrip("/")
 
 

@@ -69,7 +69,7 @@ def backend_of(name: str, value: bytes) -> Backend:
         raise ValueError(f'{problem}; JSON looks like {{"address": "10.0.0.7:80", "weight": 3}}') from None
     address = given.addr if given.address is None else given.address
     if address is None:
-        raise ValueError('the value has no address; write for example {"address": "10.0.0.7:80"}')
+        raise ValueError('the value has no address; write, for example, {"address": "10.0.0.7:80"}')
     entry = NewBackend(
         address=_without_scheme(address),
         name=name,

@@ -40,7 +40,7 @@ def problem(route: str, listener: str = "") -> Problem:
         ("allow: anyone", "`anyone` is not a network", False),
         ("allow: any", "write all", False),
         ("allow: office.txt", "write {file: office.txt}", False),
-        ("allow: {path: a}", "write such as {file: banned.txt}", False),
+        ("allow: {path: a}", "write, for example, {file: banned.txt}", False),
         ("allow: 'file:/a'", "is not a network", False),
         ("deny: [/etc/denied]", "write {file: /etc/denied}", False),
         ("deny: off", "to let in every client, write allow: all", False),

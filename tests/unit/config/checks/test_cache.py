@@ -52,7 +52,7 @@ def test_a_reload_can_change_the_size_limits_of_the_cache() -> None:
         ("{key: $host$request_uri}", "", "{host}{target}"),
         ("{key: '{path}{cookies.id}'}", "", "is no value of the request"),
         ("{key: '{request_id}'}", "", "none would be a hit"),
-        ("{bypass: session}", "", "write such as {cookie.session}"),
+        ("{bypass: session}", "", "write, for example, {cookie.session}"),
         ("{bypass_cookies: 'a=1'}", "", "is not the name of a cookie"),
         ("on", "cache: on", "write this into a route"),
         ("on", "cache: {size: 8MiB, max_response: 5MiB}", "more than half of `size`"),

@@ -52,11 +52,7 @@ def test_rates_are_read_with_their_period(written: str, count: int, seconds: flo
         ("10", "such as 10/s"),
         ("10r/s", "such as 10/s"),
         ("30r/m", "such as 30/m"),
-        ("10/sec", "write 10/s"),
-        ("10/minutes", "write 10/m"),
-        ("10/day", "write 10/24h"),
-        ("10/2min", "write 10/2m"),
-        ("10/0.5d", "such as 12h"),
+        ("10/2days", "1ms to 24h"),
         ("ten", "such as 10/s"),
         ("0/s", "1 to 1,000,000"),
         ("10/25h", "1ms to 24h"),
@@ -87,7 +83,7 @@ def test_listeners_and_routes_can_have_different_rate_limits() -> None:
 @pytest.mark.parametrize(
     ("limits", "path", "right"),
     [
-        ("a: {burst: 5}", "rate_limits.a", "has no rate; write such as requests: 10/s"),
+        ("a: {burst: 5}", "rate_limits.a", "has no rate; write, for example, requests: 10/s"),
         ("a: {requests: 1/s, connections: 1/s}", "rate_limits.a.connections", "write two limits"),
         ("a: {connections: 1/s, wait: 1s}", "rate_limits.a.wait", "only requests can wait"),
         ("a: {connections: 1/s, by: '{path}'}", "rate_limits.a.by", "only {client} is possible"),

@@ -79,7 +79,7 @@ def only(keys: str, backends: str = '"a:1"') -> Problem:
         ("{method: HEAD, expect_text: ok}", ".expect_text", "use the method GET"),
         (f"{{expect_text: {'x' * 9000}}}", ".expect_text", "shorten it"),
         ("{port: 0}", ".port", "write 1 to 65535"),
-        ("{role: off}", ".role", "write such as `primary`, or remove the key"),
+        ("{role: off}", ".role", "write, for example, `primary`, or remove the key"),
         ("{role: true}", ".role", "does not name a role"),
         ("{role: ''}", ".role", "1 to 64 printable characters"),
         (f"{{role: {'x' * 65}}}", ".role", "1 to 64 printable characters"),

@@ -39,7 +39,7 @@ def test_a_pattern_for_only_the_end_of_a_path_causes_a_warning() -> None:
     problem = only('name: a, pool: app, match: {path_regex: "\\\\.php$"}')
     assert (problem.path, problem.warning) == ("routes[0].match.path_regex", True)
     assert problem.message == (
-        "no path matches `\\.php$`: it has to cover the whole path, which begins with /; write such as `.*\\.php`"
+        "no path matches `\\.php$`: it has to cover the whole path, which begins with /; write, for example, `.*\\.php`"
     )
 
 

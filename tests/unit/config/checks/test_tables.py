@@ -35,7 +35,7 @@ def problems(maps: str, route: str = USED) -> list[Problem]:
         ("of: '{host}', values: {a: '{hots}'}", "values.a", "did you mean {host}?"),
         ("of: '{host}', values_regex: {'(a': b}", 'values_regex["(a"]', "is not a regular expression"),
         ("of: '{host}', values_regex: {'(a)': '{1}{host}'}", "", ""),
-        ("of: '{header.User-Agent}', values_regex: {bot: b}", "values_regex.bot", "write such as `.*(bot).*`"),
+        ("of: '{header.User-Agent}', values_regex: {bot: b}", "values_regex.bot", "write, for example, `.*(bot).*`"),
         ("of: '{map.t}', values: {a: b}", "", "contains itself (t -> t)"),
         ("of: '{host}', values: {a: '{map.u}'}", "values.a", "there is no lookup table `u`"),
     ],

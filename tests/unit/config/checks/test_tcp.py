@@ -33,7 +33,7 @@ def test_a_file_with_only_tcp_needs_no_routes() -> None:
         ("tcp: {server_names: {'*': db}}", "server_names", "all names without an entry go to `pool`", False),
         ("tcp: {pool: db, sni: a}", "tcp.sni", "write server_names", False),
         ("tcp: {pool: db, alpn: h2}", "tcp.alpn", "has no effect without `tls`", False),
-        ("tcp: {pool: db, alpn: 'a b'}", "tcp.alpn", "is not the name of a protocol; write such as", False),
+        ("tcp: {pool: db, alpn: 'a b'}", "tcp.alpn", "is not the name of a protocol; write, for example,", False),
         ("tcp: {}", "listeners.tcp.tcp", "leads to no pool; write the name of one", False),
         ("tcp: php", "listeners.tcp.tcp", "speaks FastCGI, which needs HTTP requests", False),
         ("tcp: {server_names: {10.0.0.1: db}}", "server_names", "send no server name if they connect to an IP", False),

@@ -213,6 +213,6 @@ def test_the_page_about_migration_has_the_same_keys_as_the_hints(column: int, ta
 
 
 def test_the_readme_lists_every_feature_that_a_hint_calls_unsupported() -> None:
-    section = README.split("## What it does not do")[1].split("\n## ")[0].lower()
+    section = README.split("[Not supported]")[1].split("\n")[0].lower()
     words = re.findall(r"[\w/]+", " ".join(ABSENT.values()).lower())
     assert [word for word in words if word not in {"and", "or", "of", "to"} and word not in section] == []

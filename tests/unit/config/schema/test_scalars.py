@@ -129,7 +129,7 @@ def test_sizes_have_a_unit(text: str, value: int) -> None:
     [
         ("64", "write 64B"),
         ("64k", "did you mean 64KiB"),
-        ("1MB", "did you mean 1MiB"),
+        ("1Mb", "did you mean 1MiB"),
         ("5x", "units are B, KiB"),
         ("0.3B", "whole number of bytes"),
         ("big", "not a size"),
