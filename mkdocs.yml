@@ -18,6 +18,7 @@ nav:
       - tutorial/first-site.md
       - tutorial/first-cluster.md
   - How-to:
+      - how-to/pools.md
       - how-to/operations.md
       - how-to/deploy.md
       - how-to/migrating.md

@@ -72,13 +72,15 @@ def with_headlines(readme: str, records: Records) -> str:
     """The README with new lines between its marks. Raises RunError."""
     if not _MARKS.search(readme):
         raise RunError("README.md needs the lines <!-- benchmarks --> and <!-- /benchmarks -->")
-    return _MARKS.sub(lambda _: f"\n{_headlines(records)}\n\n", readme)
+    return _MARKS.sub(lambda _: f"\n{_headlines(records, brief=True)}\n\n", readme)
 
 
-def _headlines(records: Records) -> str:
+def _headlines(records: Records, *, brief: bool = False) -> str:
     lines = list(front_rows(_reliable(records)))
     if not lines:
         return "No part of the benchmarks was measured reliably."
+    if brief:
+        return _markdown(["Figure", "balancer", "Best peer"], [line[:3] for line in lines])
     return _markdown(["Figure", "balancer", "Best peer", "Result", "Version"], lines)
 
 

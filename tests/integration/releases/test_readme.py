@@ -15,6 +15,7 @@ import pytest
 
 from balancer.config.load import load
 from tests.support.daemons.printed_commands import shell
+from tests.support.network.certificates import authority, issued
 
 SERVE_SECONDS = 60.0  # from the end of installing to the first answer
 END_SECONDS = 30.0
@@ -93,7 +94,27 @@ def test_the_readme_works_with_plain_servers_for_a_reader_who_never_waits(projec
         assert reader.follow(project / "README.md", patience=0) > 10
     first, second = ((reader.folder / f"{port}.log").read_text() for port in (9001, 9002))
     assert re.findall(r'"status": ?(\d+)', (reader.folder / "balancer.log").read_text()) == ["200"] * 9
-    assert (first.count('"GET /?'), second.count('"GET /?')) == (6, 2)
+    assert (first.count('"GET /?'), second.count('"GET /?')) == (4, 4)
+
+
+@pytest.mark.real_part("curl", "unshare")
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a page a network of its own")
+def test_the_real_site_of_the_readme_serves(project: Path, tmp_path: Path) -> None:
+    pair = issued("shop.example")
+    curl = f"curl -sL --cacert {authority().cert_path} --connect-to ::127.0.0.1: http://shop.example"
+    with shell(tmp_path / "reader") as reader:
+        (reader.folder / "site.yaml").write_text(example(project))
+        reader.expect(f"cp {pair.cert_path} site.pem && cp {pair.key_path} site.key", "")
+        reader.expect("mkdir public && echo welcome > public/index.html", "")
+        for port in (9001, 9002, 9003):
+            reader.expect(f"mkdir {port} && echo {port} | tee {port}/healthz > {port}/name", "")
+            reader.expect(f"python3 -m http.server -b 127.0.0.1 -d {port} {port} &> /dev/null & pid{port}=$!", "")
+        reader.expect("balancer run site.yaml > balancer.log 2>&1 &", "")
+        reader.expect(f"{curl}/", "welcome\n")
+        reader.expect("curl -s http://127.0.0.1:9100/metrics | grep -c '^balancer_backend_up.* 1'", "3\n")
+        reader.expect(f"{curl}/api/name?[1-4] | sort | xargs", "9001 9001 9001 9002\n")
+        reader.expect("kill $pid9001 $pid9002", "")
+        reader.expect(f"{curl}/api/name", "9003\n")
 
 
 @pytest.mark.parametrize("strategy", ["round_robin", "least_connections", "random", "weighted"])

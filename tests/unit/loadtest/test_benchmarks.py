@@ -114,7 +114,7 @@ def test_a_loss_reaches_the_table_the_summary_and_the_readme() -> None:
     assert "| 4 | - | 1 | - | **worse** |" in text
     assert "(#uneven-backends) | 0 | 1 | 1 | 0 | 7 |" in text
     assert "unreliable" not in text.lower()
-    assert "health checks, retries | 4 % failed | 1 % failed (HAProxy) | **worse** |" in readme
+    assert "health checks, retries | 4 % failed | 1 % failed (HAProxy) |\n" in readme
     assert "\nold\n" not in readme
     assert readme.endswith("\n<!-- /benchmarks -->\nb")
 
@@ -152,14 +152,14 @@ def test_the_worst_row_of_each_subject_has_the_largest_ratio() -> None:
     assert "Failed requests: One is 30 times slower, least connections | 90 % | 0 % (nginx) | - |" in page(records)
 
 
-def test_the_readme_has_only_reliable_rows_and_names_the_version_of_each() -> None:
+def test_the_readme_has_only_reliable_rows_and_the_page_names_the_version_of_each() -> None:
     records, marks = {name: reliable(name) for name in PARTS}, "<!-- benchmarks -->\n<!-- /benchmarks -->"
     records["settings"] = replace(records["settings"], balancer="9.9.9 (compiled)")
     readme = with_headlines(marks, records)
-    assert readme.count("\n| ") == 1 + 7
-    assert readme.count("| 9.9.9 |") == 3
+    assert readme.count("\n| ") == 1 + 6
+    assert page(records).count("| 9.9.9 |") == 2
     later = replace(records["settings"], balancer="9.9.9.post20270101210122+gf088866dc9 (compiled)")
-    assert with_headlines(marks, records | {"settings": later}).count("| after 9.9.9 |") == 3
+    assert page(records | {"settings": later}).count("| after 9.9.9 |") == 2
     assert "hangs" not in with_headlines(marks, records | {"settings": replace(records["settings"], rounds=1)})
     assert "No part" in with_headlines(marks, {})
 

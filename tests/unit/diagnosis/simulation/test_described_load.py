@@ -60,7 +60,7 @@ MISTAKES = {
     "duration: 1s\nrate: 100/s\n" + BACKENDS: "load.yaml:2:7: rate: `100/s` is not a number; write digits",
     "duration: 1s\nrate:\n" + BACKENDS: "rate: has no value",
     "- 1": "a list is here instead of the keys duration, rate",
-    HEAD: "backends: is missing; write for example backends: [{name: app",
+    HEAD: "backends: is missing; write, for example, backends: [{name: app",
     HEAD + "backends: []": "a load needs 1 to 10,000 backends",
     HEAD + BACKENDS + "deadlin: 1s": "load.yaml:4:1: deadlin: unknown key `deadlin`; did you mean deadline?",
     HEAD + BACKENDS + "routes: [{name: a, share: 60%, cost: 2}, {name: b, share: 60%, cost: 2}]": "more than 100%",
