@@ -202,7 +202,7 @@ HTTPS = '  https: {bind: "127.0.0.1:443", tls: {certificates: [{cert: a, key: b}
     ("keys", "more", "expected"),
     [
         ("redirect_to_https: true", HTTPS, []),
-        ("redirect_to_https: 8443, routes: [acme]", HTTPS, []),
+        ("redirect_to_https: 443, routes: [acme]", HTTPS, []),
         ("redirect_to_https: true, trusted_proxies: [10.0.0.0/8]", "", []),
         ("redirect_to_https: true, trusted_proxies: [10.0.0.0/8], routes: [acme]", "", []),
         ("redirect_to_https: false", "", []),
