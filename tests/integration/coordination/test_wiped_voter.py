@@ -188,7 +188,8 @@ class Case:
     async def rejoin(self, before: dict[str, Answer]) -> None:
         """Run the commands that the wiped member printed, in the same order."""
         told = next(line for line in reversed(self.victim.said) if "must not vote again" in line)
-        remove, join, add = re.findall(r"`([^`]+)`", told.partition("Otherwise,")[2])
+        steps = told.partition("Otherwise,")[2].partition("If the others have no majority")[0]
+        remove, join, add, promote = re.findall(r"`([^`]+)`", steps)
         assert (remove.split()[:4], add.split()[:4]) == (
             ["balancer", "cluster", "members", "remove"],
             ["balancer", "cluster", "members", "add"],
@@ -198,8 +199,7 @@ class Case:
         await wipe(self.victim)
         self.victim.orders = msgspec.structs.replace(self.victim.orders, join=True)
         await self.victim.start()
-        said = await command(add, self.remember)
-        promote = next(line for line in said.splitlines() if "promote" in line).partition(": ")[2]
+        await command(add, self.remember)
         await command(promote, self.remember)
         await self.members.serve()
         after = await asked(self.victim)
