@@ -12,7 +12,7 @@ import pytest
 from balancer.cli import drain
 from balancer.config import convert
 from balancer.config.model import BackendsFrom, KubernetesService
-from balancer.daemon.saved_state import live_changes
+from balancer.daemon.overrides import live_changes
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.slices import Slice, select
 from balancer.daemon.sources.registered.registrations import backend_of

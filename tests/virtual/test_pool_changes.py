@@ -14,8 +14,8 @@ from balancer.admin.changes import ReloadResult
 from balancer.balancing.backend import BackendState
 from balancer.config import convert
 from balancer.config.model import Backend, BackendsFrom, Pool
+from balancer.daemon.overrides import live_changes
 from balancer.daemon.reloading.reload import Reloader
-from balancer.daemon.saved_state import live_changes
 from balancer.daemon.saved_state.applied_live_changes import Edit
 from balancer.daemon.workers import retiring_slots, shared_memory, shared_memory_slots, two_phase_commit
 from balancer.daemon.workers.worker_main import Worker

@@ -27,14 +27,14 @@ from balancer.daemon.admin.page_checks import page_check
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.overrides.deployed import addresses_of
+from balancer.daemon.overrides.deployment import Deployment, names_of
+from balancer.daemon.overrides.deployment_plan import former_backends, planned
+from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.reloading.deployed_pools import DeployedPools
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state import session_secret
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
-from balancer.daemon.saved_state.deployed import addresses_of
-from balancer.daemon.saved_state.deployment import Deployment, names_of
-from balancer.daemon.saved_state.deployment_plan import former_backends, planned
-from balancer.daemon.saved_state.live_changes import LiveChanges
 from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.health.checks import Health

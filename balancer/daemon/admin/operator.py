@@ -24,9 +24,9 @@ from balancer.config.schema.scalars import shown
 from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.overrides.live_changes import Layers
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit
-from balancer.daemon.saved_state.live_changes import Layers
 from balancer.health.known_backend import State
 
 STILL_FAILING = 5.0

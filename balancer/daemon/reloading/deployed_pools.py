@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from balancer.config.model import Backend, Config, HealthCheck, Pool, ResolvedBackend
 from balancer.config.renames import Address, address_of
 from balancer.daemon.health.health_checks import HealthChecks
+from balancer.daemon.overrides.deployed import Deployed, addresses_of, regular
+from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.saved_state.applied_live_changes import Review
-from balancer.daemon.saved_state.deployed import Deployed, addresses_of, regular
-from balancer.daemon.saved_state.live_changes import LiveChanges
 from balancer.daemon.sources.names.backend_names import BackendNames
 
 _TIMEOUT = 2.0  # seconds; enough for one lost SYN

@@ -22,8 +22,8 @@ from balancer.clock import wall
 from balancer.config.model import Backend, Config, Pool
 from balancer.config.renames import NO_RENAMES, Renames, renames_in_file
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.overrides.live_changes import Everywhere, Layers, LiveChanges
 from balancer.daemon.reloading.pool_table import PoolTable
-from balancer.daemon.saved_state.live_changes import Everywhere, Layers, LiveChanges
 from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.daemon.workers.backend_slots import Address, is_name

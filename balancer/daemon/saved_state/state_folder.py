@@ -11,10 +11,10 @@ import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.saved_state import earlier_files, given_path
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
-from balancer.daemon.saved_state.live_changes import LiveChanges
 from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger

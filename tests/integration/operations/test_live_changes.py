@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from balancer.daemon.saved_state.live_changes import LiveChanges
+from balancer.daemon.overrides.live_changes import LiveChanges
 from tests.support.clients.load_client import scrape
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.scripted import Message, Origin, Talk, eventually, ok

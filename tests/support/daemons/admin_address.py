@@ -16,7 +16,7 @@ from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolFacts, PoolStatus, pool_statuses
 from balancer.admin.udp_listeners import UdpStatus
 from balancer.config import model
-from balancer.daemon.saved_state.live_changes import LiveChanges
+from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.api.http_server import HttpServer, Request, Response
 

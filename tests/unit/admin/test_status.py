@@ -6,7 +6,7 @@ import pytest
 
 from balancer.admin.status import BackendStatus, Condition, PoolStatus, pool_statuses
 from balancer.config import model
-from balancer.daemon.saved_state.live_changes import LiveChanges
+from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.metrics import BOUNDS

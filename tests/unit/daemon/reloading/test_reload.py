@@ -34,12 +34,12 @@ from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Included
 from balancer.daemon.loading.worker_files import read_files
+from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges.runtime_dir import KNOWN_CONTAINERS, RuntimeDir
 from balancer.daemon.reloading.apply import Applier
 from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit, LivePlan
-from balancer.daemon.saved_state.live_changes import LiveChanges
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.found_backends import FoundBackends

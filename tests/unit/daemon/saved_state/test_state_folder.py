@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
+from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges.runtime_dir import (
     ADMIN_URL,
     EARLIER_MEMBER,
@@ -19,7 +20,6 @@ from balancer.daemon.privileges.runtime_dir import (
 )
 from balancer.daemon.saved_state import given_path, state_folder
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
-from balancer.daemon.saved_state.live_changes import LiveChanges
 from balancer.daemon.saved_state.state_folder import StateFolder, default_path
 
 HOME, COPY = "disk/balancer-abc", "disk/balancer-1234-abc"  # 0.6.0 kept the copy, under another uid

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from balancer.admin.changes import RefusedChangeError, UnknownBackendError
 from balancer.config import model
 from balancer.config.renames import renames_in_file
-from balancer.daemon.saved_state.live_changes import VERSION, Layers, LiveChanges
+from balancer.daemon.overrides.live_changes import VERSION, Layers, LiveChanges
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from tests.support.daemons.admin_address import backend, file_of
 

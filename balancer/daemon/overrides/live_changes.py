@@ -28,8 +28,8 @@ from balancer.config import model
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import NO_RENAMES, Address, Renames, address_of, servers_of
 from balancer.config.schema.scalars import shown
-from balancer.daemon.saved_state.deployed import Deployed, addresses_of, follow_pools, named_by, regular
-from balancer.daemon.saved_state.deployment import Deployment, names_of
+from balancer.daemon.overrides.deployed import Deployed, addresses_of, follow_pools, named_by, regular
+from balancer.daemon.overrides.deployment import Deployment, names_of
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
 VERSION = 1

@@ -9,9 +9,9 @@ from balancer.admin.changes import RefusedChangeError
 from balancer.config.model import Backend, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import address_of
-from balancer.daemon.saved_state.deployed import addresses_of, with_settings_of
-from balancer.daemon.saved_state.deployment import Deployment, names_of
-from balancer.daemon.saved_state.live_changes import Layers, LiveChanges, why_unfit
+from balancer.daemon.overrides.deployed import addresses_of, with_settings_of
+from balancer.daemon.overrides.deployment import Deployment, names_of
+from balancer.daemon.overrides.live_changes import Layers, LiveChanges, why_unfit
 
 
 def planned(live: LiveChanges, pool: Pool, wanted: Sequence[Backend], owner: str) -> Deployment:

@@ -9,8 +9,8 @@ from balancer.admin.changes import RefusedChangeError
 from balancer.config.model import Backend, Config, HealthCheck, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.model.pools import BackendsFrom, KubernetesService
-from balancer.daemon.saved_state.deployment_plan import planned
-from balancer.daemon.saved_state.live_changes import LiveChanges
+from balancer.daemon.overrides.deployment_plan import planned
+from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 
 BLUE, GREEN = (Backend(name=name, host=name, port=80) for name in ("blue", "green"))

@@ -13,7 +13,7 @@ from balancer.admin.changes import WEIGHT_MAX
 from balancer.config.model import Backend, Pool, StrategyName
 from balancer.config.model.pools import Rollout
 from balancer.config.renames import address_of
-from balancer.daemon.saved_state.deployed import Deployed, addresses_of, named_by, with_settings_of, without_settings
+from balancer.daemon.overrides.deployed import Deployed, addresses_of, named_by, with_settings_of, without_settings
 
 # Shares are weights, so a strategy that ignores weights gives way to its weighted form. The `share` of a standing would
 # not do: workers lift it in an overload, and it is too coarse for 1 %.
