@@ -1,4 +1,8 @@
-"""Renames: finds the pools and backends that have other names in a new configuration, but the same addresses.
+"""The identity of backends and pools across an edit, for health, drains, live weights, sessions and deployments.
+
+A backend stays the same while its address or its name stays. In a conflict, the address decides. Its settings and the
+name of its pool never count. A host name stands for its addresses. Health belongs to an address, so a backend with a
+new address is checked anew.
 
 A pool that shares an address with the old pool of its name is this pool. Any other pool continues an old pool that has
 no successor, shares addresses with it, and has the same purpose. Inside a pool, a name that keeps its address is the
@@ -9,8 +13,9 @@ never continues a backend of an unrelated pool, whose health checks may ask anot
 """
 
 from collections import Counter
-from collections.abc import Hashable, Iterable, Mapping
+from collections.abc import Collection, Hashable, Iterable, Mapping
 from itertools import islice
+from types import MappingProxyType
 
 import msgspec
 
@@ -19,6 +24,8 @@ from balancer.config import model
 Place = tuple[str, str]  # the names of a pool and of a backend
 Address = tuple[str, int, str]  # host, port and path, either resolved or as in the file
 Server = tuple[str, str, Address]  # the names of a pool and of a backend, and one address of this backend
+Hosts = Mapping[str, Collection[str]]  # the IP addresses of some host names
+NO_HOSTS: Hosts = MappingProxyType({})
 _Pools = dict[str, list[Server]]
 _Purposes = Mapping[str, Hashable]  # by pool
 
@@ -45,9 +52,55 @@ def address_of(entry: model.Backend) -> Address:
     return entry.looked_up, entry.port, entry.path
 
 
-def servers_of(config: model.Config) -> list[Server]:
-    """Return the backends with their addresses as in the file."""
-    return [(pool.name, entry.name, address_of(entry)) for pool in config.pools for entry in pool.backends]
+def resolved(address: Address, hosts: Hosts) -> list[Address]:
+    host, port, path = address
+    return [(ip, port, path) for ip in hosts.get(host) or (host,)]
+
+
+def is_other_instance(old: model.Backend, new: model.Backend) -> bool:
+    """Whether a new pod or container has taken the name or the address of an old one."""
+    return bool(old.uid and new.uid) and old.uid != new.uid
+
+
+class Successors:
+    """Finds the `entries` of an edited pool that continue an old backend. `before` has the pool's old addresses."""
+
+    def __init__(self, entries: Iterable[model.Backend], hosts: Hosts, before: Iterable[Address] = ()) -> None:
+        self._hosts = hosts
+        self._before = {each for address in before for each in resolved(address, hosts)}
+        self.by_name = {entry.name: entry for entry in entries}
+        self._by_address: dict[Address, list[model.Backend]] = {}
+        for entry in self.by_name.values():
+            for address in resolved(address_of(entry), hosts):
+                self._by_address.setdefault(address, []).append(entry)
+
+    def of(self, old: model.Backend) -> list[model.Backend]:
+        """There are several if the addresses of a host name get entries of their own."""
+        namesake = self.by_name.get(old.name)
+        if namesake is not None and address_of(namesake) == address_of(old):
+            return [namesake]
+        if at_address := self.at(address_of(old)):
+            return at_address
+        if namesake is not None and self._before.isdisjoint(resolved(address_of(namesake), self._hosts)):
+            return [namesake]
+        return []
+
+    def at(self, address: Address) -> list[model.Backend]:
+        entries = (entry for each in resolved(address, self._hosts) for entry in self._by_address.get(each, ()))
+        return list(dict.fromkeys(entries))
+
+
+def hosts_to_compare(old: Iterable[Server], new: Iterable[Server]) -> set[str]:
+    """Return the hosts of which only DNS can tell whether an edit has just spelled them differently."""
+    before = {(pool, address) for pool, _, address in old}
+    after = {(pool, address) for pool, _, address in new}
+    ports = {port for _, (_, port, _) in before - after} & {port for _, (_, port, _) in after - before}
+    return {host for _, (host, port, _) in before ^ after if port and port in ports}
+
+
+def servers_of(config: model.Config, hosts: Hosts = NO_HOSTS) -> list[Server]:
+    entries = ((pool.name, entry) for pool in config.pools for entry in pool.backends)
+    return [(pool, entry.name, address) for pool, entry in entries for address in resolved(address_of(entry), hosts)]
 
 
 def purposes_of(config: model.Config) -> dict[str, str]:
@@ -59,9 +112,9 @@ def purposes_of(config: model.Config) -> dict[str, str]:
     return {name: "" if check is None else check.role or repr(check.question) for name, check in checks.items()}
 
 
-def renames_in_file(old: model.Config, new: model.Config) -> Renames:
-    """Find the renames without looking up host names. O(backends)."""
-    return find_renames(servers_of(old), servers_of(new), purposes_of(old), purposes_of(new))
+def renames_in_file(old: model.Config, new: model.Config, hosts: Hosts = NO_HOSTS) -> Renames:
+    """O(backends)."""
+    return find_renames(servers_of(old, hosts), servers_of(new, hosts), purposes_of(old), purposes_of(new))
 
 
 def find_renames(

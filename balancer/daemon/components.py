@@ -120,6 +120,7 @@ class Components:
         self._live = AppliedLiveChanges(
             self._state.live_changes,
             self.standings,
+            first_pools=config.pools,
             registered=self._found,
             everywhere=None if coordination is None else coordination.changes,
         )

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from balancer.config import model
+from balancer.config.renames import is_other_instance
 from balancer.health.checks import Health, HealthTracker
 from balancer.health.ejection import OTHERS_FAIL, Decision, Verdict
 from balancer.health.eligibility import EMPTY, Tally, Use, rule, rule_by_role, use_of, while_terminating
@@ -175,9 +176,8 @@ class PoolStandings:
     ) -> list[HealthEvent]:
         """Use a configuration. `backends` has the backends of this pool. O(backends).
 
-        A backend with the same slot and address keeps all its data, also under a new name. An operator's live settings
-        for a backend stay in effect until more than its name changes in the file. `starting` means that the process
-        starts. Then no backend has a slow start.
+        A backend with the same slot and address keeps all its data, also under a new name. `starting` means that the
+        process starts. Then no backend has a slow start.
         """
         self.name = pool.name
         self._threshold = pool.panic_threshold
@@ -189,6 +189,8 @@ class PoolStandings:
         self._retry = None if pool.retry is None else RetryRule(pool.retry)
         self._role = None if pool.health_check is None else pool.health_check.role
         former = {one.name: self._known[one.slot].name for one in backends if one.slot in self._known}
+        namesakes = {name: name for name in self._wanted.keys() - former.values()}
+        former = namesakes | former
         self._wanted = {entry.name: self._still_wanted(entry, former.get(entry.name, "")) for entry in pool.backends}
         new = self._take_in(backends, now, added=not starting)
         kept = self._known.keys() - {known.slot for known in new}
@@ -211,13 +213,15 @@ class PoolStandings:
         return self.tick(now)
 
     def _still_wanted(self, entry: model.Backend, former_name: str) -> Wanted:
-        for name in (entry.name, former_name):
-            if name in self._wanted and self._wanted[name].entry.differs_only_in_name(entry):
-                wanted = self._wanted.pop(name)
-                wanted.entry = entry
-                wanted.slots.clear()
-                return wanted
-        return Wanted(entry)
+        """Keep the live settings until the overrides are applied again, so that a drain has no gap."""
+        wanted = self._wanted.pop(former_name, None)
+        if wanted is None or is_other_instance(wanted.entry, entry):
+            return Wanted(entry)
+        if entry.weight != wanted.entry.weight:
+            wanted.weight = entry.weight
+        wanted.entry = entry
+        wanted.slots.clear()
+        return wanted
 
     def _take_in(self, backends: Sequence[model.ResolvedBackend], now: float, *, added: bool) -> list[KnownBackend]:
         before, self._known = self._known, {}

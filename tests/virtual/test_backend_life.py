@@ -12,7 +12,7 @@ import pytest
 from balancer.cli import drain
 from balancer.config import convert
 from balancer.config.model import BackendsFrom, KubernetesService
-from balancer.daemon.overrides import live_changes
+from balancer.daemon.overrides import carrying
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.slices import Slice, select
 from balancer.daemon.sources.registered.registrations import backend_of
@@ -190,7 +190,7 @@ def test_the_life_of_a_backend(virtual: VirtualDaemon, monkeypatch: pytest.Monke
 def test_what_ends_the_settings_of_an_absent_pod(
     virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch, meanwhile: str, share: float
 ) -> None:
-    monkeypatch.setattr(live_changes, "ABSENCE_MAX", 5.0)
+    monkeypatch.setattr(carrying, "ABSENCE_MAX", 5.0)
     source = Kubernetes(virtual, monkeypatch)
     source.set(present=True)
     source.change(state="drain", weight=3)
@@ -214,7 +214,7 @@ def test_a_drain_that_was_saved_without_a_uid_holds(virtual: VirtualDaemon, monk
     source = Kubernetes(virtual, monkeypatch)
     change = {"pool": "app", "entry": {"name": "ours", "host": OURS, "port": 80}, "drained": True}
     saved = msgspec.json.encode({"version": 1, "changes": [change], "added": []})
-    virtual.components._live.changes = live_changes.LiveChanges.from_bytes(saved)
+    virtual.components._live.changes = carrying.LiveChanges.from_bytes(saved)
     source.set(present=True)
     assert source.share() == 0
 

@@ -35,28 +35,35 @@ class Manual:
         self.loaded = {BLUE}
         self.former: set[str] = set()  # for `--back`
         self._deployed: set[str] = set()
-        self._file_then: set[str] = set()
+        self._listed: set[str] = set()  # what the file had at the deployment
         self.is_guarded = False
 
     @property
     def serving(self) -> set[str]:
-        return self._deployed or self.loaded
+        return self._deployed if self.is_guarded else self._deployed | (self.loaded - self._listed)
 
     def deploy(self, addresses: set[str], written: set[str]) -> None:
         if addresses != self.serving:
             self.former = self.serving
         self._deployed = addresses
-        self._file_then = written
+        self._listed = written | (self.loaded - addresses)
         self.is_guarded = False
+        if addresses == written == self.loaded:
+            self._deployed = self._listed = set()
 
     def load(self, written: set[str], running: set[str]) -> None:
         self.loaded = written
-        is_other = written not in (self._file_then, self._deployed)
+        is_other = not written & self._listed and written != self._deployed
         self.is_guarded = is_other and bool(self._deployed & running) and not written <= running
-        if written != self._file_then and not self.is_guarded:
-            if self._deployed and is_other:
-                self.former = self._deployed
-            self._deployed = set()
+        if self.is_guarded:
+            return
+        if is_other:
+            self.former = self._deployed or self.former
+        removed = (self._listed & self._deployed) - written
+        self._deployed = self._deployed - removed or self._deployed
+        self._listed = self._listed - removed
+        if is_other or self.serving == written:
+            self._deployed = self._listed = set()
 
     def wait(self, running: set[str]) -> None:
         if self.is_guarded and self.loaded & running:

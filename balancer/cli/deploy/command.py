@@ -72,10 +72,11 @@ def _percentages(_context: click.Context, _option: click.Parameter, text: str | 
     **_SECONDS,
 )
 @click.option("--move-sessions", is_flag=True, help="Move sticky sessions at the end, and do not wait for them.")
+@click.option("--keep-sessions", is_flag=True, help="With --back: wait for sticky sessions, as other deployments do.")
 @click.option("--end-tunnels", is_flag=True, help="Close WebSockets and streams at the end. Implies --move-sessions.")
 @click.option("--check", "urls", metavar="URL", multiple=True, help="A page that each new backend must serve first.")
 @click.option("--cluster", "everywhere", is_flag=True, help="Deploy at all balancers of the cluster.")
-@click.option("--back", is_flag=True, help="Deploy the addresses that served before the last deployment.")
+@click.option("--back", is_flag=True, help="Return to the addresses before the last deployment. Sticky sessions move.")
 @click.option("--finish", is_flag=True, help="Take over the deployment that is under way, and complete it.")
 @click.option("--undo", is_flag=True, help="Take over the deployment that is under way, and go back.")
 @click.option("--dry-run", is_flag=True, help="Print the plan, and change nothing.")
@@ -88,6 +89,7 @@ def command(
     *,
     urls: tuple[str, ...],
     as_json: bool,
+    keep_sessions: bool,
     **settings: Any,
 ) -> None:
     """Replace the backends of POOL with a new version, and go back if it is worse.
@@ -100,6 +102,10 @@ def command(
     Exit status: 0 the old servers can be stopped (or --undo or --dry-run worked), 1 refused or rolled back, 2 no daemon
     reached, 3 the traffic has moved but the old servers are still in use, 4 taken over or left unfinished.
     """
+    if keep_sessions and (settings["move_sessions"] or settings["end_tunnels"]):
+        raise click.UsageError("--move-sessions and --end-tunnels move the sessions; leave them or --keep-sessions out")
+    if settings["back"] and not keep_sessions:  # users must not stay at a bad release
+        settings["move_sessions"] = True
     options = Options(**settings)
     if bool(addresses) + options.back + options.finish + options.undo != 1:
         raise click.UsageError("give either the new addresses, or --back, or --finish, or --undo")

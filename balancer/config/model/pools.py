@@ -63,13 +63,6 @@ class Backend(Struct, frozen=True, kw_only=True):
         """The name that needs a DNS lookup: the host, or `srv:NAME` while the SRV records are unknown."""
         return SERVICE + self.service if self.service and not self.host else self.host
 
-    def differs_only_in_name(self, other: "Backend") -> bool:
-        """Whether all settings except the name are equal. The names may be equal, too. `terminating` is no setting."""
-        if other == self:
-            return True
-        uid = self.uid if self.uid and other.uid else other.uid
-        return other == msgspec.structs.replace(self, name=other.name, terminating=other.terminating, uid=uid)
-
 
 # The classes of the strategies lie in a higher layer. `balancing.pool` checks that they agree with these names.
 _IgnoresWeights = Literal[

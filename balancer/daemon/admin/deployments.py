@@ -27,6 +27,8 @@ from balancer.daemon.admin.page_checks import page_check
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.overrides import descriptions
+from balancer.daemon.overrides.carrying import carried_to
 from balancer.daemon.overrides.deployed import addresses_of
 from balancer.daemon.overrides.deployment import Deployment, names_of
 from balancer.daemon.overrides.deployment_plan import former_backends, planned
@@ -111,9 +113,11 @@ class Deployments:
         """Return what 0.6.0 or an older release would lose, and the step against it, or ""."""
         live = self._live.changes
         steps = []
-        if pools := live.replaced_pools():
+        if pools := descriptions.replaced_pools(live, self._live.written_pools):
             steps.append(f"write the deployed addresses into the file (pools: {', '.join(pools)})")
-        has_state = any(live.words()) or session_secret.is_needed(self._view.config)
+        has_state = any(descriptions.words(live, self._live.written_pools)) or session_secret.is_needed(
+            self._view.config
+        )
         if has_state and self._view.config.runtime_dir is None:
             steps.append("set `runtime_dir` to a folder on a disk")
         if not steps:
@@ -334,7 +338,8 @@ class Deployments:
         )
 
     def _differences(self, pool: Pool, on_disk: Config) -> list[str]:
-        return list(self._live.changes.of_pools({pool.name}).carried_to(on_disk)[0].words())
+        live, _ = carried_to(self._live.changes.of_pools({pool.name}), on_disk)
+        return list(descriptions.words(live, {each.name: each for each in on_disk.pools}))
 
     def _results(self, pool: Pool) -> list[tuple[str, str, str, int]]:
         every = [one for part in self._view.counted.series(metrics.DEPLOYMENT_REQUESTS, pool.name) for one in part]

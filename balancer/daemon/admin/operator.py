@@ -24,7 +24,7 @@ from balancer.config.schema.scalars import shown
 from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.overrides.live_changes import Layers
+from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit
 from balancer.health.known_backend import State

@@ -1,7 +1,7 @@
 """The result of a pool's last deployment. No I/O.
 
-A deployment replaces addresses, and nothing else. It ends when the file names other addresses than it did then. One
-guard delays this: a deployed server answers, and one of the file does not.
+A deployment means "C and D replace A and B". It lasts while the file lists A or B, and other entries serve beside C and
+D. A file with neither ends it. One guard delays this: a deployed server answers, and one of the file does not.
 
 Invariant: a record that is out of use never comes into use again. It stays for `--back` and for the cache's key.
 """
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from balancer.admin.overrides import DISCARD_ALL, Override, command
 from balancer.admin.status import address_text
 from balancer.config.model import Backend, Pool
-from balancer.config.renames import Address, address_of
+from balancer.config.renames import Address, Hosts, Successors, address_of
 
 ABSENT_MAX = 100  # records of pools that have left the file; the newest wait for their return
 
@@ -22,9 +22,10 @@ ABSENT_MAX = 100  # records of pools that have left the file; the newest wait fo
 class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     pool: str
     backends: tuple[Backend, ...]  # only names and addresses count, and weight 0 for a standby of the file
-    file: tuple[Address, ...]  # what the file named at the deployment, or at the last load after its end
+    file: tuple[Address, ...]  # the regular addresses with a weight, in the last file that was not held back
+    written: tuple[Backend, ...] = ()  # A and B, in all their spellings; one that is also in `backends` was kept
     former: tuple[Backend, ...] = ()  # they served before the deployment
-    twins: tuple[str, ...] = ()  # other pools had the same addresses, so they are not this pool under a new name
+    twins: tuple[str, ...] = ()  # other pools shared its addresses, so they are not this pool under a new name
     version: str = ""
     in_use: bool = True
     is_absent: bool = False  # its pool has left the file, and so was not renamed
@@ -36,17 +37,45 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def is_contested(self, pool: Pool) -> bool:
         """Whether `reviewed` must know which servers answer."""
-        return self.in_use and named_by(pool) != self.file
+        return self.in_use and not self._is_listed_in(pool)
 
-    def recognises(self, pool: Pool) -> bool:
-        named = named_by(pool)
-        return bool(named) and (named == self.file or any(address in named for address in self.silent))
+    def _is_listed_in(self, pool: Pool) -> bool:
+        return named_by(pool) == self.file or shares_address(self.written, pool.backends)
+
+    def recognises(self, pool: Pool, hosts: Hosts) -> bool:
+        return any(map(Successors(regular(pool.backends), hosts).at, self.file + self.silent))
+
+    def following(self, pool: Pool, hosts: Hosts) -> "Deployed":
+        """Take over the names and spellings that the backends have in an edited `pool`."""
+        if not self.in_use:
+            return replace(self, pool=pool.name, is_absent=False)
+        successors = Successors(pool.backends, hosts, self.file + addresses_of(self.backends))
+        # New addresses under all the old names are the next release.
+        follows_names = any(map(successors.at, addresses_of(self.written)))
+        deployed = addresses_of(self.backends)
+        written = {address_of(entry): replace(entry, name="") for entry in self.written}  # a removed name is free
+        for entry in self.written:
+            is_replaced = follows_names and address_of(entry) not in deployed
+            heirs = successors.of(entry) if is_replaced else successors.at(address_of(entry))
+            written |= {address_of(heir): without_settings(heir) for heir in heirs}
+        replaced = set(addresses_of(self.written)).difference(deployed)
+        backends = []
+        for entry in self.backends:
+            heirs = [heir for heir in successors.at(address_of(entry)) if address_of(heir) not in replaced]
+            if heirs and not shares_address([entry], heirs):
+                backends += [replace(without_settings(heir), weight=entry.weight) for heir in heirs]
+                written.pop(address_of(entry), None)
+            else:
+                backends.append(entry)
+        unique = tuple(dict.fromkeys(backends))
+        return replace(self, pool=pool.name, is_absent=False, backends=unique, written=tuple(written.values()))
 
     def reviewed(self, pool: Pool, answering: Collection[Address]) -> "Deployed":
         """Decide between this deployment and `pool`, which was just read from the file."""
         named = named_by(pool)
         if not self.is_contested(pool):
-            return replace(self, file=named, silent=())
+            record = replace(self._without_removed(pool), file=named, silent=())
+            return replace(record, in_use=record.overrides(pool))
         deployed = addresses_of(self.backends)
         silent = tuple(address for address in named if address not in answering)
         deployed_answer = any(address in answering for address in deployed)
@@ -67,7 +96,50 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             return f"{silent}; {command('deploy', self.pool, '--back')} returns to {deployed}"
         return silent
 
-    def serving_in(self, pool: Pool) -> set[Address]:
+    def endings(self, pool: Pool) -> list[str]:
+        reason = "the backends of the file take the place of this deployed one"
+        return [f"pool {pool.name}: backend {entry.name}: {reason}" for entry in self._missing_in(pool)]
+
+    def _without_removed(self, pool: Pool) -> "Deployed":
+        """An entry that the deployment has kept leaves the pool when it leaves the file, unless it is the last."""
+        kept = set(addresses_of(self.written)).intersection(addresses_of(self.backends))
+        removed = kept.difference(addresses_of(pool.backends))
+        backends = tuple(entry for entry in self.backends if address_of(entry) not in removed)
+        written = tuple(entry for entry in self.written if address_of(entry) not in removed)
+        return replace(self, backends=backends or self.backends, written=written)
+
+    def applied_to(self, pool: Pool) -> Pool:
+        replaced = set(self.replaced_in(pool))
+        entries = {entry.name: entry for entry in pool.backends if entry not in replaced}
+        entries |= {entry.name: entry for entry in self.brought_into(pool)}
+        return replace(pool, backends=tuple(entries.values()), version=self.version)
+
+    def overrides(self, pool: Pool) -> bool:
+        """Whether other servers get the traffic than the file says."""
+        return named_by(self.applied_to(pool)) != named_by(pool)
+
+    def replaced_in(self, pool: Pool) -> list[Backend]:
+        if not self.in_use:
+            return []
+        deployed = set(addresses_of(self.backends))
+        return [entry for entry in self._covered_in(pool) if address_of(entry) not in deployed]
+
+    def brought_into(self, pool: Pool) -> list[Backend]:
+        """Return the deployed backends that the file lacks, or lists with weight 0."""
+        if not self.in_use:
+            return []
+        serving = self._serving_in(pool)
+        standbys = [entry for entry in regular(pool.backends) if not entry.weight and address_of(entry) in serving]
+        return [*(replace(entry, weight=1) for entry in standbys), *self._missing_in(pool)]
+
+    def _covered_in(self, pool: Pool) -> tuple[Backend, ...]:
+        """Return A and B as the file has them now, or all regular entries of a file that is held back."""
+        if self.is_contested(pool):
+            return regular(pool.backends)
+        written = set(addresses_of(self.written))
+        return tuple(entry for entry in regular(pool.backends) if address_of(entry) in written)
+
+    def _serving_in(self, pool: Pool) -> set[Address]:
         """Leave out the deployed addresses that the file has since made backups or given weight 0, unless all are."""
         deployed = set(addresses_of(self.backends))
         standbys = addresses_of(entry for entry in self.backends if not entry.weight)
@@ -82,14 +154,15 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         deploy = command("deploy", pool.name, *(address_text(*address) for address in named))
         return Override(pool.name, text, f"{deploy}, or {DISCARD_ALL}")
 
-    def missing_in(self, pool: Pool) -> Iterator[Backend]:
+    def _missing_in(self, pool: Pool) -> Iterator[Backend]:
         """Yield the deployed backends that the file lacks."""
-        missing = self.serving_in(pool).difference(addresses_of(regular(pool.backends)))
+        missing = self._serving_in(pool).difference(addresses_of(regular(pool.backends)))
         names = {entry.name for entry in pool.backends}
+        covered = replace(pool, backends=self._covered_in(pool))
         for entry in self.backends:
             if address_of(entry) in missing:
                 name = f"{entry.name}-deployed" if entry.name in names else entry.name
-                yield with_settings_of(pool, replace(entry, name=name))
+                yield with_settings_of(covered, replace(entry, name=name))
 
 
 def without_settings(entry: Backend) -> Backend:
@@ -98,35 +171,47 @@ def without_settings(entry: Backend) -> Backend:
 
 def with_settings_of(pool: Pool, entry: Backend) -> Backend:
     """Give an address that the file lacks the settings of the entries that it replaces."""
-    written = [each for each in regular(pool.backends) if each.weight]
+    written = [each for each in regular(pool.backends) if each.weight] or regular(pool.backends)
     # Two versions at one host have different ports, so the old `check_port` would reach the old version.
     check_ports = {each.check_port for each in written if each.port == entry.port}
     return replace(
         without_settings(entry),
-        weight=max((each.weight for each in written), default=1),
+        weight=max((each.weight for each in written if each.weight), default=1),
         max_connections=min((each.max_connections for each in written if each.max_connections), default=None),
         check_port=check_ports.pop() if entry.port and len(check_ports) == 1 else None,
     )
 
 
 def follow_pools(
-    records: Mapping[str, Deployed], pools: Mapping[str, Pool], renamed: Mapping[str, str]
-) -> list[Deployed]:
-    """Give each record the present name of its pool. After a restart, only its addresses show a renamed pool."""
+    records: Mapping[str, Deployed], pools: Mapping[str, Pool], renamed: Mapping[str, str], hosts: Hosts
+) -> dict[str, Deployed]:
+    """Return the records by the present names of their pools. After a restart, only addresses show a renamed pool."""
     moved = {name: record for name, record in records.items() if name not in renamed}
     moved |= {renamed[name]: record for name, record in records.items() if name in renamed}
     for name in [name for name in moved if name not in pools and not moved[name].is_absent]:
         record = moved[name]
         unknown = (pool for pool in pools.values() if pool.name not in moved and pool.name not in record.twins)
-        heirs = [pool.name for pool in unknown if record.recognises(pool)]
+        heirs = [pool.name for pool in unknown if record.recognises(pool, hosts)]
         if heirs:
             moved |= dict.fromkeys(heirs, moved.pop(name))
     forgotten = [name for name in moved if name not in pools][:-ABSENT_MAX]
-    return [
-        replace(record, pool=name, is_absent=name not in pools)
-        for name, record in moved.items()
-        if name not in forgotten
-    ]
+    return {name: record for name, record in moved.items() if name not in forgotten}
+
+
+def with_twins(records: Mapping[str, Deployed], file: Iterable[Pool]) -> dict[str, Deployed]:
+    users: dict[Address, set[str]] = {address: set() for record in records.values() for address in record.file}
+    for pool in file:
+        for address in users.keys() & addresses_of(pool.backends):
+            users[address].add(pool.name)
+    updated = {}
+    for name, record in records.items():
+        twins = {pool for address in record.file for pool in users[address]} - {name}
+        updated[name] = replace(record, twins=tuple(sorted(twins)))
+    return updated
+
+
+def shares_address(entries: Iterable[Backend], others: Iterable[Backend]) -> bool:
+    return not set(map(address_of, entries)).isdisjoint(map(address_of, others))
 
 
 def regular(entries: Iterable[Backend]) -> tuple[Backend, ...]:

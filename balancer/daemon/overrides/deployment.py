@@ -13,7 +13,15 @@ from balancer.admin.changes import WEIGHT_MAX
 from balancer.config.model import Backend, Pool, StrategyName
 from balancer.config.model.pools import Rollout
 from balancer.config.renames import address_of
-from balancer.daemon.overrides.deployed import Deployed, addresses_of, named_by, with_settings_of, without_settings
+from balancer.daemon.overrides.deployed import (
+    Deployed,
+    addresses_of,
+    named_by,
+    regular,
+    shares_address,
+    with_settings_of,
+    without_settings,
+)
 
 # Shares are weights, so a strategy that ignores weights gives way to its weighted form. The `share` of a standing would
 # not do: workers lift it in an overload, and it is too coarse for 1 %.
@@ -79,13 +87,19 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
         loaded = Pool(name=self.pool, backends=self.written)
         on_disk = next((pool for pool in file if pool.name == self.pool), loaded)
         named = named_by(on_disk)
-        twins = tuple(pool.name for pool in file if pool.name != self.pool and named_by(pool) == named)
+        twins = tuple(
+            pool.name for pool in file if pool is not on_disk and shares_address(pool.backends, on_disk.backends)
+        )
         standbys = addresses_of(entry for entry in self.written + on_disk.backends if not entry.weight)
         backends = tuple(
             msgspec.structs.replace(without_settings(entry), weight=0 if address_of(entry) in standbys else 1)
             for entry in self.kept + self.new
         )
-        result = Deployed(pool=self.pool, backends=backends, file=named, twins=twins)
+        left_behind = tuple(entry for entry in self.written if not shares_address([entry], backends))
+        written = tuple(dict.fromkeys(map(without_settings, regular(left_behind + on_disk.backends))))
+        result = Deployed(pool=self.pool, backends=backends, file=named, written=written, twins=twins)
+        is_needed = any(result.applied_to(pool).backends != pool.backends for pool in (loaded, on_disk))
+        result = msgspec.structs.replace(result, in_use=is_needed)
         replaced = tuple(entry for entry in self.old if self.weights[entry.name])
         if replaced or self.new:
             former = tuple(map(without_settings, replaced + self.kept))

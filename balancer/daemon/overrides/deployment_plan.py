@@ -11,7 +11,8 @@ from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import address_of
 from balancer.daemon.overrides.deployed import addresses_of, with_settings_of
 from balancer.daemon.overrides.deployment import Deployment, names_of
-from balancer.daemon.overrides.live_changes import Layers, LiveChanges, why_unfit
+from balancer.daemon.overrides.layers import Layers
+from balancer.daemon.overrides.live_changes import LiveChanges, why_unfit
 
 
 def planned(live: LiveChanges, pool: Pool, wanted: Sequence[Backend], owner: str) -> Deployment:
@@ -22,7 +23,7 @@ def planned(live: LiveChanges, pool: Pool, wanted: Sequence[Backend], owner: str
     if waiting is not None and waiting.is_final and addresses_of(waiting.new + waiting.kept) == addresses_of(wanted):
         return replace(waiting, owner=owner)  # a second run of the job goes on with the last wait
     live.refuse_during_deployment(pool.name)
-    present = live.backends_of(pool)
+    present = live.pool_in_use(pool).backends
     serving = {}
     for entry in present:
         weight, drained = Layers(live).in_use(pool.name, entry)

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from balancer.config.model import Config
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import NO_RENAMES
+from balancer.daemon.overrides.descriptions import silent_servers
 from balancer.daemon.reloading import emptied_pools
 from balancer.daemon.reloading.inputs import Inputs
 from balancer.daemon.reloading.plan import (
@@ -45,7 +46,7 @@ def decide(in_use: Prepare, inputs: Inputs, room: Room) -> ReloadPlan:
     warnings = list(inputs.file.warnings)
     if inputs.listings is not None:
         _refuse_emptied_pools(in_use, target, inputs.listings)
-        warnings += emptied_pools.warnings(inputs.listings) + target.live.kept.warnings()
+        warnings += emptied_pools.warnings(inputs.listings) + silent_servers(target.live.kept)
     sockets = room.sockets(target.config)
     return ReloadPlan(target, inputs.file.files, tuple(slots), sockets, renames, changes, tuple(warnings))
 

@@ -120,10 +120,14 @@ class Gatherer:
         keep = not cause.is_dry
         timeout = TIMEOUT if again else NEW_NAME_TIMEOUT
         expanded = await self.names.expand(config, again=again, keep=keep, timeout=timeout, fetched=fetched)
-        live = self.live.plan(expanded, discard=change.discard_live, finds_renames=cause.reads_file, edit=change.edit)
+        unclear = self.live.hosts_to_compare(expanded) if cause.reads_file else ()
+        hosts = await self.names.addresses_of(unclear, timeout=timeout, fetched=fetched)
+        live = self.live.plan(
+            expanded, discard=change.discard_live, finds_renames=cause.reads_file, edit=change.edit, hosts=hosts
+        )
         if cause.reads_file and live.kept.deployed:
             review = await DeployedPools(self.names, self.health, proposal.file.files).review(live.kept, live.file)
-            live = self.live.plan(expanded, review=review)
+            live = self.live.plan(expanded, review=review, hosts=hosts)
         return live, await self.names.resolve(live.config, again=again, keep=keep, timeout=timeout, fetched=fetched)
 
     async def gather_pools(self, part: Config, edit: Edit | None) -> Inputs:

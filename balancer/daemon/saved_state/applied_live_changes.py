@@ -9,7 +9,7 @@ and the change still stays in effect until the daemon ends. A refused change is 
 file.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Protocol
 
@@ -20,10 +20,20 @@ from balancer.admin.overrides import Override
 from balancer.admin.status import address_text
 from balancer.clock import wall
 from balancer.config.model import Backend, Config, Pool
-from balancer.config.renames import NO_RENAMES, Renames, renames_in_file
+from balancer.config.renames import NO_HOSTS, NO_RENAMES, Hosts, Renames, hosts_to_compare, renames_in_file, servers_of
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.overrides.live_changes import Everywhere, Layers, LiveChanges
+from balancer.daemon.overrides import descriptions
+from balancer.daemon.overrides.carrying import (
+    carried_to,
+    carried_to_pools,
+    known_servers,
+    possible_renames,
+    with_copies,
+)
+from balancer.daemon.overrides.layers import Everywhere, Layers
+from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.reloading.pool_table import PoolTable
+from balancer.daemon.saved_state import saved_changes
 from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.daemon.workers.backend_slots import Address, is_name
@@ -90,6 +100,7 @@ class LivePlan(msgspec.Struct, frozen=True):
     renames: Renames
     """The renames that the live changes follow."""
     review: Review | None = None
+    hosts: Hosts = {}
 
 
 class AppliedLiveChanges:
@@ -104,6 +115,7 @@ class AppliedLiveChanges:
         saved: SavedFile,
         standings: Standings,
         *,
+        first_pools: Sequence[Pool] = (),
         registered: Registered | None = None,
         everywhere: ChangesEverywhere | None = None,
     ) -> None:
@@ -111,7 +123,7 @@ class AppliedLiveChanges:
         self._standings = standings
         self._registrations = registered
         self.everywhere = everywhere
-        self.changes = self._read()
+        self.changes = self._read(first_pools)
         """The live changes that operators made for this balancer alone."""
         self.registered: set[tuple[str, str]] = set()
         """The pool and name of each registered backend that is in use."""
@@ -124,6 +136,13 @@ class AppliedLiveChanges:
 
     # ---- a change of the configuration
 
+    def hosts_to_compare(self, file: Config) -> set[str]:
+        """Return the hosts whose addresses `plan` needs to recognise the backends that have overrides."""
+        if not self.changes and self.everywhere is None:
+            return set()
+        written = [] if self._file is None else servers_of(self._file.config)
+        return hosts_to_compare(written + known_servers(self.changes), servers_of(file))
+
     def plan(
         self,
         file: Config,
@@ -132,6 +151,7 @@ class AppliedLiveChanges:
         finds_renames: bool = True,
         edit: Edit | None = None,
         review: Review | None = None,
+        hosts: Hosts = NO_HOSTS,
     ) -> LivePlan:
         """Decide which live changes stay in effect when `file` is used. This method changes nothing. O(backends).
 
@@ -139,32 +159,36 @@ class AppliedLiveChanges:
         """
         extended = file if self._registrations is None else self._registrations.extend(file)
         if self._file is None:
-            renames = self.changes.possible_renames(file)
+            renames = possible_renames(self.changes, file, hosts)
         else:
-            renames = renames_in_file(self._file.config, extended) if finds_renames else NO_RENAMES
+            renames = renames_in_file(self._file.config, extended, hosts) if finds_renames else NO_RENAMES
         edited = self.changes if edit is None else edit(self.changes, extended)
-        kept, ended = self._carried(edited, extended, renames, review, discard=discard)
+        kept, ended = self._carried(edited, extended, renames, review, hosts, discard=discard)
         registered = _further(file, extended)
-        return LivePlan(extended, kept.apply(extended), self.changes, kept, ended, registered, discard, renames, review)
+        return LivePlan(
+            extended, kept.apply(extended), self.changes, kept, ended, registered, discard, renames, review, hosts
+        )
 
     def use(self, plan: LivePlan) -> None:
         """Apply and save the live changes of `plan`. Call this when the standings have its configuration."""
         kept, ended = plan.kept, plan.ended
         # An operator has changed a weight or a drain while the workers prepared the configuration.
         if self.changes is not plan.before:
-            kept, ended = self._carried(self.changes, plan.file, plan.renames, plan.review, discard=plan.discard)
+            kept, ended = self._carried(
+                self.changes, plan.file, plan.renames, plan.review, plan.hosts, discard=plan.discard
+            )
         self._first = plan if self._file is None else None
         self._file, self.registered = PoolTable(plan.file), set(plan.registered)
         self._switch_to(kept, ended)
         if plan.review is not None:
-            for warning in kept.warnings():
+            for warning in descriptions.silent_servers(kept):
                 log.warning(events.FILE_SERVERS_SILENT, problem=warning)
 
     def plan_pools(self, part: Config, edit: Edit | None) -> LivePlan:
         """Like `plan`, but the other pools stay as they are. Call `update_pools` in place of `use`."""
         extended = part if self._registrations is None else self._registrations.extend(part)
         edited = self.changes if edit is None else edit(self.changes, extended)
-        kept, ended = edited.carried_to_pools(extended, wall())
+        kept, ended = carried_to_pools(edited, extended, wall())
         registered = _further(part, extended)
         return LivePlan(extended, kept.apply(extended), self.changes, kept, (*ended,), registered, False, NO_RENAMES)
 
@@ -173,13 +197,13 @@ class AppliedLiveChanges:
         assert self._file is not None, "the first configuration is in use"
         kept, ended = plan.kept, list(plan.ended)
         if self.changes is not plan.before:
-            kept, ended = self.changes.carried_to_pools(plan.file, wall())
+            kept, ended = carried_to_pools(self.changes, plan.file, wall())
         for words in ended:
             log.info(events.LIVE_CHANGE_ENDED, change=words)
         if kept is not self.changes:
             self._keep(kept)
         layers, changed = self.values, set(self._standings.changed_live(pool.name for pool in part.pools))
-        changed.update(kept.changed())
+        changed.update(kept.in_effect)
         for pool in part.pools:
             self.registered -= {(pool.name, entry.name) for entry in self._file.pools[pool.name].backends}
             self.backends()[pool.name] = {entry.name: entry for entry in pool.backends}
@@ -196,22 +220,32 @@ class AppliedLiveChanges:
         if first is not None:
             # The configuration is complete, so it is too late for added backends to follow their pools.
             known = msgspec.structs.replace(renames, pools={})
-            kept, ended = self._carried(first.before, first.file, known, first.review, discard=False)
+            kept, ended = self._carried(first.before, first.file, known, first.review, first.hosts, discard=False)
             self._switch_to(kept, [words for words in ended if words not in first.ended])
 
     def _carried(
-        self, changes: LiveChanges, file: Config, renames: Renames, review: Review | None, *, discard: bool
+        self,
+        changes: LiveChanges,
+        file: Config,
+        renames: Renames,
+        review: Review | None,
+        hosts: Hosts,
+        *,
+        discard: bool,
     ) -> tuple[LiveChanges, tuple[str, ...]]:
         """Return the live changes that stay in effect with `file`, and a description of each change that ends."""
         if discard:
-            kept, ended = LiveChanges(), [f"{words}: discarded" for words in changes.words()]
+            kept = LiveChanges()
+            ended = [f"{words}: discarded" for words in descriptions.words(changes, self.written_pools)]
         else:
-            kept, ended = changes.carried_to(file, renames, wall())
+            kept, ended = carried_to(changes, file, renames, wall(), hosts)
         if review is not None:
-            kept, taken_over = review(kept, file).carried_to(file, now=wall())
+            reviewed = review(kept, file)
+            ended += descriptions.ended_deployments(kept, reviewed, file.pools)
+            kept, taken_over = carried_to(reviewed, file, now=wall())
             ended += taken_over
         if self.everywhere is not None and renames.backends:
-            kept, copied = kept.with_copies(self.everywhere, file, renames)
+            kept, copied = with_copies(kept, self.everywhere, file, renames)
             ended += copied
         return kept, tuple(ended)
 
@@ -219,7 +253,7 @@ class AppliedLiveChanges:
         for words in ended:
             log.info(events.LIVE_CHANGE_ENDED, change=words)
         self._keep(kept)
-        for pool, name in dict.fromkeys([*kept.changed(), *self._standings.changed_live()]):
+        for pool, name in dict.fromkeys([*kept.in_effect, *self._standings.changed_live()]):
             self.apply_to(pool, name)
 
     def configure(self, config: Config) -> None:
@@ -292,7 +326,11 @@ class AppliedLiveChanges:
     @property
     def values(self) -> Layers:
         """The settings that operators made for this balancer and for the whole cluster."""
-        return Layers(self.changes, self.everywhere, self.registered)
+        return Layers(self.changes, self.everywhere, self.registered, self.written_pools)
+
+    @property
+    def written_pools(self) -> Mapping[str, Pool]:
+        return {} if self._file is None else self._file.pools
 
     def backends(self) -> Backends:
         """Return the backends of the generation in use. The first call for each generation takes O(backends)."""
@@ -303,7 +341,7 @@ class AppliedLiveChanges:
 
     def written(self, pool: str) -> Pool:
         """Return a pool without its live changes. Raises UnknownBackendError."""
-        pools = {} if self._file is None else self._file.pools
+        pools = self.written_pools
         if pool not in pools:
             raise UnknownBackendError(pool, None, pools)
         return pools[pool]
@@ -319,7 +357,7 @@ class AppliedLiveChanges:
     def words(self) -> list[str]:
         """Return one line of text for each backend with a live setting, for this balancer or for the whole cluster."""
         wide = () if self.everywhere is None else self.everywhere.words(self.backends())
-        return [*self.changes.words(wall()), *wide]
+        return [*descriptions.words(self.changes, self.written_pools, wall()), *wide]
 
     def saving_notes(self) -> list[str]:
         """Return a warning for the operator who has just changed something, if it is not on disk."""
@@ -332,7 +370,7 @@ class AppliedLiveChanges:
         if file is None:
             return []
         wide = () if self.everywhere is None else self.everywhere.overrides(self.backends())
-        return [*changes.overrides(file.pools, wall()), *wide]
+        return [*descriptions.overrides(changes, file.pools, wall()), *wide]
 
     # ---- the file
 
@@ -340,13 +378,13 @@ class AppliedLiveChanges:
         self.changes = changes
         # The file stays after the last change has ended, so that no earlier file can take its place.
         if len(changes) or self._saved.content is not None:
-            self._saved.save(changes.to_bytes())
+            self._saved.save(saved_changes.to_bytes(changes))
 
-    def _read(self) -> LiveChanges:
+    def _read(self, pools: Sequence[Pool]) -> LiveChanges:
         if self._saved.content is None:
             return LiveChanges()
         try:
-            return LiveChanges.from_bytes(self._saved.content)
+            return saved_changes.from_bytes(self._saved.content, pools)
         except UnreadableJsonError as error:
             kept_as = str(self._saved.set_aside())
             log.warning(events.LIVE_CHANGES_UNREADABLE, path=str(self._saved.path), error=str(error), kept_as=kept_as)

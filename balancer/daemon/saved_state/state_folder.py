@@ -13,7 +13,7 @@ from pathlib import Path
 
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges import runtime_dir
-from balancer.daemon.saved_state import earlier_files, given_path
+from balancer.daemon.saved_state import earlier_files, given_path, saved_changes
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
 from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.telemetry import events
@@ -96,7 +96,7 @@ class StateFolder:
                 if source is not None:
                     file.load(source)
                 elif earlier_files.has_traces(name, folders):
-                    file.overwrite(LiveChanges().to_bytes() if file is self.live_changes else None)
+                    file.overwrite(saved_changes.to_bytes(LiveChanges()) if file is self.live_changes else None)
             except OSError as error:
                 self._report_unread(error)
                 self._earlier = []

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from balancer.daemon.overrides.live_changes import LiveChanges
+from balancer.daemon.saved_state.saved_changes import from_bytes
 from tests.support.clients.load_client import scrape
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.scripted import Message, Origin, Talk, eventually, ok
@@ -213,7 +213,7 @@ def test_an_operator_can_discard_all_live_changes_at_once(ports: dict[str, int],
     assert set(served(daemon)) == {"b", "c"}
     assert call(daemon, "POST", "/api/v1/reload?discard_live=1")[1]["changes"] == told
     assert set(served(daemon)) == {"a", "b"}
-    assert not LiveChanges.from_bytes((daemon.runtime_dir / "live-changes.json").read_bytes())
+    assert not from_bytes((daemon.runtime_dir / "live-changes.json").read_bytes())
 
 
 @pytest.mark.ci

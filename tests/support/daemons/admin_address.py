@@ -16,6 +16,8 @@ from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolFacts, PoolStatus, pool_statuses
 from balancer.admin.udp_listeners import UdpStatus
 from balancer.config import model
+from balancer.daemon.overrides import descriptions
+from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.api.http_server import HttpServer, Request, Response
@@ -37,7 +39,7 @@ def facts_of(**known: Any) -> PoolFacts:
         "aggregate": Aggregate(),
         "in_flight": lambda slot: 0,
         "conditions": lambda pool, name: {},
-        "operator": LiveChanges(),
+        "operator": Layers(LiveChanges()),
         "recent": lambda pool, name: None,
         "idle": Lately(),
         "why_unresolved": lambda backend: "",
@@ -118,7 +120,7 @@ class Supervisor:
             )
             for slot, (pool, entry) in enumerate(named)
         ]
-        return await pool_statuses(config, resolved, facts_of(in_flight=self.in_flight, operator=self.live))
+        return await pool_statuses(config, resolved, facts_of(in_flight=self.in_flight, operator=Layers(self.live)))
 
     def generation(self) -> int:
         return 1
@@ -166,7 +168,7 @@ class Supervisor:
         return []
 
     async def differs(self) -> list[str]:
-        return list(self.live.words())
+        return list(descriptions.words(self.live, {}))
 
 
 @contextmanager

@@ -6,6 +6,7 @@ import pytest
 
 from balancer.admin.status import BackendStatus, Condition, PoolStatus, pool_statuses
 from balancer.config import model
+from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
@@ -91,7 +92,7 @@ def status_of(conditions: list[Condition], live: LiveChanges | None = None, name
         pool_statuses(
             config,
             [resolved(name, f"192.0.2.{slot}", slot) for slot in range(len(conditions))],
-            facts_of(conditions=lambda pool, name: dict(enumerate(conditions)), operator=live or LiveChanges()),
+            facts_of(conditions=lambda pool, name: dict(enumerate(conditions)), operator=Layers(live or LiveChanges())),
         )
     )
     return next(backend for backend in found[0].backends if backend.name == name)

@@ -9,8 +9,10 @@ from balancer.admin.changes import RefusedChangeError
 from balancer.config.model import Backend, Config, HealthCheck, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.model.pools import BackendsFrom, KubernetesService
+from balancer.daemon.overrides.carrying import carried_to
 from balancer.daemon.overrides.deployment_plan import planned
 from balancer.daemon.overrides.live_changes import LiveChanges
+from balancer.daemon.saved_state.saved_changes import from_bytes, to_bytes
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 
 BLUE, GREEN = (Backend(name=name, host=name, port=80) for name in ("blue", "green"))
@@ -36,7 +38,7 @@ def test_a_pool_that_follows_something_else_is_refused(pool: Pool, reason: str) 
 def test_only_addresses_are_saved_and_only_once() -> None:
     pool = Pool(name="app", backends=(replace(BLUE, weight=3, max_connections=7),))
     finished = LiveChanges().with_result_of(planned(LiveChanges(), pool, [GREEN], "me"))
-    saved = json.loads(finished.carried_to(replace(FILE, pools=(pool,)))[0].to_bytes())
+    saved = json.loads(to_bytes(carried_to(finished, replace(FILE, pools=(pool,)))[0]))
     assert saved["changes"] == saved["added"] == []
     assert saved["deployed"][0]["backends"] == [{"name": "green", "host": "green", "port": 80}]
 
@@ -49,8 +51,8 @@ def test_the_check_port_follows_to_another_host_but_not_to_another_port(new: Bac
 
 def test_a_deployment_does_not_return_when_a_pool_loses_its_source() -> None:
     registered = replace(FILE, pools=(replace(FILE.pools[0], backends_from=BackendsFrom(prefix="app/")),))
-    live, _ = LiveChanges().with_result_of(DEPLOYMENT).carried_to(registered)
-    assert live.carried_to(FILE)[0].backends_of(FILE.pools[0]) == (BLUE,)
+    live, _ = carried_to(LiveChanges().with_result_of(DEPLOYMENT), registered)
+    assert carried_to(live, FILE)[0].pool_in_use(FILE.pools[0]).backends == (BLUE,)
 
 
 def test_the_result_of_an_older_release_gets_a_record() -> None:
@@ -59,11 +61,11 @@ def test_the_result_of_an_older_release_gets_a_record() -> None:
         "changes": [{"pool": "app", "entry": asdict(BLUE), "drained": True, "replaced": True}],
         "added": [{"pool": "app", "entry": asdict(GREEN), "deployed": True}],
     }
-    live, ended = LiveChanges.from_bytes(json.dumps(saved).encode()).carried_to(FILE)
-    assert (live.backends_of(FILE.pools[0]), live.deployed["app"].former, ended) == ((GREEN,), (BLUE,), [])
+    live, ended = carried_to(from_bytes(json.dumps(saved).encode(), FILE.pools), FILE)
+    assert (live.pool_in_use(FILE.pools[0]).backends, live.deployed["app"].former, ended) == ((GREEN,), (BLUE,), [])
 
 
 def test_a_damaged_record_is_unreadable() -> None:
-    saved = LiveChanges().with_deployment("app", DEPLOYMENT).to_bytes()
+    saved = to_bytes(LiveChanges().with_deployment("app", DEPLOYMENT))
     with pytest.raises(UnreadableJsonError):
-        LiveChanges.from_bytes(saved.replace(b'"green":1', b'"red":1'))
+        from_bytes(saved.replace(b'"green":1', b'"red":1'))

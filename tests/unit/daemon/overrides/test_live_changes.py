@@ -8,7 +8,11 @@ from hypothesis import strategies as st
 from balancer.admin.changes import RefusedChangeError, UnknownBackendError
 from balancer.config import model
 from balancer.config.renames import renames_in_file
-from balancer.daemon.overrides.live_changes import VERSION, Layers, LiveChanges
+from balancer.daemon.overrides.carrying import carried_to, possible_renames, with_copies
+from balancer.daemon.overrides.descriptions import words
+from balancer.daemon.overrides.layers import Layers
+from balancer.daemon.overrides.live_changes import LiveChanges
+from balancer.daemon.saved_state.saved_changes import VERSION, from_bytes, to_bytes
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from tests.support.daemons.admin_address import backend, file_of
 
@@ -38,9 +42,9 @@ def names(config: model.Config, pool: str) -> list[str]:
 def test_the_file_applies_if_there_are_no_live_changes() -> None:
     live = LiveChanges()
     assert not live
-    assert (live.weight("api", "a"), live.drained("api", "a"), live.source("api", "a")) == (None, False, "file")
+    assert (live.weight("api", "a"), live.drained("api", "a"), Layers(live).source("api", "a")) == (None, False, "file")
     assert live.apply(FILE) is FILE
-    assert list(live.words()) == []
+    assert list(words(live, {})) == []
 
 
 def test_a_change_applies_only_to_its_backend() -> None:
@@ -97,7 +101,11 @@ def test_an_added_backend_comes_after_the_backends_of_the_file() -> None:
     live = LiveChanges().with_backend(FILE, "api", backend("c")).with_backend(FILE, "web", backend("b"))
     assert names(live.apply(FILE), "api") == ["a", "b", "c"]
     assert names(live.apply(FILE), "web") == ["a", "b"]
-    assert (live.source("api", "c"), live.source("api", "b"), live.source("web", "b")) == ("api", "file", "api")
+    assert (Layers(live).source("api", "c"), Layers(live).source("api", "b"), Layers(live).source("web", "b")) == (
+        "api",
+        "file",
+        "api",
+    )
 
 
 def test_deleting_an_added_backend_also_deletes_its_live_changes() -> None:
@@ -129,7 +137,7 @@ def test_an_added_backend_must_be_valid_by_the_rules_of_the_file(change: dict[st
     added = model.Backend(name="u", path="/run/u")
     with pytest.raises(RefusedChangeError, match=told):
         LiveChanges().with_backend(strict, "api", added)
-    live, ended = LiveChanges().with_backend(plain, "api", added).carried_to(strict)
+    live, ended = carried_to(LiveChanges().with_backend(plain, "api", added), strict)
     assert not live
     assert told in ended[0]
 
@@ -138,7 +146,7 @@ def test_an_added_backend_must_be_valid_by_the_rules_of_the_file(change: dict[st
 
 
 def test_a_live_change_survives_a_reload_that_does_not_change_its_entry() -> None:
-    live, ended = changed(weight=7, drained=True).carried_to(with_api(backend("new"), backend("a", weight=3)))
+    live, ended = carried_to(changed(weight=7, drained=True), with_api(backend("new"), backend("a", weight=3)))
     assert (live.weight("api", "a"), live.drained("api", "a"), ended) == (7, True, [])
 
 
@@ -153,17 +161,16 @@ def test_a_live_change_survives_a_reload_that_does_not_change_its_entry() -> Non
     ],
     ids=["weight", "to the live weight", "address", "backup", "max_connections"],
 )
-def test_a_changed_entry_of_the_file_replaces_live_changes(entry: model.Backend) -> None:
-    live, ended = changed(weight=7, drained=True).carried_to(with_api(entry))
-    assert not live
-    assert ended == [
-        "pool api: backend a: its entry changed, so this setting ends: live weight 7 instead of 3, drained"
-    ]
+def test_an_edit_ends_no_drain_and_only_a_new_weight_ends_the_live_weight(entry: model.Backend) -> None:
+    live, ended = carried_to(changed(weight=7, drained=True), with_api(entry))
+    assert live.drained("api", "a")
+    text = "pool api: backend a: its weight changed, so this setting ends: live weight 7 instead of 3"
+    assert (live.weight("api", "a"), ended) == ((7, []) if entry.weight == 3 else (None, [text]))
 
 
 def test_a_backend_that_returns_to_the_file_has_no_live_changes() -> None:
-    gone, _ = changed(weight=7, drained=True).carried_to(with_api(backend("b")))
-    back, _ = gone.carried_to(FILE)
+    gone, _ = carried_to(changed(weight=7, drained=True), with_api(backend("b")))
+    back, _ = carried_to(gone, FILE)
     assert not back
 
 
@@ -171,7 +178,7 @@ def test_an_added_backend_survives_reloads_with_its_changes() -> None:
     live = LiveChanges().with_backend(FILE, "api", backend("c")).with_change(FILE, "api", "c", weight=5, drained=True)
     empty = with_api()
     for file in (empty, FILE):
-        live, ended = live.carried_to(file)
+        live, ended = carried_to(live, file)
         assert (names(live.apply(file), "api")[-1], live.weight("api", "c"), ended) == ("c", 5, [])
 
 
@@ -183,22 +190,21 @@ def test_a_backend_in_the_file_replaces_an_added_backend_of_the_same_name() -> N
     )
     file = with_api(backend("c", port=2))
     assert [entry.port for entry in live.apply(file).pools[0].backends] == [2]
-    live, ended = live.carried_to(file)
-    assert not live
-    assert live.source("api", "c") == "file"
-    assert len(ended) == 2
+    live, ended = carried_to(live, file)
+    assert (Layers(live).source("api", "c"), live.weight("api", "c")) == ("file", 5)
+    assert len(ended) == 1
 
 
 def test_an_added_backend_ends_with_its_pool() -> None:
     live = LiveChanges().with_backend(FILE, "web", backend("c")).with_change(FILE, "web", "c", weight=5, drained=None)
-    live, ended = live.carried_to(file_of(FILE.pools[0]))
+    live, ended = carried_to(live, file_of(FILE.pools[0]))
     assert not live
     assert ended == ["pool web: backend c: this added backend ends with its pool"]
 
 
 def test_every_difference_from_the_file_is_described() -> None:
     live = changed(weight=7, drained=True).with_backend(FILE, "web", backend("c", host="::1", port=80))
-    assert list(live.words()) == [
+    assert list(words(live, {})) == [
         "pool web: backend c: added, [::1]:80, weight 1",
         "pool api: backend a: live weight 7 instead of 3, drained",
     ]
@@ -209,20 +215,20 @@ def test_every_difference_from_the_file_is_described() -> None:
 
 def test_saved_changes_can_be_read_again() -> None:
     live = changed(weight=7, drained=True).with_backend(FILE, "web", backend("c", host="::1", weight=0))
-    again = LiveChanges.from_bytes(live.to_bytes())
-    assert again.to_bytes() == live.to_bytes()
-    assert (again.weight("api", "a"), again.drained("api", "a"), again.source("web", "c")) == (7, True, "api")
+    again = from_bytes(to_bytes(live))
+    assert to_bytes(again) == to_bytes(live)
+    assert (again.weight("api", "a"), again.drained("api", "a"), Layers(again).source("web", "c")) == (7, True, "api")
     assert again.apply(FILE) == live.apply(FILE)
-    assert not LiveChanges.from_bytes(LiveChanges().to_bytes())
+    assert not from_bytes(to_bytes(LiveChanges()))
 
 
 def test_a_file_of_another_version_is_refused_with_its_number() -> None:
     data = b'{"version":%d,"anything":1}' % (VERSION + 1)
     with pytest.raises(UnreadableJsonError, match=f"it has version {VERSION + 1}"):
-        LiveChanges.from_bytes(data)
+        from_bytes(data)
 
 
-SAVED = changed(weight=7).with_backend(FILE, "web", backend("c", weight=9)).to_bytes()
+SAVED = to_bytes(changed(weight=7).with_backend(FILE, "web", backend("c", weight=9)))
 
 
 @pytest.mark.parametrize(
@@ -240,24 +246,24 @@ SAVED = changed(weight=7).with_backend(FILE, "web", backend("c", weight=9)).to_b
 )
 def test_a_damaged_file_is_refused(data: bytes) -> None:
     with pytest.raises(UnreadableJsonError):
-        LiveChanges.from_bytes(data)
+        from_bytes(data)
 
 
 @given(st.integers(0, len(SAVED) - 1), st.integers(0, 255))
 def test_a_file_with_any_changed_byte_is_read_or_refused(at: int, byte: int) -> None:
     data = SAVED[:at] + bytes([byte]) + SAVED[at + 1 :]
     try:
-        live = LiveChanges.from_bytes(data)
+        live = from_bytes(data)
     except UnreadableJsonError:
         return
-    live.carried_to(FILE)
+    carried_to(live, FILE)
     live.apply(FILE)
 
 
 def test_the_end_of_a_drain_is_reported_when_its_backend_leaves_the_file() -> None:
     live = LiveChanges().with_change(FILE, "web", "a", weight=None, drained=True)
     without = msgspec.structs.replace(FILE.pools[0], backends=FILE.pools[0].backends[1:])
-    live, ended = live.carried_to(file_of(without))
+    live, ended = carried_to(live, file_of(without))
     assert not live
     assert ended == ["pool web: backend a: it was removed, so this setting ends: drained"]
 
@@ -321,13 +327,6 @@ def test_a_backend_is_drained_by_a_local_or_a_shared_change(here: bool, everywhe
     assert (layers.drained("api", "a"), layers.drained_by("api", "a")) == (drained, by)
 
 
-def test_editing_a_backend_in_the_file_ends_local_changes_but_not_shared_changes() -> None:
-    live = changed(weight=7, drained=True)
-    other = backend("a", weight=4)
-    assert Layers(live).in_use("api", other) == (4, False)
-    assert Layers(live, Everywhere(5, said_drained=True)).in_use("api", other) == (5, True)
-
-
 def test_a_balancer_without_other_balancers_has_only_local_changes() -> None:
     live = changed(weight=7, drained=True).with_backend(FILE, "api", backend("c"))
     layers = Layers(live)
@@ -340,7 +339,7 @@ def test_a_balancer_without_other_balancers_has_only_local_changes() -> None:
 def test_restoring_the_configured_weight_ends_the_live_weight() -> None:
     live = changed(weight=7, drained=True).with_change(FILE, "api", "a", weight="file", drained=None)
     assert (live.weight("api", "a"), live.drained("api", "a")) == (None, True)
-    assert live.changed() == [("api", "a")]
+    assert list(live.in_effect) == [("api", "a")]
 
 
 # ---- renames
@@ -362,6 +361,9 @@ def pools_of(*pools: str) -> model.Config:
         (["p c1 b2", "o a1"], "pc", "pc"),
         (["p b1 a2", "o a1"], "pb", "pb"),
         (["p b2", "o a1"], "", ""),
+        (["p a3 b2", "o a1"], "pa", "pa"),
+        (["p a2", "o a1"], "", ""),
+        (["p a3 c1", "o a1"], "pc", "pc"),
         (["q a1 b2", "o a1"], "qa", "oa qa"),
         (["q a1 b2", "r a1 b2", "o a1"], "qa ra", "oa qa ra"),
         (["p b2", "r c1", "o a1"], "rc", ""),
@@ -371,15 +373,15 @@ def pools_of(*pools: str) -> model.Config:
 def test_a_drain_follows_its_server(new: list[str], after_reload: str, after_restart: str) -> None:
     old, file = pools_of("p a1 b2", "o a1"), pools_of(*new)
     live = LiveChanges().with_change(old, "p", "a", weight=None, drained=True)
-    for renames, wanted in ((renames_in_file(old, file), after_reload), (live.possible_renames(file), after_restart)):
-        kept, ended = live.carried_to(file, renames)
-        assert sorted(pool + name for pool, name in kept.changed() if kept.drained(pool, name)) == wanted.split()
+    for renames, wanted in ((renames_in_file(old, file), after_reload), (possible_renames(live, file), after_restart)):
+        kept, ended = carried_to(live, file, renames)
+        assert sorted(pool + name for pool, name in list(kept.in_effect) if kept.drained(pool, name)) == wanted.split()
         assert bool(ended) == (not wanted)
 
 
 def test_a_drain_of_all_balancers_becomes_a_drain_of_this_balancer_after_a_rename() -> None:
     old, file = pools_of("p a1 b2"), pools_of("p c1 d2")
     everywhere = LiveChanges().with_change(old, "p", "a", weight=4, drained=True)
-    live, (text,) = LiveChanges().with_copies(everywhere, file, renames_in_file(old, file))
-    assert list(live.words()) == ["pool p: backend c: live weight 4 instead of 1, drained"]
+    live, (text,) = with_copies(LiveChanges(), everywhere, file, renames_in_file(old, file))
+    assert list(words(live, {})) == ["pool p: backend c: live weight 4 instead of 1, drained"]
     assert "now a setting of this balancer" in text

@@ -186,9 +186,7 @@ class FakeLive:
         self.optional: frozenset[tuple[str, str]] = frozenset()
         self.used: list[LivePlan] = []
 
-    def plan(
-        self, file: Config, *, discard: bool = False, edit: Edit | None = None, finds_renames: bool = True
-    ) -> LivePlan:
+    def plan(self, file: Config, *, discard: bool = False, edit: Edit | None = None, **_: object) -> LivePlan:
         if edit is not None:
             edit(LiveChanges(), file)
         extra = () if discard else self.extra
@@ -196,6 +194,9 @@ class FakeLive:
         ended = tuple(f"{backend.name} ends" for backend in self.extra if discard)
         config = msgspec.structs.replace(file, pools=pools)
         return LivePlan(file, config, LiveChanges(), LiveChanges(), ended, self.optional, discard, NO_RENAMES)
+
+    def hosts_to_compare(self, file: Config) -> set[str]:
+        return set()
 
     def plan_pools(self, part: Config, edit: Edit | None) -> LivePlan:
         return self.plan(part, edit=edit)

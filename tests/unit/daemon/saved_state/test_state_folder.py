@@ -20,10 +20,11 @@ from balancer.daemon.privileges.runtime_dir import (
 )
 from balancer.daemon.saved_state import given_path, state_folder
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
+from balancer.daemon.saved_state.saved_changes import to_bytes
 from balancer.daemon.saved_state.state_folder import StateFolder, default_path
 
 HOME, COPY = "disk/balancer-abc", "disk/balancer-1234-abc"  # 0.6.0 kept the copy, under another uid
-NO_CHANGES = LiveChanges().to_bytes()
+NO_CHANGES = to_bytes(LiveChanges())
 ALL = {LIVE_CHANGES: b"deployed", SHARED_CHANGES: b"drained", SESSION_SECRET: b"secret", EARLIER_MEMBER: b"/data"}
 
 

@@ -1,0 +1,102 @@
+"""The saved form of the live changes.
+
+Invariant: the files of all releases can be read, and those releases can read this one. They ignore unknown keys.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from balancer.admin.changes import WEIGHT_MAX
+from balancer.config import model
+from balancer.config.renames import (
+    Address,
+    address_of,
+)
+from balancer.daemon.overrides.deployed import Deployed, addresses_of, named_by, regular
+from balancer.daemon.overrides.deployment import Deployment
+from balancer.daemon.overrides.live_changes import LiveChange, LiveChanges
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
+
+VERSION = 1
+
+
+class _Added(msgspec.Struct, frozen=True):
+    pool: str
+    entry: model.Backend
+
+
+class _Saved(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    version: int
+    changes: tuple[LiveChange, ...]
+    added: tuple[_Added, ...]
+    deployments: tuple[Deployment, ...] = ()
+    deployed: tuple[Deployed, ...] = ()
+    addresses: dict[str, tuple[Address, ...]] = {}
+
+
+class _Marked(_Added, frozen=True):
+    replaced: bool = False
+    deployed: bool = False
+
+
+class _Marks(msgspec.Struct, frozen=True):
+    """Before 0.7.0, a finished deployment was saved as marked changes and added backends."""
+
+    changes: tuple[_Marked, ...]
+    added: tuple[_Marked, ...]
+
+
+def to_bytes(live: LiveChanges) -> bytes:
+    saved = _Saved(
+        version=VERSION,
+        changes=tuple(live.changes.values()),
+        added=tuple(_Added(pool, entry) for (pool, _), entry in live.added.items()),
+        deployments=tuple(live.deployments.values()),
+        deployed=tuple(live.deployed.values()),
+        addresses={pool: live.addresses[pool] for pool, _ in live.changes if pool in live.addresses},
+    )
+    return msgspec.json.encode(saved) + b"\n"
+
+
+def from_bytes(data: bytes, file: Sequence[model.Pool] = ()) -> LiveChanges:
+    """Raises UnreadableJsonError. `file` supplies what older releases did not save. Call `carried_to` next."""
+    saved = decode(data, _Saved, VERSION)
+    marks = decode(data, _Marks, VERSION)
+    if not all(0 <= each.entry.weight <= WEIGHT_MAX for each in marks.changes + marks.added):
+        raise UnreadableJsonError(f"a weight is not within 0 to {WEIGHT_MAX}")
+    pools = {pool.name: pool for pool in file}
+    changes = zip(saved.changes, marks.changes, strict=True)
+    records = (*_records_from(marks, pools), *saved.deployed)
+    return LiveChanges(
+        deployed={each.pool: _completed(each, pools.get(each.pool)) for each in records},
+        added={(each.pool, each.entry.name): each.entry for each in marks.added if not each.deployed},
+        changes={(each.pool, each.entry.name): each for each, mark in changes if not (mark.replaced or mark.deployed)},
+        deployments={each.pool: each for each in saved.deployments},
+        addresses=saved.addresses,
+    )
+
+
+def _completed(record: Deployed, pool: model.Pool | None) -> Deployed:
+    """Up to 0.7.0, a record had only the addresses of the file, and none with weight 0."""
+    if record.written:
+        return record
+    written = [model.Backend(name="", host=host, port=port, path=path) for host, port, path in record.file]
+    if pool is not None and named_by(pool) == record.file:
+        written = list(regular(pool.backends))
+    return replace(record, written=tuple(written))
+
+
+def _records_from(marks: _Marks, pools: Mapping[str, model.Pool]) -> Iterator[Deployed]:
+    added = [one for one in marks.added if one.deployed]
+    replaced = [one for one in marks.changes if one.replaced]
+    for name in sorted({one.pool for one in added + replaced}):
+        former = tuple(one.entry for one in replaced if one.pool == name)
+        written = regular(pools[name].backends) if name in pools else former
+        kept = tuple(entry for entry in written if address_of(entry) not in addresses_of(former))
+        if former and kept == written:  # the file was rewritten since
+            written, kept = former, ()
+        if backends := kept + tuple(one.entry for one in added if one.pool == name):
+            named = named_by(model.Pool(name=name, backends=written))
+            yield Deployed(pool=name, backends=backends, file=named, former=former)
