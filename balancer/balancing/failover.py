@@ -5,8 +5,7 @@ backend that needs a trial. Otherwise the strategy picks. A retry goes to a back
 fallback pool, a failing backend, in this order. If none accepts a connection, the request may wait out their restart.
 Work that a backend has already had is repeated only if the retry budget allows it (`_can_afford`).
 
-Another backend would end a session's login. So a session gets the errors of its own backend, its *home*, and waits out
-a restart of it.
+`sessions` says whether a sticky request stays at its backend, its *home*, waits for it, or moves.
 
 Invariant: a method that returns a backend has reserved room there (`PoolState.claim`), so an attempt must follow. The
 strategy is asked only after all other checks, because each pick advances it.
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
+from balancer.balancing.sessions import Course, SessionRules
 from balancer.balancing.strategies.consistent_hash import ConsistentHash
 from balancer.config import model
 from balancer.errors import (
@@ -117,13 +117,13 @@ class Queue(Protocol):
 class PoolPolicy:
     """A pool with the settings that decide about its attempts. `budget` and `queue` survive a reload."""
 
-    __slots__ = ("budget", "has_affinity", "queue", "restart_wait", "retry", "state", "sticky")
+    __slots__ = ("budget", "has_affinity", "queue", "restart_wait", "retry", "sessions", "state")
 
     def __init__(self, pool: model.Pool, state: PoolState) -> None:
         self.state = state
         self.retry = None if pool.retry is None else RetryRule(pool.retry)
         self.has_affinity = pool.sticky is not None or pool.strategy == "consistent_hash"
-        self.sticky = pool.sticky
+        self.sessions = SessionRules(pool.sticky, state)
         has_roles = pool.health_check is not None and pool.health_check.role is not None
         self.restart_wait = 0.0 if self.retry is None or has_roles else self.retry.wait
         self.budget: RetryBudget | None = None
@@ -360,9 +360,9 @@ class Failover:
     def _home(self, now: float) -> BackendState | None:
         """Return the backend of the client's session, if it may still be used. Room is reserved only for a trial."""
         state, request = self._state, self._request
-        for home in request.homes:
-            if state.serves_sessions(home):
-                return home
+        home = self._pool.sessions.home_among(request.homes)
+        if home is not None:
+            return home
         strategy = state.strategy
         if request.key is None or not isinstance(strategy, ConsistentHash) or not strategy.pins(request.key):
             return None
@@ -446,8 +446,11 @@ class Failover:
             return GiveUp.UNSAFE
         if not kept:
             return GiveUp.NOT_KEPT
-        stays = self._stays_at_home()
-        if stays and not unsent and not self._may_have_met_restart(outcome, now):
+        home = self._failed_home()
+        arrived = not unsent or backend in self._dropped_by  # also before a resend
+        may_restart = unsent or self._may_have_met_restart(outcome)
+        course = self._pool.sessions.after_failure(home, arrived=arrived, may_restart=may_restart)
+        if course is Course.STAY or (course is Course.WAIT and not self._can_afford(outcome.reason, now)):
             return GiveUp.SESSION
         if timed_out and self._state.overloaded:  # the backend may still work on it, and no other has room for that
             return GiveUp.OVERLOADED
@@ -458,19 +461,18 @@ class Failover:
             self._gone |= {backend}
             if self._may_crash_backends():
                 return GiveUp.DROPPED
-        never_arrived = unsent and backend not in self._dropped_by  # also before a resend
-        if never_arrived or stays:
+        if not arrived or course is Course.WAIT:
             self._unsent += 1
         elif backend is not None and rule.again == 1:
             self._unanswered_by |= {backend}
         if outcome is CONNECT_FAILED:
             self._refused_since = self._refused_since if self._refusals else now
             self._refusals += 1
-        home = self._failed_home() if unsent or stays else None
-        if home is not None and self._may_wait_out(home.outage, now):
-            return GiveUp.SESSION  # unless `join_outage` lets it wait
-        if home is not None and home.pins_sessions:
-            return GiveUp.PINNED if self._fallback is None else Next.FALL_BACK
+        if home is not None and course is Course.WAIT:
+            if self._may_wait_out(home.outage, now):
+                return GiveUp.SESSION  # unless `join_outage` lets it wait
+            if home.pins_sessions:
+                return GiveUp.PINNED if self._fallback is None else Next.FALL_BACK
         why = "nothing was sent to the backend" if unsent else "`retry.when` of the pool lists this failure"
         return self._choose_retry(rule, outcome.reason, why, now)
 
@@ -490,7 +492,7 @@ class Failover:
             return GiveUp.UNSAFE
         if not kept:
             return GiveUp.NOT_KEPT
-        if self._stays_at_home():
+        if self._pool.sessions.after_failure(self._failed_home()) is Course.STAY:
             return GiveUp.SESSION
         why = (
             "the backend asked for a rest with Retry-After"
@@ -515,7 +517,7 @@ class Failover:
             return None
         if self._permit is not None or not self._has_attempts_left() or not self._has_room_for_copy(now):
             return None
-        if self._stays_at_home():
+        if self._pool.sessions.after_failure(self._failed_home()) is Course.STAY:
             return None
         if self._state.overloaded:  # checks also time out in an overload, which copies would spread
             return None
@@ -652,39 +654,26 @@ class Failover:
     # Sticky sessions.
 
     def is_bound_to(self, backend: BackendState | None) -> bool:
-        """Whether the session cannot move away from `backend`. After a 404, an MCP client must begin a new one."""
-        sticky = self._pool.sticky
-        if sticky is not None and self._state.limiter.windows:  # a move would cost the login, and the others are busy
-            return True
-        is_by_header = sticky is not None and sticky.header is not None
-        return is_by_header and backend in self._request.homes and len(self._state.backends) > 1
+        return self._pool.sessions.is_bound_to(backend, self._request.homes)
 
     def _failed_home(self) -> BackendState | None:
-        """Return the backend of the last attempt if it has the client's session, and another could take that over."""
-        sticky = self._pool.sticky
+        """Return the backend of the only attempt so far, if the client's session is at stake there."""
         backend = self._last
-        if sticky is None or backend is None or self._attempts != 1 or len(self._state.backends) < 2:
+        if backend is None or self._attempts != 1:
             return None
-        is_home = backend in self._request.homes if sticky.has_codes else self._request.is_http
-        return backend if is_home and self._state.holds_sessions(backend) else None
+        request = self._request
+        return backend if self._pool.sessions.is_at_stake(backend, request.homes, is_http=request.is_http) else None
 
-    def _stays_at_home(self) -> bool:
-        """Whether no other backend may get a request that the last one has received."""
-        sticky = self._pool.sticky
-        if sticky is None or self._failed_home() is None:
-            return False
-        return sticky.header is not None or not sticky.retries_elsewhere
-
-    def _may_have_met_restart(self, outcome: Outcome, now: float) -> bool:
+    def _may_have_met_restart(self, outcome: Outcome) -> bool:
         """A restart also resets the requests in flight. So after its first reset, a request waits as if unsent."""
         is_first_reset = outcome is UPSTREAM_RESET and not self._waited and not self._is_resend
-        return is_first_reset and self._pool.restart_wait > 0 and self._can_afford(outcome.reason, now)
+        return is_first_reset and self._pool.restart_wait > 0
 
     def _awaited_absent_home(self) -> BackendState | None:
         """Return the session's backend if it has just left the pool, and the request may still wait for its return."""
         if self._attempts or self._waited >= self._pool.restart_wait:
             return None
-        return next((home for home in self._request.homes if home in self._state.absent), None)
+        return self._pool.sessions.absent_among(self._request.homes)
 
     # A restart of all backends, or of the session's.
 

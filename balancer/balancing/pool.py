@@ -347,24 +347,6 @@ class PoolState:
         resting = [each for each in self.eligible if each.backoff_until]
         return self._pick(now=now, key=key, exclude={*exclude, *resting}, rng=rng)
 
-    def serves_sessions(self, backend: BackendState) -> bool:
-        """A silent backend does, because silence is usual with long polling. So does a backup that is no longer needed,
-        so that its sessions do not move twice.
-        """
-        return backend.reserve or backend.keeps_sessions or (backend.weight > 0 and self.is_in_use(backend))
-
-    def holds_sessions(self, backend: BackendState) -> bool:
-        """Whether its sessions also stay if it fails their requests."""
-        return backend.keeps_sessions if backend.doubtful else self.serves_sessions(backend)
-
-    def takes_session(self, backend: BackendState, home: BackendState | None) -> bool:
-        """Whether a client whose cookie names `home` stays at `backend`, which has answered it."""
-        if home is None:  # a backup that only helps out would keep the session for good
-            return not backend.reserve
-        if home is backend or home.outage.is_on() or not self.holds_sessions(home):
-            return True
-        return not home.backoff_until and self.is_full(home)
-
     def note_abandoned(self, backend: BackendState, waited: float, now: float) -> None:
         """A client has left after `waited` seconds, in which its backend has answered nothing."""
         if self.abandoned is not None and isinstance(self.strategy, LeastConnections) and backend in self.eligible:

@@ -28,9 +28,9 @@ from balancer.health.known_backend import (
 )
 from balancer.health.latency_outliers import AnswerTimes
 from balancer.health.outliers import OutlierDetector
+from balancer.health.pool_sessions import PoolSessions
 from balancer.health.refusals import Refusals
 from balancer.health.retry import UNREACHABLE, RetryRule
-from balancer.health.session_grace import SessionGrace
 from balancer.health.slow_start import SlowStart
 from balancer.health.standing import TRIAL_PATIENCE, HealthState, Standing, after_failed_checks
 from balancer.health.trials import TrialKind
@@ -73,8 +73,7 @@ class PoolStandings:
         self._watched: set[int] = set()  # ejected or slowed backends, whose state can change just because time passes
         self._trials: set[int] = set()
         self._retry: RetryRule | None = None
-        self._sticky: model.Sticky | None = None
-        self._grace: SessionGrace | None = None  # only in sticky pools
+        self._sessions: PoolSessions | None = None  # only in sticky pools
         self._uses_weights = False
         self._has_windows = False
         self._quiet_from = 0.0
@@ -138,7 +137,8 @@ class PoolStandings:
 
     def awake(self, now: float) -> bool:
         """Whether `tick` is needed, because some state may change just as time passes."""
-        return bool(self._watched) or self._pins_sessions or not self._slow.idle or now < self._quiet_from
+        are_pinned = self._sessions is not None and self._sessions.are_pinned
+        return bool(self._watched) or are_pinned or not self._slow.idle or now < self._quiet_from
 
     def is_untroubled(self) -> bool:
         """Whether operators leave some backends in use, and all of these are up without being spared. O(backends)."""
@@ -183,7 +183,6 @@ class PoolStandings:
         self._threshold = pool.panic_threshold
         self._panic_is_auto = pool.panic_is_auto
         self._check = pool.health_check
-        self._sticky = pool.sticky
         self._has_windows = pool.has_windows
         self._uses_weights = pool.uses_weights
         self._retry = None if pool.retry is None else RetryRule(pool.retry)
@@ -202,10 +201,8 @@ class PoolStandings:
             detection = replace(detection, latency=False)  # each change of a share would move sessions
         self._configure_detector(detection, kept)
         self._configure_checks(pool.health_check)
-        self._configure_grace(kept)
+        self._configure_sessions(pool, kept, new)
         for known in new:
-            if known.added and self._grace is not None:
-                self._grace.backend_added(known.slot)
             if known.added and known.tracker is None:
                 self._slow.begin(known.slot, now)
                 known.added = False
@@ -264,13 +261,12 @@ class PoolStandings:
             else:
                 known.tracker.reconfigure(check)
 
-    def _configure_grace(self, kept: Set[int]) -> None:
-        if self._sticky is None:
-            self._grace = None
+    def _configure_sessions(self, pool: model.Pool, kept: Set[int], new: Iterable[KnownBackend]) -> None:
+        if pool.sticky is None:
+            self._sessions = None
             return
-        self._grace = self._grace or SessionGrace(self._slots_in_use)
-        wait = 0.0 if self._retry is None else self._retry.wait
-        self._grace.configure(kept, restart_wait=wait, has_checks=self._check is not None)
+        self._sessions = self._sessions or PoolSessions(self._slots_in_use, self._failure_of)
+        self._sessions.configure(pool, kept, new)
 
     def _recount(self, now: float) -> None:
         self._tally = Tally()
@@ -291,10 +287,8 @@ class PoolStandings:
             return []
         if reason in UNREACHABLE:
             self._refusals.refused(slot, now)
-        if self._grace is not None:
-            if succeeded:
-                self._grace.request_succeeded(slot, now)
-            self._grace.request_failed(slot, reason, now)
+        if self._sessions is not None:
+            self._sessions.request_failed(slot, reason, succeeded, now)
         if self._detector is None:
             return self._settle(now)
         decisions = self._catch_up(self._detector, now)
@@ -319,8 +313,8 @@ class PoolStandings:
             return []
         self._known[slot].answered_at = now
         self._refusals.accepted(slot)
-        if self._grace is not None:
-            self._grace.request_succeeded(slot, now)
+        if self._sessions is not None:
+            self._sessions.request_succeeded(slot, now)
         if self._detector is None:
             return self._settle(now)
         decisions = self._catch_up(self._detector, now)
@@ -334,8 +328,8 @@ class PoolStandings:
         if self._detector is None or slot not in self._known:
             return []
         may_be_luck = self._is_tested_by_sessions(slot) and not self._detector.is_half_open(slot)
-        if self._grace is not None:
-            self._grace.request_succeeded(slot, now)
+        if self._sessions is not None:
+            self._sessions.request_succeeded(slot, now)
         return self._decided([] if may_be_luck else self._detector.answered(slot, now), now)
 
     def checked(
@@ -356,7 +350,8 @@ class PoolStandings:
             known.answered_at = now  # a quiet moment must not close a slow site, which no check would open again
         known.was_idle = is_idle
         busy = unanswered and self._role is None and now < known.answered_at + known.tracker.timeout + _ANSWERED_WITHIN
-        self._note_check(known, now, passed=passed, busy=busy, unanswered=unanswered)
+        if self._sessions is not None:
+            self._sessions.checked(known, now, passed=passed, busy=busy, unanswered=unanswered)
         if stays_healthy and known.up:  # nearly all checks end here
             return self._settle(now)
         if not passed:
@@ -377,7 +372,7 @@ class PoolStandings:
         if passed and self._detector is not None and known.tracker.state is Health.HEALTHY:
             failed_before = before is Health.UNHEALTHY or (before is Health.HEALTHY and known.tracker.in_a_row == 1)
             # A check that has passed all along evidently misses the fault.
-            if failed_before or (self._is_unreachable(slot) and self._checks_own_port(known)):
+            if failed_before or (self._failure_of(slot) in UNREACHABLE and self._checks_own_port(known)):
                 health_events += self._apply(self._detector.checked_healthy(slot, now), now)
         return health_events + self._settle(now)
 
@@ -392,8 +387,8 @@ class PoolStandings:
         known = self._known[slot]
         if known.tracker is not None and history.healthy is not None:
             known.tracker.resume(healthy=history.healthy)
-        if self._grace is not None and known.health is Health.UNHEALTHY:
-            self._grace.resume_unhealthy(slot)
+        if self._sessions is not None and known.health is Health.UNHEALTHY:
+            self._sessions.resume_unhealthy(slot)
         if self._detector is not None and history.ejected_until is not None:
             self._detector.resume(slot, history.ejected_until, history.ejections)
         self._judge(known, now)
@@ -478,7 +473,7 @@ class PoolStandings:
 
     def _returned(self, slot: int, now: float) -> None:
         """A slow start would keep sessions away from their backend, or crowd them at the others for good."""
-        if self._sticky is None:
+        if self._sessions is None:
             self._slow.begin(slot, now)
 
     def _checks_own_port(self, known: KnownBackend) -> bool:
@@ -487,57 +482,11 @@ class PoolStandings:
         port = known.wanted.entry.check_port or self._check.port
         return not port or port == own_port
 
-    def _note_check(self, known: KnownBackend, now: float, *, passed: bool, busy: bool, unanswered: bool) -> None:
-        if self._grace is None:
-            return
-        is_healthy = known.health is Health.HEALTHY
-        if passed:
-            self._grace.check_passed(known.slot, now, is_healthy=is_healthy, is_usable=self._is_usable(known.slot))
-        else:  # a busy backend still serves its sessions, and is relieved of new ones
-            self._grace.check_failed(known.slot, now, is_unhealthy=not is_healthy and not busy, unanswered=unanswered)
-
     def _slots_in_use(self) -> Iterator[int]:
         return (slot for slot, known in self._known.items() if known.use is not Use.BARRED)
 
-    @property
-    def _pins_sessions(self) -> bool:
-        return self._grace is not None and self._grace.in_outage
-
-    def _is_in_grace(self, known: KnownBackend) -> bool:
-        """Whether the backend's sessions stay, although it is not up."""
-        if self._sticky is None or self._grace is None or known.up or self._grace.has_expired(known.slot):
-            return False
-        if self._role is not None and known.health is not Health.HEALTHY:
-            return False
-        if self._sticky.has_codes:
-            return True
-        # An address does not show whether its client has a session, so new clients would come too.
-        if known.backup or not known.proven or (self._check is not None and self._check.is_udp):
-            return False
-        reason = "" if self._detector is None else self._detector.reason(known.slot)
-        answers = known.use is Use.BUSY or reason.startswith("status_")
-        return self._pins_sessions or answers or reason == "connect_failed"
-
-    def _keeps_sessions(self, known: KnownBackend) -> bool:
-        """Whether clients with a session may use the backend even if it is not eligible."""
-        if known.use is Use.TERMINATING:
-            return self._sticky is not None
-        in_grace = self._is_in_grace(known) and not self.down
-        if known.use is not Use.BARRED:
-            return in_grace
-        wanted = known.wanted
-        is_allowed = wanted.has_sessions and wanted.weight > 0 and known.address not in wanted.drained_addresses
-        return is_allowed and (known.up or in_grace)
-
-    def _fails_in_use(self, known: KnownBackend) -> bool:
-        """Whether the grace has expired in a pool that ejects nothing. Only retries can move its sessions."""
-        ejects = self._settings is not None and self._settings.mode == "enforce"
-        return self._grace is not None and known.up and not ejects and self._grace.has_expired(known.slot)
-
     def _is_tested_by_sessions(self, slot: int) -> bool:
-        """Whether an ejected backend gets so many requests that a single answer may be luck."""
-        known = self._known[slot]
-        return known.use is Use.EJECTED and self._is_in_grace(known) and not self._is_unreachable(slot)
+        return self._sessions is not None and self._sessions.are_testing(self._known[slot])
 
     def _is_backup(self, slot: int) -> bool:
         known = self._known[slot]
@@ -558,23 +507,24 @@ class PoolStandings:
     def _trial_patience(self, slot: int) -> float | None:
         if self.trial_kind(slot) is not TrialKind.EARLY:
             return TRIAL_PATIENCE
-        return 0.0 if self._is_unreachable(slot) else None  # a refused request of any method can be repeated
+        return 0.0 if self._failure_of(slot) in UNREACHABLE else None  # a refused request of any method can be repeated
 
-    def _is_unreachable(self, slot: int) -> bool:
-        return self._detector is not None and self._detector.reason(slot) in UNREACHABLE
+    def _failure_of(self, slot: int) -> str:
+        return "" if self._detector is None else self._detector.reason(slot)
 
     def _health_of(self, known: KnownBackend) -> HealthState:
+        loses_sessions = self._sessions is not None and self._sessions.leave_by_retries(known)
         if self._ruling.admits(known.use, backup=known.backup):
-            is_failing = known.use in (Use.EJECTED, Use.UNHEALTHY, Use.BUSY) or self._fails_in_use(known)
+            is_failing = known.use in (Use.EJECTED, Use.UNHEALTHY, Use.BUSY) or loses_sessions
             return HealthState.LAST_RESORT if is_failing else HealthState.UP
         if known.use is Use.TERMINATING or (known.backup and known.use is Use.USABLE):
-            return HealthState.FAILING_STANDBY if self._fails_in_use(known) else HealthState.STANDBY
+            return HealthState.FAILING_STANDBY if loses_sessions else HealthState.STANDBY
         if known.health is Health.UNHEALTHY:
             if known.use is Use.BUSY and self._role is None and self._threshold > 0 and not known.backup:
                 return HealthState.BUSY
             return after_failed_checks(needs_role=self._role is not None, unanswered=known.unanswered)
         if known.use is Use.EJECTED:
-            takes_overflow = not known.backup and not self._is_unreachable(known.slot)
+            takes_overflow = not known.backup and self._failure_of(known.slot) not in UNREACHABLE
             return HealthState.EJECTED if takes_overflow else HealthState.FULLY_EJECTED
         if known.use is Use.BARRED:
             return HealthState.UP
@@ -592,8 +542,8 @@ class PoolStandings:
             starting=ramp < 1.0,
             backup=known.backup,
             drained=drained,
-            keeps_sessions=self._keeps_sessions(known),
-            pins_sessions=self._pins_sessions and not drained,
+            keeps_sessions=self._sessions is not None and self._sessions.stay_at(known, pool_is_down=self.down),
+            pins_sessions=self._sessions is not None and self._sessions.are_pinned and not drained,
             trial_patience=self._trial_patience(known.slot),
             check_timed_out=self._has_windows and known.check_timed_out,
         )
@@ -636,7 +586,7 @@ class PoolStandings:
         """Decide again which backends are eligible, and update the standings that change. Returns the events of the
         pool.
         """
-        for slot in () if self._grace is None else self._grace.take_changes(now):
+        for slot in () if self._sessions is None else self._sessions.take_changes(now):
             self._judge(self._known[slot], now)
         if not self._touched and self._known:
             return []

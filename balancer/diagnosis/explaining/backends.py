@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from balancer.balancing.backend import Address, BackendState, LoadTable
 from balancer.balancing.pool import STRATEGIES, PoolState, strategy_of
+from balancer.balancing.sessions import SessionRules
 from balancer.config import model
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.model.value_names import is_known
@@ -143,8 +144,8 @@ class PoolBackends:
         codes = codes_of(self.pool, self._state, secret, Registry())
         if codes is None:
             return None
-        homes = (home for _, home in codes.find(request.head))
-        return next(filter(self._state.serves_sessions, homes), None)
+        homes = [home for _, home in codes.find(request.head)]
+        return SessionRules(sticky, self._state).home_among(homes)
 
 
 def _as_in_file(pool: model.Pool) -> list[tuple[model.ResolvedBackend, Standing]]:

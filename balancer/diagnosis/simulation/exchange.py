@@ -14,6 +14,7 @@ from balancer.balancing.failover import NONE, Failover, Next, Retry, WaitFor, ta
 from balancer.balancing.hedge_delay import HedgeDelay
 from balancer.balancing.overload.limiter import WASTED
 from balancer.balancing.overload.waste import EVERYONE
+from balancer.balancing.sessions import takes_session
 from balancer.diagnosis.simulation.clients import Clients
 from balancer.diagnosis.simulation.scenario import Request
 from balancer.errors import CLIENT_GONE, COMPLETED, OVERTAKEN, POOL_FULL, Outcome
@@ -262,7 +263,7 @@ class Exchange:
         else:
             attempt.end(COMPLETED, status, now)
         sets_cookie = sticky is not None and sticky.has_codes and status < 500 and not self.fell_back
-        if sets_cookie and backend.slot != self._cookie and self.worker.state.takes_session(backend, self._home()):
+        if sets_cookie and backend.slot != self._cookie and takes_session(self.worker.state, backend, self._home()):
             self._clients.cookies[self.request.client] = backend.slot
         self._end(now + transfer - self.request.time if status < 500 else None, backend)
 

@@ -1,6 +1,6 @@
 """The cookies of sticky sessions. A cookie has the code of the client's backend (`session_codes`).
 
-A client gets a cookie only if it has none, or if its session moves (`PoolState.takes_session`). Shared caches must not
+A client gets a cookie only if it has none, or if its session moves (`sessions.takes_session`). Shared caches must not
 store a response with such a cookie (RFC 9111 section 7.3). So we add no cookie to responses that are meant for shared
 caches. If we add the cookie to a response, we mark the response as private.
 """
@@ -12,6 +12,7 @@ from typing import Final
 
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
+from balancer.balancing.sessions import takes_session
 from balancer.config import model
 from balancer.protocols.http1.forwarding import Edit
 from balancer.protocols.http1.message import RequestHead
@@ -67,7 +68,7 @@ class SessionCookies(SessionCodes):
         code = self._codes.get(backend)
         if code is None:  # a reload has removed the backend since the request began
             return False
-        if not self._state.takes_session(backend, self._homes.get(sent)):
+        if not takes_session(self._state, backend, self._homes.get(sent)):
             return bool(sent)  # the response may replace the session
         if sent:
             self._count(backend, "kept" if self._homes.get(sent) is backend else "moved")
@@ -80,7 +81,7 @@ class SessionCookies(SessionCodes):
         code = self._codes[backend]
         usual = self._secure_attributes if secure else self._attributes
         set_cookie = partial(self._set_cookie, request, sent, code=code, usual=usual, status=status)
-        if self._state.takes_session(backend, self._homes.get(sent)):
+        if takes_session(self._state, backend, self._homes.get(sent)):
             return set_cookie
         return partial(self._follow_new_session, request, backend, set_cookie)
 
