@@ -3,6 +3,8 @@
 from collections.abc import Callable, MutableSequence, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from balancer.config.model.sticky import SessionPast
+from balancer.config.session_labels import NO_PAST, identity_of
 from balancer.health.outage import Outage
 
 if TYPE_CHECKING:
@@ -134,6 +136,7 @@ class BackendState:
         "pool",
         "portion",
         "reserve",
+        "session_past",
         "share",
         "silent",
         "slot",
@@ -186,20 +189,19 @@ class BackendState:
         self.portion = 1.0  # the part of its weight that is used now; `PoolState.rebuild` derives it from `share`
         self.host = host  # the host in the file, for the TLS server name
         self.host_field = b"localhost"  # the Host field for pools that send the backend's own name
+        self.session_past = NO_PAST
         self.log_name = name.encode("utf-8")
         self.connections: Any = None
         self.counters: Any = None
 
     @property
     def identity(self) -> bytes:
-        """The text that identifies the backend in hashes and cookies. It is the same in all balancers and after a
-        restart.
+        """The text by which hashes place the backend. It is the same in all balancers and after a restart."""
+        address = self.address
+        return identity_of(self.name, self.host, (address.host, address.port, address.path)).encode("utf-8")
 
-        A backend keeps its hash keys and sessions if only its address in the file changes, and not its name. If a host
-        name is looked up, each of its addresses counts as a separate backend.
-        """
-        looked_up = self.host and self.host != self.address.host
-        return (f"{self.name} {self.address}" if looked_up else self.name).encode("utf-8")
+    def set_session_past(self, past: SessionPast | None) -> None:
+        self.session_past = past or NO_PAST
 
     def configure(self, *, weight: int, max_connections: int | None, host: str, host_field: bytes) -> None:
         self.weight = weight
@@ -251,6 +253,7 @@ class BackendState:
         """Return a backend that has the same identity, and gets no requests."""
         other = BackendState(pool=self.pool, name=self.name, address=self.address, slot=self.slot, host=self.host)
         other.eligible = False
+        other.session_past = self.session_past
         return other
 
     def note_asked(self, number: int) -> None:

@@ -95,7 +95,7 @@ def command(
 
     BACKEND can also be one address of a host name, as IP:PORT.
 
-    The backend stays drained after reloads, until `undrain`, until its entry in the configuration file changes, or
+    The backend stays drained after reloads, until `undrain`, until it leaves the configuration file, or
     until it has been absent from its source for an hour. With --cluster, only `undrain --cluster` ends it.
 
     Exit status: 0 done, 1 refused or, with --wait, not empty in time, 2 no daemon reached.

@@ -45,7 +45,7 @@ def command(daemon: RunningDaemon, pool: str, backend: str, weight: int | str, e
     """Set the weight of BACKEND of POOL to N, from 0 to 65535. 0 means no new traffic, and sticky sessions move;
     `drain --keep-sessions` lets them stay. The word `file` restores the weight in the configuration file.
 
-    The weight stays after reloads, until it is set again, or until the backend's entry in the file changes. With
+    The weight stays after reloads, until it is set again, or until the backend's weight in the file changes. With
     --cluster, it stays until it is set again with --cluster. Exit status: 0 done, 1 refused, 2 no daemon reached.
     """
     notes = daemon.change_backend(pool, backend, {"weight": weight}, everywhere=everywhere)

@@ -31,6 +31,10 @@ _Purposes = Mapping[str, Hashable]  # by pool
 
 # Thousands of pools may share an address. Only this many of them are compared with a new pool, so the cost is linear.
 _CANDIDATES = 8
+# Parts of a `Server`.
+_NAME = slice(1, 2)
+_ADDRESS = slice(2, 3)
+_NAME_AND_ADDRESS = slice(1, 3)
 
 
 class Renames(msgspec.Struct, frozen=True):
@@ -129,7 +133,8 @@ def find_renames(
     servers: dict[Server, Server] = {}
     for was, now in pools.items():
         if old_pools[was] != new_pools[now]:
-            servers.update(_pair_servers(old_pools[was], new_pools[now]))
+            pairs = _pair_servers(old_pools[was], new_pools[now], (_NAME_AND_ADDRESS, _ADDRESS))
+            servers |= {server: heir for server, heir in pairs.items() if server != heir}
     stayed = {server[:2] for server in after if server in before}
     # A host name may have several addresses, which need not all go to the same backend.
     former = {now[:2]: was[:2] for was, now in servers.items() if was[:2] not in stayed and now[:2] not in stayed}
@@ -139,6 +144,24 @@ def find_renames(
         servers=servers,
         added=frozenset(server[:2] for server in after) - stayed - former.keys(),
     )
+
+
+def continuations(old: Iterable[Server], new: Iterable[Server], *, is_edit: bool = True) -> dict[Server, Server]:
+    """Return the successor of each old server that stays by its address or its name. O(backends).
+
+    Without `is_edit`, only names count: a source gives a free address to another server.
+    """
+    old_pools, new_pools = _by_pool(old), _by_pool(new)
+    pools = {}
+    if is_edit:
+        pools = _pair_pools(old_pools, new_pools, dict.fromkeys(old_pools), dict.fromkeys(new_pools))
+    namesakes = (old_pools.keys() - pools.keys()) & (new_pools.keys() - pools.values())
+    pools |= {name: name for name in namesakes}
+    keys = (_NAME_AND_ADDRESS, _ADDRESS, _NAME) if is_edit else (_NAME_AND_ADDRESS, _NAME)
+    servers: dict[Server, Server] = {}
+    for was, now in pools.items():
+        servers |= _pair_servers(old_pools[was], new_pools[now], keys)
+    return servers
 
 
 def _by_pool(servers: Iterable[Server]) -> _Pools:
@@ -174,14 +197,16 @@ def _pair_pools(old: _Pools, new: _Pools, old_purposes: _Purposes, new_purposes:
     return pairs
 
 
-def _pair_servers(old: list[Server], new: list[Server]) -> dict[Server, Server]:
-    """Return the successors of the servers of one pool, unless all their names stay."""
-    same_name = {server[1:]: server for server in new}
-    pairs = {server: same_name.pop(server[1:]) for server in old if server[1:] in same_name}
-    free: dict[Address, list[Server]] = {}
-    for server in reversed(same_name.values()):
-        free.setdefault(server[2], []).append(server)
-    for server in old:
-        if server not in pairs and free.get(server[2]):
-            pairs[server] = free[server[2]].pop()
-    return {was: now for was, now in pairs.items() if was != now}
+def _pair_servers(old: list[Server], new: list[Server], keys: Iterable[slice]) -> dict[Server, Server]:
+    """Return the successors of the servers of one pool. Each key pairs those that the earlier keys have left."""
+    pairs: dict[Server, Server] = {}
+    for key in keys:
+        taken = set(pairs.values())
+        free: dict[Hashable, list[Server]] = {}
+        for server in reversed(new):
+            if server not in taken:
+                free.setdefault(server[key], []).append(server)
+        for server in old:
+            if server not in pairs and free.get(server[key]):
+                pairs[server] = free[server[key]].pop()
+    return pairs

@@ -50,6 +50,7 @@ from balancer.daemon.reloading.apply import Applier
 from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
+from balancer.daemon.saved_state.session_history import SessionHistory
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.found_backends import FoundBackends
@@ -169,6 +170,7 @@ class Components:
             slots=self._slots,
             health=self.health,
             live=self._live,
+            sessions=SessionHistory(opened.state.session_history),
             configure=self._configure,
             configure_pools=self._configure_pools,
         )
@@ -314,6 +316,7 @@ class Components:
         self._in_charge.cancel()
         self._retired.set()
         self._state.live_changes.may_write = False
+        self._state.session_history.may_write = False
 
     async def _run_in_charge(self, is_sole_daemon: asyncio.Event) -> None:
         """Run the tasks that end with `retire`. Some wait until no other daemon runs."""

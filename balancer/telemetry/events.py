@@ -239,7 +239,7 @@ DEPLOYMENT = _event(
 )
 LIVE_CHANGE_ENDED = _event(
     "live.change_ended",
-    "A changed entry in the configuration file replaced a weight or drain that an operator had set.",
+    "An edit of the configuration file ended a deployment, an added backend, a live weight or a drain.",
     "change",
 )
 FILE_SERVERS_SILENT = _event(
@@ -434,6 +434,13 @@ BACKEND_SESSIONS_ENDED = _event(
     "backend",
 )
 BACKEND_DRAIN_ENDED = _event("backend.drain_ended", "An operator ended the drain of the backend.", "pool", "backend")
+SESSIONS_LOST = _event("sessions.lost", "A reload has moved or ended sticky sessions.", "problems")
+SESSION_HISTORY_LOST = _event(
+    "sessions.history_lost",
+    "The former names of backends cannot be read or saved, so a restart ends the sessions from before a rename.",
+    "path",
+    "error",
+)
 SESSION_SECRET_NOT_SAVED = _event(
     "sessions.secret_not_saved",
     "The secret of sticky sessions could not be read or saved. After the next start, sessions may move.",

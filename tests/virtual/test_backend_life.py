@@ -13,6 +13,7 @@ from balancer.cli import drain
 from balancer.config import convert
 from balancer.config.model import BackendsFrom, KubernetesService
 from balancer.daemon.overrides import carrying
+from balancer.daemon.saved_state import saved_changes
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.slices import Slice, select
 from balancer.daemon.sources.registered.registrations import backend_of
@@ -199,7 +200,7 @@ def test_what_ends_the_settings_of_an_absent_pod(
         case "reload":
             virtual.reload(source.text.replace("2s", "3s"))
         case "restart":
-            virtual.components._live.changes = virtual.components._live._read()
+            virtual.components._live.changes = virtual.components._live._read(())
         case "undrain":
             source.change(state="active")
         case "new pod":
@@ -214,7 +215,7 @@ def test_a_drain_that_was_saved_without_a_uid_holds(virtual: VirtualDaemon, monk
     source = Kubernetes(virtual, monkeypatch)
     change = {"pool": "app", "entry": {"name": "ours", "host": OURS, "port": 80}, "drained": True}
     saved = msgspec.json.encode({"version": 1, "changes": [change], "added": []})
-    virtual.components._live.changes = carrying.LiveChanges.from_bytes(saved)
+    virtual.components._live.changes = saved_changes.from_bytes(saved)
     source.set(present=True)
     assert source.share() == 0
 
@@ -239,7 +240,7 @@ def test_one_address_of_a_name_drains(virtual: VirtualDaemon, monkeypatch: pytes
     virtual.backend(source.name).crash()
     virtual.advance(6.0)
     assert virtual.admin("/api/v1/status")["problems"] == []
-    assert virtual.components._live._read().drained_addresses("app", "app.test:80") == {(OURS, 80, "")}
+    assert virtual.components._live._read(()).drained_addresses("app", "app.test:80") == {(OURS, 80, "")}
 
 
 def test_work_at_an_address_counts_after_it_has_left_its_name(virtual, monkeypatch):

@@ -261,7 +261,7 @@ def test_changes_from_outside(
         (GREEN, [GREEN]),
         (f"{{name: green, address: {GREEN}}}", [GREEN]),
         (f"{{name: blue, address: {BLUE}, max_connections: 3}}", [GREEN]),
-        (f"{BLUE}, {RED}", [GREEN]),
+        (f"{BLUE}, {RED}", [RED, GREEN]),
         (RED, [RED]),
     ],
 )
@@ -376,7 +376,7 @@ def test_sessions_are_awaited_only_if_there_are_any_and_not_for_ever(
     cookie = virtual.ask().field("set-cookie").partition(";")[0]
     terminal.meanwhile = lambda: virtual.ask("/poll", f"Cookie: {cookie}")
     began = virtual.now
-    assert terminal.deploy("--back") == 0
+    assert terminal.deploy("--back", "--keep-sessions") == 0
     assert virtual.now - began == pytest.approx(36, abs=2)
     assert terminal.addresses() == [BLUE]
 

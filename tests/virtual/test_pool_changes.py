@@ -14,7 +14,7 @@ from balancer.admin.changes import ReloadResult
 from balancer.balancing.backend import BackendState
 from balancer.config import convert
 from balancer.config.model import Backend, BackendsFrom, Pool
-from balancer.daemon.overrides import carrying
+from balancer.daemon.overrides import descriptions
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import Edit
 from balancer.daemon.workers import retiring_slots, shared_memory, shared_memory_slots, two_phase_commit
@@ -157,7 +157,7 @@ def test_random_changes_leave_the_state_of_full_reloads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     monkeypatch.setattr(retiring_slots, "COUNTS_STAY", 0.0)
-    monkeypatch.setattr(carrying, "time_text", lambda _: "")  # the two runs have different dates
+    monkeypatch.setattr(descriptions, "time_text", lambda _: "")  # the two runs have different dates
     by_pools = list(_states(tmp_path / "pools", seed))
     monkeypatch.setattr(Reloader, "_change_pools", _by_full_reload)
     for found, expected in zip(by_pools, list(_states(tmp_path / "full", seed)), strict=True):

@@ -34,13 +34,18 @@ def check_sticky(file: File, source: Source) -> Iterator[Problem]:
         yield from _sticky(sticky, (*place, "sticky"), source)
         if sticky.by == "cookie" and sticky.cookie is not None:
             other = names.setdefault(sticky.cookie, name)
-            if other != name:
+            if _share_only_some(file.pools[other], pool):
                 yield source.problem(
                     (*place, "sticky", "cookie"),
-                    f"pool {shown(other)} has a cookie with the same name; if a site uses both pools, each replaces "
-                    "the cookie of the other; remove this key",
+                    f"pool {shown(other)} has a cookie with the same name, but shares only some servers; a session "
+                    "moves when its user reaches a pool without its server; list the same servers, or remove this key",
                     warning=True,
                 )
+
+
+def _share_only_some(first: Pool, second: Pool) -> bool:
+    ours, theirs = ({backend.address for backend in pool.backends} for pool in (first, second))
+    return ours != theirs and not ours.isdisjoint(theirs)
 
 
 def _sticky(sticky: Sticky, place: Path, source: Source) -> Iterator[Problem]:

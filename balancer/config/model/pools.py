@@ -8,7 +8,7 @@ from balancer.config.model.base import Struct
 from balancer.config.model.fastcgi import FastCgi
 from balancer.config.model.pool_tls import PoolTls
 from balancer.config.model.resilience import HealthCheck, OutlierDetection, Retry
-from balancer.config.model.sticky import Sticky
+from balancer.config.model.sticky import SessionPast, Sticky
 
 
 class PoolTimeouts(Struct, frozen=True, kw_only=True):
@@ -239,3 +239,4 @@ class ResolvedBackend(Struct, frozen=True, kw_only=True):
     slot: int
     weight: int = 1
     max_connections: int | None = None
+    session_past: SessionPast | None = None

@@ -1,5 +1,6 @@
 """Sticky sessions, as plain structures."""
 
+from hashlib import sha256
 from typing import Literal
 
 from balancer.config.model.base import Struct
@@ -15,6 +16,24 @@ SECRETS_MAX = 10  # further lines of a `secret_file` are ignored, because each l
 
 def secrets_in(content: bytes) -> list[bytes]:
     return [line.strip() for line in content.splitlines() if line.strip()][:SECRETS_MAX]
+
+
+def cookie_name(pool: str) -> str:
+    """Return the default name of a pool's cookie.
+
+    It differs per pool, because pools of one site need separate cookies.
+    """
+    return f"balancer-{sha256(pool.encode('utf-8')).hexdigest()[:6]}"
+
+
+class SessionPast(Struct, frozen=True):
+    """What the clients of a backend may still send from before an edit, the oldest first.
+
+    Each label has the Unix time until which it is reserved (see `config.session_labels`).
+    """
+
+    labels: tuple[tuple[str, float], ...] = ()
+    cookies: tuple[str, ...] = ()
 
 
 class Sticky(Struct, frozen=True, kw_only=True):
@@ -42,3 +61,15 @@ class Sticky(Struct, frozen=True, kw_only=True):
     def has_codes(self) -> bool:
         """Whether clients send a signed code that names their backend."""
         return self.by != "address"
+
+    def cookie_of(self, pool: str) -> str:
+        """Return the name of the balancer's cookie, or "" if there is none."""
+        if self.by != "cookie":
+            return ""
+        return self.cookie or cookie_name(pool)
+
+    def group_of(self, pool: str) -> str:
+        """Pools with the same group share their sessions: they name the same cookie or header field."""
+        if self.header is not None:
+            return f"header {self.header.lower()}"
+        return self.cookie or self.application_cookie or cookie_name(pool)

@@ -93,7 +93,8 @@ class Sticky(Base):
     cookie: CookieName | None = key(
         None,
         description="Name of the balancer's cookie. Unset: `balancer-` and six hexadecimal digits that depend on the "
-        "name of the pool, because two pools of one site need two cookies.",
+        "name of the pool, because two pools of one site need two cookies. Pools that name the same cookie share "
+        "the sessions at the servers that they share.",
     )
     path: Annotated[str, of("URL path", _path)] = key(
         "/", description="Path below which browsers send the cookie. /: they send it with all requests."

@@ -14,7 +14,6 @@ from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import (
     NO_HOSTS,
     NO_RENAMES,
-    Address,
     Hosts,
     Place,
     Renames,
@@ -25,8 +24,8 @@ from balancer.config.renames import (
     resolved,
     servers_of,
 )
-from balancer.daemon.overrides.deployed import addresses_of, follow_pools, regular
-from balancer.daemon.overrides.deployment import Deployment, names_of
+from balancer.daemon.overrides.deployed import addresses_of, follow_pools
+from balancer.daemon.overrides.deployment import names_of
 from balancer.daemon.overrides.descriptions import named
 from balancer.daemon.overrides.layers import Everywhere
 from balancer.daemon.overrides.live_changes import LiveChange, LiveChanges, has_source, why_unfit
@@ -81,10 +80,11 @@ class _Carrier:
     def carry_deployments(self) -> None:
         for name, deployment in self.live.deployments.items():
             pool = self._pools.get(name)
-            if pool is not None and _may_continue(deployment, pool):
+            if pool is not None and _allows(pool, deployment.new + deployment.old + deployment.kept):
                 added = [entry for place, entry in self.live.added.items() if place[0] == name]
-                self.live = self.live.with_deployment(name, deployment.with_settings(pool, added))
-                continue
+                if continued := deployment.following(pool, added, self._hosts):
+                    self.live = self.live.with_deployment(name, continued)
+                    continue
             self.ended.append(f"pool {name}: the file has changed the pool, so its unfinished deployment ends")
             if deployment.percent == 100:  # the old servers may be stopped already
                 self.live = self.live.with_result_of(deployment)
@@ -212,15 +212,6 @@ def _merged(first: LiveChange, second: LiveChange) -> LiveChange:
 
 def _allows(pool: model.Pool, deployed: Iterable[model.Backend]) -> bool:
     return pool.backends_from is None and not any(why_unfit(entry, pool) for entry in deployed)
-
-
-def _may_continue(deployment: Deployment, pool: model.Pool) -> bool:
-    is_allowed = _allows(pool, deployment.new + deployment.old + deployment.kept)
-    return is_allowed and _servers(pool.backends) == _servers(deployment.written)
-
-
-def _servers(entries: Iterable[model.Backend]) -> set[tuple[str, Address, bool]]:
-    return {(entry.name, address_of(entry), entry.weight > 0) for entry in regular(entries)}
 
 
 def _may_return(change: LiveChange, pool: model.Pool | None) -> bool:

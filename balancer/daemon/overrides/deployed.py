@@ -23,7 +23,9 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     pool: str
     backends: tuple[Backend, ...]  # only names and addresses count, and weight 0 for a standby of the file
     file: tuple[Address, ...]  # the regular addresses with a weight, in the last file that was not held back
-    written: tuple[Backend, ...] = ()  # A and B, in all their spellings; one that is also in `backends` was kept
+    # The regular entries of the file at the deployment, in all later spellings. Those in `backends` were kept. Weight 0
+    # marks a standby, which was not replaced, and so serves when it gets a weight.
+    written: tuple[Backend, ...] = ()
     former: tuple[Backend, ...] = ()  # they served before the deployment
     twins: tuple[str, ...] = ()  # other pools shared its addresses, so they are not this pool under a new name
     version: str = ""
@@ -35,12 +37,17 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def holds_back_file(self) -> bool:
         return self.in_use and bool(self.silent)
 
+    @property
+    def originals(self) -> list[Backend]:
+        """A and B."""
+        return [entry for entry in self.written if entry.weight and self.in_use]
+
     def is_contested(self, pool: Pool) -> bool:
         """Whether `reviewed` must know which servers answer."""
         return self.in_use and not self._is_listed_in(pool)
 
     def _is_listed_in(self, pool: Pool) -> bool:
-        return named_by(pool) == self.file or shares_address(self.written, pool.backends)
+        return named_by(pool) == self.file or shares_address(self.originals, pool.backends)
 
     def recognises(self, pool: Pool, hosts: Hosts) -> bool:
         return any(map(Successors(regular(pool.backends), hosts).at, self.file + self.silent))
@@ -51,13 +58,13 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             return replace(self, pool=pool.name, is_absent=False)
         successors = Successors(pool.backends, hosts, self.file + addresses_of(self.backends))
         # New addresses under all the old names are the next release.
-        follows_names = any(map(successors.at, addresses_of(self.written)))
+        follows_names = any(map(successors.at, addresses_of(self.originals)))
         deployed = addresses_of(self.backends)
         written = {address_of(entry): replace(entry, name="") for entry in self.written}  # a removed name is free
         for entry in self.written:
             is_replaced = follows_names and address_of(entry) not in deployed
             heirs = successors.of(entry) if is_replaced else successors.at(address_of(entry))
-            written |= {address_of(heir): without_settings(heir) for heir in heirs}
+            written |= {address_of(heir): replace(without_settings(heir), weight=entry.weight) for heir in heirs}
         replaced = set(addresses_of(self.written)).difference(deployed)
         backends = []
         for entry in self.backends:
@@ -136,8 +143,11 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """Return A and B as the file has them now, or all regular entries of a file that is held back."""
         if self.is_contested(pool):
             return regular(pool.backends)
+        originals = set(addresses_of(self.originals))
         written = set(addresses_of(self.written))
-        return tuple(entry for entry in regular(pool.backends) if address_of(entry) in written)
+        return tuple(
+            each for each in regular(pool.backends) if address_of(each) in (originals if each.weight else written)
+        )
 
     def _serving_in(self, pool: Pool) -> set[Address]:
         """Leave out the deployed addresses that the file has since made backups or given weight 0, unless all are."""

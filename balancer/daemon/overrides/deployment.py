@@ -12,7 +12,7 @@ import msgspec
 from balancer.admin.changes import WEIGHT_MAX
 from balancer.config.model import Backend, Pool, StrategyName
 from balancer.config.model.pools import Rollout
-from balancer.config.renames import address_of
+from balancer.config.renames import Address, Hosts, Successors, address_of
 from balancer.daemon.overrides.deployed import (
     Deployed,
     addresses_of,
@@ -31,7 +31,7 @@ _WEIGHTED: dict[StrategyName, StrategyName] = {"round_robin": "weighted", "rando
 class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     pool: str
     owner: str
-    written: tuple[Backend, ...]  # the pool's backends in the file; other regular servers end the deployment
+    written: tuple[Backend, ...]  # the pool's backends in the file, without `joined`
     old: tuple[Backend, ...]
     new: tuple[Backend, ...]
     kept: tuple[Backend, ...]  # they served before, and belong to the deployed addresses too
@@ -41,6 +41,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     version: str = ""
     is_final: bool = False  # the last verdict has passed
     lends: bool = True
+    joined: tuple[Address, ...] = ()  # the file has got them since the beginning, so they are not replaced
 
     def __post_init__(self) -> None:
         if self.weights.keys() != set(names_of(self.old + self.new + self.kept)):  # a damaged file
@@ -57,19 +58,34 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
             pool, strategy=strategy, backends=pool.backends + further, rollout=self._rollout()
         )
 
-    def with_settings(self, pool: Pool, added: Collection[Backend]) -> "Deployment":
-        """Follow an edit of the file that keeps the servers. Backends that were `added` have their own settings."""
-        if pool.backends == self.written:
+    def following(self, pool: Pool, added: Collection[Backend], hosts: Hosts) -> "Deployment | None":
+        """Follow an edit of the file, or return None if it takes a server away. `added` have their own settings."""
+        if pool.backends == self.written and not self.joined:
             return self
-        listed = {entry.name: entry for entry in (*added, *pool.backends) if not entry.backup}
         every = self.old + self.new + self.kept
-        entries = {entry: listed.get(entry.name) or with_settings_of(pool, entry) for entry in every}
-        weights = dict(self.weights)
-        for before, after in entries.items():
-            if weights[before.name] == before.weight and pool.uses_weights:  # a live weight or drain stays
-                weights[before.name] = after.weight
-        old, new, kept = (tuple(entries[entry] for entry in side) for side in (self.old, self.new, self.kept))
-        return msgspec.structs.replace(self, written=pool.backends, old=old, new=new, kept=kept, weights=weights)
+        heirs = _heirs(regular(self.written) + every, pool, hosts)
+        if heirs is None or not heirs.keys() >= set(regular(self.written)):
+            return None
+        if any(bool(entry.weight) != bool(heirs[entry].weight) for entry in regular(self.written)):
+            return None
+        known = {heirs[entry] for entry in self.written + self.old if entry in heirs}
+        joined = [entry for entry in regular(pool.backends) if entry not in known]
+        written = tuple(entry for entry in pool.backends if entry not in joined)
+        template = msgspec.structs.replace(pool, backends=written)
+        unwritten = [entry for entry in every if entry not in heirs]
+        heirs |= {entry: entry if entry in added else with_settings_of(template, entry) for entry in unwritten}
+        weights = {heirs[entry].name: self._weight_after(entry, heirs[entry], pool) for entry in every}
+        if len(weights) < len(every) or set(names_of(unwritten)) & set(names_of(pool.backends)):
+            return None  # two of its backends would have one name
+        old, new, kept = (tuple(heirs[entry] for entry in side) for side in (self.old, self.new, self.kept))
+        return msgspec.structs.replace(
+            self, written=written, joined=addresses_of(joined), old=old, new=new, kept=kept, weights=weights
+        )
+
+    def _weight_after(self, before: Backend, after: Backend, pool: Pool) -> int:
+        """A live weight or drain stays."""
+        weight = self.weights[before.name]
+        return after.weight if after.weight and weight == before.weight and pool.uses_weights else weight
 
     def _rollout(self) -> Rollout | None:
         if not self.new:
@@ -95,8 +111,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
             msgspec.structs.replace(without_settings(entry), weight=0 if address_of(entry) in standbys else 1)
             for entry in self.kept + self.new
         )
-        left_behind = tuple(entry for entry in self.written if not shares_address([entry], backends))
-        written = tuple(dict.fromkeys(map(without_settings, regular(left_behind + on_disk.backends))))
+        written = self._covered(on_disk, earlier)
         result = Deployed(pool=self.pool, backends=backends, file=named, written=written, twins=twins)
         is_needed = any(result.applied_to(pool).backends != pool.backends for pool in (loaded, on_disk))
         result = msgspec.structs.replace(result, in_use=is_needed)
@@ -107,6 +122,18 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
         if earlier is None:
             return result
         return msgspec.structs.replace(result, former=earlier.former, version=earlier.version)
+
+    def _covered(self, on_disk: Pool, earlier: Deployed | None) -> tuple[Backend, ...]:
+        """Return `Deployed.written`."""
+        left_behind = tuple(entry for entry in self.written if not shares_address([entry], self.kept + self.new))
+        replaced_before = () if earlier is None else addresses_of(earlier.originals)
+        joined = set(self.joined).difference(replaced_before)
+        entries = [entry for entry in regular(left_behind + on_disk.backends) if address_of(entry) not in joined]
+        weights = dict.fromkeys(replaced_before + addresses_of(entry for entry in entries if entry.weight), 1)
+        covered = (
+            msgspec.structs.replace(without_settings(each), weight=weights.get(address_of(each), 0)) for each in entries
+        )
+        return tuple(dict.fromkeys(covered))
 
     def settings(self) -> Iterator[tuple[Backend, int, bool]]:
         """Yield each backend that the deployment controls, its weight, and whether it is drained."""
@@ -126,6 +153,18 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
         exact |= {name: weight * other_factor for name, weight in others.items()}
         divisor = max(gcd(*exact.values()), max(exact.values()) / WEIGHT_MAX, 1)
         return {name: max(round(weight / divisor), 1) for name, weight in exact.items()}
+
+
+def _heirs(entries: Sequence[Backend], pool: Pool, hosts: Hosts) -> dict[Backend, Backend] | None:
+    """Return what `pool` has at the address of each entry, or None if an entry has become several."""
+    successors = Successors(regular(pool.backends), hosts)
+    heirs = {}
+    for entry in entries:
+        if successors.at(address_of(entry)):
+            heirs[entry], *others = successors.of(entry)
+            if others:
+                return None
+    return heirs
 
 
 def names_of(entries: Sequence[Backend]) -> list[str]:

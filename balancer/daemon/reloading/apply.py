@@ -19,6 +19,7 @@ from balancer.daemon.reloading.plan import (
     Target,
 )
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
+from balancer.daemon.saved_state.session_history import SessionHistory
 from balancer.daemon.workers import access_log_file, two_phase_commit
 from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding
 from balancer.daemon.workers.messages import Prepare, PreparePools, ReplaceNetworks
@@ -49,6 +50,7 @@ class Applier:
         slots: SharedMemorySlots,
         health: HealthChecks,
         live: AppliedLiveChanges,
+        sessions: SessionHistory,
         configure: Callable[[Prepare], Iterator[None]],
         configure_pools: Callable[[Prepare, Prepare], Iterator[None]],
     ) -> None:
@@ -57,6 +59,7 @@ class Applier:
         self._slots = slots
         self._health = health
         self._live = live
+        self._sessions = sessions
         self._configure = configure
         self._configure_pools = configure_pools
         self._generation: Generation | None = None
@@ -82,6 +85,8 @@ class Applier:
         """Make the first generation, which the workers prepare when they start. Raises SlotsExhaustedError."""
         await self._health.make_ready(target.config, files)
         backends, columns = self._slots.take(1, target.config, target.resolution)
+        backends = self._sessions.with_pasts(target.config, backends)
+        self._sessions.use(target.config, backends)
         first = Prepare(1, target.config, backends, files, columns, self._workers.rows(worker_slots))
         self._generation = Generation(first)
         for _ in self._configure(first):
@@ -123,6 +128,7 @@ class Applier:
             with ExitStack() as opened:
                 backends, columns = self._slots.take(number, target.config, target.resolution, plan.renames)
                 opened.callback(self._slots.release, number)
+                backends = self._sessions.with_pasts(target.config, backends)
                 await asyncio.sleep(0)
                 sockets = self._sockets.rebind(plan.sockets, plan.worker_slots)
                 opened.callback(self._sockets.undo, sockets)
@@ -139,6 +145,7 @@ class Applier:
                     opened.enter_context(vital("reload"))
                     self._generation = Generation(generation)
                     self._slots.rename(plan.renames)
+                    self._sessions.use(target.config, backends)
                     for _ in self._configure(generation):
                         await asyncio.sleep(0)
                     self._live.use(target.live)  # before the Commit, so that a drain has no gap
@@ -155,6 +162,7 @@ class Applier:
             backends = self._slots.take_for_pools(number, target.config, target.resolution)
         except SlotsExhaustedError as error:
             raise NotUsableError(str(error)) from error
+        backends = self._sessions.with_pasts(target.config, backends, is_part=True)
         new = Prepare(number, target.config, backends, old.files)
         message = PreparePools(number, target.config.pools, backends)
         with ExitStack() as opened:
@@ -168,6 +176,7 @@ class Applier:
                 opened.pop_all()
                 opened.enter_context(vital("reload"))
                 self.in_use.update(new)
+                self._sessions.use(target.config, backends, is_part=True)
                 self._slots.update_pools(old, new)
                 for _ in self._configure_pools(old, new):
                     await asyncio.sleep(0)

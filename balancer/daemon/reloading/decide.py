@@ -10,7 +10,7 @@ from balancer.config.model import Config
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import NO_RENAMES
 from balancer.daemon.overrides.descriptions import silent_servers
-from balancer.daemon.reloading import emptied_pools
+from balancer.daemon.reloading import emptied_pools, lost_sessions
 from balancer.daemon.reloading.inputs import Inputs
 from balancer.daemon.reloading.plan import (
     NotUsableError,
@@ -47,8 +47,11 @@ def decide(in_use: Prepare, inputs: Inputs, room: Room) -> ReloadPlan:
     if inputs.listings is not None:
         _refuse_emptied_pools(in_use, target, inputs.listings)
         warnings += emptied_pools.warnings(inputs.listings) + silent_servers(target.live.kept)
+    losses = lost_sessions.warnings(in_use, target, inputs.file.files, inputs.slots_with_sessions)
     sockets = room.sockets(target.config)
-    return ReloadPlan(target, inputs.file.files, tuple(slots), sockets, renames, changes, tuple(warnings))
+    return ReloadPlan(
+        target, inputs.file.files, tuple(slots), sockets, renames, changes, (*warnings, *losses), tuple(losses)
+    )
 
 
 def target_of(inputs: Inputs, room: Room) -> Target:

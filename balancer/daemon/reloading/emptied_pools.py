@@ -38,16 +38,16 @@ def failed_sources(target: Target, listings: Mapping[str, Listing], old: Config 
 def working_pools(old: Prepare, new: Config) -> set[str]:
     """Return the pools that have backends in `old`, and the pools to which `new` moves their routes and listeners."""
     pools = {backend.pool for backend in old.backends}
-    served = {user for user, pool in _uses(old.config) if pool in pools}
+    served = {user for user, pool in pool_users(old.config) if pool in pools}
     names = {route.name for route in new.routes}
     gone = [route for route in old.config.routes if route.name not in names]
     matches = {repr(route.match) for route in gone if f"route {route.name}" in served}
     if matches:  # a renamed route has the conditions of one that is gone
         served.update(f"route {route.name}" for route in new.routes if repr(route.match) in matches)
-    return pools | {pool for user, pool in _uses(new) if user in served and pool}
+    return pools | {pool for user, pool in pool_users(new) if user in served and pool}
 
 
-def _uses(config: Config) -> Iterator[tuple[str, str | None]]:
+def pool_users(config: Config) -> Iterator[tuple[str, str | None]]:
     for listener in config.listeners:
         if settings := listener.tcp or listener.udp:
             yield f"listener {listener.name}", settings.pool

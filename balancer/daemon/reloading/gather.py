@@ -102,6 +102,7 @@ class Gatherer:
         files = proposal.file.files | self.certificates.files(wanted)
         if not change.cause.is_dry:
             files |= self.session_secret.files(wanted)
+        is_reload = change.cause in (Cause.RELOAD, Cause.DRY_RUN)
         return Inputs(
             cause=change.cause,
             file=msgspec.structs.replace(proposal.file, files=files),
@@ -110,6 +111,7 @@ class Gatherer:
             wanted=wanted,
             resolution=resolution,
             listings=proposal.listings,
+            slots_with_sessions=self.live.slots_with_sessions() if is_reload else frozenset(),
         )
 
     async def _look_up(self, change: Change, config: Config, proposal: Proposal) -> tuple[LivePlan, Resolution]:

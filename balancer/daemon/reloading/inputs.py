@@ -57,3 +57,4 @@ class Inputs(msgspec.Struct, frozen=True, kw_only=True):
     wanted: Config  # `live.config` with the automatic certificates
     resolution: Resolution
     listings: Mapping[str, Listing] | None = None
+    slots_with_sessions: frozenset[int] = frozenset()  # only for a reload and its dry run

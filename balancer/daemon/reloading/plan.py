@@ -77,6 +77,8 @@ class ReloadPlan(msgspec.Struct, frozen=True):
     """
     warnings: tuple[str, ...] = ()
     """Texts with the warnings about the file."""
+    lost_sessions: tuple[str, ...] = ()
+    """Those of the warnings that are also logged, because a reload by signal has no other output."""
 
     @property
     def words(self) -> list[str]:

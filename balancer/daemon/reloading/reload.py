@@ -253,6 +253,8 @@ class Reloader:
             return ReloadResult(True, self.in_use.number, plan.words, list(plan.warnings), overrides)
         await self._applier.apply(plan, is_reload=change.cause is Cause.RELOAD)
         self._log_change(plan.words, began)
+        if plan.lost_sessions:
+            log.warning(events.SESSIONS_LOST, problems=_shortened(list(plan.lost_sessions)))
         self._use(plan.target)
         self._settling.settle()
         result = ReloadResult(

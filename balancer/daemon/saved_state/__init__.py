@@ -1,4 +1,4 @@
-"""State that survives a restart: the `live_changes` of operators, and the `session_secret` of sticky sessions.
+"""State that survives a restart: live changes, and the `session_secret` and `session_history` of sticky sessions.
 
 `applied_live_changes` has the changes in use. The `state_folder` has a `saved_file` for each thing that must survive a
 reboot, and takes over `earlier_files` once. `saved_json` also serves the caches in the runtime folder.

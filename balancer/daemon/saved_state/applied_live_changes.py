@@ -354,6 +354,15 @@ class AppliedLiveChanges:
             raise UnknownBackendError(pool, name, backends[pool])
         return backends[pool][name]
 
+    def slots_with_sessions(self) -> frozenset[int]:
+        """Return the backends of sticky pools that serve sessions now."""
+        sticky = (pool.name for pool in self.written_pools.values() if pool.sticky is not None)
+        addresses = (
+            facts for pool in sticky for name in self.backends()[pool] for facts in self._standings.facts(pool, name)
+        )
+        standings = filter(None, (self._standings.standing(facts.slot) for facts in addresses))
+        return frozenset(each.slot for each in standings if each.eligible or each.keeps_sessions)
+
     def words(self) -> list[str]:
         """Return one line of text for each backend with a live setting, for this balancer or for the whole cluster."""
         wide = () if self.everywhere is None else self.everywhere.words(self.backends())

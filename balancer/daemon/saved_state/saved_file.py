@@ -129,6 +129,8 @@ class SavedFile:
             log.warning(events.STATE_NOT_SAVED, path=folder, error=error, remedy=REMEDY)
         elif self.path.name == runtime_dir.SESSION_SECRET:
             log.warning(events.SESSION_SECRET_NOT_SAVED, path=str(self.path), error=error)
+        elif self.path.name == runtime_dir.SESSION_HISTORY:
+            log.warning(events.SESSION_HISTORY_LOST, path=str(self.path), error=error)
         elif self.path.name == runtime_dir.EARLIER_MEMBER:
             log.warning(events.MEMBER_NOT_SAVED, path=str(self.path), error=error)
         else:

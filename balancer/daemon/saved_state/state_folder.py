@@ -70,8 +70,15 @@ class StateFolder:
         self.live_changes = self._file(runtime_dir.LIVE_CHANGES)
         self.shared_changes = self._file(runtime_dir.SHARED_CHANGES)
         self.session_secret = self._file(runtime_dir.SESSION_SECRET)
+        self.session_history = self._file(runtime_dir.SESSION_HISTORY)
         self.member_data_dir = self._file(runtime_dir.EARLIER_MEMBER)
-        self._files = [self.live_changes, self.shared_changes, self.session_secret, self.member_data_dir]
+        self._files = [
+            self.live_changes,
+            self.shared_changes,
+            self.session_secret,
+            self.member_data_dir,
+            self.session_history,
+        ]
         self._earlier: list[Path] = []  # the folders to clear when all files are saved
         self._copies: list[Path] = []  # those of 0.6.0, which have no other purpose
 
@@ -109,6 +116,8 @@ class StateFolder:
         if self.session_secret.content is None:
             # A new secret stays in memory. After a repair, the saved one brings back all sessions.
             self._files.remove(self.session_secret)
+        if self.session_history.content is None:
+            self._files.remove(self.session_history)
 
     def _claim(self, folder: Path) -> bool:
         """Return whether the folder exists, and this account can trust it."""
@@ -133,6 +142,7 @@ class StateFolder:
             "the copy of the cluster's drains and weights": self.shared_changes,
             "the secret of sticky sessions": self.session_secret,
             "the path of the member's data": self.member_data_dir,
+            "the history of sticky backends": self.session_history,
         }
         return [f"{what} cannot be saved, so {file.risk}" for what, file in files.items() if file.risk]
 

@@ -22,6 +22,7 @@ from balancer.errors import Outcome
 from balancer.health.eligibility import Tally, rule, use_of
 from balancer.health.standing import HealthState, Standing
 from balancer.proxy.upstream.affinity import codes_of, key_getter
+from balancer.proxy.upstream.session_codes import SessionCodes, share_sessions
 from balancer.routing.values import RequestValues, Text, unescaped
 from balancer.telemetry.registry import Registry
 
@@ -44,7 +45,8 @@ class Running(NamedTuple):
 class PoolBackends:
     """The backends of the pool with the settings `pool`. O(n log n)."""
 
-    def __init__(self, pool: model.Pool, running: Running | None) -> None:
+    def __init__(self, pool: model.Pool, running: Running | None, all_pools: Sequence[model.Pool] = ()) -> None:
+        self._all_pools = all_pools
         self.pool = pool
         self._running = running
         members = []
@@ -52,6 +54,7 @@ class PoolBackends:
             address = Address(*entry.address)
             members.append(BackendState(pool=pool.name, name=entry.name, address=address, slot=slot, host=entry.host))
             members[-1].apply(standing)
+            members[-1].set_session_past(entry.session_past)
         loads = LoadTable([0] * len(members))
         self._state = PoolState(pool.name, strategy_of(pool, loads, Random(0)), members, loads)
         self._state.down = any(backend.weight for backend in members)
@@ -136,16 +139,23 @@ class PoolBackends:
             return None, f"{text}; only the daemon knows the addresses on which the choice depends"
         return self._state.strategy.pick(now=0.0, key=key, exclude=(), rng=Random(0)), text
 
-    def _of_session(self, request: RequestValues) -> BackendState | None:
+    def _codes(self) -> SessionCodes | None:
         sticky = self.pool.sticky
         if self._running is None or sticky is None:
             return None
         secret = self._running.files.get(sticky.secret_file or SHARED_SECRET, b"")
-        codes = codes_of(self.pool, self._state, secret, Registry())
+        return codes_of(self.pool, self._state, secret, Registry())
+
+    def _of_session(self, request: RequestValues) -> BackendState | None:
+        codes = self._codes()
         if codes is None:
             return None
+        group = (pool for pool in self._all_pools if pool.sticky and pool.sticky.group_of(pool.name) == codes.group)
+        share_sessions(
+            [codes, *(PoolBackends(pool, self._running)._codes() for pool in group if pool is not self.pool)]
+        )
         homes = [home for _, home in codes.find(request.head)]
-        return SessionRules(sticky, self._state).home_among(homes)
+        return SessionRules(self.pool.sticky, self._state).home_among(homes)
 
 
 def _as_in_file(pool: model.Pool) -> list[tuple[model.ResolvedBackend, Standing]]:

@@ -63,4 +63,6 @@ class Case:
         return ClientCertificate(None).value(name)
 
     def backends(self, name: str) -> PoolBackends:
-        return PoolBackends(next(pool for pool in self.config.pools if pool.name == name), self.running)
+        return PoolBackends(
+            next(pool for pool in self.config.pools if pool.name == name), self.running, self.config.pools
+        )

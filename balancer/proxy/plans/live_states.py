@@ -22,6 +22,7 @@ from balancer.health.standing import SESSION_GRACE, HealthState, Standing
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.upstream.backoffs import Backoffs
 from balancer.proxy.upstream.pool_plan import PoolPlan
+from balancer.proxy.upstream.session_codes import share_sessions
 from balancer.proxy.upstream.wait_queue import WaitQueue
 from balancer.transport.scheduling.timers import Deadlines
 
@@ -76,6 +77,7 @@ class LiveStates:
         for name, plan in self._plans.items():
             plan.state.set_down(name in self._down, monotonic())
         self._apply(self._standings.values(), again=True)
+        share_sessions([plan.affinity.codes for plan in self._plans.values() if plan.affinity is not None])
         self._backoffs.rebind(self._plans)
         self.look_again()  # there may be free backends now, or the queue may no longer be allowed
 

@@ -27,6 +27,7 @@ from balancer.config.model.network_lists import network_lists
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.model.tcp_routes import for_tcp, passthrough_routes, tcp_routes
 from balancer.config.model.tokens import all_logins
+from balancer.config.session_labels import NO_PAST
 from balancer.protocols.http1.network_sets import SHORT, networks_of
 from balancer.protocols.http2 import client_session
 from balancer.protocols.http2.session import MISSING
@@ -528,10 +529,10 @@ class BackendUpdate:
         self._host_field = _host_field(backend.address, entry.host, tls=tls is not None)
 
     def differs(self) -> bool:
-        backend, entry = self._backend, self._entry
+        backend = self._backend
         return (
             self.changes_picks()
-            or (backend.host, backend.host_field) != (entry.host, self._host_field)
+            or backend.host_field != self._host_field
             or self._other_protocol()
             or not backend.connections.follows(self._pool)
         )
@@ -539,6 +540,8 @@ class BackendUpdate:
     def changes_picks(self) -> bool:
         """Whether the pool must determine again which backends can be chosen."""
         backend, entry = self._backend, self._entry
+        if backend.host != entry.host or backend.session_past != (entry.session_past or NO_PAST):
+            return True  # hashes and the codes of sessions depend on them
         return backend.weight != entry.weight or backend.max_connections != entry.max_connections
 
     def apply(self) -> None:
@@ -552,6 +555,7 @@ class BackendUpdate:
             host=entry.host,
             host_field=self._host_field,
         )
+        backend.set_session_past(entry.session_past)
         if self._other_protocol():
             backend.connections.retire()
             backend.connections.close_idle()

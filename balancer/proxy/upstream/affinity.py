@@ -63,7 +63,7 @@ def codes_of(pool: model.Pool, state: PoolState, secret: bytes, registry: Regist
     if sticky is None or not sticky.has_codes:
         return None
     if sticky.header is not None:
-        return SessionHeader(pool.name, sticky.header, state, secret, registry)
+        return SessionHeader(pool.name, sticky, state, secret, registry)
     return SessionCookies(pool.name, sticky, state, secret, registry)
 
 

@@ -3,6 +3,8 @@
 There is no table of sessions. So the codes work in all workers, and in all balancers with the same secret, and sessions
 survive reloads, upgrades and restarts. All clients of a backend have the same code. Forged codes, and codes of backends
 that are gone, are ignored.
+
+A code signs a label (`config.session_labels`). The pools of a group accept each other's codes for shared servers.
 """
 
 import hmac
@@ -10,9 +12,11 @@ from base64 import urlsafe_b64encode
 from collections.abc import Sequence
 from typing import Final
 
-from balancer.balancing.backend import BackendState
+from balancer.balancing.backend import Address, BackendState
 from balancer.balancing.pool import PoolState
+from balancer.clock import wall
 from balancer.config.model.sticky import secrets_in
+from balancer.config.session_labels import Labelled, Labels, labels_of
 from balancer.protocols.http1.message import RequestHead
 from balancer.telemetry import metrics
 from balancer.telemetry.cells import Cells, add
@@ -20,50 +24,97 @@ from balancer.telemetry.registry import Registry
 
 CODE_BYTES: Final = 12  # a client cannot guess 96 bits
 CODE_LENGTH: Final = 16  # in base64
+CODES_MAX: Final = 32  # of one request; an unknown code costs a lookup in each pool of the group
 
 
 class SessionCodes:
     """The codes of one pool. A subclass carries them in a cookie, or in a header field."""
 
     __slots__ = (
+        "_by_address",
         "_codes",
+        "_found",
         "_head",
         "_homes",
         "_members",
+        "_outdated",
+        "_partners",
         "_pool",
         "_registry",
         "_results",
         "_secrets",
-        "_sent",
+        "_signatures",
         "_state",
+        "_valid_until",
+        "group",
     )
 
-    def __init__(self, pool: str, state: PoolState, secret: bytes, registry: Registry) -> None:
+    def __init__(self, pool: str, group: str, state: PoolState, secret: bytes, registry: Registry) -> None:
         """Each line of `secret` is a secret. The first line signs new codes. The other lines only verify codes."""
-        self._pool = pool.encode("utf-8")
+        self.group = group
+        self._pool = pool
         self._state = state
         self._secrets = secrets_in(secret) or [b""]
+        self._partners: list[SessionCodes] = []  # the pools of the group
         self._members: Sequence[BackendState] = ()
+        self._valid_until = 0.0
+        self._signatures: dict[str, list[bytes]] = {}  # of each label, for each secret
         self._codes: dict[BackendState, bytes] = {}
         self._homes: dict[bytes, BackendState] = {}
+        self._by_address: dict[Address, BackendState] = {}
+        self._outdated: set[bytes] = set()
         self._head: RequestHead | None = None
-        self._sent: list[bytes] = []
+        self._found: list[tuple[bytes, BackendState]] = []
         self._registry = registry
         self._results: dict[tuple[BackendState, str], Cells] = {}
 
-    def _codes_in(self, head: RequestHead) -> list[bytes]:
+    def join(self, partners: "list[SessionCodes]", cookies: set[bytes]) -> None:
+        """All pools of a group get the same two objects. Each adds the names of its cookies."""
+        self._partners = partners
+        self._head = None
+
+    def _find_in(self, head: RequestHead) -> list[tuple[bytes, BackendState]]:
         raise NotImplementedError
 
     def find(self, head: RequestHead) -> list[tuple[bytes, BackendState]]:
         """Return each valid code in a request, and the backend that it names. There can be several codes: after the
         cookie's path or domain has changed, browsers send the old and the new cookie.
         """
-        if self._members is not self._state.backends:
-            self._learn()
+        self._refresh()
         if head is not self._head:  # each request is asked about twice
+            self._found = self._find_in(head)
             self._head = head
-            self._sent = self._codes_in(head)
-        return [(code, self._homes[code]) for code in self._sent if code in self._homes]
+        return self._found
+
+    def _with_homes(self, codes: list[bytes]) -> list[tuple[bytes, BackendState]]:
+        found = []
+        for code in codes if len(codes) <= CODES_MAX else codes[:CODES_MAX]:
+            home = self._home_of(code)
+            if home is not None:
+                found.append((code, home))
+        return found
+
+    def _home_of(self, code: bytes) -> BackendState | None:
+        home = self._homes.get(code)
+        if home is not None or not code:
+            return home
+        issuer = self._issuer_of(code)
+        return None if issuer is None else self._by_address.get(issuer._homes[code].address)
+
+    def _issuer_of(self, code: bytes) -> "SessionCodes | None":
+        """O(pools of the group)."""
+        if code in self._homes:
+            return self
+        for partner in self._partners:
+            partner._refresh()
+            if code in partner._homes:
+                return partner
+        return None
+
+    def _is_current(self, code: bytes, backend: BackendState) -> bool:
+        """Whether the code names `backend`, and needs no renewal."""
+        issuer = self._issuer_of(code)
+        return issuer is not None and code not in issuer._outdated and self._home_of(code) is backend
 
     def code_for(self, head: RequestHead, backend: BackendState) -> bytes:
         """Return the code in a request that names `backend`, or else its first valid code, or b""."""
@@ -74,20 +125,43 @@ class SessionCodes:
             first = first or code
         return first
 
+    def _refresh(self) -> None:
+        if self._members is not self._state.backends or (self._valid_until > 0 and wall() >= self._valid_until):
+            self._learn()
+
     def _learn(self) -> None:
         """O(backends)."""
-        members = self._members = self._state.backends
-        codes = self._codes
-        self._codes = {backend: codes.get(backend) or self._code(backend, self._secrets[0]) for backend in members}
-        self._homes = {self._code(each, secret): each for secret in self._secrets for each in self._state.absent}
-        for secret in reversed(self._secrets[1:]):
-            self._homes.update({self._code(backend, secret): backend for backend in members})
-        self._homes.update((code, backend) for backend, code in self._codes.items())
+        self._members = self._state.backends
+        self._head = None
+        self._homes = {}
+        self._outdated = set()
+        known = self._signatures
+        self._signatures = {}
+        self._accept(self._state.absent, known)
+        labels = self._accept(self._members, known)
+        self._valid_until = labels.valid_until
+        self._codes = {each: self._signatures[labels.signed[index]][0] for index, each in enumerate(self._members)}
+        self._outdated.difference_update(self._codes.values())
+        self._by_address = {each.address: each for each in [*self._state.absent, *self._members]}
         self._results = {key: cells for key, cells in self._results.items() if key[0] in self._codes}
 
-    def _code(self, backend: BackendState, secret: bytes) -> bytes:
-        signed = hmac.digest(secret, self._pool + b"\0" + backend.identity, "sha256")
-        return urlsafe_b64encode(signed[:CODE_BYTES])
+    def _accept(self, backends: Sequence[BackendState], known: dict[str, list[bytes]]) -> Labels:
+        labels = labels_of([self._labelled(each) for each in backends], wall())
+        for label, index in labels.owners.items():
+            codes = known.get(label) or self._sign(label)
+            self._signatures[label] = codes
+            for code in codes:
+                self._homes[code] = backends[index]
+            self._outdated.update(codes if label in labels.outdated else codes[1:])
+        return labels
+
+    def _labelled(self, backend: BackendState) -> Labelled:
+        host, port, path = backend.address
+        return Labelled(self._pool, backend.name, backend.host, (host, port, path), backend.session_past)
+
+    def _sign(self, label: str) -> list[bytes]:
+        digests = [hmac.digest(secret, label.encode("utf-8"), "sha256") for secret in self._secrets]
+        return [urlsafe_b64encode(digest[:CODE_BYTES]) for digest in digests]
 
     def _count(self, backend: BackendState, result: str) -> None:
         cells = self._results.get((backend, result))
@@ -95,3 +169,15 @@ class SessionCodes:
             cells = self._registry.cells(metrics.SESSION_REQUESTS, backend.pool, backend.name, result)
             self._results[backend, result] = cells
         add(cells, 0)
+
+
+def share_sessions(pools: Sequence[SessionCodes | None]) -> None:
+    """Form the groups of a configuration."""
+    groups: dict[str, list[SessionCodes]] = {}
+    for codes in pools:
+        if codes is not None:
+            groups.setdefault(codes.group, []).append(codes)
+    for partners in groups.values():
+        cookies: set[bytes] = set()
+        for partner in partners:
+            partner.join(partners, cookies)

@@ -3,35 +3,31 @@
 A client gets a cookie only if it has none, or if its session moves (`sessions.takes_session`). Shared caches must not
 store a response with such a cookie (RFC 9111 section 7.3). So we add no cookie to responses that are meant for shared
 caches. If we add the cookie to a response, we mark the response as private.
+
+A client without a valid cookie of the pool may have a *related* one: with a former name, or of another pool of the
+group. Its code is passed around with the name in front, as `NAME=CODE`.
 """
 
 import re
 from functools import partial
-from hashlib import sha256
 from typing import Final
 
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
 from balancer.balancing.sessions import takes_session
 from balancer.config import model
+from balancer.config.model.sticky import cookie_name
 from balancer.protocols.http1.forwarding import Edit
 from balancer.protocols.http1.message import RequestHead
-from balancer.proxy.upstream.session_codes import SessionCodes
+from balancer.proxy.upstream.session_codes import CODE_LENGTH, CODES_MAX, SessionCodes
 from balancer.routing.edits import as_private, is_private
 from balancer.telemetry.registry import Registry
 
 _SAME_SITE: Final = {"lax": "; SameSite=Lax", "strict": "; SameSite=Strict", "none": "; SameSite=None", "off": ""}
 _PUBLIC: Final = re.compile(rb"\r\ncache-control:[^\r]*\b(?:public|s-maxage|max-age=0*[1-9])", re.IGNORECASE)
 _SETS_COOKIE: Final = re.compile(rb"\r\nset-cookie:", re.IGNORECASE)
+_WITH_CODE: Final = re.compile(rb"(?<![^ \t;])[^ \t;=]++=[\w-]{%d}(?![^ \t;])" % CODE_LENGTH)
 _COOKIE_SET: Final = re.compile(rb"\r\nset-cookie:[ \t]*([^=;\r]+=)([^;\r]*)", re.IGNORECASE)
-
-
-def cookie_name(pool: str) -> str:
-    """Return the default name of a pool's cookie.
-
-    It differs per pool, because pools of one site need separate cookies.
-    """
-    return f"balancer-{sha256(pool.encode('utf-8')).hexdigest()[:6]}"
 
 
 def _attributes_of(settings: model.Sticky, *, secure: bool) -> bytes:
@@ -46,42 +42,89 @@ def _attributes_of(settings: model.Sticky, *, secure: bool) -> bytes:
 
 
 class SessionCookies(SessionCodes):
-    __slots__ = ("_application", "_attributes", "_name", "_secure_attributes")
+    __slots__ = ("_application", "_attributes", "_default_name", "_name", "_related", "_scope", "_secure_attributes")
 
     def __init__(self, pool: str, settings: model.Sticky, state: PoolState, secret: bytes, registry: Registry) -> None:
-        super().__init__(pool, state, secret, registry)
-        name = (settings.cookie or cookie_name(pool)).encode("ascii")
-        self._name = name + b"="
+        super().__init__(pool, settings.group_of(pool), state, secret, registry)
+        self._name = f"{settings.cookie_of(pool)}=".encode("ascii")
+        self._default_name = f"{cookie_name(pool)}=".encode("ascii")
+        self._related: set[bytes] = set()  # the names of the group's cookies, with this pool's
+        self._scope = f"{settings.domain} {settings.path}"
         self._attributes = _attributes_of(settings, secure=False)
         self._secure_attributes = _attributes_of(settings, secure=True)
         self._application = None
         if settings.application_cookie is not None:
             self._application = _ApplicationCookie(settings.application_cookie.encode("ascii"))
 
-    def _codes_in(self, head: RequestHead) -> list[bytes]:
-        return cookie_values(head, self._name)
+    def join(self, partners: list[SessionCodes], cookies: set[bytes]) -> None:
+        super().join(partners, cookies)
+        cookies.update([self._name, self._default_name])
+        for backend in self._state.backends:
+            cookies.update([f"{name}=".encode() for name in backend.session_past.cookies])
+        self._related = cookies
+
+    def _find_in(self, head: RequestHead) -> list[tuple[bytes, BackendState]]:
+        return self._with_homes(cookie_values(head, self._name)) or self._related_in(head)
+
+    def _related_in(self, head: RequestHead) -> list[tuple[bytes, BackendState]]:
+        """The newest comes first. Browsers send it last."""
+        found: list[tuple[bytes, BackendState]] = []
+        if len(self._related) < 2:
+            return found
+        candidates: list[bytes] = _WITH_CODE.findall(b";".join(head.field(b"cookie")))
+        related = [cookie for cookie in candidates if cookie[:-CODE_LENGTH] in self._related]
+        for cookie in related[:CODES_MAX]:
+            home = self._home_of(_code_in(cookie))
+            if home is not None:
+                found.insert(0, (cookie, home))
+        return found
+
+    def _name_for(self, request: RequestHead) -> bytes:
+        """Leave the cookie to a pool that has set it and shares no server with this one, as another application."""
+        if len(self._partners) > 1:
+            for code in cookie_values(request, self._name)[:CODES_MAX]:
+                issuer = self._issuer_of(code)
+                is_in_scope = isinstance(issuer, SessionCookies) and issuer._scope == self._scope
+                if issuer is not None and is_in_scope and set(issuer._by_address).isdisjoint(self._by_address):
+                    return self._default_name
+        return self._name
 
     def needs_change(self, sent: bytes, backend: BackendState) -> bool:
         """Whether the response of `backend` may have to set a cookie. `sent` is the client's valid code, or b""."""
-        if self._members is not self._state.backends:
-            self._learn()
+        self._refresh()
         code = self._codes.get(backend)
         if code is None:  # a reload has removed the backend since the request began
             return False
-        if not takes_session(self._state, backend, self._homes.get(sent)):
+        if sent == code:
+            self._count(backend, "kept")
+            return self._application is not None
+        home = self._home_of(_code_in(sent))
+        if not takes_session(self._state, backend, home):
             return bool(sent)  # the response may replace the session
         if sent:
-            self._count(backend, "kept" if self._homes.get(sent) is backend else "moved")
-        return self._application is not None or sent != code
+            self._count(backend, "kept" if home is backend else "moved")
+        return self._application is not None or home is not backend or not self._is_current(sent, backend)
 
     def edit(self, request: RequestHead, sent: bytes, backend: BackendState, *, secure: bool, status: int) -> Edit:
         """Return the function that sets the cookie in the field lines of a response with this `status`. Call this only
         after `needs_change` returned True. `secure` means that the client uses https.
         """
-        code = self._codes[backend]
+        home = self._home_of(_code_in(sent))
+        name = self._name_for(request)
+        # Under a new name, the cookie gets the new code too.
+        own = sent if name == self._name else sent.removeprefix(name)
+        is_current = home is backend and self._is_current(own, backend)
+        code = own if is_current else self._codes[backend]
+        names = [name]
+        if home is not None and home is not backend:  # a cookie that stays behind could lead back to the old home
+            moving = self._related_in(request)
+            names += [
+                cookie[:-CODE_LENGTH] for cookie, other in moving if other is home and not cookie.startswith(name)
+            ]
+        cookies = [each + code for each in names]
         usual = self._secure_attributes if secure else self._attributes
-        set_cookie = partial(self._set_cookie, request, sent, code=code, usual=usual, status=status)
-        if takes_session(self._state, backend, self._homes.get(sent)):
+        set_cookie = partial(self._set_cookies, request, cookies, is_current=is_current, usual=usual, status=status)
+        if takes_session(self._state, backend, home):
             return set_cookie
         return partial(self._follow_new_session, request, backend, set_cookie)
 
@@ -97,15 +140,13 @@ class SessionCookies(SessionCodes):
         self._count(backend, "moved")
         return set_cookie(lines)
 
-    def _set_cookie(
-        self, request: RequestHead, sent: bytes, lines: bytes, *, code: bytes, usual: bytes, status: int
+    def _set_cookies(
+        self, request: RequestHead, cookies: list[bytes], lines: bytes, *, is_current: bool, usual: bytes, status: int
     ) -> bytes:
-        cookies = [usual]
-        if self._application is not None:
-            own = self._application.attributes(lines)
-            if not own and (sent == code or not self._application.is_in(request)):
-                return lines
-            cookies = own or cookies
+        application = self._application
+        own = [] if application is None else application.attributes(lines)
+        if not own and (is_current or (application is not None and not application.is_in(request))):
+            return lines
         # A 304 sets no cookie, because a cache adds the fields of a 304 to the response that it has stored (RFC
         # 9111 section 4.3.4). An error sets no cookie, because another backend may give this client a good
         # response.
@@ -113,9 +154,14 @@ class SessionCookies(SessionCodes):
         if unfit and not _SETS_COOKIE.search(lines):
             return lines
         lines = as_private(lines)
-        for attributes in cookies:
-            lines += b"\r\nSet-Cookie: " + self._name + code + attributes
+        for attributes in own or [usual]:
+            for cookie in cookies:
+                lines += b"\r\nSet-Cookie: " + cookie + attributes
         return lines
+
+
+def _code_in(sent: bytes) -> bytes:
+    return sent[-CODE_LENGTH:]
 
 
 class _ApplicationCookie:

@@ -12,6 +12,7 @@ from typing import Final
 
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
+from balancer.config import model
 from balancer.protocols.http1.forwarding import Edit
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.upstream.session_codes import CODE_LENGTH, SessionCodes
@@ -26,15 +27,17 @@ class SessionHeader(SessionCodes):
 
     __slots__ = ("_coded_line", "_line", "name")
 
-    def __init__(self, pool: str, name: str, state: PoolState, secret: bytes, registry: Registry) -> None:
-        super().__init__(pool, state, secret, registry)
-        self.name = name.lower().encode("ascii")
+    def __init__(self, pool: str, settings: model.Sticky, state: PoolState, secret: bytes, registry: Registry) -> None:
+        super().__init__(pool, settings.group_of(pool), state, secret, registry)
+        self.name = (settings.header or "").lower().encode("ascii")
         start = rb"(\r\n%b:[ \t]*+)" % re.escape(self.name)
         self._line = re.compile(start + rb"([^\r]+)", re.IGNORECASE)
         self._coded_line = re.compile(start + _PREFIX, re.IGNORECASE)
 
-    def _codes_in(self, head: RequestHead) -> list[bytes]:
-        return [value[:CODE_LENGTH] for value in head.field(self.name) if _LEADING_PREFIX.match(value)]
+    def _find_in(self, head: RequestHead) -> list[tuple[bytes, BackendState]]:
+        return self._with_homes(
+            [value[:CODE_LENGTH] for value in head.field(self.name) if _LEADING_PREFIX.match(value)]
+        )
 
     def without_codes(self, lines: bytes) -> bytes:
         """Return the field lines for a backend. Invalid codes go too, because their backend may just have left."""
@@ -42,9 +45,9 @@ class SessionHeader(SessionCodes):
 
     def note_response(self, request: RequestHead, sent: bytes, backend: BackendState) -> Edit:
         """Count a response of `backend`, and return its edit. `sent` is the client's valid code, or b""."""
-        if self._homes.get(sent) is backend:
+        if self._home_of(sent) is backend:
             self._count(backend, "kept")
-        code = self._codes.get(backend) or self._code(backend, self._secrets[0])  # a reload may have removed it
+        code = self._codes.get(backend) or self._sign(self._labelled(backend).label)[0]  # a reload may have removed it
         return partial(self._line.sub, partial(self._line_for_client, request, code))
 
     def _line_for_client(self, request: RequestHead, code: bytes, line: re.Match[bytes]) -> bytes:

@@ -618,7 +618,7 @@ def test_a_slot_given_to_another_backend_keeps_no_history() -> None:
     assert fail(standings, "a", 2) == [], "its failures count from the first"
 
 
-def test_changes_of_operators_apply_until_the_entry_in_the_file_changes() -> None:
+def test_a_new_weight_in_the_file_ends_the_live_weight_but_no_drain() -> None:
     pool = pool_of()
     standings = standings_of(pool)
     standings.set_weight("a", 9, 1.0)
@@ -627,7 +627,7 @@ def test_changes_of_operators_apply_until_the_entry_in_the_file_changes() -> Non
     assert standings.standings()[:2] == (Standing(97, HealthState.UP, 9), Standing(98, HealthState.UP, 1, drained=True))
     entries = tuple(msgspec.structs.replace(one, weight=4) for one in pool.backends)
     reload(standings, msgspec.structs.replace(pool, backends=entries))
-    assert standings.standings() == tuple(Standing(ord(name), HealthState.UP, 4) for name in "abc")
+    assert standings.standings() == tuple(Standing(ord(name), HealthState.UP, 4, drained=name == "b") for name in "abc")
 
 
 def test_a_new_address_of_a_drained_name_is_drained() -> None:

@@ -6,12 +6,12 @@ from balancer.config.load import load
 from balancer.errors import ConfigError
 
 
-def said(first: str, second: str = "") -> list[str]:
+def said(first: str, second: str = "", servers: str = "'b:1'") -> list[str]:
     """The messages for a file with two pools that have these keys."""
     text = (
         "listeners: {web: {bind: '127.0.0.1:80'}}\n"
         "routes: [{name: a, pool: a, match: {path: /a}}, {name: b, pool: b}]\n"
-        f"pools: {{a: {{backends: ['a:1'], {first}}}, b: {{backends: ['b:1'], {second}}}}}\n"
+        f"pools: {{a: {{backends: ['a:1'], {first}}}, b: {{backends: [{servers}], {second}}}}}\n"
     )
     try:
         return [problem.message for problem in load(text.encode(), "f.yaml", {}).warnings]
@@ -74,6 +74,7 @@ def test_the_error_for_a_wrong_setting_shows_the_correct_setting(keys: str, mess
     assert message in problem
 
 
-def test_two_pools_with_the_same_cookie_cause_a_warning() -> None:
-    (problem,) = said("sticky: {cookie: lb}", "sticky: {cookie: lb}")
-    assert "each replaces the cookie of the other" in problem
+@pytest.mark.parametrize(("servers", "warnings"), [("'a:1'", 0), ("'b:1'", 0), ("'a:1', 'b:1'", 1)])
+def test_pools_with_the_same_cookie_should_share_all_servers_or_none(servers: str, warnings: int) -> None:
+    problems = said("sticky: {cookie: lb}", "sticky: {cookie: lb}", servers)
+    assert ["shares only some servers" in each for each in problems] == [True] * warnings

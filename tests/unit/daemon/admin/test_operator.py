@@ -261,13 +261,15 @@ def test_a_shared_change_without_an_answer_changes_nothing_locally(balancer: Bal
     assert balancer.in_use() == 0
 
 
-def test_editing_a_backend_in_the_file_ends_local_changes_but_not_shared_changes(balancer: Balancer) -> None:
+def test_a_new_weight_in_the_file_ends_only_the_local_weight(balancer: Balancer) -> None:
     balancer.change("a", weight=7, drained=True)
     balancer.change("b", drained=True)
     balancer.everywhere.say("b", weight=5)
     balancer.put_to_use(file_with(a=4, b=1))
-    assert (balancer.in_use("a"), balancer.in_use("b")) == (4, 0)
+    assert (balancer.in_use("a"), balancer.in_use("b")) == (0, 0)
     balancer.put_to_use(file_with(a=4, b=2))
+    balancer.change("a", drained=False)
+    balancer.change("b", drained=False)
     assert (balancer.in_use("a"), balancer.in_use("b")) == (4, 5)
     balancer.everywhere.say("b")
     assert balancer.in_use("b") == 2
@@ -366,4 +368,4 @@ def test_a_weight_that_is_set_during_a_reload_applies_after_the_reload(balancer:
     balancer._use(plan.config)
     balancer.live.use(plan)
     assert (balancer.in_use("a"), balancer.in_use("b")) == (7, 2), "the entry of b has changed, which ends its weight"
-    assert balancer.live.changes.changed() == [("api", "a")]
+    assert list(balancer.live.changes.in_effect) == [("api", "a")]

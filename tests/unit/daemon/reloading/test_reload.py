@@ -40,6 +40,7 @@ from balancer.daemon.reloading.apply import Applier
 from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit, LivePlan
+from balancer.daemon.saved_state.session_history import SessionHistory
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.found_backends import FoundBackends
@@ -198,6 +199,9 @@ class FakeLive:
     def hosts_to_compare(self, file: Config) -> set[str]:
         return set()
 
+    def slots_with_sessions(self) -> frozenset[int]:
+        return frozenset()
+
     def plan_pools(self, part: Config, edit: Edit | None) -> LivePlan:
         return self.plan(part, edit=edit)
 
@@ -240,6 +244,7 @@ class Scene:
             slots=self.columns,
             health=cast(HealthChecks, FakeHealth()),
             live=cast(AppliedLiveChanges, self.live),
+            sessions=SessionHistory(loaded(folder.path / "session-history.json")),
             configure=self.configure,
             configure_pools=lambda old, new: self.configure(new),
         )

@@ -7,9 +7,9 @@ import pytest
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
 from balancer.balancing.strategies.round_robin import RoundRobin
-from balancer.config.model.sticky import Sticky
+from balancer.config.model.sticky import Sticky, cookie_name
 from balancer.protocols.http1.message import RequestHead
-from balancer.proxy.upstream.session_cookies import SessionCookies, cookie_name
+from balancer.proxy.upstream.session_cookies import SessionCookies
 from balancer.telemetry import metrics
 from balancer.telemetry.registry import Registry
 from tests.support.samples.backends import make_backends, make_loads

@@ -1,0 +1,140 @@
+"""Warns of a reload that costs users their sticky sessions, and names the way that keeps them. No I/O."""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from balancer.admin.overrides import command
+from balancer.config.model import Pool, Sticky
+from balancer.config.model.sticky import SHARED_SECRET, secrets_in
+from balancer.config.renames import Server, continuations
+from balancer.config.session_labels import identity_of
+from balancer.daemon.reloading.emptied_pools import pool_users
+from balancer.daemon.reloading.plan import Target
+from balancer.daemon.workers.messages import Prepare
+
+_NAMES_MAX = 5  # backends in one warning
+
+
+def warnings(old: Prepare, target: Target, files: Mapping[str, bytes], slots: Collection[int]) -> list[str]:
+    """`files` are those of `target`. Only the backends in `slots` can have sessions now. O(backends)."""
+    if not slots:
+        return []
+    return list(_Comparison(old, target, files, slots).warnings())
+
+
+class _Comparison:
+    def __init__(self, old: Prepare, target: Target, files: Mapping[str, bytes], slots: Collection[int]) -> None:
+        self._old = old
+        self._target = target
+        self._files = files
+        self._pools = {pool.name: pool for pool in target.config.pools}
+        self._before = {(one.pool, one.name, one.address): one for one in old.backends}
+        self._after = {
+            (pool.name, entry.name, address): entry
+            for pool in target.config.pools
+            for entry in pool.backends
+            for address in target.resolution.addresses[pool.name, entry.name]
+        }
+        self._heirs = continuations(self._before, self._after)
+        added = self._after.keys() - self._heirs.values()
+        self._grown = {each[0] for each in added if self._after[each].weight and not self._after[each].backup}
+        self._homes: dict[str, list[Server]] = {}  # by old pool
+        for server, backend in self._before.items():
+            if backend.slot in slots:
+                self._homes.setdefault(backend.pool, []).append(server)
+
+    def warnings(self) -> Iterator[str]:
+        moves = self._moved_routes()
+        for pool in self._old.config.pools:
+            homes = self._homes.get(pool.name)
+            if pool.sticky is None or not homes:
+                continue
+            name = next((self._heirs[each][0] for each in homes if each in self._heirs), pool.name)
+            texts = []
+            if name in self._pools:
+                texts += self._of_pool(pool.sticky, self._pools[name], homes)
+            for route, other in moves.get(pool.name, ()):
+                if other.name != name and not self._is_shared(self._pools.get(name, pool), other, homes):
+                    texts.append(
+                        f"users of {route} lose their sessions, because it moves to pool {other.name}. "
+                        "To keep them, give both pools the same servers and `sticky.cookie`, or use `balancer deploy`"
+                    )
+            yield from (f"pool {pool.name}: {text}" for text in texts)
+
+    def _moved_routes(self) -> dict[str, list[tuple[str, Pool]]]:
+        """Return by old pool the routes and listeners that have left it, each with its new pool."""
+        before = dict.fromkeys(pool_users(self._old.config))
+        after = dict.fromkeys(pool_users(self._target.config))
+        new = {route: pool for route, pool in after if pool and (route, pool) not in before}
+        moves: dict[str, list[tuple[str, Pool]]] = {}
+        for route, pool in before:
+            if pool and (route, pool) not in after and new.get(route) in self._pools:
+                moves.setdefault(pool, []).append((route, self._pools[new[route]]))
+        return moves
+
+    def _is_shared(self, pool: Pool, other: Pool, homes: Sequence[Server]) -> bool:
+        if pool.sticky is None or other.sticky is None or pool.sticky.by != other.sticky.by:
+            return False
+        if not pool.sticky.has_codes:
+            return pool.backends == other.backends
+        resolved = self._target.resolution.addresses
+        addresses = {address for entry in other.backends for address in resolved[other.name, entry.name]}
+        has_servers = all(address in addresses for _, _, address in homes)
+        return has_servers and pool.sticky.group_of(pool.name) == other.sticky.group_of(other.name)
+
+    def _of_pool(self, before: Sticky, pool: Pool, homes: Sequence[Server]) -> Iterator[str]:
+        after = pool.sticky
+        if after is None or _kind(before) != _kind(after):
+            yield "users lose their sessions, because `sticky` changes. To keep them, leave it as it is"
+            return
+        leaving = [each for each in homes if each not in self._heirs or self._gets_weight_zero(each)]
+        if leaving:
+            yield _of_leaving(leaving, has_codes=before.has_codes)
+        if not before.has_codes:
+            yield from self._of_hash(pool, [each for each in homes if each not in leaving])
+        elif not self._keeps_secret(before, after):
+            origin = "" if before.secret_file else " (from `session-secret` in the state folder)"
+            yield (
+                "users lose their sessions, because the secret changes. "
+                f"To keep them, write the old secret{origin} into the second line of `sticky.secret_file`"
+            )
+
+    def _gets_weight_zero(self, server: Server) -> bool:
+        return self._before[server].weight > 0 and not self._after[self._heirs[server]].weight
+
+    def _keeps_secret(self, before: Sticky, after: Sticky) -> bool:
+        """A dry run has no shared secret of its own."""
+        path = after.secret_file or SHARED_SECRET
+        accepted = secrets_in(self._files.get(path) or self._old.files.get(path, b""))
+        signing = secrets_in(self._old.files.get(before.secret_file or SHARED_SECRET, b""))[:1]
+        return set(signing) <= set(accepted)
+
+    def _of_hash(self, pool: Pool, staying: Sequence[Server]) -> Iterator[str]:
+        if pool.name in self._grown or any(map(self._moves_in_hash, staying)):
+            yield (
+                "some users lose their sessions, because `sticky: address` places them by the backends' names, host "
+                "names and weights. To keep them, leave these as they are; `sticky: cookie` allows such edits"
+            )
+
+    def _moves_in_hash(self, server: Server) -> bool:
+        old = self._before[server]
+        heir = self._heirs[server]
+        new = self._after[heir]
+        identity = identity_of(new.name, new.host.removesuffix("."), heir[2])
+        return new.weight != old.weight or identity != identity_of(old.name, old.host, old.address)
+
+
+def _kind(sticky: Sticky) -> tuple[str, str]:
+    return sticky.by, (sticky.header or "").lower()
+
+
+def _of_leaving(servers: Sequence[Server], *, has_codes: bool) -> str:
+    names = list(dict.fromkeys(name for _, name, _ in servers))
+    listed = ", ".join(names[:_NAMES_MAX])
+    if len(names) > _NAMES_MAX:
+        listed += f" and {len(names) - _NAMES_MAX:,} more"
+    text = f"users of {listed} lose their sessions, because their backend is removed or gets weight 0"
+    if not has_codes:
+        return f"{text}. Only `sticky: cookie` can let them finish"
+    drain = command("drain", servers[0][0], names[0], "--keep-sessions", "--wait")
+    others = ", also for the others" if len(names) > 1 else ""
+    return f"{text}. To keep them, run {drain} before this edit{others}"

@@ -1,0 +1,125 @@
+"""Random edits, restarts, drains and deployments with logged-in users agree with a model that knows only servers."""
+
+from contextlib import ExitStack
+from random import Random
+
+import pytest
+
+from tests.support.virtual.daemon import virtual_daemon
+from tests.support.virtual.deploying import Terminal
+from tests.support.virtual.logged_in import SERVERS, User, host, ip, run_servers, serving, site
+
+EVENTS = {"respell": 5, "rename pool": 2, "add": 2, "remove": 2, "write": 1, "drain": 2, "undrain": 1, "deploy": 2}
+
+
+class Model:
+    """Names, host names, settings and restarts do not appear, because they change nothing."""
+
+    def __init__(self):
+        self.file = {1, 2, 3}
+        self.replaced, self.deployed, self.drained = set(), set(), set()
+
+    @property
+    def pool(self):
+        return (self.file - self.replaced) | self.deployed
+
+    @property
+    def serving(self):
+        """A user keeps the session as long as its server is one of these."""
+        return self.pool - self.drained
+
+    def load(self, file):
+        self.file = file
+        if not file & self.replaced:
+            self.replaced, self.deployed = set(), set()
+        self.drained &= self.pool
+
+    def deploy(self, servers):
+        self.replaced, self.deployed, self.drained = set(self.file), servers, set()
+
+
+class Operator:
+    def __init__(self, folder, stack, rng):
+        self.pool = "app"
+        self.entries = {}
+        self._sticky = rng.choice(["cookie", {"cookie": "SRV"}, {"application_cookie": "sid"}, {"header": "X-Session"}])
+        self._folder, self._stack, self._rng = folder, stack, rng
+
+    def respell(self):
+        rng = self._rng
+        for server, name in zip(self.entries, rng.sample("abcdefghi", 9), strict=False):
+            settings = rng.choice([{}, {"weight": 2}, {"max_connections": 50}])
+            self.entries[server] = {
+                "address": rng.choice([ip, host])(server),
+                **rng.choice([{}, {"name": name}]),
+                **settings,
+            }
+
+    def load(self, file, *, restarts):
+        """Return whether a reload has warned of lost sessions."""
+        self.entries = {server: self.entries.get(server, ip(server)) for server in sorted(file)}
+        text = site(**{self.pool: {"sticky": self._sticky, "backends": list(self.entries.values())}})
+        print(restarts, text)
+        if not restarts:
+            self.virtual.write(text)
+            return "lose their sessions" in str(self.virtual.admin("/api/v1/reload", "POST"))
+        self._stack.close()
+        self.virtual = self._stack.enter_context(virtual_daemon(self._folder))
+        run_servers(self.virtual)
+        self.virtual.start(text)
+        return False
+
+    def set_state(self, server, state):
+        [pool] = self.virtual.admin("/api/v1/pools")["pools"]
+        [name] = [each["name"] for each in pool["backends"] if each["address"] in (ip(server), host(server))]
+        self.virtual.admin(f"/api/v1/pools/{self.pool}/backends/{name}", "PATCH", {"state": state})
+
+
+@pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(3, 40))])
+def test_only_what_was_edited_changes(tmp_path, monkeypatch, seed):
+    rng, model, users = Random(seed), Model(), []
+    with ExitStack() as stack:
+        operator = Operator(tmp_path, stack, rng)
+        operator.load(model.file, restarts=True)
+        for event in rng.choices(list(EVENTS), list(EVENTS.values()), k=30):
+            unused = sorted(set(SERVERS) - model.file - model.pool)
+            server = rng.choice(sorted(model.pool))
+            print(event, server, vars(model))
+            if event == "deploy" and len(unused) > 1:
+                model.deploy(set(rng.sample(unused, 2)))
+                addresses = [rng.choice([ip, host])(each) for each in sorted(model.deployed)]
+                assert (
+                    Terminal(operator.virtual, monkeypatch).deploy(*addresses, "--move-sessions", pools=operator.pool)
+                    == 0
+                )
+            elif event == "drain":
+                model.drained.add(server)
+                operator.set_state(server, "drain")
+            elif event == "undrain":
+                model.drained.discard(server)
+                operator.set_state(server, "active")
+            else:
+                before = model.serving
+                model.load(edited(event, model, operator, rng))
+                restarts = rng.random() < 0.3
+                assert operator.load(model.file, restarts=restarts) == (not restarts and not before <= model.serving)
+            users = [user for user in users if user.home in model.serving]
+            if model.serving:
+                assert serving(operator.virtual, 3 * len(model.pool)) == model.serving
+                users += [User(operator.virtual), User(operator.virtual)]
+            for user in rng.sample(users, len(users) // 2):  # the others sleep through several edits
+                assert user.visit(operator.virtual) == user.home
+
+
+def edited(event, model, operator, rng):
+    """Return the servers of the next file."""
+    if event == "add":
+        return model.file | {rng.choice(SERVERS)}
+    if event == "remove":
+        return model.file - {rng.choice(sorted(model.file))} or model.file
+    if event == "write":
+        return model.pool
+    if event == "rename pool":
+        operator.pool = rng.choice(["app", "shop", "blog"])
+    operator.respell()
+    return model.file

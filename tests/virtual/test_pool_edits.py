@@ -1,0 +1,230 @@
+"""An edit of a pool changes only what was edited: sessions, drains and deployments stay with their servers."""
+
+import pytest
+
+from balancer.config.session_labels import RESERVED_FOR
+from tests.support.virtual.daemon import virtual_daemon
+from tests.support.virtual.deploying import Terminal
+from tests.support.virtual.logged_in import User, host, ip, log_in, logouts, run_servers, serving, site
+
+IPS = [ip(1), ip(2), ip(3)]
+HOSTS = [host(1), host(2), host(3)]
+SHARED = [{"cookie": "SRV"}, {"application_cookie": "sid"}, {"header": "X-Session"}]
+
+
+def named(names, addresses=IPS, **keys):
+    return [{"name": name, "address": address, **keys} for name, address in zip(names, addresses, strict=False)]
+
+
+def pool(backends=IPS, sticky="cookie", **keys):
+    return {"backends": backends, "sticky": sticky, **keys}
+
+
+def start(virtual, **pools):
+    run_servers(virtual)
+    virtual.start(site(**pools))
+
+
+def reload(virtual, **pools):
+    """Return the warnings, which a dry run must have too."""
+    virtual.write(site(**pools))
+    dry, real = (virtual.run(virtual.components.reloader.reload(dry_run=is_dry)) for is_dry in (True, False))
+    assert (real.ok, real.problems) == (True, dry.problems), real
+    return "\n".join(real.problems)
+
+
+def drain(virtual, name, **keys):
+    virtual.admin(f"/api/v1/pools/app/backends/{name}", "PATCH", {"state": "drain", **keys})
+
+
+@pytest.mark.parametrize("sticky", ["cookie", *SHARED], ids=str)
+def test_sessions_and_drains_outlast_each_spelling(virtual, sticky):
+    start(virtual, app=pool(IPS, sticky))
+    drain(virtual, ip(3))
+    idle, active = log_in(virtual), log_in(virtual)
+    edits = [HOSTS, named("abc"), named("bca"), named("bca", HOSTS, max_connections=9), ["all.test:80"], IPS]
+    virtual.names["all.test"] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
+    for name, backends in zip(["app", "app", "app", "shop", "shop", "blog"], edits, strict=True):
+        assert reload(virtual, **{name: pool(backends, sticky)}) == ""
+        assert (logouts(virtual, active), serving(virtual, 4)) == (0, {1, 2}), backends
+        active.append(User(virtual))
+    assert logouts(virtual, idle) == 0
+
+
+def test_sessions_follow_a_name_to_its_new_address(virtual):
+    start(virtual, app=pool(named("abc", [host(1), ip(2), ip(3)])))
+    users = log_in(virtual)
+    virtual.names["s1.test"] = ["10.0.0.4"]
+    virtual.until(lambda: virtual.backend(ip(4)) in virtual.backends(), 120)
+    reload(virtual, app=pool(named("abc", [host(1), ip(5), ip(3)])))
+    assert [user.visit(virtual) for user in users] == [4, 4, 5, 5, 3, 3]
+
+
+def test_a_cookie_can_be_renamed(virtual):
+    start(virtual, app=pool())
+    users = log_in(virtual)
+    for sticky in ({"cookie": "one"}, {"cookie": "two"}, "cookie"):
+        users += log_in(virtual)
+        assert (reload(virtual, app=pool(sticky=sticky)), logouts(virtual, users)) == ("", 0)
+
+
+def test_balancers_with_other_files_or_pasts_accept_the_cookies(tmp_path):
+    (tmp_path / "secret").write_text("s" * 40)
+    (tmp_path / "secret").chmod(0o600)
+    sticky = {"secret_file": str(tmp_path / "secret")}
+
+    def logouts_at(balancer, backends, after=0.0):
+        (tmp_path / balancer).mkdir(exist_ok=True)
+        with virtual_daemon(tmp_path / balancer) as virtual:
+            start(virtual, app=pool(backends, sticky))
+            users[:] = users or log_in(virtual)
+            before = logouts(virtual, users)
+            virtual.loop.jump(after)
+            return before + logouts(virtual, users)
+
+    users = []
+    assert logouts_at("edited", IPS) == logouts_at("new with names", named("xyz", HOSTS)) == 0
+    users.clear()
+    assert logouts_at("edited", named("abc")) == logouts_at("edited", named("def")) == 0
+    assert logouts_at("not yet edited", named("abc")) == 0
+    assert logouts_at("edited", named("def"), RESERVED_FOR + 60) == logouts_at("new", named("def")) == 0
+    assert logouts_at("edited", named("efd")) == logouts_at("new after a swap", named("efd")) == 0
+
+
+def test_a_damaged_history_is_reported_and_replaced(virtual, tmp_path):
+    (tmp_path / "state").mkdir(0o700)
+    (tmp_path / "state/session-history.json").write_text('{"version": 1, "pools": {"app": [7]}}')
+    start(virtual, app=pool())
+    assert len(virtual.events("sessions.history_lost")) == 1
+    assert ip(1) in (tmp_path / "state/session-history.json").read_text()
+
+
+@pytest.mark.parametrize("sticky", SHARED, ids=str)
+def test_pools_that_name_the_same_cookie_share_sessions(virtual, sticky):
+    start(virtual, app=pool(IPS, sticky), slow=pool(named("abc", HOSTS), sticky))
+    users = log_in(virtual) + log_in(virtual, "/second/login")
+    assert [logouts(virtual, users, target) for target in ("/second", "/", "/second")] == [0, 0, 0]
+    users += log_in(virtual, "/second/login")
+    assert (reload(virtual, app=pool(IPS, sticky)), logouts(virtual, users)) == ("", 0)
+
+
+@pytest.mark.parametrize("sticky", SHARED[:2], ids=str)
+def test_a_shared_session_moves_in_both_pools(virtual, sticky):
+    start(virtual, app=pool(IPS, sticky), slow=pool(IPS, sticky))
+    user = User(virtual)
+    user.visit(virtual, "/second")
+    drain(virtual, ip(user.home))
+    assert user.home != user.visit(virtual, "/login") == user.visit(virtual, "/second")
+
+
+@pytest.mark.parametrize("sticky", ["cookie", *SHARED[:2]], ids=str)
+def test_pools_with_other_servers_do_not_disturb_each_other(virtual, sticky):
+    start(virtual, app=pool(named("abc"), sticky), blog=pool(named("ab", [ip(4), ip(5)]), sticky))
+    for user in log_in(virtual):
+        second = user.visit(virtual, "/second/login")
+        assert [user.visit(virtual, target) for target in ("/", "/second") * 2] == [user.home, second] * 2
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "way"),
+    [
+        (pool(), pool(IPS[:2]), f"`balancer drain app {ip(3)} --keep-sessions --wait`"),
+        (pool(), pool([*IPS[:2], {"address": ip(3), "weight": 0}]), f"drain app {ip(3)} --keep-sessions"),
+        (pool(), {"backends": IPS}, "leave it as it is"),
+        (pool(), pool(sticky={"secret_file": "secret"}), "second line"),
+        (pool(sticky="address"), pool(named("abc"), "address"), "`sticky: cookie` allows"),
+        (pool(sticky="address"), pool([*IPS, ip(4)], "address"), "`sticky: cookie` allows"),
+        (pool(sticky="address"), pool(IPS[:2], "address"), "Only `sticky: cookie`"),
+    ],
+)
+def test_a_reload_says_who_loses_a_session(virtual, tmp_path, before, after, way):
+    (tmp_path / "secret").write_text("s" * 40)
+    (tmp_path / "secret").chmod(0o600)
+    start(virtual, app=before)
+    warning = reload(virtual, app=after)
+    assert "lose their sessions" in warning
+    assert way in warning
+    assert [event["problems"] for event in virtual.events("sessions.lost")] == [[warning]]
+    assert reload(virtual, shop=after) == ""
+
+
+def test_the_named_way_ends_the_warning(virtual):
+    sticky = {"ends_after": "5s"}
+    start(virtual, app=pool(IPS, sticky))
+    drain(virtual, ip(2), sessions="keep")
+    drain(virtual, ip(3), sessions="keep")
+    assert "lose their sessions" in reload(virtual, app=pool(IPS[:2], sticky))
+    virtual.advance(10)
+    assert reload(virtual, app=pool(IPS[:1], sticky)) == ""
+
+
+@pytest.mark.parametrize(("sticky", "loses"), [("cookie", True), ({"cookie": "SRV"}, False)])
+def test_a_route_that_moves_to_another_pool(virtual, sticky, loses):
+    start(virtual, app=pool(IPS, sticky))
+    users = log_in(virtual)
+    assert ("users of route all lose" in reload(virtual, slow=pool(IPS, sticky), app=pool(IPS, sticky))) == loses
+    assert bool(logouts(virtual, users)) == loses
+
+
+def test_an_added_server_that_is_written_with_a_name_exists_once(virtual):
+    start(virtual, app=pool(IPS[:2]))
+    virtual.admin("/api/v1/pools/app/backends", "POST", {"address": ip(3)})
+    users = log_in(virtual)
+    drain(virtual, ip(3), sessions="keep")
+    reload(virtual, app=pool(named("abc")))
+    assert (len(virtual.backends()), serving(virtual), logouts(virtual, users)) == (3, {1, 2}, 0)
+
+
+@pytest.mark.parametrize(
+    ("backends", "expected"),
+    [
+        (named("ab", weight=0), {4, 5}),
+        (HOSTS[:2], {4, 5}),
+        (IPS[:1], {4, 5}),
+        (IPS, {3, 4, 5}),
+        (named("ab", [ip(1), ip(6)]), {4, 5}),
+        (named("ab", [ip(5), host(4)]), {4, 5}),
+        (named("ab", [ip(6), ip(7)]), {6, 7}),
+    ],
+)
+def test_a_deployment_lasts_while_the_file_lists_a_replaced_server(virtual, monkeypatch, backends, expected):
+    start(virtual, app=pool(named("ab")))
+    assert Terminal(virtual, monkeypatch).deploy(ip(4), ip(5), "--move-sessions") == 0
+    users = log_in(virtual)
+    is_warned = "lose their sessions" in reload(virtual, app=pool(backends))
+    assert serving(virtual) == expected
+    assert bool(logouts(virtual, users)) == is_warned == (4 not in expected)
+
+
+@pytest.mark.parametrize(("options", "status", "server"), [([], 0, 1), (["--keep-sessions"], 3, 2)])
+def test_a_rollback_moves_sessions(virtual, monkeypatch, options, status, server):
+    start(virtual, app=pool([ip(1)]))
+    terminal = Terminal(virtual, monkeypatch)
+    assert terminal.deploy(ip(2), "--move-sessions") == 0
+    user = User(virtual)
+    assert terminal.deploy("--back", "--keep-sessions", "--move-sessions") == 2
+    assert terminal.deploy("--back", "--drain-timeout", "5", *options) == status
+    assert user.visit(virtual) == server
+
+
+@pytest.mark.parametrize(("first", "weight", "expected"), [(1, 1, {2, 4}), (3, 0, {3})])
+def test_a_standby_is_not_replaced(virtual, monkeypatch, first, weight, expected):
+    start(virtual, app=pool([ip(1), {"address": ip(2), "weight": 0}]))
+    assert Terminal(virtual, monkeypatch).deploy(ip(4), "--move-sessions") == 0
+    reload(virtual, app=pool([ip(first), {"address": ip(2), "weight": weight}]))
+    assert serving(virtual) == expected
+
+
+@pytest.mark.parametrize("percent", [25, 100])
+def test_a_deployment_under_way_follows_names_and_added_entries(virtual, monkeypatch, percent):
+    def edit():
+        assert reload(virtual, app=pool(named("abc", HOSTS), sticky)) == ""
+        assert logouts(virtual, users) == 0
+
+    sticky = {"ends_after": "3s"}
+    start(virtual, app=pool(IPS[:2], sticky))
+    users = log_in(virtual)
+    terminal = Terminal(virtual, monkeypatch)
+    terminal.at(percent, edit)
+    assert terminal.deploy(ip(4), "--steps", "25", "--step-time", "1", "--step-timeout", "1") == 0
+    assert serving(virtual) == {3, 4}
