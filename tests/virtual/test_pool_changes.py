@@ -128,7 +128,7 @@ def _state(virtual: VirtualDaemon) -> dict[str, object]:
         "slots": sorted(parts._slots._backends.names()),
         "checks": sorted(places[slot] for slot in parts.health._schedule._entries),
         "names": (sorted(parts._name_refresh._schedule._names), sorted(parts._dead_names._of_name)),
-        "saved": sorted(parts._live._read().words()),
+        "saved": sorted(descriptions.words(parts._live._read(()), {})),
         "successor": [(one.pool, one.name, one.address, one.healthy) for one in parts.standings.known_backends()],
         "status": [[getattr(one, key) for key in shown] for pool in statuses for one in pool.backends],
         "view": (parts.view.remark(), dict(parts.view._addresses), sorted(parts.view._first_slots.values())),

@@ -49,7 +49,7 @@ class _Comparison:
             if pool.sticky is None or not homes:
                 continue
             name = next((self._heirs[each][0] for each in homes if each in self._heirs), pool.name)
-            texts = []
+            texts: list[str] = []
             if name in self._pools:
                 texts += self._of_pool(pool.sticky, self._pools[name], homes)
             for route, other in moves.get(pool.name, ()):

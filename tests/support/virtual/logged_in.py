@@ -45,7 +45,7 @@ class User:
         cookies = "; ".join(map("=".join, self.cookies.items()))
         response = virtual.ask(target, f"Cookie: {cookies}", f"X-Session: {self._session}")
         assert response.status == 200
-        self.cookies.update(line.partition(";")[0].split("=") for line in response.all("set-cookie"))
+        self.cookies.update(line.partition(";")[0].partition("=")[::2] for line in response.all("set-cookie"))
         self._session = response.field("x-session") or self._session
         return int(response.body)
 

@@ -937,7 +937,7 @@ def with_sessions(standings: PoolStandings) -> str:
 
 
 def test_sessions_stay_at_a_drained_backend_until_they_end() -> None:
-    standings = standings_of(pool_of())
+    standings = standings_of(pool_of(sticky=Sticky()))
     standings.set_drained("a", True, 1.0, keeps_sessions=True)
     standings.set_drained("b", True, 1.0)
     assert (eligible(standings), with_sessions(standings)) == ("c", "a")
