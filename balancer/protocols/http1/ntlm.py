@@ -9,6 +9,7 @@ from typing import Final
 _FIELD: Final = re.compile(rb"\r\n(?:(?:proxy-)?authorization|(?:www|proxy)-authenticate):([^\r]*)", re.IGNORECASE)
 _QUOTED: Final = re.compile(rb'"(?:[^"\\]|\\.)*"?')
 _SCHEME: Final = re.compile(rb"([A-Za-z0-9-]+)(?:[ \t]+([A-Za-z0-9+/]*)|\Z)").match
+_MEMBERS_MAX: Final = 32  # of one field; this bounds the work, and Digest has about ten
 _SIGNATURE: Final = b"NTLMSSP\0"  # begins each message of NTLM, also inside SPNEGO
 
 
@@ -19,7 +20,7 @@ def needs_ntlm(raw: bytes) -> bool:
     """
     schemes = set()
     for value in _FIELD.findall(raw):
-        for member in _QUOTED.sub(b"", value).split(b","):
+        for member in _QUOTED.sub(b"", value).split(b",", _MEMBERS_MAX):
             match = _SCHEME(member.strip(b" \t"))
             if match is None:  # a parameter of the previous scheme
                 continue
