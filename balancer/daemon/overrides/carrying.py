@@ -121,7 +121,7 @@ class _Carrier:
 
     def _is_written(self, added: model.Backend, pool: model.Pool) -> bool:
         """Only a new entry counts by its address, because an operator may add a listed server a second time."""
-        new = (entry for entry in pool.backends if (pool.name, entry.name) in self._renames.added)
+        new = (entry for entry in pool.backends if (pool.name, entry.name) in self._new_places)
         return added.name in names_of(pool.backends) or bool(Successors(new, self._hosts).at(address_of(added)))
 
     def carry_changes(self, now: float) -> None:
@@ -158,8 +158,8 @@ class _Carrier:
     def _heirs(self, place: Place, change: LiveChange, pool: str) -> list[tuple[str, model.Backend]]:
         """A backend that has left its place also continues in the other parts of a split pool."""
         address = address_of(change.entry)
+        pool, name = self._renames.backends.get(place, (pool, change.entry.name))
         successors = self._successors_in(pool)
-        _, name = self._renames.backends.get(place, place)
         entries = successors.of(replace(change.entry, name=name))
         if _may_return(change, self._pools.get(pool)):  # a source gives a free address to another server
             entries = [successors.by_name[name]] if name in successors.by_name else []
