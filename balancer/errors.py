@@ -171,7 +171,7 @@ MISDIRECTED = _row(
 )
 METHOD_UNKNOWN = _row(
     "method_unknown", _D, Phase.REQUEST_HEAD, 501,
-    cause="the method is not in capitals, or it is unknown and would pass a guard for other methods",
+    cause="the method is not in capitals, or it is unknown and would pass a guard for GET or POST",
     remedy="Add it to `limits.extra_methods` of the listener, and to the `methods` of each guard that must apply.",
 )
 CODING_UNKNOWN = _row(
@@ -557,7 +557,8 @@ BACKEND_UNHEALTHY = _row(  # the health checks have already counted the failure
 BAD_RESPONSE = _row(
     "bad_response", _U, Phase.RESPONSE_HEAD, 502, Retryable.IDEMPOTENT, counts=True, proxy_status="http_protocol_error",
     cause="the answers of the backend are not valid HTTP",
-    remedy="Check the port of the backend, and whether the pool needs `tls` or `fastcgi`.",
+    remedy="Check the port of the backend, and whether the pool needs `tls` or `fastcgi`. If only some pages fail, "
+    "correct their header fields.",
 )
 BAD_RESPONSE_FRAMING = _row(
     "bad_response_framing", _U, Phase.RESPONSE_HEAD, 502, Retryable.IDEMPOTENT, counts=True,

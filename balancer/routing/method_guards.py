@@ -1,38 +1,32 @@
-"""Keeps an unknown method from passing a guard for other methods. The daemon and `explain` both call this.
+"""Keeps an unknown method from passing a guard for GET or POST. The daemon and `explain` both call this.
 
 A PHP script serves `FOO /admin` like GET or POST, and the author of a guard for these two has not thought of FOO.
-Invariant: such a request is served only if no other method adds a guard, or if the file names its method.
+Invariant: such a request is served only if neither of them adds a guard, or if the file names its method.
 """
 
-from collections.abc import Collection
 from typing import Final
 
 from balancer.config.model import Match
 from balancer.errors import METHOD_UNKNOWN, ProtocolError
-from balancer.protocols.http1.message import ALLOW
 from balancer.routing.condition import Request
 from balancer.routing.guards import Guards
 from balancer.routing.match import needs_values, parts_of
 from balancer.routing.path_guards import FindGuards
 from balancer.routing.readings import Reader, readings
 
-_USUAL: Final = frozenset(ALLOW.split(b", "))
+READ_AS: Final = (b"GET", b"POST")
 
 
-def tested_methods(match: Match) -> set[bytes]:
-    """Return the methods that may change the result of `match`. A value can test any, also through a table."""
-    named = _named_methods(match)
-    return named | _USUAL if needs_values(match) else named
+def may_test_method(match: Match) -> bool:
+    return bool(_named_methods(match)) or needs_values(match)
 
 
 def _named_methods(match: Match) -> set[bytes]:
     return {method.encode("ascii") for method in match.methods}.union(*map(_named_methods, parts_of(match)))
 
 
-def check_unknown_method(
-    request: Request, client: str, own: Guards, find: FindGuards, tested: Collection[bytes]
-) -> None:
-    """Raise ProtocolError unless the route `own` may serve. `tested` has the `tested_methods` of all routes."""
+def check_unknown_method(request: Request, client: str, own: Guards, find: FindGuards) -> None:
+    """Raise ProtocolError unless the route `own` may serve."""
     if own.answers or request.method in _named_methods(own.match):
         return
     paths = {request.path_with_parameters}
@@ -40,7 +34,7 @@ def check_unknown_method(
         paths.update(reading.path for reading in readings(request.unusual_path, Reader.ROUTES))
     for reading in map(request.with_path, sorted(paths)):
         unaffected = find(reading, client)  # `path_guards` decides about this route
-        for method in sorted(tested):
+        for method in READ_AS:
             other = find(reading.with_method(method), client)
             if other != unaffected and (other is None or other.exceeds(own)):
                 guard = "no route takes" if other is None else f"route {other.name} guards"

@@ -19,7 +19,7 @@ from balancer.protocols.http1.target import (
     without_parameters,
 )
 from balancer.routing.match import normal_pattern
-from balancer.routing.parameters import capture_whole, enclosed, with_last_parameters
+from balancer.routing.parameters import capture_whole, carries_parameters, enclosed, with_last_parameters
 from balancer.routing.readings import Reader, readings
 
 # This many pairs of prefixes are remembered. If a configuration has more, some are computed again for each request.
@@ -35,14 +35,19 @@ Values = Mapping[str, bytes] | None
 
 
 class Rewriter:
-    """The `rewrite` of one route. With `strict`, it refuses ambiguous paths, as `rewrite_target` describes."""
+    """The `rewrite` of one route. With `strict`, it refuses ambiguous paths, as `rewrite_target` describes.
+
+    If the new path `names_file`, its groups lose `;jsessionid=1`, with which the file would not be found.
+    """
 
     __slots__ = ("_below", "_new_below", "_new_path", "_rewrite", "_strict")
 
-    def __init__(self, rewrite: Rewrite, *, strict: bool) -> None:
+    def __init__(self, rewrite: Rewrite, *, strict: bool, names_file: bool = False) -> None:
         self._rewrite = rewrite
         self._strict = strict
-        self._new_path = None if rewrite.to is None else _NewPath(rewrite.regex, rewrite.to, rewrite.must_match)
+        self._new_path = (
+            None if rewrite.to is None else _NewPath(rewrite.regex, rewrite.to, rewrite.must_match, names_file)
+        )
         self._below = b""  # the prefix with a slash, if there is one
         self._new_below = b""
         if rewrite.strip_prefix:
@@ -76,9 +81,19 @@ class _NewPath:
     ASCII characters.
     """
 
-    __slots__ = ("_has_values", "_keeps_query", "_matcher", "_must_match", "_path", "_query", "_sees_parameters")
+    __slots__ = (
+        "_carries_parameters",
+        "_has_values",
+        "_keeps_query",
+        "_matcher",
+        "_must_match",
+        "_names_file",
+        "_path",
+        "_query",
+        "_sees_parameters",
+    )
 
-    def __init__(self, regex: str | None, to: str, must_match: bool) -> None:
+    def __init__(self, regex: str | None, to: str, must_match: bool, names_file: bool) -> None:
         self._matcher = capturing_matcher(".*" if regex is None else regex)
         self._must_match = must_match
         self._sees_parameters = ";" in (regex or "")
@@ -86,6 +101,9 @@ class _NewPath:
         path, _, query = to.removesuffix("?").partition("?")
         self._path, self._query = _pieces(path), _pieces(query)
         self._has_values = any(name.startswith(_OF_FUNCTION) for _, name in self._path + self._query)
+        groups = [name for _, name in self._path + self._query if not name.startswith(_OF_FUNCTION)]
+        self._names_file = names_file
+        self._carries_parameters = not names_file and carries_parameters(to, groups)
 
     def target(self, target: bytes, values: Values) -> bytes:
         raw, own_query = split_query(target)
@@ -100,7 +118,7 @@ class _NewPath:
             return target
         last_segment = b""
         if has_parameters:
-            whole, last_segment = capture_whole(self._matcher.groups, normal, groups)
+            whole, last_segment = capture_whole(self._matcher.groups, normal, groups, carries=self._carries_parameters)
             groups = self._enclosed(whole)
         path = query = b""
         if self._has_values:
@@ -115,7 +133,7 @@ class _NewPath:
                 query = b"%b%b%b" % (query, text, _for_query(self._checked(groups.get(name, b""))))
         if not path.startswith(b"/"):
             path = b"/" + path
-        if last_segment:
+        if last_segment and not self._names_file:
             path = with_last_parameters(path, last_segment)
         if b"//" in path:
             path = _SLASHES.sub(b"/", path)

@@ -9,7 +9,7 @@ from balancer.protocols.http1.message import ALLOW
 from balancer.routing.condition import Condition, Request
 from balancer.routing.guards import Guards
 from balancer.routing.match import compile_beside_paths, compile_methods, compile_paths, needs_values, parts_of
-from balancer.routing.method_guards import check_unknown_method, tested_methods
+from balancer.routing.method_guards import check_unknown_method, may_test_method
 from balancer.routing.path_beginnings import ANY, ByBeginning, beginnings
 from balancer.routing.path_guards import check_readings
 
@@ -134,7 +134,7 @@ class RoutingTable(Generic[T]):
         "_merged_size",
         "_parts",
         "_strict",
-        "_tested_methods",
+        "_tests_methods",
         "_wild",
         "needs_values",
     )
@@ -147,7 +147,7 @@ class RoutingTable(Generic[T]):
         strict: bool = True,
     ) -> None:
         self._strict = strict
-        self._tested_methods: set[bytes] = set()
+        self._tests_methods = False
         self._guards_of = guards_of
         self._all: _Entry[T] | None = None  # the first route, if it takes all requests
         self._exact: dict[bytes, list[_Entry[T]]] = {}
@@ -172,7 +172,7 @@ class RoutingTable(Generic[T]):
         """
         entry = _Entry(self._count, match, target)
         self._count += 1
-        self._tested_methods |= tested_methods(match)
+        self._tests_methods = self._tests_methods or may_test_method(match)
         self.needs_values = self.needs_values or needs_values(match)
         self._merged.clear()
         self._merged_below.clear()
@@ -208,8 +208,8 @@ class RoutingTable(Generic[T]):
             return found.target
         if self._strict and request.unusual_path:
             check_readings(request, client, self._guards_of(found.target), self._guards_for)
-        if len(self._tested_methods) > 0 and request.has_unknown_method:
-            check_unknown_method(request, client, self._guards_of(found.target), self._guards_for, self._tested_methods)
+        if self._tests_methods and request.has_unknown_method:
+            check_unknown_method(request, client, self._guards_of(found.target), self._guards_for)
         return found.target
 
     def _guards_for(self, request: Request, client: str) -> Guards | None:

@@ -110,12 +110,13 @@ class RequestValues:
             self._captured = {} if capture is None else capture(head.path) or capture(head.path_with_parameters)
         return self._captured.get(group, b"")
 
-    def for_new_url(self) -> "tuple[RequestValues, bytes]":
+    def for_new_url(self, *, carries: bool) -> "tuple[RequestValues, bytes]":
         """Return values whose groups keep the path's parameters, and a segment, as `capture_whole` does."""
         capture = self._capture
         if capture is None:
             return self, b""
-        groups, last_segment = capture_whole(capture, self.head.path_with_parameters, capture(self.head.path))
+        bare = capture(self.head.path)
+        groups, last_segment = capture_whole(capture, self.head.path_with_parameters, bare, carries=carries)
         return self.with_groups(groups), last_segment
 
     def with_groups(self, groups: Mapping[str, bytes]) -> "RequestValues":

@@ -231,8 +231,7 @@ def test_parameters_do_not_close_an_open_page(virtual: VirtualDaemon, others: li
 def test_a_file_keeps_its_guards_if_a_rewrite_drops_parameters(virtual: VirtualDaemon, files: dict[str, Any]) -> None:
     moved = at({**files, "rewrite": {"to": "/{1}"}}, path_regex="/app/(.*)")
     virtual.start(text_of(at(OFFICE, path="/app/notes.html"), moved))
-    assert statuses(virtual, "/app/notes", "/app;s=1/notes", "/app;s=1/index") == [403, 403, 200]
-    assert virtual.ask("/app/notes;s=1").body == virtual.ask("/app/missing").body, "that is the name of another file"
+    assert statuses(virtual, "/app/notes", "/app/notes;s=1", "/app/index;s=1") == [403, 403, 200]
 
 
 def test_an_index_has_its_guards_after_a_rewrite_or_an_exclusion(virtual: VirtualDaemon, files: dict[str, Any]) -> None:

@@ -24,12 +24,12 @@ TARGETS = {
     "/img/a;b.txt": "/public/a;b.txt",
     "/img/a;v=1/b;jsessionid=1A": "/public/a;v=1/b;jsessionid=1A",
     "/img/;jsessionid=1A": "/public/;jsessionid=1A",
-    "/png/secret.txt;a=1/x": "/secret.txt%3Ba=1.png",
+    "/png/secret.txt;a=1/x": "/secret.txt.png",
     "/v1/a/b;v=1": "/b;v=1/a",
     "/v1/a/;v=1": "/%3Bv=1/a",
     "/cart.do;jsessionid=1A": "/shop/cart.do;jsessionid=1A",
     "/u/Steins;Gate": "/profile?id=Steins%3BGate",
-    "/u/7;jsessionid=1": "/profile?id=7%3Bjsessionid%3D1",
+    "/u/7;jsessionid=1": "/profile?id=7",
     "/a.html;b": "/pages/a",
     "/v1/a/b": "/b/a",
     "/v1/c": "/c",
@@ -58,6 +58,7 @@ def test_a_redirect_keeps_what_follows_a_semicolon(virtual: VirtualDaemon) -> No
 routes:
   - {name: any, match: {path_regex: '/old/(.*)'}, redirect: {to: "/new/{1}"}}
   - {name: java, match: {path_regex: '/(\w+\.do)'}, redirect: {to: "https://b.test/shop/{1}{query}"}}
+  - {name: user, match: {path_regex: '/w/([^/]+)'}, redirect: {to: "https://{1}.test/?id={1}"}}
   - {name: host, match: {path_regex: '/go/(\w+)'}, redirect: {to: "https://{1}"}}
   - {name: fixed, match: {path: /login}, redirect: {to: "https://b.test/login"}}
   - {name: rest, pool: app}
@@ -68,6 +69,7 @@ pools: {app: {backends: [10.0.0.1:80]}}
         "/old/a;v=1/b;jsessionid=1A": "/new/a;v=1/b;jsessionid=1A",
         "/old/a?b;c": "/new/a",
         '/cart.do;id="1"?a': "https://b.test/shop/cart.do;id=%221%22?a",
+        "/w/bob;jsessionid=1A": "https://bob.test/?id=bob",
         "/go/wiki;@evil.test": "https://wiki",
         "/login;jsessionid=1A": "https://b.test/login",
     }

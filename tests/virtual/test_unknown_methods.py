@@ -27,8 +27,8 @@ def test_it_is_neither_retried_nor_cached(virtual: VirtualDaemon, reply: Reply) 
     "routes",
     [
         GUARDED,
-        "{name: no, match: {path_prefix: /admin, values: {'{method}': PUT}}, respond: {status: 403}}, " + REST,
-        "{name: most, match: {not: {path_prefix: /admin, methods: DELETE}}, pool: app}",
+        "{name: no, match: {path_prefix: /admin, values: {'{method}': POST}}, respond: {status: 403}}, " + REST,
+        "{name: most, match: {not: {path_prefix: /admin, methods: POST}}, pool: app}",
     ],
 )
 def test_it_passes_no_guard_for_other_methods(virtual: VirtualDaemon, routes: str) -> None:
@@ -45,6 +45,7 @@ def test_it_passes_no_guard_for_other_methods(virtual: VirtualDaemon, routes: st
         (GUARDED, "ambiguous_path: keep", 501),
         (GUARDED.replace("POST", "LIST"), "", 403),
         ("{name: list, match: {methods: LIST}, pool: app}, " + GUARDED, "", 200),
+        (GUARDED.replace("GET, POST", "PURGE"), "", 200),
         ("{name: read, match: {methods: GET}, pool: app}, " + REST, "", 200),
     ],
 )

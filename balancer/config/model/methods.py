@@ -10,7 +10,7 @@ METHODS: Final = (
     "PURGE", "QUERY", "REBIND", "REPORT", "SEARCH", "SOURCE", "SUBSCRIBE", "UNBIND", "UNLINK", "UNLOCK",
     "UNSUBSCRIBE",
 )
-"""The known methods. Others are served too, but not past a guard for these (`routing/method_guards.py`)."""
+"""The known methods. Others are served too, but not past a guard for GET or POST (`routing/method_guards.py`)."""
 # fmt: on
 METHOD_BYTES: Final = 20  # the longest registered method has 17 (UPDATEREDIRECTREF)
 _CAPITALS: Final = re.compile(rf"[A-Z0-9_-]{{1,{METHOD_BYTES}}}")

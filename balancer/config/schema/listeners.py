@@ -229,7 +229,7 @@ class ListenerLimits(Base):
     extra_methods: Annotated[list[AnyMethod], OneOrMany()] = key(
         list,
         description="Further methods that count as known. An unknown method, such as BAN, gets 501 only if it is not "
-        "in capitals, or if a route guards the same URL for another method. CONNECT and TRACE are always refused. "
+        "in capitals, or if a route guards the same URL for GET or POST. CONNECT and TRACE are always refused. "
         "Empty: nearly no site needs an entry.",
     )
 

@@ -335,7 +335,8 @@ class HttpWay:
         if rewrite is None:
             return head.target
         values = {name: f"(python.{name})".encode() for name in function_values(rewrite.to)}
-        return Rewriter(rewrite, strict=self._strict).target(head.target, values)
+        names_file = isinstance(route.action, model.FilesAction)
+        return Rewriter(rewrite, strict=self._strict, names_file=names_file).target(head.target, values)
 
     def _path_for(self, target: bytes) -> bytes | None:
         """Return the backend's path for a path in a WebDAV field, or None if another route serves it."""

@@ -16,7 +16,7 @@ from balancer.diagnosis.explaining.secrecy import Secrecy
 from balancer.proxy.gates.route_gates import guards_of
 from balancer.routing.condition import Request
 from balancer.routing.guards import Guards
-from balancer.routing.method_guards import check_unknown_method, tested_methods
+from balancer.routing.method_guards import check_unknown_method
 from balancer.routing.path_guards import check_readings
 from balancer.routing.table import RoutingTable
 from balancer.routing.values import RequestValues
@@ -51,8 +51,7 @@ class RouteSearch:
         if route is not None and self._strict and request.unusual_path:
             check_readings(request, client, self._guards_of(route), self._guards_for)
         if route is not None and request.has_unknown_method:
-            tested = {method for each in self._routes for method in tested_methods(each.match)}
-            check_unknown_method(request, client, self._guards_of(route), self._guards_for, tested)
+            check_unknown_method(request, client, self._guards_of(route), self._guards_for)
         return route
 
     def _first(self, request: Request, client: str) -> model.Route | None:

@@ -74,6 +74,7 @@ CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 # The beginnings of PROXY headers of versions 1 and 2. The signature of version 2 begins with empty lines. We strip them
 # here, because the parser has already skipped empty lines before a request.
 _PROXY_HEADERS: Final = (b"PROXY ", SIGNATURE.lstrip(b"\r\n"))
+_TLS_HELLO: Final = b"\x16\x03"
 # If a proxy has passed the LF on inside a value, its client could forge the fields that we believe.
 _LF_FROM_PROXY: Final = "a sender in `trusted_proxies` ends some lines with CRLF, and others with a bare LF"
 
@@ -721,6 +722,8 @@ class Downstream(ClientConnection):
             return
         if begun.startswith(_PROXY_HEADERS):
             detail = PROXY_HEADER
+        elif begun.startswith(_TLS_HELLO) and self.listener.tls is None:
+            detail = "the client speaks TLS: let it use http://, or give the listener `tls`"
         self.transport.write(refuse(self, outcome, detail, begun, monotonic() - self.head_from, close=True))
         if self.refused and not self.server.may_linger():
             self.close()

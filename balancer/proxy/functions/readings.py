@@ -5,6 +5,7 @@ from typing import NamedTuple
 from balancer.errors import BAD_REQUEST, ProtocolError
 from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.target import normalise_path, without_parameters
+from balancer.routing.method_guards import READ_AS
 from balancer.routing.readings import Kind, Reader, readings, refuse_hidden_dot_segment, without_parameter_text
 
 READINGS_MAX = 4  # each costs a call; an honest path with both %2F and %40 has three
@@ -16,6 +17,10 @@ class OtherHead(NamedTuple):
     head: RequestHead
     control: RequestHead | None = None
 
+    def with_method(self, method: bytes) -> "OtherHead":
+        control = None if self.control is None else self.control.with_method(method)
+        return OtherHead(self.head.with_method(method), control)
+
     def with_host(self, host: bytes) -> "OtherHead":
         return OtherHead(self.head.with_host(host), None if self.control is None else self.control.with_host(host))
 
@@ -23,6 +28,8 @@ class OtherHead(NamedTuple):
 def other_heads(head: RequestHead, reported_host: bytes, *, strict: bool) -> list[OtherHead]:
     """Without `strict`, only the path as it was sent counts. Raises ProtocolError."""
     heads = _with_other_paths(head) if strict else []
+    if head.has_unknown_method:
+        heads += [each.with_method(method) for each in (OtherHead(head), *heads) for method in READ_AS]
     if reported_host != head.host:
         heads += [each.with_host(reported_host) for each in (OtherHead(head), *heads)]
     return heads

@@ -115,7 +115,9 @@ class RoutePlanner:
         plan.log_head = self._log_head(route, "-")
         plan.capture = groups.capture if groups.names else None
         if route.rewrite is not None:
-            plan.rewrite = Rewriter(route.rewrite, strict=listener.ambiguous_path == "reject").target_of
+            strict = listener.ambiguous_path == "reject"
+            names_file = isinstance(action, model.FilesAction)
+            plan.rewrite = Rewriter(route.rewrite, strict=strict, names_file=names_file).target_of
         plan.error_pages = ErrorPages.of(route.error_pages or listener.error_pages, self._templates)
         if route.internal_files:
             plan.send_file = InternalFiles(route.internal_files, route.internal_deny).send

@@ -38,7 +38,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         (request("/e", "Transfer-Encoding: chunked", method="PUT") + b"x\r\n", "PUT", "/e", "bad_body", "chunk"),
         (request("/x/..%2Fadmin"), "GET", "/x/..%2Fadmin", "bad_request", "in another reading"),
         (request("/" + "f" * 100), "GET", "/" + "f" * 100, "uri_too_long", "uri_bytes"),
-        (b"\x16\x03\x01 hello\r\n\r\n", "-", "-", "bad_request", "method"),
+        (b"\x16\x03\x01 hello\r\n\r\n", "-", "-", "bad_request", "speaks TLS"),
     ],
 )
 def test_the_log_line_of_a_refused_request_has_the_reason(

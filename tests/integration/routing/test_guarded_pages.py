@@ -60,6 +60,10 @@ def no_dumps(request):
     if request.path.endswith(".sql"):
         return Reply(403)
 
+def no_posts(request):
+    if request.method == "POST":
+        return Reply(403)
+
 def only_one(request):
     if request.path != "/public/a":
         return Reply(403)
@@ -155,6 +159,7 @@ def _routes(root: Path) -> Iterator[dict[str, Any]]:
         yield {"match": {"hosts": f"folder.{name}.test"}, "python": "rules.py:only_public", "pool": name}
         yield {"match": {"hosts": f"list.{name}.test"}, "python": "rules.py:not_private", "pool": name}
     yield {"match": {"hosts": "dumps.test"}, "python": "rules.py:no_dumps", "pool": "nginx"}
+    yield {"match": {"hosts": "posts.test"}, "python": "rules.py:no_posts", "pool": "php"}
     yield {"match": {"hosts": "one.test"}, "python": "rules.py:only_one", "pool": "nginx"}
     for name, action in actions.items():
         named = {"methods": ["GET", "POST"], "any": [{"path_prefix": path} for path in ("/admin", *FILES)]}
@@ -263,6 +268,7 @@ def test_no_new_method_passes_a_guard_for_others(site: Site) -> None:
     for name, method in product((*BACKENDS, "php", "files"), (b"FOO", b"get", b"GET_")):
         for target in targets[:1] if name in BACKENDS else targets:
             assert "SECRET" not in site.ask_sloppily(f"methods.{name}", target, method), (name, target, method)
+    assert site.ask_sloppily("posts", "/", b"FOO") != site.ask("posts", "/") == "public"
     assert site.ask_sloppily("methods.php", "/caf%C3%A9", b"FOO") == "public"
 
 
