@@ -83,3 +83,15 @@ def test_retries_move_sessions_only_where_no_ejection_does(facts, leave):
 def test_sessions_test_only_an_ejected_backend_that_they_reach(facts):
     sessions, known = scene(**facts)
     assert sessions.are_testing(known) == (not facts)
+
+
+@pytest.mark.parametrize(
+    ("event", "busy", "stay"), [("", False, False), ("", True, True), ("passed check", False, True)]
+)
+def test_a_failed_check_ends_the_grace_unless_the_backend_is_busy_or_still_healthy(event, busy, stay):
+    sessions, known = scene(check=HealthCheck(), event=event)
+    _, other = scene(slot=1, use=Use.USABLE)
+    sessions.checked(known, 1.0, passed=False, busy=busy, unanswered=True)
+    sessions.checked(other, 2.0, passed=True, busy=False, unanswered=False)
+    sessions.take_changes(2.0)
+    assert sessions.stay_at(known, pool_is_down=False) == stay
