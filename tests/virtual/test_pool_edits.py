@@ -228,3 +228,11 @@ def test_a_deployment_under_way_follows_names_and_added_entries(virtual, monkeyp
     terminal.at(percent, edit)
     assert terminal.deploy(ip(4), "--steps", "25", "--step-time", "1", "--step-timeout", "1") == 0
     assert serving(virtual) == {3, 4}
+
+
+def test_a_rollback_works_after_the_deployed_address_has_got_the_old_name(virtual, monkeypatch):
+    start(virtual, app=pool(named("a")))
+    terminal = Terminal(virtual, monkeypatch)
+    assert terminal.deploy(ip(2), "--move-sessions") == 0
+    reload(virtual, app=pool(named("a", [ip(2)])))
+    assert (terminal.deploy("--back"), serving(virtual)) == (0, {1})

@@ -6,6 +6,7 @@ from hashlib import sha256
 from msgspec.structs import replace
 
 from balancer.admin.changes import RefusedChangeError
+from balancer.admin.status import address_text
 from balancer.config.model import Backend, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import address_of
@@ -68,7 +69,11 @@ def former_backends(live: LiveChanges, pool: Pool) -> tuple[Backend, ...]:
     record = live.deployed.get(pool.name)
     if record is None or not record.former:
         raise RefusedChangeError(f"pool {pool.name} has had no deployment to go back from; name the addresses")
-    return record.former
+    # The file may have given their names to the deployed servers since.
+    taken = names_of(pool.backends + live.pool_in_use(pool).backends)
+    return tuple(
+        replace(each, name=address_text(*address_of(each))) if each.name in taken else each for each in record.former
+    )
 
 
 def _why_not(pool: Pool) -> str:
