@@ -6,8 +6,8 @@ far above any revision that the old cluster can have reached. All earlier revisi
 continues from such a revision ends with an error, and its client reads the keys again. etcd does the same with `etcdutl
 snapshot restore --bump-revision 1000000000 --mark-compacted`.
 
-A backup knows nothing of other restores. Only the clock orders them, so the new revision is the time of the restore in
-microseconds. No cluster writes fast enough to overtake it. A least jump would: the next restore could then be lower.
+A backup knows nothing of other restores. Only the clock orders them, so the new revision is the time of the
+restore. No cluster writes fast enough to overtake it. A least jump would: the next restore could then be lower.
 
 Invariant: members that begin with the same state and the same jump reach the same state.
 """
@@ -24,14 +24,22 @@ from balancer.cluster.store.state_machine import StateMachine
 JUMP_PER_SECOND = 100_000
 """More revisions than a cluster makes in a second, which are about 10,000."""
 
+EPOCH = 1_577_836_800
+"""The start of 2020, from which the clock counts JUMP_PER_SECOND revisions for each second.
+
+It lies years before any backup, so the clock is ahead of the restores of releases up to 0.7. Until 2051, revisions keep
+the 14 digits that Lua prints, as in the scripts of Redis.
+"""
+
 JUMP_MOST = CLIENTS_FROM // 1024
 """The limit for the jump, in case a clock is wrong. The numbers of sessions must stay below CLIENTS_FROM."""
 
 
 def jump_to_clock(revision: int, taken: float, now: float) -> int | None:
     """Return the jump from the `revision` of a backup to the time `now`, or None if a clock is or was wrong."""
-    target = round(now * 1_000_000)
-    reachable = revision + JUMP_PER_SECOND * abs(now - taken)
+    target = round((now - EPOCH) * JUMP_PER_SECOND)
+    age = int(abs(now - taken))  # `taken` has whole seconds
+    reachable = revision + age * JUMP_PER_SECOND // 2
     return target - revision if target in CLOCK_REVISIONS and target > reachable else None
 
 

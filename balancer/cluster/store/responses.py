@@ -12,8 +12,8 @@ JUMP_LEAST = 1_000_000_000
 etcd's documentation recommends the same number for restores of etcd.
 """
 
-CLOCK_REVISIONS = range(1_750_000_000_000_000, 2**52)
-"""The revisions that a restore takes from the clock: microseconds since 1970, from 2025 to 2112.
+CLOCK_REVISIONS = range(16 * 10**12, 250 * 10**12)
+"""The revisions that a restore takes from the clock, from 2025 to 2099.
 
 No cluster gets there by writes, and a double holds them exactly.
 """

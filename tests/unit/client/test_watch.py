@@ -260,7 +260,7 @@ def test_a_watch_refuses_revisions_of_another_cluster() -> None:
     against(scenario)
 
 
-@pytest.mark.parametrize(("before", "after"), [(5, 1_000_000_005), (18 * 10**14, 18 * 10**14 + 10**6)])
+@pytest.mark.parametrize(("before", "after"), [(5, 1_000_000_005), (22 * 10**12, 22 * 10**12 + 10**6)])
 def test_a_watch_notices_that_its_cluster_was_restored_from_a_backup(before: int, after: int) -> None:
     async def scenario(gateway: FakeGateway, client: Coordination) -> None:
         gateway.on(PATH, stream(created(before), then="cut"), stream(created(after, cluster=2)))

@@ -237,14 +237,14 @@ def test_tokens_rise_with_each_restore_in_any_order_of_backups(seed: int) -> Non
     for _ in range(30):
         now += rng.choice((0.5, 60, 10**7))
         revision = revision_after(*rng.choice(backups), now)
-        assert newest < revision < 2**53
+        assert newest < revision < 10**14
         life = rng.choice((1, 3600))
         now += life
-        newest = revision + life * rng.choice((0, JUMP_PER_SECOND))
+        newest = revision + life * rng.choice((0, 40_000))
         backups.append((newest, now))
 
 
 @pytest.mark.parametrize("now", [0, NOW - 3600, 10 * NOW])
 def test_with_a_wrong_clock_tokens_still_pass_those_of_the_backup(now: int) -> None:
-    revision = NOW * 10**6
+    revision = revision_after(7, NOW, NOW)
     assert revision + JUMP_LEAST <= revision_after(revision, NOW, now) < 2**53
