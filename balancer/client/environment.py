@@ -45,7 +45,7 @@ def complete_access(
             # The variables are for another cluster, whose password must not travel unencrypted.
             return Access(urls, user, password, tls)
     if not password and (path := _path_in(environ, PASSWORD_FILE)):
-        password = partial(read_password, path)
+        password = partial(read_password, path, f" (from {PASSWORD_FILE})")
         if not user and not environ.get(USER):
             raise ValueError(f"{PASSWORD_FILE} needs a user: set {USER} too")
     if not user:
@@ -74,12 +74,12 @@ def tls_in(environ: Mapping[str, str]) -> Tls | None:
     )
 
 
-def read_password(path: str) -> str:
+def read_password(path: str, origin: str = "") -> str:
     """Return the password in a file, without white space around it. Raises NotReachedError."""
     try:
         return decoded(Path(path).read_bytes()).strip()
     except (OSError, EncodingError) as error:
-        raise NotReachedError(f"{path}: {getattr(error, 'strerror', None) or error}") from None
+        raise NotReachedError(f"{path}: {getattr(error, 'strerror', None) or error}{origin}") from None
 
 
 def _path_in(environ: Mapping[str, str], variable: str) -> str | None:

@@ -4,8 +4,9 @@ import shlex
 
 REFOUND = (
     "stop all members, and run `balancer cluster snapshot save FILE --data-dir DIR` at the one with the newest data "
-    "(`snapshot status FILE` shows term and index); then, on each machine, move the data directory away, write the "
-    "same `members` without `join: true`, run `balancer cluster snapshot restore FILE CONFIG`, and start the balancer"
+    "(`snapshot status FILE` shows term and index); then, on each machine, move the data directory away, list only "
+    "the machines that exist now in `members`, with their present addresses and without `join: true`, run "
+    "`balancer cluster snapshot restore FILE CONFIG`, and start the balancer"
 )
 """For a cluster without a majority, which cannot change its members."""
 

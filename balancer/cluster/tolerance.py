@@ -69,7 +69,6 @@ class Tolerance(msgspec.Struct, frozen=True, kw_only=True):
         yield from (f"{name} does not take part" for name in self.absent)
 
     def remedies(self) -> Iterator[str]:
-        yield from (f"Run {promote_command(name)}." for name in self.learners)
         if self.broken:
             yield (
                 "Let all members reach each other at the peer addresses in `balancer cluster members`, in both "
@@ -77,6 +76,7 @@ class Tolerance(msgspec.Struct, frozen=True, kw_only=True):
             )
         if self.absent:
             yield f"Start or repair {', '.join(self.absent)}. {REPLACE}"
+        yield from (f"Run {promote_command(name)}." for name in self.learners)
 
 
 def tolerance_of(members: Sequence["Member"], states: Sequence["PeerState"]) -> Tolerance:

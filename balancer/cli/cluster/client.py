@@ -105,6 +105,10 @@ def with_client(function: Callable[..., Awaitable[int | None]]) -> Callable[...,
                     if leaderless := await without_leader(context):
                         raise _NotReachedError(f"{leaderless}\n({error})") from None
                     raise
+                except OutcomeUnknownError:
+                    if leaderless := await without_leader(context):
+                        click.echo(leaderless, err=True)
+                    raise
 
         try:
             code = asyncio.run(run())
@@ -147,7 +151,7 @@ async def without_leader(context: click.Context) -> str:
     named = ", ".join(server.url for server in answers)
     return (
         f"the cluster has no leader now: {named} answers, but there is no majority of members, or an election is in "
-        "progress"
+        "progress; `balancer cluster status` shows what to do"
     )
 
 

@@ -44,7 +44,8 @@ def snapshot() -> None:
 
     If a majority of the members is lost for ever or has new addresses, stop all members. Take the last backup, or run
     `save FILE --data-dir DIR` at the member with the newest data. Then, on each machine, move the data directory away,
-    write the same `members` without `join: true`, run `restore FILE CONFIG`, and start the balancer.
+    list only the machines that exist now in `members`, remove `join: true`, run `restore FILE CONFIG`,
+    and start the balancer.
     """
 
 
@@ -148,8 +149,10 @@ def restore(file: str, config: str) -> None:
     summary = backup.summary
     if now < summary.taken - _CLOCK_SKEW or jump_to_clock(summary.revision, summary.taken, now) is None:
         click.echo(_WRONG_CLOCK, err=True)
+    click.echo("Revisions and fencing tokens jump to about 14 digits, so programs must store them in 64 bits.")
     others = [name for name in embedded.members if name != embedded.name]
     if others:
+        click.echo("The cluster needs all of `members` to begin. If one is gone, delete it there, and repeat this.")
         click.echo(f"Restore the same file for {' and '.join(others)}, then start all members.")
     else:
         click.echo(f"Start it: balancer run {config}")

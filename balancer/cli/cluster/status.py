@@ -39,6 +39,10 @@ WRITE_WITHIN = 7.0  # as long as a member waits for the result of a request
 PUBLISH_WITHIN = 2.0
 _ASK_AGAIN = 0.25
 YOUNG = 50  # with more log entries than this, all members have had time to publish their addresses
+_NOT_BEGUN = (
+    "A member does not answer before it has founded or joined its cluster. `balancer status` on its machine shows what "
+    "it waits for."
+)
 _NO_MAJORITY = (
     "No majority of the voters answers here. Start the missing ones, or repair the network to them. If they are lost "
     f"for ever or have new addresses, {REFOUND}."
@@ -153,7 +157,8 @@ async def examine(client: Coordination) -> Findings:
     silent = [one for one in found if one.status is None]
     if len(silent) == len(found):
         refused = any(isinstance(one.error, RefusedError) for one in found)
-        return Findings(found, [], "", [], [], REFUSED if refused else NOT_REACHED)
+        hints = [_NOT_BEGUN] if any("no complete answer" in str(one.error) for one in found) else []
+        return Findings(found, [], "", [], [], REFUSED if refused else NOT_REACHED, hints)
     trouble, members = await _agreed(client)
     trouble = trouble or await _write_failure(client)
     if not trouble and any(one.status is not None and not one.status.leader for one in found):

@@ -184,7 +184,7 @@ class Bootstrap:
         self._unreached: dict[str, str] = {}
         self._askers: set[bytes] = set()
         self._news = asyncio.Event()
-        self._last_words = ""
+        self.waits_for = ""
         self._logged: deque[str] = deque(maxlen=REASONS_KEPT)  # since the words have changed
 
     def answer(self, question: Ask) -> Answer:
@@ -248,10 +248,14 @@ class Bootstrap:
         except PeerError as error:
             self._unreached[name] = str(error)
 
+    @property
+    def unreached(self) -> str:
+        return "; ".join(f"{name}: {reason}" for name, reason in sorted(self._unreached.items()))
+
     def _log_wait(self, words: str) -> None:
-        unreached = "; ".join(f"{name}: {reason}" for name, reason in sorted(self._unreached.items()))
-        if words != self._last_words:
-            self._last_words = words
+        unreached = self.unreached
+        if words != self.waits_for:
+            self.waits_for = words
             self._logged.clear()
         if unreached not in self._logged:
             self._logged.append(unreached)

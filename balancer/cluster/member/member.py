@@ -134,6 +134,7 @@ class RunningMember:
         self._tls: MemberTls | None = None
         self.service: MemberService | None = None
         self.driver: Driver | None = None
+        self.bootstrap: Bootstrap | None = None  # while the first start waits
         self.moved = ""  # advice, if the cluster knows this member at another address
 
     async def run(self, stop: asyncio.Event, ready: Callable[[], None] = lambda: None) -> int:
@@ -216,7 +217,9 @@ class RunningMember:
     ) -> tuple[Origin, Storage, Recovered] | None:
         first = Bootstrap(self._disk, Own(origin, self._listed(), self._settings.join), peers.ask)
         peers.on_ask = first.answer
+        self.bootstrap = first
         begin = await _unless(stop, asyncio.ensure_future(first.run()))
+        self.bootstrap = None
         if begin is None:
             return None
         begin = Begin(msgspec.structs.replace(begin.origin, engine=self._settings.engine))

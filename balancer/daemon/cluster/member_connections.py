@@ -12,7 +12,13 @@ import socket
 from collections.abc import Iterable
 from contextlib import suppress
 
-from balancer.daemon.cluster.member_messages import MemberConnection, MemberMessage, MemberPrefixes, MemberReport
+from balancer.daemon.cluster.member_messages import (
+    MemberConnection,
+    MemberMessage,
+    MemberPrefixes,
+    MemberReport,
+    MemberWaits,
+)
 from balancer.transport.ipc.message_channel import Channel, ChannelError, pair
 
 
@@ -31,6 +37,7 @@ class MemberConnections:
         self._settled = asyncio.Event()  # set when `open` need not wait: there is a channel, or a problem
         self._prefixes: tuple[bytes, ...] = ()
         self.report: MemberReport | None = None  # the last report of the present member process
+        self.waits: MemberWaits | None = None  # of the present member process, before its first report
         self.reported_at = 0.0  # the time of that report, on the clock of the event loop
 
     async def open(self) -> socket.socket:
@@ -89,6 +96,7 @@ class MemberConnections:
     def interrupted(self) -> None:
         """Call this when the member process has ended and may be started again."""
         self._channel, self.problem, self.report = None, "", None
+        self.waits = None
         self._settled.clear()
 
     def ended(self) -> None:

@@ -37,6 +37,7 @@ from balancer.daemon.cluster.member_messages import (
     MemberReport,
     MemberStart,
     MemberStop,
+    MemberWaits,
 )
 from balancer.daemon.processes.process_setup import (
     CycleCollector,
@@ -62,6 +63,7 @@ class MemberProgram:
         self._attaching: set[asyncio.Task[None]] = set()
         self._survey: asyncio.Task[object] | None = None
         self._survey_due = 0.0
+        self._reports_waits = orders.reports_waits
         self._surveyed: object = None  # what this member knew when the last survey began
         self._channel: Channel[MemberMessage] = Channel(
             socket.socket(fileno=orders.channel),
@@ -125,6 +127,7 @@ class MemberProgram:
             await asyncio.sleep(REPORT_EVERY)
             driver, service = self._member.driver, self._member.service
             if driver is None or service is None:
+                self._report_wait()
                 continue
             cycles.expect(service.machine.size // _STORE_BYTES_PER_BLOCK)
             if cycles.is_due():
@@ -153,6 +156,11 @@ class MemberProgram:
                     moved=self._member.moved,
                 )
             )
+
+    def _report_wait(self) -> None:
+        bootstrap = self._member.bootstrap
+        if self._reports_waits and bootstrap is not None and bootstrap.waits_for:
+            self._send(MemberWaits(bootstrap.waits_for, bootstrap.unreached))
 
     def _survey_if_due(self, service: MemberService, status: Status) -> None:
         """Keep `service.tolerance` current. Reports must not wait for silent members."""

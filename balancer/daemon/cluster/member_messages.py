@@ -26,6 +26,7 @@ class MemberStart(msgspec.Struct, frozen=True):
     record: str = ""  # a supervisor of an older release names only one
     records: tuple[str, ...] = ()
     zookeeper: int = -1
+    reports_waits: bool = False  # supervisors up to 0.7 do not understand `MemberWaits`
 
     def without_descriptors(self) -> "MemberStart":
         return msgspec.structs.replace(self, channel=-1, peer=-1, client=-1, zookeeper=-1)
@@ -70,6 +71,13 @@ class MemberReport(msgspec.Struct, frozen=True, tag="report"):
     moved: str = ""  # advice, if the cluster knows this member at another address
 
 
+class MemberWaits(msgspec.Struct, frozen=True, tag="waits"):
+    """What the first start waits for, as in the event `member.start_delayed`."""
+
+    reason: str
+    unreached: str
+
+
 class MemberStop(msgspec.Struct, frozen=True, tag="stop"):
     """Asks the member to stop in an orderly way."""
 
@@ -93,4 +101,6 @@ class MemberPrefixes(msgspec.Struct, frozen=True, tag="prefixes"):
     prefixes: tuple[bytes, ...]
 
 
-MemberMessage = MemberReady | MemberReport | MemberStop | MemberLogLevel | MemberConnection | MemberPrefixes
+MemberMessage = (
+    MemberReady | MemberReport | MemberWaits | MemberStop | MemberLogLevel | MemberConnection | MemberPrefixes
+)

@@ -23,6 +23,7 @@ from balancer.daemon.cluster.member_messages import (
     MemberReport,
     MemberStart,
     MemberStop,
+    MemberWaits,
 )
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.daemon.starting.opened import Opened
@@ -222,7 +223,7 @@ class MemberProcess:
     @property
     def orders(self) -> MemberStart:
         """The start parameters of the member, without file descriptors."""
-        return MemberStart(self._cluster, -1, -1, -1, self._log, self._hosts)
+        return MemberStart(self._cluster, -1, -1, -1, self._log, self._hosts, reports_waits=True)
 
     async def stop(self) -> None:
         """Stop the member in an orderly way, and kill it if this takes too long."""
@@ -268,6 +269,8 @@ class MemberProcess:
                 log.info(events.MEMBER_READY, name=self._cluster.name, address=self.url, engine=self._cluster.engine)
                 self.serves = True
                 self.served()
+            case MemberWaits() as waits:
+                self.connections.waits = waits
             case MemberReport() as report:
                 self._reports += 1
                 self.connections.reported(report)

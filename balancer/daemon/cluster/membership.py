@@ -243,6 +243,15 @@ def _without_report(member: MemberConnections) -> Problem:
         why = member.problem
     elif member.report is not None:
         why = "it hangs"
+    elif member.waits is not None:
+        text = f"this member has no majority yet, at its first start: {member.waits.reason}"
+        if not member.waits.unreached:
+            return problem_kinds.NO_MAJORITY.problem(text, remedy="Take these steps. The member then begins by itself.")
+        remedy = (
+            "Start the other members, and let all reach each other. If `members` is wrong or lists a machine that is "
+            "gone, correct it, and run `balancer upgrade`."
+        )
+        return problem_kinds.NO_MAJORITY.problem(text, remedy=remedy, details=(member.waits.unreached,))
     elif ended:
         why = f"its process has ended with {ended[-1].fields['ends']}, and is started again"
     else:

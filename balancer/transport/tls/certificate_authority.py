@@ -126,13 +126,13 @@ class Authority:
             raise AuthorityError(f"is the certificate of a {'client' if hosts else 'member'}")
         if missing := [host for host in hosts if _general_name(host) not in _names_of(found)]:
             return f"the old one was not for {', '.join(missing)}"
+        if is_due(certificate, now):
+            return f"the old one ends on {found.not_valid_after_utc.date()}"
         try:
             if not _belong_together(found, _private_key(key)):
                 return "the old one had another key"
         except AuthorityError:
             return "the key of the old one was missing"
-        if is_due(certificate, now):
-            return f"the old one ends on {found.not_valid_after_utc.date()}"
         return ""
 
     def subject_of(self, certificate: bytes) -> tuple[str, tuple[str, ...]]:

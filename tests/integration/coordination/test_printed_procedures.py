@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -19,6 +20,7 @@ import pytest
 from tests.integration.coordination.real_network import Namespaces, NoNamespacesError
 from tests.support.cluster.engines import ENGINES, chosen_engine
 from tests.support.daemons.daemon import wait_until
+from tests.support.running.polling import until
 
 PATIENCE = 90
 ADMIN = "127.0.0.1:9901"  # in the namespace of each member
@@ -77,9 +79,12 @@ class Site:
         return next(line for line in log.read_text().splitlines() if words in line)
 
     def metric_becomes(self, name: str, value: int) -> None:
-        curl = [*self.network.command(self.machines[name]), "curl", "-s", f"http://{ADMIN}/metrics"]
-        line = b"\nbalancer_cluster_failure_tolerance %d" % value
-        assert wait_until(lambda: line in subprocess.run(curl, capture_output=True, check=False).stdout, PATIENCE)
+        self.serves(name, "/metrics", f"\nbalancer_cluster_failure_tolerance {value}")
+
+    def serves(self, name: str, path: str, words: str) -> None:
+        curl = [*self.network.command(self.machines[name]), "curl", "-s", f"http://{ADMIN}{path}"]
+        ask = partial(subprocess.run, curl, capture_output=True, text=True, check=False)
+        asyncio.run(until(lambda: words in ask().stdout, PATIENCE, pause=0.5))
 
     def survives(self, victims: Sequence[str]) -> None:
         for victim in victims:
@@ -130,6 +135,7 @@ def grow(site: Site) -> None:
     for command in join(site, "n2", "b"):
         site.run("n1", command)
     add, forgotten = join(site, "n3", "c")
+    site.serves("n3", "/api/v1/status", add)
     site.run("n1", add)
     status = site.run("n1", "balancer cluster status", 1)
     assert "no machine may fail" in status
