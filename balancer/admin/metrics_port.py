@@ -56,6 +56,8 @@ class MetricsPort:
         if request.path not in self._paths:
             known = ", ".join(self._paths)
             return error_response(404, "not_found", f"this is the metrics port, not the admin API; it has only {known}")
+        if request.method == "OPTIONS" and request.path in PROBES:  # the default of HAProxy's `option httpchk`
+            request = replace(request, method="GET")
         if request.method not in READ:
             return error_response(405, "method_not_allowed", "use GET or HEAD", (("allow", ", ".join(READ)),))
         handler = self._paths[request.path][request.method]

@@ -4,6 +4,7 @@ The rest may be wrong, or need variables that only the daemon has. `reload` must
 """
 
 import os
+import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -27,7 +28,10 @@ def admin_settings(content: bytes, path: str, environ: Mapping[str, str]) -> Adm
     try:
         document = compose(content, path)
     except ConfigError:
-        return AdminSettings()
+        line = re.search(rb"(?m)^runtime_dir:.*", content)  # the slip is probably in another line
+        if line is None or line[0] == content:
+            return AdminSettings()
+        return AdminSettings(admin_settings(line[0], path, environ).runtime_dir)
     respell(document, path)
     values = _Values(os.path.dirname(os.path.abspath(path)), environ)
     admin = child(document.root, "admin")

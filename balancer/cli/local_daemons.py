@@ -81,7 +81,8 @@ class LocalDaemons:
             raise NoDaemonError(f"several balancers run here; choose one:\n{listed}")
         [only] = by_url.values()
         if for_change and (doubt := _doubt_about(only)):
-            raise NoDaemonError(f"{doubt}, so name the daemon with --admin. This one was found:\n{listed}")
+            other = f". This one was found:\n{listed}" if running else ""
+            raise NoDaemonError(f"{doubt}, so name the daemon with --admin{other}")
         return only.record.url
 
     def token_for(self, url: str) -> str | None:

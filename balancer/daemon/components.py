@@ -26,6 +26,7 @@ from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.process import process_paths
 from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.admin.request_view import RequestView
+from balancer.daemon.admin.servers import port_problems
 from balancer.daemon.admin.token_files import TokenFiles
 from balancer.daemon.admin.traffic_view import TrafficView
 from balancer.daemon.cluster.joining import join
@@ -249,6 +250,7 @@ class Components:
             warnings=lambda: self._certificates.warnings() + self._replaced_files.problems + self.tokens.problems,
             further_problems=(
                 self._missing.problems,
+                partial(port_problems, self.config, opened.admin),
                 self.providers.problems,
                 lambda: self._deployments.problems(),
                 self.functions.problems,

@@ -159,8 +159,8 @@ UNSERVED_REQUESTS = _family(
     "balancer_unserved_requests_total",
     Kind.COUNTER,
     "Requests that were not served: error = because of a backend or the balancer, gave_up = the client left after "
-    "waiting at least 0.5 s for the response. Event streams do not count as given up, nor do known long polls while "
-    "the pool answers other requests.",
+    "waiting 0.5 s for the response, or 3 s for the rest of a page. Streams do not count as given up, nor do known "
+    "long polls while the pool answers other requests.",
     "route",
     "pool",
     "cause",

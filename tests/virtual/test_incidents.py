@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.monitoring.monitoring_files import FOLDER, board
 from tests.support.monitoring.recording import STEP, Recording
-from tests.support.virtual.backends import SILENT, Reply
+from tests.support.virtual.backends import HOLD, SILENT, Reply
 from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.site import Site
 
@@ -148,7 +148,14 @@ def cancelled(patience: float) -> Scene:
     return play
 
 
+def only_polls(site: Site, recording: Recording) -> None:
+    site.answer_with(Reply(after=25))
+    for patience in [90, 90, 12] * 20:
+        recording.visit(4, every=4, target="/wait", patience=patience)
+
+
 HARMLESS = {
+    "a pool of long polls": (1, "", only_polls),
     "five clicks on a broken page": (1, CHECKED, broken_page),
     "a short restart": (1, "", restart(13, 8, every=1)),
     "one of two is dead": (2, CHECKED, restart(240, 0)),
@@ -193,6 +200,24 @@ def test_the_board_and_the_manual_see_the_first_burst(virtual: VirtualDaemon, tm
     for count in (panel("Errors by reason", gives_up), manual("How many visitors" if gives_up else "Why do")):
         assert recording.finds(f"5 <= ({count}) < 7")  # `increase` extrapolates
     assert recording.finds("rate(balancer_failed_requests_total[5m]) > 0") != gives_up
+
+
+@pytest.mark.parametrize(
+    ("kind", "seconds", "count"), [("text/html", 8, 1), ("text/html", 1, 0), ("text/event-stream", 8, 0)]
+)
+def test_a_page_that_hangs_after_its_head_is_given_up(
+    virtual: VirtualDaemon, kind: str, seconds: int, count: int
+) -> None:
+    [backend] = Site(virtual, 1).backends
+    backend.reply = HOLD
+    call = virtual.begin()
+    head = f"HTTP/1.1 200 OK\r\nContent-Type: {kind}\r\nTransfer-Encoding: chunked\r\n\r\n"
+    backend.take().send(f"{head}6\r\n<html>\r\n")
+    virtual.advance(seconds)
+    call.leave()
+    virtual.advance(1)
+    assert virtual.logged()["reason"] == "client_gone_in_response"
+    assert virtual.metric("balancer_unserved_requests_total", cause="gave_up") == count
 
 
 def test_the_buckets_reach_the_default_timeout(virtual: VirtualDaemon) -> None:

@@ -8,8 +8,9 @@ import asyncio
 
 from balancer.admin.api import AdminApi
 from balancer.admin.metrics_port import MetricsPort
+from balancer.admin.problems.kinds import PART_MISSING, Problem
 from balancer.config.model import Config, Listener
-from balancer.daemon.workers.listening_sockets import ListeningSocket
+from balancer.daemon.workers.listening_sockets import ListeningSocket, ListeningSockets
 from balancer.transport.api.http_server import HttpServer
 from balancer.transport.api.public_server import PublicServer
 
@@ -24,6 +25,15 @@ def as_listeners(config: Config) -> Config:
     if config.metrics is not None:
         listeners.append(Listener(name=_METRICS, bind=config.metrics.bind))
     return Config(listeners=tuple(listeners), routes=(), pools=())
+
+
+def port_problems(config: Config, sockets: ListeningSockets) -> list[Problem]:
+    """Return a problem if the start has left the metrics port out."""
+    if config.metrics is None or _METRICS in dict(sockets.announced):
+        return []
+    addresses = ", ".join(bind.text for bind in config.metrics.bind)
+    text = f"the metrics port is closed, because the start could not bind {addresses}"
+    return [PART_MISSING.problem(text, remedy="Free the port or change `metrics.bind`, then run `balancer upgrade`.")]
 
 
 class AdminServers:

@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 
 import uvloop
+from msgspec.structs import replace
 
 from balancer.admin.tokens import Tokens
 from balancer.config.load import Loaded
@@ -175,6 +176,9 @@ def _open_admin(config: Config, patience: float, inheritance: Inheritance, *, ah
     except BindError as error:  # most files do not name this address, so their authors do not know it
         advice = 'this is the admin API; set another `admin.bind`, such as admin: {bind: "127.0.0.1:9902"}'
         if error.bind not in config.admin.binds:
+            if ahead:  # monitoring must not keep the sites down
+                log.warning(events.PART_MISSING, part=error.bind.text, problem=f"the metrics port is closed: {error}")
+                return _open_admin(replace(config, metrics=None), patience, inheritance, ahead=ahead)
             advice = "this is the metrics port; set another `metrics.bind`"
         raise UnableError(f"{error}; {advice}", CANNOT_BIND) from error
 

@@ -31,6 +31,7 @@ _COMPLETED_ENDING: Final = ENDINGS[COMPLETED.reason]
 _GRPC_FIELDS: Final = tuple([b',"grpc_status":%d}\n' % status for status in range(len(grpc.NAMES))])
 
 _GIVES_UP_AFTER: Final = 0.5  # seconds; a client that leaves sooner has changed its mind, as in a search while typing
+_BODY_HANGS_AFTER: Final = 3.0  # seconds after the head; by then, `long_responses` has recognised a stream
 
 
 def count_request(exchange: "Exchange", seconds: float) -> None:
@@ -71,7 +72,7 @@ def report(exchange: "Exchange", seconds: float) -> None:
         count_termination(exchange.server.registry, downstream.listener.name, outcome)
         if request_failed(outcome, status):
             _count_failure(exchange)
-        elif outcome is errors.CLIENT_GONE or outcome is errors.CLIENT_GONE_IN_QUEUE:
+        elif _has_waited_in_vain(exchange, seconds):
             _count_given_up(exchange, seconds)
         exchange.server.recorder.add(exchange, seconds)
     elif status >= 400 or seconds >= _SLOW or exchange.journal is not None:
@@ -137,10 +138,20 @@ def count_failure(registry: Registry, listener: str, route: str, pool: str, reas
         registry.cells(metrics.UNSERVED_REQUESTS, route, pool, metrics.ERROR)[0] += 1
 
 
+def _has_waited_in_vain(exchange: "Exchange", seconds: float) -> bool:
+    outcome = exchange.outcome
+    if outcome is errors.CLIENT_GONE or outcome is errors.CLIENT_GONE_IN_QUEUE:
+        return not exchange.status and seconds >= _GIVES_UP_AFTER
+    is_stream = exchange.head_s >= 0.0 or exchange.call is not None
+    if outcome is not errors.CLIENT_GONE_IN_RESPONSE or is_stream or not exchange.attempt.number:
+        return False
+    return seconds - exchange.attempt.first_byte_s >= _BODY_HANGS_AFTER
+
+
 def _count_given_up(exchange: "Exchange", seconds: float) -> None:
     route = exchange.route
     head = exchange.head
-    if route is None or exchange.status or seconds < _GIVES_UP_AFTER or asks_for_events(head.raw):
+    if route is None or asks_for_events(head.raw):
         return
     pool = None if exchange.destination is None else exchange.destination.pool
     since = exchange.started

@@ -16,7 +16,7 @@ from balancer.protocols.http1.message import ResponseHead
 EXAMINE_AFTER: Final = 1.0
 # A body of at most this length fits into the buffers of any client. If it takes long, the backend is slow.
 SMALL_BYTES: Final = 64 * 1024
-# Few clients wait this many seconds for one answer. It is also the end of the last bucket of the histograms.
+# Few clients wait this many seconds for one answer.
 LASTING: Final = 25.0
 
 _live: Final = re.compile(rb"\r\ncontent-type:[ \t]*(?:text/event-stream|multipart/x-mixed-replace)", re.IGNORECASE)

@@ -13,7 +13,7 @@ import pytest
 
 from balancer.transport.api.http_server import CONNECTIONS_MAX
 from tests.support.clients.steady_load import SteadyLoad
-from tests.support.daemons.daemon import Daemon, DaemonFailedError, wait_until
+from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import PATIENCE, get
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.upgrades import upgrade
@@ -57,6 +57,7 @@ def test_metrics_and_probes_need_neither_a_token_nor_a_known_host(guarded: Daemo
         statuses = [ask(port_of(guarded), method, path, Host="lb1.test")[0] for method in ("GET", "HEAD", "POST")]
         assert statuses == [200, 200, 405]
     assert b"\nbalancer_build_info{" in get(port_of(guarded), "/metrics")[1]
+    assert ask(port_of(guarded), "OPTIONS", "/readyz")[0] == 200
     assert get(port_of(guarded), "/metrics?durations=some")[0] == 400
     assert get(guarded.admin_address, "/metrics")[0] == 401
 
@@ -86,9 +87,18 @@ def test_a_crowd_locks_out_neither_prometheus_nor_probes_nor_operators(guarded: 
     assert "Traceback" not in guarded.stderr
 
 
-def test_a_port_in_use_is_named_with_its_key(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(DaemonFailedError, match=r"`metrics\.bind`"):
-        Daemon(configuration(metrics=f"127.0.0.1:{taken.getsockname()[1]}"), tmp_path)
+def test_a_port_in_use_costs_only_the_metrics(tmp_path: Path) -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as taken,
+        Daemon(configuration(metrics=f"127.0.0.1:{taken.getsockname()[1]}"), tmp_path) as daemon,
+    ):
+        port = taken.getsockname()
+        assert get(daemon.address("web"), "/")[0] == 200
+        assert b"the metrics port is closed" in get(daemon.admin_address, "/api/v1/status")[1]
+        assert "`metrics.bind`" in str(upgrade(daemon)[1])
+        taken.close()
+        assert upgrade(daemon)[0] == 200, daemon.stderr
+        assert b"part_missing" not in get(port, "/metrics")[1]
 
 
 def test_an_upgrade_opens_and_closes_the_port(tmp_path: Path) -> None:

@@ -38,7 +38,12 @@ def local(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalDaemons:
 
 @pytest.mark.parametrize(
     ("text", "folder"),
-    [("{broken", "base/balancer-trial"), ("runtime_dir: run", "run"), ("runtime_dir: ${RUN}\nwrong: ${UNSET}", "run")],
+    [
+        ("{broken", "base/balancer-trial"),
+        ("runtime_dir: run", "run"),
+        ("runtime_dir: run\ntypo: [", "run"),
+        ("runtime_dir: ${RUN}\nwrong: ${UNSET}", "run"),
+    ],
 )
 def test_the_daemon_of_this_folder_is_preferred(local: LocalDaemons, text: str, folder: str) -> None:
     FILE.write_text(text)
@@ -47,7 +52,7 @@ def test_the_daemon_of_this_folder_is_preferred(local: LocalDaemons, text: str, 
 
 
 @pytest.mark.parametrize(("config", "pid"), [("balancer.yaml", DEAD), ("original.yaml", 0)])
-@pytest.mark.parametrize("text", ["{broken", "admin: {bind: 127.0.0.1:1}", "runtime_dir: run"])
+@pytest.mark.parametrize("text", ["runtime_dir: [", "admin: {bind: 127.0.0.1:1}", "runtime_dir: run"])
 def test_a_file_without_its_daemon_stops_only_changes(local: LocalDaemons, text: str, config: str, pid: int) -> None:
     assert local.choose(for_change=True) == SITE
     FILE.write_text(text)
