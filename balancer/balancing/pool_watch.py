@@ -13,6 +13,7 @@ from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
 from balancer.config import model
 from balancer.health.headroom import Headroom, Sample
+from balancer.health.pages import page_of
 from balancer.health.silence import NO_EVIDENCE, Silence
 from balancer.health.standing import TRIAL_PATIENCE
 
@@ -87,7 +88,11 @@ class PoolWatch:
             return False
         if self._silences or self._headroom.is_overloaded(now) or not state.limiter.is_idle:
             return False
-        return all(state.loads.own[each.slot] <= each.answering for each in state.backends)
+        return not self._awaits_response()
+
+    def _awaits_response(self) -> bool:
+        state = self._state
+        return any(state.loads.own[each.slot] > each.answering for each in state.backends)
 
     def resume(self, now: float) -> None:
         """End a pause of the looks, before any counter changes."""
@@ -113,7 +118,7 @@ class PoolWatch:
             self._sampled_at = now
             sample = self._sample()._replace(queued=queued)
             self._headroom.add(sample, now)
-            self._has_work = bool(sample.answers or sample.waiting)
+            self._has_work = bool(sample.answers) or self._awaits_response()
             if sample.answers or sample.lost or sample.waiting or queued:
                 self._busy_at = now
         overloaded = self._headroom.is_overloaded(now) and self._has_protections()
@@ -160,6 +165,8 @@ class PoolWatch:
             lost += totals[2] - last[2]
             if totals[0] > last[0]:
                 latest.append(counters.last_first_byte)
+                if state.is_last_before_backup(backend):
+                    state.recent_failures.page_served(page_of(b"", backend.answered_target))
             waiting[backend] = state.loads.own[backend.slot] - backend.answering
         return Sample(max(answers, 0.0), seconds, lost, _without_outlier(waiting), latest)
 

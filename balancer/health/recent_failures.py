@@ -15,6 +15,8 @@ B = TypeVar("B", bound=Hashable)
 KEPT = 10.0  # seconds, as `fail_timeout` in nginx; a backend without requests cannot show that it works again
 URL_KEPT = 60.0  # seconds; a broken URL may fail only by the default timeout
 URLS_MAX = 256  # a URL that is forgotten only counts once more
+PAGES_MAX = 64  # pages that have worked; only those with much of the traffic matter
+MAIN_PAGE = 10  # failures of one page in a row, which is more than a visitor who tries again
 ANY_URL = 0  # for a failure that no request can have caused, such as a refused connection
 
 
@@ -34,12 +36,14 @@ class RecentFailures(Generic[B]):
     while it is empty.
     """
 
-    __slots__ = ("_answers", "_last", "_last_pages", "broken_urls")
+    __slots__ = ("_answers", "_last", "_last_pages", "_repeats", "_served_pages", "broken_urls")
 
     def __init__(self, answers: Callable[[B], int]) -> None:
         self._answers = answers
         self._last: dict[B, _Failure] = {}
         self._last_pages: dict[B, tuple[int, bytes]] = {}  # the answers until a failure, and its page
+        self._repeats: dict[B, int] = {}  # the failures of that page in a row
+        self._served_pages: dict[bytes, None] = {}  # in LRU order
         self.broken_urls: dict[int, tuple[float, set[int]]] = {}
 
     def add(self, backend: B, now: float, *, counted: bool = False) -> None:
@@ -57,14 +61,27 @@ class RecentFailures(Generic[B]):
         for backend in self._last.keys() - backends:
             del self._last[backend]
         for backend in self._last_pages.keys() - backends:
-            del self._last_pages[backend]
+            del self._last_pages[backend], self._repeats[backend]
 
     def page_failed(self, backend: B, page: bytes) -> bytes | None:
         """Return the page of the backend's previous failure, or None if it has answered since."""
         answers = self._answers(backend)
         answers_then, previous = self._last_pages.get(backend, (0, None))
         self._last_pages[backend] = answers, page
+        is_repeat = (answers, page) == (answers_then, previous)
+        self._repeats[backend] = self._repeats[backend] + 1 if is_repeat else 1
         return previous if answers == answers_then else None
+
+    def page_served(self, page: bytes) -> None:
+        """Samples of the responses are enough."""
+        self._served_pages.pop(page, None)
+        self._served_pages[page] = None
+        if len(self._served_pages) > PAGES_MAX:
+            del self._served_pages[next(iter(self._served_pages))]
+
+    def has_lost_main_page(self, backend: B, page: bytes) -> bool:
+        """Call this after `page_failed`. Whether the page has worked, and is all that the backend now gets."""
+        return self._repeats[backend] > MAIN_PAGE and page in self._served_pages
 
     def url_failed(self, url: int, slot: int, now: float) -> bool:
         """Return whether the failure counts against the backend in `slot`."""

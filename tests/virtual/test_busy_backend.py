@@ -36,11 +36,11 @@ def small_site(virtual: VirtualDaemon, pool: str = "", **options: Any) -> Site:
     return site
 
 
-def crowd(virtual: VirtualDaemon, seconds: float, patience: float = 10) -> list[Call]:
+def crowd(virtual: VirtualDaemon, seconds: float, *fields: str, patience: float = 10) -> list[Call]:
     """Send three times the capacity."""
     calls = []
     for _ in range(round(3 * CAPACITY * seconds)):
-        calls.append(virtual.begin())
+        calls.append(virtual.begin("/", *fields))
         virtual.loop.call_later(patience, calls[-1].leave)
         virtual.advance(1 / (3 * CAPACITY))
     return calls
@@ -62,7 +62,8 @@ def test_an_overloaded_pool_serves_fresh_requests_at_its_capacity(virtual: Virtu
     assert len(times) >= 0.9 * 10 * CAPACITY
     assert max(times) < 5
     virtual.traffic(1, 25)
-    assert len(virtual.events("pool.overload_ended")) == len(virtual.events("pool.overload_began")) > 0
+    assert len(virtual.events("pool.overload_ended")) == len(virtual.events("pool.overload_began")) == 1
+    assert max(each["missing_backends"] for each in virtual.events("pool.overload_measured")) <= 6  # 4 are missing
     virtual.traffic(100, 0.5, "/held")
     assert sum(len(backend.held) for backend in site.backends) == 50
 
@@ -73,7 +74,7 @@ def test_the_status_names_the_overload_and_streams_pass_the_windows(virtual: Vir
     virtual.traffic(2, 20)
     next(backend for backend in site.backends if backend.held).take().answer()
     assert poll.wait().status == 200
-    crowd(virtual, 25, patience=60)
+    crowd(virtual, 30, patience=60)
     problem, *others = problems(virtual)
     assert (problem["kind"], others) == ("pool_overloaded", [])
     assert problem["remedy"].startswith("Set `max_connections`")
@@ -136,3 +137,13 @@ def test_a_backup_serves_the_excess_without_being_flooded(virtual: VirtualDaemon
     calls = crowd(virtual, 15)
     crowd(virtual, 10)
     assert sum(call.status == 200 for call in calls) >= 0.85 * 15 * CAPACITY
+
+
+@pytest.mark.ci
+def test_a_backend_that_serves_only_its_sessions_has_a_window(virtual: VirtualDaemon) -> None:
+    small_site(virtual, "sticky: cookie")
+    cookie = f"Cookie: {virtual.ask().field('set-cookie').partition(';')[0]}"
+    virtual.traffic(3, 60, "/", cookie)
+    calls = virtual.traffic(3, 5, "/", cookie)
+    virtual.advance(40)
+    assert {call.status for call in calls} == {200, 503}

@@ -68,3 +68,11 @@ def test_sessions_leave_a_dead_sole_backend_when_a_new_one_serves(
     site.repair(site.backends[1])
     site.ask_until(lambda: site.ask() == "b")
     assert site.ask("/", cookie) == "b"
+
+
+def test_the_backup_takes_over_if_the_only_endpoint_stops_working(virtual: VirtualDaemon) -> None:
+    site = Site(virtual, 2, backup=True)
+    virtual.traffic(5, 1, "/api")
+    assert site.ask("/metrics") == "a"
+    site.backends[0].reply = Reply(500)
+    assert site.answers(20, "/api") == {"500": 15, "b": 5}

@@ -377,9 +377,9 @@ POOL_OVERLOADED = _kind(
     "The pool limits its requests, because its health checks timed out, or by `adaptive_concurrency`. For at "
     "least 1 s, more requests have arrived than the pool can serve. The text has both rates, and the number of missing "
     "backends. The problem is listed for 75 s after the last event `pool.overload_measured`.",
-    "Set `max_connections` of each backend to the number of its workers or threads, so that no backlog forms. Then add "
-    "backends, or look for what slows the application down, such as its database. `priority` and `fair_by` choose "
-    "which requests are served first.",
+    "Set `max_connections` of each backend to the requests that it can work on at once, so that no backlog forms. "
+    "Then add backends, or look for what slows the application down, such as its database. `priority` and "
+    "`fair_by` choose which requests are served first.",
 )
 CLIENT_OVERLOADS = _kind(
     "client_overloads",

@@ -23,7 +23,9 @@ FADED: Final = 0.05  # what is left of one request after 15 s
 SERVED_MIN: Final = 0.5
 
 
-def needs_windows(in_use: Sequence[BackendState]) -> bool:
+def needs_windows(backends: Sequence[BackendState], in_use: Sequence[BackendState]) -> bool:
+    if any(backend.check_timed_out and backend.is_in_grace() for backend in backends):  # its sessions need it
+        return True
     late = [backend for backend in in_use if backend.check_timed_out]
     return 2 * len(late) > len(in_use) or any(backend.doubtful or backend.overflow for backend in late)
 
@@ -40,6 +42,7 @@ class BusyPool:
         self._needed_at = now
         self._queue_empty_at = now
         self._overloaded_at = -math.inf
+        self._stalled_at = -math.inf
         # Sums in which older looks fade.
         self._arrived = 0.0
         self._answered = 0.0
@@ -62,14 +65,16 @@ class BusyPool:
         waits: bool,
     ) -> Decision | None:
         """Publish the sizes. Return None if the pool needs no windows any more. O(backends * workers)."""
+        # Backups get the requests that have waited long, and unhealthy backends those of their sessions.
+        serving = [*in_use, *(each for each in backends if each.reserve or each.keeps_sessions)]
         # A backend that finishes the work of clients that have left answers nothing, and is out of use meanwhile.
-        checks_time_out = any(backend.check_timed_out for backend in in_use or backends)
+        checks_time_out = any(backend.check_timed_out for backend in serving or backends)
         if waits or (checks_time_out and self._arrived + self._answered > FADED):
             self._needed_at = now
         elif now >= self._needed_at + LINGERS:
             return None
         self._note_load(now, waits=waits)
-        serving = [*in_use, *(each for each in backends if each.reserve)]  # backups get requests that have waited long
+        self._note_stalls(serving, now)
         if places is not None and now >= self._began_at + JOINS:
             self._add_windows(serving, now)
             self._windows = {each: self._windows[each] for each in backends if each in self._windows}
@@ -91,6 +96,13 @@ class BusyPool:
         if not waits:
             self._queue_empty_at = now
         elif now >= self._queue_empty_at + OVERLOADED_AFTER:
+            self._overloaded_at = now
+
+    def _note_stalls(self, serving: Sequence[BackendState], now: float) -> None:
+        """While backends finish the work of clients that have left, the overload goes on, but shows no capacity."""
+        if not serving or any(self._windows[each].is_stalled for each in serving if each in self._windows):
+            self._stalled_at = now
+        if not serving and now < self._overloaded_at + LINGERS:
             self._overloaded_at = now
 
     def _add_windows(self, in_use: Sequence[BackendState], now: float) -> None:
@@ -121,7 +133,10 @@ class BusyPool:
         slowest = max(delays, default=max(self._check_timeout, now - self._began_at))
         if now >= self._overloaded_at + LINGERS:
             return Decision(max(places, 1), WINDOWS, slowest, 0.0, 0.0)
-        return Decision(max(places, 1), WINDOWS, slowest, self._answered / self._seconds, self._arrived / self._seconds)
+        # A site that is only slow has a queue for a moment, until its windows have grown.
+        shows_capacity = now >= max(self._queue_empty_at, self._stalled_at) + RATES_FOLLOW * 2
+        served = self._answered / self._seconds if shows_capacity else 0.0
+        return Decision(max(places, 1), WINDOWS, slowest, served, self._arrived / self._seconds)
 
     def _delay(self, backend: BackendState, window: Window, now: float) -> float:
         """Return the seconds for which an ordinary request waits at a backend."""

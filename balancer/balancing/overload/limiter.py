@@ -257,7 +257,7 @@ class Limiter:
         if not self._is_adaptive:
             alarm = None
         check = self._check
-        is_busy = check is not None and has_work and needs_windows(backends)
+        is_busy = check is not None and has_work and needs_windows(self._backends, backends)
         if alarm is None and not is_busy and self.places is None and now >= tables.last_limit() + AWAY:
             return False
         board = self._board = self._board or LimitBoard(tables, self._slot)

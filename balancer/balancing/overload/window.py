@@ -81,6 +81,10 @@ class Window:
         self._wasted = 0.0  # since the last response
         self._patience = 0.0  # of the clients that have left, while the window is stalled
 
+    @property
+    def is_stalled(self) -> bool:
+        return self._patience > 0
+
     def look(self, new: Results, held: int, now: float, *, may_grow: bool) -> None:
         """`new` has the results since the last look, and `held` requests are at the backend. `may_grow` means that a
         larger window could serve most of the pool's requests.
@@ -88,7 +92,7 @@ class Window:
         self._count(new, held, now)
         if not new.answered:
             self._note_waste(new, held)
-        elif self._patience:
+        elif self.is_stalled:
             self._resume(now)
         elif self.size == OPEN and self.latency > self._late_from and held >= BACKLOG_MIN:
             self._resize(held * SLACK + SPARE, now)
@@ -106,7 +110,7 @@ class Window:
         if new.answered or not held:
             self.heard_at = now
         if new.answered:
-            is_first = not self.latency or self._patience
+            is_first = not self.latency or self.is_stalled
             weight = 1.0 if is_first else min(FOLLOWS * new.answered, 1.0)
             self.latency += (new.seconds / ended - self.latency) * weight
             kept = math.exp(-new.answered / (PEAK_KEPT * max(held, ROUND_ANSWERS)))
@@ -125,7 +129,7 @@ class Window:
 
     def _note_rate_before_stall(self) -> None:
         seconds = self.heard_at - self._round.began_at
-        if not self._patience and seconds >= self._quick and self._round.answered:
+        if not self.is_stalled and seconds >= self._quick and self._round.answered:
             self._rate = self._round.answered / seconds
 
     def _resume(self, now: float) -> None:

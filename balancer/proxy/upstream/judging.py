@@ -94,6 +94,8 @@ def _is_fault_of_backend(state: PoolState, backend: BackendState, target: bytes,
         return is_new_url
     if previous is not None and page != previous:
         return True
+    if is_before_backup and state.recent_failures.has_lost_main_page(backend, page):
+        return True
     return is_new_url and any(page == page_of(b"", each.answered_target) for each in state.backends)
 
 
