@@ -332,7 +332,7 @@ class AdminView:
             lambda: wasted_attempts(RECENT, self.config.pools, self._started, wall()),
             lambda: self._lost_logs.problems(standard_streams.stalled_for()),
             lambda: [_not_ordered(text) for text in self._automatic.warnings()],
-            lambda: [problem_kinds.FILE_NEEDS_CARE.problem(text) for text in self._file_warnings()],
+            lambda: [_needs_care(text) for text in self._file_warnings()],
             *(source.problems for source in self._sources),
             lambda: self._http3.problems(self.config),
             self._daemon_problems,
@@ -570,6 +570,16 @@ class AdminView:
         labels = self._first_slots.get(slot)
         before = 0 if labels is None else int(self.counted.of_workers(metrics.BACKEND_IN_FLIGHT, labels))
         return self._memory.total(Area.IN_FLIGHT, slot) + before
+
+
+def _needs_care(text: str) -> Problem:
+    remedy = ""
+    if text.startswith("member "):
+        remedy = (
+            "Run `balancer cluster certificates CONFIG` where the authority's key is, or ask your own authority. Copy "
+            "the new files to the members and to the clients. Members need no restart."
+        )
+    return problem_kinds.FILE_NEEDS_CARE.problem(text, remedy=remedy)
 
 
 def _not_ordered(text: str) -> Problem:
