@@ -15,6 +15,7 @@ import msgspec
 from balancer.cli.daemon_processes import is_daemon
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon
 from balancer.cli.socket_owners import owners_with_parents
+from balancer.daemon.handover.vacancy_notice import NO_SUPERVISOR
 from balancer.python_process import pid_namespace
 
 _MARGIN = 30.0  # seconds beyond the daemon's own limit, for a busy machine
@@ -49,7 +50,12 @@ def command(daemon: RunningDaemon) -> None:
 
 
 def _local_process(daemon: RunningDaemon) -> _Process:
-    answer = daemon.ask("/api/v1/process", good=(HTTPStatus.OK, HTTPStatus.NOT_FOUND))
+    try:
+        answer = daemon.ask("/api/v1/process", good=(HTTPStatus.OK, HTTPStatus.NOT_FOUND))
+    except RefusedError as error:
+        if error.code != NO_SUPERVISOR:
+            raise
+        return _Process(_keeper_at(daemon.url), pid_namespace(), stopping=False, stop_seconds=math.inf)
     if answer.status == HTTPStatus.NOT_FOUND:
         return _older_process(daemon)
     process = daemon.decoded(answer, _Process)
@@ -64,12 +70,23 @@ def _local_process(daemon: RunningDaemon) -> _Process:
 def _older_process(daemon: RunningDaemon) -> _Process:
     """Releases up to 0.6.0 name neither their process nor their grace times. Their supervisor has the admin socket."""
     owners = owners_with_parents(daemon.url)
-    keepers = {parent for parent in owners.values() if parent not in owners and is_daemon(parent)}
-    if len(keepers) != 1:
-        raise RefusedError(f"this user sees no process of {daemon.url} here; send SIGTERM to its `balancer run`")
+    keeper = _only_daemon({parent for parent in owners.values() if parent not in owners}, daemon.url)
     readiness = daemon.ask("/readyz", good=(HTTPStatus.OK, HTTPStatus.SERVICE_UNAVAILABLE))
     is_stopping = readiness.status != HTTPStatus.OK and b"draining" in readiness.body
-    return _Process(keepers.pop(), pid_namespace(), is_stopping, stop_seconds=math.inf)
+    return _Process(keeper, pid_namespace(), is_stopping, stop_seconds=math.inf)
+
+
+def _keeper_at(url: str) -> int:
+    """Without a supervisor, the keeper has the admin socket."""
+    owners = owners_with_parents(url)
+    return _only_daemon({pid for pid, parent in owners.items() if parent not in owners}, url)
+
+
+def _only_daemon(pids: set[int], url: str) -> int:
+    daemons = list(filter(is_daemon, pids))
+    if len(daemons) != 1:
+        raise RefusedError(f"this user sees no process of {url} here; send SIGTERM to its `balancer run`")
+    return daemons[0]
 
 
 def _terminate(pid: int) -> None:

@@ -39,6 +39,8 @@ def commands(command: click.Command, path: str) -> Iterator[str]:
             is_option = isinstance(parameter, click.Option)
             for name in parameter.opts + parameter.secondary_opts if is_option else [parameter.human_readable_name]:
                 yield f"{path} {name}"
+                if name.startswith("[") and name.endswith("]"):  # an argument may become optional
+                    yield f"{path} {name[1:-1]}"
         if isinstance(command, click.Group):
             for name in command.list_commands(context):
                 further = command.get_command(context, name)

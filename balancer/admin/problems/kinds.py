@@ -626,7 +626,7 @@ LOG_LINES_LOST = _kind(
     "log_lines_lost",
     "log",
     "Lines of the access log or events were lost in the last minute, for example because the disk is full.",
-    "Make room on the disk, or check the program that reads the log.",
+    "Check the folder of the log and the room on its disk, or the program that reads the log.",
 )
 LOG_STALLED = _kind(
     "log_stalled",
@@ -652,7 +652,7 @@ DAEMON_CRASHED = _kind(
     "daemon_crashed",
     "daemon",
     "In the last 10 minutes, the supervisor was replaced, or the daemon started after a crash.",
-    "Look for `daemon.crashed` in the log, and into that of the kernel (`dmesg`) for a lack of memory.",
+    "Read the log of that time; an internal error is `daemon.crashed`. `dmesg` shows a kill for lack of memory.",
 )
 TASK_FAILED = _kind(
     "task_failed",

@@ -4,6 +4,6 @@ The keeper process (`keeper`) keeps running when the supervisor changes. In an u
 `upgrade`, and the new supervisor uses `takeover`. `metrics_relay` carries the metrics from one to the other.
 `former_defaults` names the defaults that an upgrade has changed. `service_manager` sends messages to systemd.
 
-To replace a dead or frozen supervisor, the keeper uses `watchdog` and `replacement`. Supervisors use `heartbeat` and
-`held_sockets`.
+To replace a dead or frozen supervisor, the keeper uses `watchdog` and `replacement`. Supervisors use `heartbeat`,
+`held_sockets` and `vacancy_notice`.
 """

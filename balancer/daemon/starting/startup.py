@@ -26,6 +26,7 @@ from balancer.daemon.cluster.early_member import EarlyMember
 from balancer.daemon.handover.former_defaults import Lines, missing_lines
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.takeover import Inheritance, Predecessor, TakeoverError
+from balancer.daemon.handover.vacancy_notice import answer_waiting
 from balancer.daemon.loading.config_file import UnusableFileError, included_in, read_config
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.loader_messages import Included
@@ -77,16 +78,18 @@ def supervise(
         for line in lines:
             sys.stderr.write(line if error.code == BAD_CONFIGURATION and error.verbatim else f"balancer: {line}")
             sys.stderr.write("\n")
-        _report_failure(predecessor, lines)
+        _report_failure(predecessor, inheritance, lines)
         return error.code
     except Exception as error:
         log.exception(events.DAEMON_CRASHED)
-        _report_failure(predecessor, [f"it crashed: {error!r}"])
+        _report_failure(predecessor, inheritance, [f"it crashed: {error!r}"])
         return CRASHED
 
 
-def _report_failure(predecessor: Predecessor | None, reasons: list[str]) -> None:
+def _report_failure(predecessor: Predecessor | None, inheritance: Inheritance, reasons: list[str]) -> None:
     """Write the last lines, and pass the reasons to the predecessor, which then has this process killed."""
+    if inheritance.replaced is not None:
+        answer_waiting(sock for address in inheritance.admin for sock in address.sockets)
     if predecessor is None:
         # Only the log has the reasons, so a stalled reader gets more time than usual.
         standard_streams.flush(patience=standard_streams.LAST_LINES_SECONDS)

@@ -116,7 +116,7 @@ def _url_parts(url: str) -> tuple[str, str, str]:
     found = _URL.fullmatch(url)
     if found is None:
         right = f"http://localhost{url}" if url.startswith("/") else f"http://{url or 'shop.example/cart'}"
-        raise QuestionError(f"{shown(url)} is not a complete URL; write for example {shown(right)}")
+        raise QuestionError(f"{shown(url)} is not a complete URL; write, for example, {shown(right)}")
     scheme = found[1].lower()
     if scheme not in _PORTS:
         raise QuestionError(
@@ -164,5 +164,5 @@ def _client(text: str) -> str:
         return str(plain_address(ipaddress.ip_address(text.partition("%")[0])))
     except ValueError:
         raise QuestionError(
-            f"{shown(text)} is not the address of a client; write for example 192.0.2.7, 2001:db8::7 or {UNIX}"
+            f"{shown(text)} is not the address of a client; write, for example, 192.0.2.7, 2001:db8::7 or {UNIX}"
         ) from None

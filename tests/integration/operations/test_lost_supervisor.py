@@ -13,7 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
+from balancer.cli.main import main
 from balancer.daemon.handover.heartbeat import PATIENCE_WITH_ROLES
 from balancer.daemon.handover.replacement import DEATHS_MAX
 from tests.integration.operations.test_deploy import HANDSHAKE, gunicorn, run
@@ -178,6 +180,17 @@ def test_a_stop_without_a_supervisor_waits_for_the_exchanges(tmp_path: Path, ori
             assert upload.recv(12) == b"HTTP/1.1 200"
         assert daemon.process.wait(PATIENCE) == 0
         assert wait_until(lambda: not is_alive(worker), PATIENCE)
+
+
+def test_commands_say_that_no_supervisor_starts_and_stop_works(tmp_path: Path) -> None:
+    def output_of(command: str) -> str:
+        return CliRunner().invoke(main, [command, "--admin", daemon.admin], catch_exceptions=False).output
+
+    with Daemon(configuration(workers=1), tmp_path) as daemon:
+        lose_for_long(daemon)
+        assert wait_until(lambda: "no new one can start" in output_of("status"), PATIENCE)
+        assert wait_until(lambda: "stopped" in output_of("stop"), PATIENCE)
+        assert daemon.process.wait(PATIENCE) == 0
 
 
 def test_a_crash_loop_ends_the_daemon_and_the_next_one_shows_it(tmp_path: Path) -> None:

@@ -89,7 +89,7 @@ def assert_work_goes_on(daemon: Daemon, file: dict[str, Any], containers: Contai
     assert wait_until(lambda: get(web, "/banned")[0] == 403, PATIENCE)
     assert wait_until((daemon.folder / "access.log").exists, PATIENCE)
     assert wait_until(lambda: any(name.startswith("new") for name in states()), PATIENCE)
-    assert wait_until(lambda: states()["pods"], PATIENCE)
+    assert wait_until(lambda: states()["pods"], PATIENCE), daemon.stderr
     assert wait_until(lambda: not problems_of(daemon, "part_missing", "cut_off"), PATIENCE)
     file["pools"]["origins"]["backends"].append(NOWHERE)
     daemon.write(file)
