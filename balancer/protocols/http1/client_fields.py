@@ -164,7 +164,7 @@ class Forwarder:
 
 def _in_ipv4(chain: bytes) -> bytes:
     """Return a received X-Forwarded-For with all IPv4-mapped IPv6 addresses in their IPv4 form."""
-    if b":" not in chain or b":ffff:" not in chain.lower():
+    if ord(":") not in chain or b":ffff:" not in chain.lower():  # `in` is far cheaper for a number
         return chain
     entries = [(entry.strip(b" \t"), node_address(entry)) for entry in chain.split(b",")]
     return b", ".join(

@@ -66,7 +66,7 @@ class SessionCodes:
         self._head: RequestHead | None = None
         self._found: list[tuple[bytes, BackendState]] = []
         self._registry = registry
-        self._results: dict[tuple[BackendState, str], Cells] = {}
+        self._results: dict[BackendState, dict[str, Cells]] = {}
 
     def join(self, partners: "list[SessionCodes]", cookies: set[bytes]) -> None:
         """All pools of a group get the same two objects. Each adds the names of its cookies."""
@@ -143,7 +143,7 @@ class SessionCodes:
         self._codes = {each: self._signatures[labels.signed[index]][0] for index, each in enumerate(self._members)}
         self._outdated.difference_update(self._codes.values())
         self._by_address = {each.address: each for each in [*self._state.absent, *self._members]}
-        self._results = {key: cells for key, cells in self._results.items() if key[0] in self._codes}
+        self._results = {backend: cells for backend, cells in self._results.items() if backend in self._codes}
 
     def _accept(self, backends: Sequence[BackendState], known: dict[str, list[bytes]]) -> Labels:
         labels = labels_of([self._labelled(each) for each in backends], wall())
@@ -164,10 +164,13 @@ class SessionCodes:
         return [urlsafe_b64encode(digest[:CODE_BYTES]) for digest in digests]
 
     def _count(self, backend: BackendState, result: str) -> None:
-        cells = self._results.get((backend, result))
+        results = self._results.get(backend)
+        if results is None:
+            results = self._results[backend] = {}
+        cells = results.get(result)
         if cells is None:
             cells = self._registry.cells(metrics.SESSION_REQUESTS, backend.pool, backend.name, result)
-            self._results[backend, result] = cells
+            results[result] = cells
         add(cells, 0)
 
 

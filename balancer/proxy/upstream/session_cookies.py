@@ -207,7 +207,7 @@ def cookie_values(head: RequestHead, name: bytes) -> list[bytes]:
         start = field.find(name)
         while start >= 0:
             end = start + len(name)
-            if start == 0 or field[start - 1] in b" \t;:":
+            if start == 0 or _ends_value(field[start - 1]) or field[start - 1] == ord(":"):
                 start = end
                 while end < len(field) and not _ends_value(field[end]):
                     end += 1

@@ -12,7 +12,8 @@ from balancer.routing.rate_limits.shared_counts import tag_with
 TAGS_KEPT: Final = 10_000  # the number of client tags that a limit caches; each takes about 150 bytes
 _TAG_BYTES: Final = 8
 _LOW_32: Final = 0xFFFF_FFFF
-_ODD: Final = 0x045D_9F3B  # multiplying by an odd number loses no bit
+_LOW_16: Final = 0xFFFF
+_MIXER: Final = 0x045D_9F3B
 _PACK: Final = struct.Struct("=q").pack
 
 
@@ -66,7 +67,11 @@ class AddressTags:
 
 
 def _shuffled(number: int) -> int:
-    """A permutation of 32 bits. The low bits choose the place in the table, so they must depend on all others."""
-    for _ in range(2):
-        number = (number >> 16 ^ number) * _ODD & _LOW_32
-    return number >> 16 ^ number
+    """A permutation of 32 bits. The low bits choose the place in the table, so they must depend on all others.
+
+    It is a Feistel network, because compiled code multiplies quickly only below 2**30.
+    """
+    high, low = number >> 16, number & _LOW_16
+    for _ in range(3):
+        high, low = low, high ^ ((low * _MIXER >> 11) & _LOW_16)
+    return high * (_LOW_16 + 1) + low
