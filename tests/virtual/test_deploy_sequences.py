@@ -36,6 +36,7 @@ class Manual:
         self.former: set[str] = set()  # for `--back`
         self._deployed: set[str] = set()
         self._listed: set[str] = set()  # what the file had at the deployment
+        self._last_file: set[str] = set()
         self.is_guarded = False
 
     @property
@@ -46,6 +47,7 @@ class Manual:
         if addresses != self.serving:
             self.former = self.serving
         self._deployed = addresses
+        self._last_file = written
         self._listed = written | (self.loaded - addresses)
         self.is_guarded = False
         if addresses == written == self.loaded:
@@ -53,10 +55,15 @@ class Manual:
 
     def load(self, written: set[str], running: set[str]) -> None:
         self.loaded = written
-        is_other = not written & self._listed and written != self._deployed
+        is_other = (
+            not written & (self._listed - self._deployed or self._listed)
+            and written != self._last_file
+            and written != self._deployed
+        )
         self.is_guarded = is_other and bool(self._deployed & running) and not written <= running
         if self.is_guarded:
             return
+        self._last_file = written
         if is_other:
             self.former = self._deployed or self.former
         removed = (self._listed & self._deployed) - written

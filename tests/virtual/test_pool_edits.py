@@ -130,6 +130,7 @@ def test_pools_with_other_servers_do_not_disturb_each_other(virtual, sticky):
     [
         (pool(), pool(IPS[:2]), f"`balancer drain app {ip(3)} --keep-sessions --wait`"),
         (pool(), pool([*IPS[:2], {"address": ip(3), "weight": 0}]), f"drain app {ip(3)} --keep-sessions"),
+        (pool(named("a")), pool(named("a", [ip(4)])), "if the new address is another server"),
         (pool(), {"backends": IPS}, "leave it as it is"),
         (pool(), pool(sticky={"secret_file": "secret"}), "second line"),
         (pool(sticky="address"), pool(named("abc"), "address"), "`sticky: cookie` allows"),
@@ -236,3 +237,35 @@ def test_a_rollback_works_after_the_deployed_address_has_got_the_old_name(virtua
     assert terminal.deploy(ip(2), "--move-sessions") == 0
     reload(virtual, app=pool(named("a", [ip(2)])))
     assert (terminal.deploy("--back"), serving(virtual)) == (0, {1})
+
+
+@pytest.mark.parametrize(("sticky", "loses"), [("cookie", True), ({"cookie": "SRV"}, False)])
+def test_a_pool_that_is_split(virtual, sticky, loses):
+    start(virtual, app=pool())
+    users = log_in(virtual)
+    assert ("the new pool api lose" in reload(virtual, app=pool(IPS, sticky), api=pool(IPS, sticky))) == loses
+    assert bool(logouts(virtual, users, "/second")) == loses
+
+
+@pytest.mark.parametrize(
+    ("backends", "expected", "text"),
+    [
+        ([ip(2), ip(4)], {2, 4}, "[]"),
+        ([*named("a", weight=0), ip(2), ip(4)], {2, 3, 4}, f"until you remove {ip(1)} from"),
+        ([ip(1), *named("bc", IPS[1:], weight=0)], {2, 3}, f"no effect for {ip(2)}, {ip(3)}"),
+    ],
+)
+def test_only_replaced_entries_keep_a_deployment(virtual, monkeypatch, backends, expected, text):
+    start(virtual, app=pool(IPS[:2]))
+    assert Terminal(virtual, monkeypatch).deploy(ip(2), ip(3), "--move-sessions") == 0
+    reload(virtual, app=pool(backends))
+    assert serving(virtual) == expected
+    assert text in str(virtual.components.operator.overrides())
+
+
+def test_a_reload_names_the_drain_that_a_new_address_inherits(virtual):
+    start(virtual, app=pool(named("ab")))
+    drain(virtual, "a")
+    virtual.write(site(app=pool(named("ab", [ip(3), ip(2)]))))
+    assert "balancer undrain app a" in str(virtual.admin("/api/v1/reload", "POST"))
+    assert serving(virtual) == {2}

@@ -47,7 +47,12 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.in_use and not self._is_listed_in(pool)
 
     def _is_listed_in(self, pool: Pool) -> bool:
-        return named_by(pool) == self.file or shares_address(self.originals, pool.backends)
+        return named_by(pool) == self.file or not self._anchors().isdisjoint(addresses_of(pool.backends))
+
+    def _anchors(self) -> set[Address]:
+        """Return the replaced addresses, or the kept ones if the deployment has only added servers."""
+        originals = set(addresses_of(self.originals))
+        return originals.difference(addresses_of(self.backends)) or originals
 
     def recognises(self, pool: Pool, hosts: Hosts) -> bool:
         return any(map(Successors(regular(pool.backends), hosts).at, self.file + self.silent))
@@ -58,7 +63,7 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             return replace(self, pool=pool.name, is_absent=False)
         successors = Successors(pool.backends, hosts, self.file + addresses_of(self.backends))
         # New addresses under all the old names are the next release.
-        follows_names = any(map(successors.at, addresses_of(self.originals)))
+        follows_names = any(map(successors.at, self._anchors()))
         deployed = addresses_of(self.backends)
         written = {address_of(entry): replace(entry, name="") for entry in self.written}  # a removed name is free
         for entry in self.written:
@@ -159,6 +164,11 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def override_of(self, pool: Pool) -> Override:
         named = named_by(pool)
         text = f"deployed to {listed(addresses_of(self.backends))}, but the file names {listed(named) or 'no server'}"
+        anchors = sorted(self._anchors().intersection(addresses_of(pool.backends)))
+        if anchors and set(anchors).isdisjoint(named):
+            text += f"; the deployment lasts until you remove {listed(anchors)} from the file"
+        if ignored := sorted(self._serving_in(pool).intersection(addresses_of(pool.backends)).difference(named)):
+            text += f"; weight 0 or `backup` has no effect for {listed(ignored)}"
         if not named:
             return Override(pool.name, text, DISCARD_ALL)
         deploy = command("deploy", pool.name, *(address_text(*address) for address in named))

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from balancer.admin.overrides import command
 from balancer.config.model import Pool, Sticky
 from balancer.config.model.sticky import SHARED_SECRET, secrets_in
-from balancer.config.renames import Server, continuations
+from balancer.config.renames import Address, Server, continuations
 from balancer.config.session_labels import identity_of
 from balancer.daemon.reloading.emptied_pools import pool_users
 from balancer.daemon.reloading.plan import Target
@@ -44,6 +44,7 @@ class _Comparison:
 
     def warnings(self) -> Iterator[str]:
         moves = self._moved_routes()
+        parts = self._new_pools()
         for pool in self._old.config.pools:
             homes = self._homes.get(pool.name)
             if pool.sticky is None or not homes:
@@ -58,7 +59,25 @@ class _Comparison:
                         f"users of {route} lose their sessions, because it moves to pool {other.name}. "
                         "To keep them, give both pools the same servers and `sticky.cookie`, or use `balancer deploy`"
                     )
+            sharing = {other for _, _, address in homes for other in parts.get(address, ())}
+            for part in sorted(sharing - {other.name for _, other in moves.get(pool.name, ())})[:_NAMES_MAX]:
+                if not self._is_shared(self._pools.get(name, pool), self._pools[part], homes):
+                    texts.append(
+                        f"users who reach the new pool {part} lose their sessions there. "
+                        "To keep them, give both pools the same servers and `sticky.cookie`"
+                    )
             yield from (f"pool {pool.name}: {text}" for text in texts)
+
+    def _new_pools(self) -> dict[Address, set[str]]:
+        """Return by address the pools that get their first route or listener, as in the split of a pool."""
+        known = {pool for _, pool in pool_users(self._old.config)}
+        known |= {heir[0] for server, heir in self._heirs.items() if server[0] in known}
+        new = {pool for _, pool in pool_users(self._target.config)} - known
+        pools: dict[Address, set[str]] = {}
+        for pool, _, address in self._after:
+            if pool in new:
+                pools.setdefault(address, set()).add(pool)
+        return pools
 
     def _moved_routes(self) -> dict[str, list[tuple[str, Pool]]]:
         """Return by old pool the routes and listeners that have left it, each with its new pool."""
@@ -88,7 +107,12 @@ class _Comparison:
             return
         leaving = [each for each in homes if each not in self._heirs or self._gets_weight_zero(each)]
         if leaving:
-            yield _of_leaving(leaving, has_codes=before.has_codes)
+            yield _of_leaving(
+                leaving, ", because their backend is removed or gets weight 0", has_codes=before.has_codes
+            )
+        moving = [each for each in homes if each in self._heirs and self._heirs[each][2] != each[2]]
+        if moving:
+            yield _of_leaving(moving, " if the new address is another server", has_codes=before.has_codes)
         if not before.has_codes:
             yield from self._of_hash(pool, [each for each in homes if each not in leaving])
         elif not self._keeps_secret(before, after):
@@ -127,12 +151,12 @@ def _kind(sticky: Sticky) -> tuple[str, str]:
     return sticky.by, (sticky.header or "").lower()
 
 
-def _of_leaving(servers: Sequence[Server], *, has_codes: bool) -> str:
+def _of_leaving(servers: Sequence[Server], cause: str, *, has_codes: bool) -> str:
     names = list(dict.fromkeys(name for _, name, _ in servers))
     listed = ", ".join(names[:_NAMES_MAX])
     if len(names) > _NAMES_MAX:
         listed += f" and {len(names) - _NAMES_MAX:,} more"
-    text = f"users of {listed} lose their sessions, because their backend is removed or gets weight 0"
+    text = f"users of {listed} lose their sessions{cause}"
     if not has_codes:
         return f"{text}. Only `sticky: cookie` can let them finish"
     drain = command("drain", servers[0][0], names[0], "--keep-sessions", "--wait")
