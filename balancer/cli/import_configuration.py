@@ -1,8 +1,8 @@
 """`balancer import`: convert a configuration of nginx, HAProxy, Caddy or Traefik into ours."""
 
 import os
+import stat
 import sys
-from pathlib import Path
 
 import click
 
@@ -12,12 +12,16 @@ from balancer.config.load import load
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.diagnosis.import_audit import Audit, Verdict, audit
 from balancer.errors import ConfigError
+from balancer.migration.credentials import has_credentials
 from balancer.migration.detect import NAMES
 from balancer.migration.importing import import_file
 from balancer.migration.plan import MigrationError
 
 OPEN = 1
 UNUSABLE = 2
+_PRIVATE = 0o600
+_MADE_PRIVATE = "{} seems to hold a password or token, so only its owner can read it. Give it to the balancer's user."
+_KEEP_PRIVATE = "The result seems to hold a password or token. Let only the balancer's user read it."
 
 
 def _errors(text: str, name: str) -> list[str]:
@@ -30,12 +34,26 @@ def _errors(text: str, name: str) -> list[str]:
     return [f"line {each.line}: {each.path}: {each.message}" for each in problems if each.tolerated or not each.warning]
 
 
-def _write(text: str, output: str | None) -> None:
+def _open_private(path: str, flags: int) -> int:
+    """An existing file loses its content only after it has become private. Devices and pipes stay as they are."""
+    descriptor = os.open(path, flags & ~os.O_TRUNC, _PRIVATE)
+    try:
+        if stat.S_ISREG(os.fstat(descriptor).st_mode):
+            os.fchmod(descriptor, _PRIVATE)
+            os.ftruncate(descriptor, 0)
+    except OSError:
+        os.close(descriptor)
+        raise
+    return descriptor
+
+
+def _write(text: str, output: str | None, *, private: bool) -> None:
     if output is None:
         sys.stdout.write(text)
         return
     try:
-        Path(output).write_text(text, encoding="utf-8")
+        with open(output, "w", encoding="utf-8", opener=_open_private if private else None) as file:
+            file.write(text)
     except OSError as error:
         click.echo(f"{output} cannot be written: {error.strerror}", err=True)
         sys.exit(UNUSABLE)
@@ -76,9 +94,12 @@ def command(file: str, product: str | None, output: str | None, force: bool, all
         click.echo(str(error), err=True)
         sys.exit(UNUSABLE)
     failure = "" if allow_open else _failure(found)
+    private = has_credentials(imported.text)
     if not failure:
-        _write(imported.text, output)
+        _write(imported.text, output, private=private)
     click.echo(f"{file}: imported from {imported.product}", err=True)
+    if private and not failure:
+        click.echo(_MADE_PRIVATE.format(output) if output and os.path.isfile(output) else _KEEP_PRIVATE, err=True)
     errors = _errors(imported.text, output or "balancer.yaml")
     for line in report(imported, found, errors, verbose=verbose):
         click.echo(printable(line), err=True)

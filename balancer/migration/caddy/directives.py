@@ -64,7 +64,7 @@ SITE: Final = _table(
         **with_one_reason("map vars", "write it as `maps`"),
         **with_one_reason("php php_server", "PHP does not run inside the balancer; start php-fpm for it"),
         "intercept": "responses of backends are only replaced by `error_pages`",
-        "metrics": "metrics are at the path `/metrics` of the admin address",
+        "metrics": "give Prometheus a port with `metrics` of the file",
         "tracing": "set `tracing` in the new file to send traces",
     },
     guards={
@@ -79,7 +79,7 @@ _PROXY: Final = _table(
     """
     fail_duration header_down header_up health_body health_fails health_headers health_interval health_method
     health_passes health_path health_port health_request_body health_status health_timeout health_uri lb_policy
-    lb_retries max_fails request_buffers rewrite to transport trusted_proxies unhealthy_request_count
+    lb_retries lb_try_duration max_fails request_buffers rewrite to transport trusted_proxies unhealthy_request_count
     """,
     needless={
         "flush_interval": "responses are sent as they arrive",
@@ -93,8 +93,7 @@ _PROXY: Final = _table(
         "handle_response": "responses of backends are only replaced by `error_pages`",
         "fail_timeout": "`outlier_detection` of the pool decides how long a failing backend is not used",
         "lb_retry_match": "idempotent requests are repeated, and others only with `retry_non_idempotent` of the route",
-        "lb_try_duration": "requests do not wait until a backend is back; with two backends, one can restart",
-        "lb_try_interval": "retries do not wait this long",
+        "lb_try_interval": "the balancer chooses the pauses within `retry.wait`",
         "method": "backends get the method of the client",
         "replace_status": "responses of backends keep their status",
         "stream_timeout": "tunnels have no maximum age; `tunnel_idle` closes quiet ones",
@@ -130,7 +129,7 @@ BLOCKS: Final[Mapping[str, Directives]] = {
         """
         dial_timeout env keepalive keepalive_idle_conns_per_host max_conns_per_host proxy_protocol read_timeout
         resolvers response_header_timeout root tls tls_client_auth tls_except_ports tls_insecure_skip_verify
-        tls_server_name tls_trust_pool tls_trusted_ca_certs versions
+        tls_renegotiation tls_server_name tls_trust_pool tls_trusted_ca_certs versions
         """,
         needless={
             **with_one_reason("read_buffer write_buffer dial_fallback_delay", "the balancer chooses it"),
@@ -139,8 +138,8 @@ BLOCKS: Final[Mapping[str, Directives]] = {
             "keepalive_interval": "idle connections are closed before they need probes",
         },
         missing={
-            **with_one_reason("tls_curves tls_renegotiation", "it cannot be chosen"),
-            "local_address": "backends are reached directly",
+            "tls_curves": "it cannot be chosen",
+            "local_address": "the system chooses the source address",
             "capture_stderr": "errors of PHP are in the log of php-fpm",
             "keepalive_idle_conns": "`keepalive.max_idle` of the pool counts for each backend",
             "max_response_header": "the limit cannot be chosen",

@@ -18,8 +18,9 @@ from balancer.migration.words import flag, use
 
 _PER_BACKEND: Final = ("max_conns_per_host", "unhealthy_request_count")
 _ATTEMPTS_MAX: Final = 10
+_RENEGOTIATES: Final = ("once", "freely")
 _REPEATS: Final = (
-    "If a backend got a request and did not answer, `lb_retries` repeats only GET. Here all idempotent methods are "
+    "If a backend got a request and did not answer, Caddy repeats only GET. Here all idempotent methods are "
     "repeated, such as PUT and DELETE. `retry.when: [connect_failure]` prevents this."
 )
 
@@ -58,7 +59,9 @@ class Proxies:
             self._option(line, rule, settings)
         if "tls" in settings:
             rule.settings.setdefault("host", "backend")
-        if "base_ejection" in settings.get("outlier_detection", ()):
+        # We always count statuses from 500. Where Caddy does not, one broken page must not eject a backend.
+        counts_statuses = any(line.name == "unhealthy_status" for line in lines)
+        if counts_statuses and "base_ejection" in settings.get("outlier_detection", ()):
             settings["outlier_detection"].setdefault("consecutive_failures", 1)  # the default of `max_fails`
         self._health_check(lines, settings)
         self._except_ports(lines, addresses, settings)
@@ -130,11 +133,9 @@ class Proxies:
         elif name in POOL_SETTINGS:
             _setting(line, settings)
         elif name == "lb_retries" and (retries := _number(line)):
-            settings["retry"] = {
-                "attempts": at_most(retries + 1, _ATTEMPTS_MAX),
-                "when": ["connect_failure", "reset", "timeout"],
-            }
-            self._plan.remark(_REPEATS)
+            self._retry(settings, attempts=at_most(retries + 1, _ATTEMPTS_MAX))
+        elif name == "lb_try_duration":
+            self._try_duration(line, settings)
         elif name == "request_buffers" and line.args and (most := size(line.args[0])):
             use(line.args[0])
             settings["buffer_requests"] = byte_size(most)
@@ -149,11 +150,28 @@ class Proxies:
         elif name.startswith("tls"):
             self._tls(line, settings.setdefault("tls", {}))
 
+    def _try_duration(self, line: Directive, settings: dict[str, Any]) -> None:
+        time = seconds(filled(line.args[0])) if line.args else None
+        if time is None:
+            return
+        text = use(line.args[0])
+        if time:  # 0 is Caddy's default
+            self._retry(settings, wait=text if has_reference(text) else duration(time, least=0.1, most=60))
+
+    def _retry(self, settings: dict[str, Any], **limits: object) -> None:
+        """Either a number of retries or a time for them also makes Caddy repeat requests that were sent."""
+        settings.setdefault("retry", {}).update(limits, when=["connect_failure", "reset", "timeout"])
+        self._plan.remark(_REPEATS)
+
     def _tls(self, line: Directive, tls: dict[str, Any]) -> None:
         name, text = line.name, " ".join(line.args)
         files = [arg for each in (line, *line.block) for arg in each.args if "/" in arg or "." in arg]
         if name == "tls_insecure_skip_verify":
             tls["verify"] = False
+        elif name == "tls_renegotiation" and flag(line.args[:1], "never", *_RENEGOTIATES) in _RENEGOTIATES:
+            tls["renegotiation"] = True
+            if text == "once":
+                self._plan.omit(line.place, "backends can renegotiate more than once")
         elif name == "tls_server_name" and text in ("{host}", "{http.request.host}"):
             tls["server_name"] = "{host}"
             use(*line.args)

@@ -34,9 +34,10 @@ _LOCAL_LOG: Final = dict.fromkeys(
 _REMOTE_LOG: Final = {"log": "the log goes to the standard output; let the journal send it to other machines"}
 _LUA: Final = "scripts in Lua have no counterpart"
 _NAMES: Final = "this is only a name"
+_NO_MAIL: Final = "no mail is sent; the metrics can raise alerts"
 _PACKETS: Final = "packets and connections are not marked"
 _SOCKETS: Final = "write `bind: {path: ..., mode: ...}`"
-_STANDARDS: Final = "requests and responses must follow the standards"
+_STANDARDS: Final = "sloppy messages with one meaning are repaired, and others refused; there is no setting"
 _STATUS: Final = "`balancer status` and the admin API show the state"
 _TRANSPARENT: Final = "the balancer uses its own addresses; backends get the client in X-Forwarded-For"
 
@@ -50,8 +51,9 @@ KIND: Final = Directives(
         "fcgi-app": "write `fastcgi` of the pool",
         "healthcheck": _CHECKS,
         "log-forward": "the balancer does not forward logs",
-        **with_one_reason("log-profile mailers", _ACCESS_LOG),
-        "peers": "each balancer counts for itself",
+        "log-profile": _ACCESS_LOG,
+        "mailers": _NO_MAIL,
+        "peers": "balancers of a cluster count together if a rate limit has `share: cluster`",
         "program": "let systemd start this program",
     },
     guards={},
@@ -62,7 +64,7 @@ GLOBAL: Final = Directives(
     translated=names(
         "ca-base crt-base maxconn maxconnrate maxsessrate ssl-default-bind-options ssl-server-verify tune.bufsize "
         "tune.h2.fe.max-concurrent-streams tune.h2.fe.max-total-streams tune.h2.max-concurrent-streams "
-        "no-quic tune.http.maxhdr uid user"
+        "grace hard-stop-after no-quic tune.http.maxhdr uid user"
     ),
     needless={
         **_LOCAL_LOG,
@@ -103,7 +105,6 @@ GLOBAL: Final = Directives(
             _OWN_CIPHERS,
         ),
         "ssl-default-server-options": Difference("`ssl-default-server-options` is left out: pools use TLS 1.2 or 1.3."),
-        **with_one_reason("grace hard-stop-after", "write `shutdown_delay`, `shutdown_grace` and `tunnel_grace`"),
         **with_one_reason("51degrees-* deviceatlas-* wurfl-*", "kinds of devices are not recognised"),
         **with_one_reason("default-path key-base", "write whole paths"),
         "ssl-load-extra-*": "name the file of each key in `tls.certificates`",
@@ -122,7 +123,7 @@ GLOBAL: Final = Directives(
         "chroot": "the balancer keeps its root folder; systemd or a container can confine it",
         **with_one_reason("lua-load lua-load-per-thread", _LUA),
         "ocsp-update.*": "certificates are sent without OCSP responses",
-        "pp2-never-send-local": "health checks have no PROXY protocol",
+        "pp2-never-send-local": "the PROXY header of health checks has no settings",
         **with_one_reason("resetenv unsetenv", "set the variables for the balancer, too"),
         "set-var": "write the value itself where the variable is used",
     },
@@ -189,7 +190,7 @@ SECTION: Final = Directives(
         ),
         "appsession": "write `sticky` of the pool",
         **with_one_reason("rspirep rsprep", "fields of responses are not changed by patterns; write `headers`"),
-        "email-alert": "no mail is sent; the metrics can raise alerts",
+        "email-alert": _NO_MAIL,
         "filter bwlim-in": "the speed of transfers has no limit",
         "filter bwlim-out": "the speed of transfers has no limit",
         "filter opentracing": "set `tracing` in the new file to send traces",
@@ -288,7 +289,7 @@ ACTION: Final = Directives(
         **with_one_reason("pause set-bandwidth-limit", "the speed of transfers has no limit"),
         **with_one_reason("replace-header replace-value", "only whole fields can be set or removed"),
         "set-method": "the method of a request stays",
-        "set-query": "the query of a request stays",
+        "set-query": "write the path with its new query as `rewrite.to` of the route",
         "set-retries": "`retry` applies to a whole pool",
         "set-src": "write the network of the proxy in front into `trusted_proxies`",
         "set-status": "the status of a response stays",
@@ -355,6 +356,7 @@ SERVER: Final = Directives(
     translated=names(
         "alpn backup ca-file check check-sni check-ssl cookie crt disabled enabled fall fastinter inter maxconn "
         "no-backup no-check no-check-ssl no-send-proxy no-send-proxy-* no-ssl no-verifyhost on-marked-down port proto "
+        "ciphers no-renegotiate renegotiate "
         "error-limit proxy-v2-options resolvers rise send-proxy send-proxy-* slowstart sni ssl verify verifyhost weight"
     ),
     needless={
@@ -366,16 +368,15 @@ SERVER: Final = Directives(
         **with_one_reason("resolve-opts resolve-prefer", "all addresses of a name that accept connections are used"),
         **with_one_reason("observe on-error", "`outlier_detection` finds failing backends"),
         **with_one_reason("no-sslv3 no-tlsv10 no-tlsv11 ssl-min-ver", _OLD_TLS),
-        **with_one_reason("allow-0rtt no-renegotiate npn sni-auto ssl-reuse tls-tickets", _AUTOMATIC),
+        **with_one_reason("allow-0rtt npn sni-auto ssl-reuse tls-tickets", _AUTOMATIC),
     },
     missing={
         **with_one_reason("agent-*", "only health checks decide about backends; `balancer weight` changes a weight"),
         **with_one_reason("addr check-* healthcheck track", _CHECKS),
         "crl-file": "revoked certificates of backends are not recognised",
-        **with_one_reason("ciphers ciphersuites client-sigalgs curves sigalgs", _OWN_CIPHERS),
+        **with_one_reason("ciphersuites client-sigalgs curves sigalgs", _OWN_CIPHERS),
         **with_one_reason("force-* no-tlsv13 ssl-max-ver", _VERSIONS),
         **with_one_reason("no-ssl-reuse no-tls-tickets", "a pool has no setting for the sessions of TLS"),
-        "renegotiate": "write `tls.renegotiation` of the pool",
         "pool-*": "write `keepalive` of the pool",
         "downinter": "backends that are down are checked as often as the others",
         **dict.fromkeys(("force-tlsv13", "no-tlsv12", "ssl-min-ver TLSv1.3"), "backends can also use TLS 1.2"),

@@ -23,7 +23,18 @@ SERVERS: Final = {"default-server": 0, "server": 2, "server-template": 3}
 _OF_POOLS: Final = (*SERVERS, "balance", "cookie", "stick", "http-check", "tcp-check", "retries", "retry-on")
 _ADDRESS: Final = re.compile(r"(?i)(?:\w+@)?(?:[\d.]+(?::[+-]?\d*)?|\[?[\da-f]*:[\da-f]*:.*|(?:unix:)?/.*)")
 _STRATEGIES: Final = {"leastconn": "least_connections", "random": "random"}
-_OF_TLS: Final = ("ssl", "verify", "verifyhost", "sni", "ca-file", "crt", "check-sni", "check-ssl")
+_OF_TLS: Final = (
+    "ssl",
+    "verify",
+    "verifyhost",
+    "sni",
+    "ca-file",
+    "crt",
+    "ciphers",
+    "renegotiate",
+    "check-sni",
+    "check-ssl",
+)
 _FAILURES: Final[dict[str, list[str | int]]] = {
     "conn-failure": ["connect_failure"],
     **{word: ["reset"] for word in ("empty-response", "junk-response")},
@@ -291,9 +302,10 @@ def _tls(words: Options, tls: TlsReader) -> dict[str, Any]:
     sent = words.parsed("sni", _server_name) or ""
     name = words.take("verifyhost") or sent
     verify = words.parsed("verify", {"none": False, "required": True}.get)
+    handshake = present(ciphers=words.take("ciphers"), renegotiation=words.flag("renegotiate"))
     if verify is False or (verify is None and tls.globals.value("ssl-server-verify") == "none"):
-        return {"verify": False, **present(server_name=name, cert=own, key=own)}
-    return present(ca=authority, server_name=name, cert=own, key=own)
+        return {"verify": False, **present(server_name=name, cert=own, key=own), **handshake}
+    return present(ca=authority, server_name=name, cert=own, key=own) | handshake
 
 
 def _server_name(text: str) -> str | None:

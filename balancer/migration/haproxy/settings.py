@@ -8,7 +8,7 @@ from typing import Any, Final
 from balancer.config.checks.log_variables import variables
 from balancer.migration.defaults import LONGEST_PAUSE
 from balancer.migration.haproxy.options import Options, number
-from balancer.migration.haproxy.sections import Line, Section
+from balancer.migration.haproxy.sections import Line, Section, milliseconds
 from balancer.migration.names import of_rate_limit
 from balancer.migration.plan import Listener, Plan, limit_trust
 from balancer.migration.units import byte_size, duration, present, size
@@ -40,6 +40,10 @@ def read_globals(globals_: Section, plan: Plan) -> None:
     if most := globals_.parsed(["maxconn"], number):
         plan.settings["max_connections"] = most
         plan.remark(_FULL)
+    if (delay := globals_.parsed(["grace"], milliseconds)) is not None:
+        plan.settings["shutdown_delay"] = duration(delay, least=0, most=3600)
+    if grace := globals_.parsed(["hard-stop-after"], milliseconds):
+        plan.settings |= {"shutdown_grace": duration(grace), "tunnel_grace": duration(grace)}
     for name in ("tune.bufsize", "tune.http.maxhdr", "tune.h2.fe.max-total-streams"):  # TCP listeners need none
         globals_.parsed([name], number)
     globals_.choice(["ssl-server-verify"], "none", "required")
@@ -86,12 +90,12 @@ def _log_format(section: Section, plan: Plan) -> str:
 def add_http(listener: Listener, section: Section, globals_: Section, plan: Plan) -> None:
     """Add the settings of a section to its HTTP listener. Timeouts that equal our defaults are left out."""
     head, idle, client = map(section.timeout, ("http-request", "http-keep-alive", "client"))
-    streaming = client != 30 and duration(client) if client else LONGEST_PAUSE
+    streaming = duration(client) if client else LONGEST_PAUSE
     timeouts = present(
         head=head not in (0, 10) and duration(head, most=3600),
         keepalive_idle=idle not in (0, 75) and duration(idle),
-        body_idle=streaming,
-        send=streaming,
+        body_idle=client != 30 and streaming,
+        send=client != 60 and streaming,
     )
     forwarding = section.option("forwardfor")
     # The network of proxies that send X-Forwarded-For themselves.

@@ -25,7 +25,18 @@ _ONLY_CONNECTS: Final = (
 _NO_PROXY_HEADER: Final = (
     "a check sends a PROXY header only if its pool has `proxy_protocol` and it names no port, so this one only connects"
 )
-_NO_MYSQL_USER: Final = "the check only connects, for which MySQL can block the balancer; add `user`, and import again"
+_NO_MYSQL_USER: Final = (
+    "the check only connects, for which the server can block the balancer; set `skip_name_resolve` there, or for "
+    "MariaDB add `user`, and import again"
+)
+_ONLY_MARIADB: Final = (
+    "The login of `mysql-check` works with MariaDB, but MySQL 9 refuses it and would count as down. "
+    "For MySQL, write `health_check: tcp`, and set `skip_name_resolve` at the server."
+)
+_NO_NEW_LOGIN: Final = (
+    "the login of `post-80` has no counterpart, so the check only connects; set `skip_name_resolve` at the server, or "
+    "MySQL can block the balancer"
+)
 # The capabilities PROTOCOL_41 and SECURE_CONNECTION, the largest packet, and the character set utf8.
 _MYSQL_LOGIN_HEAD: Final = struct.pack("<IIB23x", 0x8200, 1 << 24, 33)
 _MYSQL_QUIT: Final = b"\1"
@@ -81,6 +92,10 @@ def _for_mysql(option: Line, plan: Plan) -> dict[str, str]:
     if len(words) < 2 or words[0] != "user":
         plan.omit(option.place, _NO_MYSQL_USER, Loss.TASK)
         return {}
+    if "post-80" in words[2:]:
+        plan.omit(option.place, _NO_NEW_LOGIN, Loss.TASK)
+        return {}
+    plan.advise(_ONLY_MARIADB)
     login = _MYSQL_LOGIN_HEAD + words[1].encode() + b"\0\0"  # the end of the name, and the length of the password
     sent = _mysql_packet(login, sequence=1) + _mysql_packet(_MYSQL_QUIT, sequence=0)
     return {"send_hex": sent.hex(), "expect_hex": _MYSQL_OK}

@@ -20,7 +20,7 @@ from balancer.migration.plan import (
     limit_trust,
     note_proxy,
 )
-from balancer.migration.units import byte_size, duration, present, seconds, size
+from balancer.migration.units import at_most, byte_size, duration, present, seconds, size
 from balancer.migration.words import flag, use
 
 _TIMEOUTS: Final = {  # our key, its default and its maximum, in seconds
@@ -45,6 +45,9 @@ def limit_clients(listener: Listener, servers: list[Scope], plan: Plan) -> None:
     for scope in _shared("keepalive_requests", servers, plan):
         if (count := scope.parsed("keepalive_requests", whole_number)) is not None:
             limits["max_requests_per_connection"] = max(count, 1)
+    for scope in _shared("max_headers", servers, plan):
+        if count := scope.parsed("max_headers", whole_number):
+            limits["header_count"] = at_most(count, 10_000)
     for name, (key, default, most) in _TIMEOUTS.items():
         for scope in _shared(name, servers, plan):
             time = scope.parsed(name, seconds)

@@ -18,7 +18,7 @@ HANDLERS: Final = {
     ),
     **with_one_reason("memcached_pass tunnel_pass", "backends must speak HTTP or FastCGI"),
     **with_one_reason("hls f4f empty_gif random_index", "the balancer does not make such content"),
-    **with_one_reason("api status upstream_conf stub_status", "the admin API has the metrics: `admin` of the file"),
+    **with_one_reason("api status upstream_conf stub_status", "give Prometheus a port with `metrics` of the file"),
 }
 """Directives that answer the requests of a location, and that have no counterpart."""
 
@@ -46,6 +46,7 @@ _TRANSLATED: Final = f"""
     resolver send_timeout underscores_in_headers worker_processes zstd {_each("gzip brotli zstd", "min_length types")}
     {_each("proxy fastcgi grpc", "ignore_headers next_upstream next_upstream_tries send_timeout")}
     {_each("proxy grpc", "set_header ssl_certificate ssl_certificate_key ssl_name ssl_trusted_certificate ssl_verify")}
+    max_headers worker_shutdown_timeout {_each("proxy grpc", "ssl_ciphers")}
     {" ".join(HANDLERS)} {_each("proxy fastcgi scgi uwsgi grpc", "pass")} {_each("proxy fastcgi", "request_buffering")}
     {_each("proxy fastcgi scgi uwsgi grpc", "hide_header intercept_errors")}
     {_each("proxy fastcgi scgi uwsgi grpc", "connect_timeout read_timeout")}
@@ -165,7 +166,7 @@ _MISSING: Final = {
         ),
     ),
     **with_one_reason(
-        _each("proxy grpc", "ssl_ciphers ssl_conf_command ssl_protocols"),
+        _each("proxy grpc", "ssl_conf_command ssl_protocols"),
         "backends get TLS 1.2 or 1.3 with modern ciphers; see `tls.ciphers` of the pool",
     ),
     **with_one_reason(
@@ -174,7 +175,6 @@ _MISSING: Final = {
     ),
     "ssl_early_data": "early data of TLS is not accepted",
     "ssl_ech_file": "names of servers are not encrypted",
-    "worker_shutdown_timeout": "write `shutdown_grace` and `tunnel_grace`",
     "slice": "only whole responses are cached",
     **with_one_reason("proxy_cache_methods fastcgi_cache_methods", "only responses to GET and HEAD are cached"),
     **with_one_reason("proxy_cache_purge fastcgi_cache_purge", "run `balancer cache purge` instead"),
@@ -213,7 +213,10 @@ _MISSING: Final = {
     **with_one_reason("grpc_ssl_crl proxy_ssl_crl", "certificates of backends that were revoked are accepted"),
     **with_one_reason("acme_issuer acme_certificate", "write `tls: {acme: ...}` at the listener"),
     **with_one_reason("add_trailer add_trailer_inherit add_header_inherit", "write the fields at each route"),
-    **with_one_reason("proxy_cookie_path proxy_cookie_domain proxy_cookie_flags", "backends must set this themselves"),
+    **with_one_reason(
+        "proxy_cookie_path proxy_cookie_domain", "cookies are translated only by `rewrite_responses` of a route"
+    ),
+    "proxy_cookie_flags": "backends must set this themselves",
     **with_one_reason("proxy_ignore_client_abort fastcgi_ignore_client_abort", "requests end if their client leaves"),
     **with_one_reason(
         _each("proxy fastcgi grpc", "next_upstream_timeout"),
@@ -228,7 +231,7 @@ _MISSING: Final = {
     "ssl_stapling": "clients get no OCSP responses",
     "client_body_in_file_only": "bodies are not kept as files",
     "dav_methods": "files can only be read",
-    "early_hints": "clients get no early hints",
+    "early_hints": "early hints of backends are always passed on, except to clients of HTTP/1.0",
     "fastcgi_keep_conn": "each idle connection occupies a process of php-fpm; `keepalive` of the pool can keep some",
     "fastcgi_split_path_info": "paths are split behind `.php`",
     "gunzip": "content is never uncompressed",
@@ -237,12 +240,11 @@ _MISSING: Final = {
     "limit_conn_status": "clients over a limit get 429",
     "limit_req_status": "clients over a limit get 429",
     "mail": "mail servers get no logins from the balancer; forward their ports with `tcp`",
-    "max_headers": "write `limits.head_bytes` of a listener",
     "merge_slashes": "paths are always compared with single slashes",
     "mgmt": "it belongs to the license of nginx",
-    "otel_trace": "requests are not traced",
+    "otel_trace": "set `tracing` in the new file to send traces",
     "proxy_pass_request_headers": "all header fields are sent to backends",
-    "proxy_redirect": "redirects of backends are translated by `rewrite` alone",
+    "proxy_redirect": "redirects of backends are translated by `rewrite` and `rewrite_responses` of a route",
     "real_ip_header": "clients are read from X-Forwarded-For, or from the PROXY protocol",
     "recursive_error_pages": "an error page has no further error page",
     "session_log": "write `access_log`",
@@ -326,7 +328,7 @@ _STREAM_TRANSLATED: Final = names(
     proxy_ssl_certificate_key proxy_ssl_name proxy_ssl_trusted_certificate proxy_ssl_verify proxy_timeout server
     set_real_ip_from ssl_alpn ssl_certificate ssl_certificate_key ssl_client_certificate ssl_preread
     stream upstream health_check limit_conn proxy_next_upstream proxy_next_upstream_tries resolver ssl_protocols
-    proxy_requests proxy_responses health_check_timeout"""
+    proxy_requests proxy_responses proxy_ssl_ciphers health_check_timeout"""
 )
 _STREAM_GUARDS: Final = {
     **_GUARDS,

@@ -38,7 +38,7 @@ _OF_BACKENDS: Final = _for_protocols(
 )
 _OF_COMPRESSION: Final = "brotli_min_length brotli_types gzip_min_length gzip_types zstd_min_length zstd_types"
 _OF_CLIENTS: Final = """client_body_timeout client_header_timeout keepalive_requests keepalive_timeout send_timeout
-    large_client_header_buffers"""
+    large_client_header_buffers max_headers"""
 _LEFTOVERS: Final = Leftovers(
     needless={
         **_keys(
@@ -54,6 +54,7 @@ _LEFTOVERS: Final = Leftovers(
     },
     missing={
         **_keys(f"{_OF_BACKENDS} {_OF_COMPRESSION}", "*", ""),
+        "worker_shutdown_timeout *": "write `shutdown_grace` and `tunnel_grace`",
         "worker_processes *": "write `workers`",
         **_keys(
             """access_log add_header brotli default_type fastcgi_index gzip hash health_check http2
@@ -78,6 +79,7 @@ _LEFTOVERS: Final = Leftovers(
         "listen ipv6only": "add an IPv4 address to `bind`",
         "log_format escape": "values are escaped as `\\xNN`; write `format: json` for JSON",
         **_keys("grpc_ssl_name proxy_ssl_name", "*", "write `tls.server_name` of the pool"),
+        **_keys("grpc_ssl_ciphers proxy_ssl_ciphers", "*", "write `tls.ciphers` of the pool"),
         "try_files *": "only the requested file, an extension, index files and a last page are tried",
     },
 )
@@ -91,6 +93,7 @@ _SETTINGS: Final = names(
     proxy_ssl_trusted_certificate proxy_ssl_verify resolver root satisfy ssl_alpn ssl_certificate ssl_certificate_key
     ssl_client_certificate ssl_protocols ssl_reject_handshake underscores_in_headers upstream valid_referers
     grpc_set_header grpc_ssl_certificate grpc_ssl_certificate_key grpc_ssl_name grpc_ssl_trusted_certificate
+    grpc_ssl_ciphers proxy_ssl_ciphers
     grpc_ssl_verify health_check_timeout proxy_requests proxy_responses {_OF_BACKENDS} {_OF_COMPRESSION}"""
 )
 """These directives have an effect only where another directive needs them."""

@@ -260,7 +260,7 @@ def _tls(scope: Scope, module: str, folder: str) -> dict[str, Any]:
     files = {"ca": authority, "cert": cert, "key": cert and (scope.value(f"{module}_ssl_certificate_key") or cert)}
     return {
         **({} if verifies else {"verify": False}),
-        **present(server_name=name),
+        **present(server_name=name, ciphers=scope.value(f"{module}_ssl_ciphers")),
         **{key: located(path, folder) for key, path in files.items() if path},
     }
 

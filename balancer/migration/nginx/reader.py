@@ -39,6 +39,7 @@ from balancer.migration.nginx.text import Context, filled
 from balancer.migration.patterns import UnsupportedPatternError, escaped, leftmost, path_match
 from balancer.migration.plan import Http3Offer, Listener, Loss, Match, MigrationError, Place, Plan, Rule
 from balancer.migration.source_files import SourceFiles
+from balancer.migration.units import duration, seconds
 from balancer.migration.variables import Environment, readable
 from balancer.migration.words import flag, use
 
@@ -78,6 +79,8 @@ def _translated(directives: list[Directive], plan: Plan, files: SourceFiles) -> 
         plan.ran_as(flag(each.args[:2], *each.args[:1]), flag(each.args[1:2], *filter(has_group, each.args[1:2])))
     if (workers := top.parsed("worker_processes", _workers)) not in (None, 1):
         plan.settings["workers"] = workers
+    if grace := top.parsed("worker_shutdown_timeout", seconds):
+        plan.settings |= {"shutdown_grace": duration(grace), "tunnel_grace": duration(grace)}
     folder = files.folder if os.path.exists(os.path.join(files.folder, "mime.types")) else "/etc/nginx"
     maps = {each.args[-1].lstrip("$"): each for each in http.own("map", "geo") if each.args}
     context = Context(plan, maps, folder, bursts(http), concurrency(http))

@@ -161,12 +161,12 @@ MIDDLEWARES: Final = Table(
         "grpcweb.*": "gRPC-Web is not converted",
         "headers.accesscontrolalloworiginlistregex": "write the names of the origins in `cors` of the route",
         "ipallowlist.rejectstatuscode": "refused clients get 403",
-        "ratelimit.redis.*": "each balancer counts for itself",
+        "ratelimit.redis.*": "balancers of a cluster count together if the limit has `share: cluster`",
         **with_one_reason(
             "ratelimit.sourcecriterion.ipstrategy.depth ratelimit.sourcecriterion.ipstrategy.excludedips",
             "clients are counted by the address that `trusted_proxies` of the listener report",
         ),
-        "ratelimit.sourcecriterion.ipstrategy.ipv6subnet": "each address is counted",
+        "ratelimit.sourcecriterion.ipstrategy.ipv6subnet": "each IPv6 network of the size /64 counts as one client",
         "retry.disableretryonnetworkerror": "write `retry.when` of the pool",
         "retry.timeout": "write `timeout` of the route",
     },
@@ -211,9 +211,8 @@ TRANSPORTS: Final = Table(
         "forwardingtimeouts.pingtimeout": _NO_PINGS,
     },
     missing={
-        **with_one_reason(
-            "ciphersuites minversion maxversion", "backends and the balancer agree on the safest version"
-        ),
+        "ciphersuites": "write them as `tls.ciphers` of the pool, with the names of OpenSSL",
+        **with_one_reason("minversion maxversion", "backends and the balancer agree on the safest version"),
         **with_one_reason(
             "peercerturi peercertsans peercertsans.* spiffe spiffe.*",
             "certificates of backends must have the name in `tls.server_name` of the pool",
@@ -398,7 +397,7 @@ OWN: Final = Table(
         "log.*": "events go to the output of the process",
         "api.insecure": "the dashboard is at the admin address, which only this machine can reach by default",
         "metrics.prometheus.entrypoint": "give Prometheus a port with `metrics` of the file",
-        "metrics.*": "only Prometheus gets metrics, from /metrics at the admin address",
+        "metrics.*": "only Prometheus gets metrics, at the admin address or at the port in `metrics` of the file",
         "ocsp.*": "certificates are sent without OCSP",
         "providers.docker.allowemptyservices": "write the label traefik.docker.allownonrunning=true",
         **with_one_reason(

@@ -48,6 +48,38 @@ def test_an_existing_file_is_replaced_only_with_the_force_option(site: Path, tmp
 
 
 @pytest.mark.parametrize(
+    "text",
+    [
+        HAPROXY + "  http-request auth unless { http_auth(u) }\nuserlist u\n  user ann insecure-password sesame\n",
+        (
+            "listen r\n mode tcp\n bind :6379\n option tcp-check\n tcp-check send AUTH\\ sesame\\r\\n\n"
+            " tcp-check expect string +OK\n server s a:1 check\n"
+        ),
+        SITE.replace("proxy_pass", 'proxy_set_header Authorization "Bearer sesame"; proxy_pass'),
+        SITE.replace("proxy_pass", "proxy_set_header X-Api-Key sesame; proxy_pass"),
+        SITE.replace("proxy_pass http://", "fastcgi_param DB_PASSWORD sesame; fastcgi_pass "),
+    ],
+)
+def test_a_result_with_a_password_is_private(site: Path, tmp_path: Path, text: str) -> None:
+    site.write_text(text)
+    new, old = tmp_path / "new.yaml", tmp_path / "old.yaml"
+    old.write_text("long" * 5000)
+    old.chmod(0o644)
+    for made in (new, old):
+        assert "only its owner can read it" in run(site, "-o", made, "--force").stderr
+        assert made.stat().st_mode & 0o777 == 0o600
+    assert old.read_text() == new.read_text()
+    assert "Let only the balancer's user read it" in run(site).stderr
+
+
+def test_a_result_without_a_password_has_the_usual_mode(site: Path, tmp_path: Path) -> None:
+    site.write_text(SITE.replace("proxy_pass", "proxy_set_header X-Token $http_authorization; proxy_pass"))
+    made = tmp_path / "balancer.yaml"
+    assert "password or token" not in run(site, "-o", made).stderr
+    assert made.stat().st_mode == site.stat().st_mode
+
+
+@pytest.mark.parametrize(
     ("text", "message"),
     [
         (None, "cannot be read: No such file or directory"),

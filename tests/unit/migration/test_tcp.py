@@ -251,6 +251,10 @@ def test_a_check_of_mysql_logs_in_if_it_has_a_user(tmp_path: Path) -> None:
     assert bytes.fromhex(check["send_hex"]) == b"\x24\0\0\1\0\x82\0\0\0\0\0\1\x21" + bytes(23) + b"lb\0\0\1\0\0\0\1"
     assert bytes.fromhex(check["expect_hex"]) in b"\7\0\0\2\0\0\0\2\0\0\0"
     assert not made.omissions
+    assert "works with MariaDB" in made.remarks
+    newer = imported(text.format("user lb post-80"), tmp_path, "haproxy.cfg")
+    assert "send_hex" not in newer.text
+    assert "skip_name_resolve" in newer.omissions
     assert "can block the balancer" in imported(text.format(""), tmp_path, "haproxy.cfg").omissions
 
 

@@ -83,8 +83,10 @@ def test_a_backend_in_a_variable_can_have_a_scheme(tmp_path: Path) -> None:
     assert site("reverse_proxy {$APP:http://a:1}", tmp_path).pools == {"a": {"backends": ["a:1"]}}
 
 
-def test_one_failure_ejects_with_fail_duration(tmp_path: Path) -> None:
+def test_one_failure_ejects_only_where_caddy_counts_statuses(tmp_path: Path) -> None:
     made = site(f"{PROXY} {{;fail_duration 9s;}}", tmp_path)
+    assert made.pools["a"]["outlier_detection"] == {"base_ejection": "9s"}
+    made = site(f"{PROXY} {{;fail_duration 9s;unhealthy_status 5xx;}}", tmp_path)
     assert made.pools["a"]["outlier_detection"]["consecutive_failures"] == "1"
 
 

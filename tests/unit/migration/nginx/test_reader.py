@@ -741,7 +741,8 @@ def test_everything_that_is_left_out_is_listed(whole) -> None:  # type: ignore[n
         }
         """
     )
-    assert made.omissions == "nginx.conf:5 proxy_cookie_path / /app: backends must set this themselves"
+    reason = "cookies are translated only by `rewrite_responses` of a route"
+    assert made.omissions == f"nginx.conf:5 proxy_cookie_path / /app: {reason}"
     assert [name for names in made.imported.needless.values() for name in names] == ["sendfile"]
 
 
