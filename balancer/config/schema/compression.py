@@ -77,7 +77,7 @@ class Compression(Base):
         if is_on(text):
             return {}
         if looks_off(text):
-            raise ValueError(f"{shown(text)} is not possible here; write {'off' if looks_off(text) else 'on'}")
+            raise ValueError(f"{shown(text)} is not possible here; write off")
         return {"algorithms": [text]}
 
     @classmethod

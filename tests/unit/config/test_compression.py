@@ -30,6 +30,7 @@ def read(text: str) -> Compression:
     [
         *(("on", ("zstd", "br", "gzip")), ("true", ("zstd", "br", "gzip")), ("{}", ("zstd", "br", "gzip"))),
         *(
+            ("yes", ("zstd", "br", "gzip")),
             ("off", ()),
             ("false", ()),
             ("gzip", ("gzip",)),
@@ -51,7 +52,6 @@ def test_media_types_and_sizes_are_read() -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("yes", "`yes` is not possible here; write on"),
         ("none", "`none` is not possible here; write off"),
         ("snappy", "`snappy` is not possible; possible here: zstd, br, gzip"),
         ("gzp", "`gzp` is not possible; did you mean gzip?"),

@@ -45,7 +45,7 @@ def test_a_reload_can_change_the_size_limits_of_the_cache() -> None:
 @pytest.mark.parametrize(
     ("cache", "top", "message"),
     [
-        ("yes", "", "write on, off or a time"),
+        ("always", "", "write on, off or a time"),
         ("{ttl: 1m}", "", "write `time` in `cache` of a route, such as cache: {time: 10m}"),
         ("{times: {4xx: 1m}}", "", "is not a status"),
         ("{times: {206: 1m}}", "", "is never stored"),
