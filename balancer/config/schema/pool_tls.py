@@ -13,7 +13,7 @@ def _server_name(text: str) -> str:
     return text if text == REQUESTED_HOST else addresses.server_name(text)
 
 
-def _ciphers(text: str) -> str:
+def cipher_list(text: str) -> str:
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).set_ciphers(f"{text}:{NEVER_OFFERED}")
     except (ssl.SSLError, ValueError):
@@ -40,7 +40,7 @@ class PoolTls(Base):
         description="Check the certificate and the name of the backend. true: otherwise any machine in between "
         "could impersonate the backend.",
     )
-    ciphers: Annotated[str, of("cipher list of OpenSSL", _ciphers)] | None = key(
+    ciphers: Annotated[str, of("cipher list of OpenSSL", cipher_list)] | None = key(
         None,
         description="Ciphers for TLS 1.2, such as DEFAULT for older backends. Those without a certificate or without "
         "encryption are never offered. Unset: only those with forward secrecy "

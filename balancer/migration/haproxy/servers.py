@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from balancer.migration.ciphers import usable_ciphers
 from balancer.migration.haproxy.checks import OF_SERVERS, health_check
 from balancer.migration.haproxy.options import PROXY_HEADERS, Options, number
 from balancer.migration.haproxy.sections import Line, Section, milliseconds
@@ -302,7 +303,7 @@ def _tls(words: Options, tls: TlsReader) -> dict[str, Any]:
     sent = words.parsed("sni", _server_name) or ""
     name = words.take("verifyhost") or sent
     verify = words.parsed("verify", {"none": False, "required": True}.get)
-    handshake = present(ciphers=words.take("ciphers"), renegotiation=words.flag("renegotiate"))
+    handshake = present(ciphers=words.parsed("ciphers", usable_ciphers), renegotiation=words.flag("renegotiate"))
     if verify is False or (verify is None and tls.globals.value("ssl-server-verify") == "none"):
         return {"verify": False, **present(server_name=name, cert=own, key=own), **handshake}
     return present(ca=authority, server_name=name, cert=own, key=own) | handshake

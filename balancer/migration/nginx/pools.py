@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from balancer.migration.ciphers import usable_ciphers
 from balancer.migration.names import of_backend, unique
 from balancer.migration.nginx.blocks import Directive, Scope, located, number, parsed_option, whole_number
 from balancer.migration.nginx.directives import UPSTREAM, note_omissions
@@ -260,7 +261,7 @@ def _tls(scope: Scope, module: str, folder: str) -> dict[str, Any]:
     files = {"ca": authority, "cert": cert, "key": cert and (scope.value(f"{module}_ssl_certificate_key") or cert)}
     return {
         **({} if verifies else {"verify": False}),
-        **present(server_name=name, ciphers=scope.value(f"{module}_ssl_ciphers")),
+        **present(server_name=name, ciphers=scope.parsed(f"{module}_ssl_ciphers", usable_ciphers)),
         **{key: located(path, folder) for key, path in files.items() if path},
     }
 

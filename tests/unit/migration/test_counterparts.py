@@ -44,3 +44,11 @@ def test_a_wait_above_the_limit_is_shortened_with_a_note(tmp_path: Path) -> None
     made = imported(CADDY % "lb_try_duration 5m", tmp_path, "Caddyfile")
     assert made.pools["a"]["retry"]["wait"] == "1m"
     assert "5m" in made.omissions + made.remarks
+
+
+@pytest.mark.parametrize("text", [HAPROXY % ("", "ciphers UNKNOWN"), NGINX % ("", "proxy_ssl_ciphers UNKNOWN;")])
+def test_unknown_ciphers_leave_the_rest_of_the_pool(tmp_path: Path, text: str) -> None:
+    made = imported(text, tmp_path, "proxy.conf")
+    assert made.pools["a"]["tls"] == {"verify": "false"}
+    assert "UNKNOWN" in made.omissions
+    assert "403" not in made.text
