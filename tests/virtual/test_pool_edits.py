@@ -119,7 +119,8 @@ def test_a_shared_session_moves_in_both_pools(virtual, sticky):
 
 @pytest.mark.parametrize("sticky", ["cookie", *SHARED[:2]], ids=str)
 def test_pools_with_other_servers_do_not_disturb_each_other(virtual, sticky):
-    start(virtual, app=pool(named("abc"), sticky), blog=pool(named("ab", [ip(4), ip(5)]), sticky))
+    sorry = named("z", [ip(6)], backup=True)
+    start(virtual, app=pool(named("abc") + sorry, sticky), blog=pool(named("ab", [ip(4), ip(5)]) + sorry, sticky))
     for user in log_in(virtual):
         second = user.visit(virtual, "/second/login")
         assert [user.visit(virtual, target) for target in ("/", "/second") * 2] == [user.home, second] * 2
@@ -266,6 +267,5 @@ def test_only_replaced_entries_keep_a_deployment(virtual, monkeypatch, backends,
 def test_a_reload_names_the_drain_that_a_new_address_inherits(virtual):
     start(virtual, app=pool(named("ab")))
     drain(virtual, "a")
-    virtual.write(site(app=pool(named("ab", [ip(3), ip(2)]))))
-    assert "balancer undrain app a" in str(virtual.admin("/api/v1/reload", "POST"))
+    assert "until `balancer undrain app a`" in reload(virtual, app=pool(named("ab", [ip(3), ip(2)])))
     assert serving(virtual) == {2}

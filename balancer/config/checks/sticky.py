@@ -44,7 +44,7 @@ def check_sticky(file: File, source: Source) -> Iterator[Problem]:
 
 
 def _share_only_some(first: Pool, second: Pool) -> bool:
-    ours, theirs = ({backend.address for backend in pool.backends} for pool in (first, second))
+    ours, theirs = ({backend.address for backend in pool.backends if not backend.backup} for pool in (first, second))
     return ours != theirs and not ours.isdisjoint(theirs)
 
 

@@ -85,9 +85,13 @@ class SessionCookies(SessionCodes):
             for code in cookie_values(request, self._name)[:CODES_MAX]:
                 issuer = self._issuer_of(code)
                 is_in_scope = isinstance(issuer, SessionCookies) and issuer._scope == self._scope
-                if issuer is not None and is_in_scope and set(issuer._by_address).isdisjoint(self._by_address):
+                if issuer is not None and issuer is not self and is_in_scope and not self._shares_server_with(issuer):
                     return self._default_name
         return self._name
+
+    def _shares_server_with(self, other: SessionCodes) -> bool:
+        """Backups do not count, because different applications often have one page for outages."""
+        return any(not each.backup and each.address in other._by_address for each in self._state.backends)
 
     def needs_change(self, sent: bytes, backend: BackendState) -> bool:
         """Whether the response of `backend` may have to set a cookie. `sent` is the client's valid code, or b""."""
