@@ -9,6 +9,7 @@ from tests.support.virtual.daemon import virtual_daemon
 from tests.support.virtual.deploying import Terminal
 from tests.support.virtual.logged_in import SERVERS, User, host, ip, run_servers, serving, site
 
+SEEDS = (0, 8, 32)  # 8 ends a deployment beside a drain, and 32 brings back the name of a pool
 EVENTS = {"respell": 5, "rename pool": 2, "add": 2, "remove": 2, "write": 1, "drain": 2, "undrain": 1, "deploy": 2}
 
 
@@ -75,7 +76,9 @@ class Operator:
         self.virtual.admin(f"/api/v1/pools/{self.pool}/backends/{name}", "PATCH", {"state": state})
 
 
-@pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(3, 40))])
+@pytest.mark.parametrize(
+    "seed", [*SEEDS, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(40) if seed not in SEEDS)]
+)
 def test_only_what_was_edited_changes(tmp_path, monkeypatch, seed):
     rng, model, users = Random(seed), Model(), []
     with ExitStack() as stack:

@@ -178,10 +178,16 @@ class _Carrier:
 
     def _successors_in(self, name: str) -> Successors:
         if name not in self._successors:
-            entries = self.live.pool_in_use(self._pools[name]).backends if name in self._pools else ()
+            entries = self._entries_of(self._pools[name]) if name in self._pools else ()
             former_name = next((was for was, now in self._new_names.items() if now == name), name)
             self._successors[name] = Successors(entries, self._hosts, self.live.addresses.get(former_name, ()))
         return self._successors[name]
+
+    def _entries_of(self, pool: model.Pool) -> tuple[model.Backend, ...]:
+        """A file that may end a deployment is held back until its review. Its entries are not removed meanwhile."""
+        record = self.live.deployed.get(pool.name)
+        held_back = record.replaced_in(pool) if record is not None and record.is_contested(pool) else []
+        return (*held_back, *self.live.pool_in_use(pool).backends)
 
     def _end(self, place: Place, reason: str, change: LiveChange) -> None:
         self.ended.append(f"{named(place)}: {reason}, so this setting ends: {change}")
@@ -234,7 +240,8 @@ def known_servers(live: LiveChanges) -> list[Server]:
             entries += [(pool, entry) for entry in record.backends + record.written]
     for pool, deployment in live.deployments.items():
         entries += [(pool, entry) for entry in deployment.new + deployment.written]
-    return [(pool, entry.name, address_of(entry)) for pool, entry in entries]
+    files = [(pool, "", address) for pool, record in live.deployed.items() for address in record.file]
+    return files + [(pool, entry.name, address_of(entry)) for pool, entry in entries]
 
 
 def possible_renames(live: LiveChanges, file: model.Config, hosts: Hosts = NO_HOSTS) -> Renames:

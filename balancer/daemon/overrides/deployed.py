@@ -210,7 +210,8 @@ def follow_pools(
     moved |= {renamed[name]: record for name, record in records.items() if name in renamed}
     for name in [name for name in moved if name not in pools and not moved[name].is_absent]:
         record = moved[name]
-        unknown = (pool for pool in pools.values() if pool.name not in moved and pool.name not in record.twins)
+        taken = {other for other, each in moved.items() if each.in_use or not each.is_absent}
+        unknown = (pool for pool in pools.values() if pool.name not in taken and pool.name not in record.twins)
         heirs = [pool.name for pool in unknown if record.recognises(pool, hosts)]
         if heirs:
             moved |= dict.fromkeys(heirs, moved.pop(name))
