@@ -25,7 +25,7 @@ the requests that wait for a free stream hang for ever. So if the client can hav
 the answer to a PING.
 
 httpx fails all streams that a GOAWAY covers, and repeats the others. curl 7 and Node do the opposite, so no order of
-frames suits all. Only for httpx, we drop the waiting requests and skip ANNOUNCED.
+frames suits all. For httpx and Chromium, which also repeats them, we drop the waiting requests and skip ANNOUNCED.
 
 Clients of gRPC lose nothing at a GOAWAY in two steps, but their deadlines would expire while we hold back responses. So
 their connections go from LEAVING directly to ANNOUNCED, also when they are idle.
@@ -89,17 +89,19 @@ MOST_SETTLING: Final = 1.0  # SETTLING can last up to this many seconds if the e
 MOST_PINGING: Final = 10.0  # replaces MOST_SETTLING after a PING, which a busy browser answers only after seconds
 # Replaces LINGER_SECONDS when the worker stops. So clients that never close their connection do not delay the stop.
 LAST_SECONDS: Final = 1.0
-HTTPX_WINDOW: Final = 2**24 + 65_535  # how we recognise httpx, because programs often replace its User-Agent
+# We recognise these clients by their first window, because programs often replace the User-Agent.
+HTTPX_WINDOW: Final = 2**24 + 65_535
+CHROMIUM_WINDOW: Final = 6 * 1024 * 1024
 
 
 class Http2Connection(MultiplexedConnection):
-    __slots__ = ("_flushing", "_frames", "_is_httpx", "_lagged", "_piece")
+    __slots__ = ("_flushing", "_frames", "_lagged", "_piece", "_repeats_dropped")
 
     def __init__(
         self, server: "ConnectionServer", listener: "ListenerPlan", reported: "ConnectionEnds | None" = None
     ) -> None:
         super().__init__(server, listener, reported)
-        self._is_httpx = False
+        self._repeats_dropped = False
         self._lagged = False  # whether our PING had no answer at the last call of `_settle`
         self._flushing = False  # whether a call of `_flush` is planned
         self._piece = HIGH_WATER  # the maximum number of bytes to write at once
@@ -307,6 +309,8 @@ class Http2Connection(MultiplexedConnection):
         elif self.state == PRESSED and self.streams.running:
             if now < self._next_step and next(reversed(self.streams.running)) > self._last_open:
                 self._watch_until(now + LULL)
+            elif self._repeats_dropped:  # it still waits for the ends, so it is not about to send
+                self._announce(now)
             else:  # only long-running streams are still open
                 self._begin_to_settle(now)
         elif self.state == LEAVING and self.carries_calls:
@@ -337,7 +341,7 @@ class Http2Connection(MultiplexedConnection):
     def _needs_notice(self) -> bool:
         """Whether the end needs two GOAWAY frames, because the client would lose a request that is on its way."""
         is_in_use = self.state != OPEN and self.requests > 0 and not self.refused
-        return self.carries_calls or (is_in_use and not self._is_httpx)
+        return self.carries_calls or (is_in_use and not self._repeats_dropped)
 
     def _leave(self, now: float, patience: float) -> None:
         """Wait for a moment when no stream is open. After `patience`, the next request triggers the next step."""
@@ -366,7 +370,7 @@ class Http2Connection(MultiplexedConnection):
     def admit_request(self, number: int, raw: bytes) -> bool:
         """A request on a connection that must end can trigger the next step."""
         if not self.requests:
-            self._is_httpx = self._frames.credit(number) == HTTPX_WINDOW
+            self._repeats_dropped = self._frames.credit(number) in (HTTPX_WINDOW, CHROMIUM_WINDOW)
         is_admitted = super().admit_request(number, raw)
         if not is_admitted or self.state == OPEN:
             return is_admitted

@@ -265,7 +265,8 @@ def _after_last_response(proxy: Proxy, window: int = 1) -> tuple[Client, float]:
 
 
 @pytest.mark.parametrize(
-    ("window", "length", "last"), [(2**24, 0, 3), (2**24, 5, 3), (2**24, -1, 2**31 - 1), (2**25, 0, 2**31 - 1)]
+    ("window", "length", "last"),
+    [(2**24, 0, 3), (2**24, 5, 3), (2**24, -1, 2**31 - 1), (2**25, 0, 2**31 - 1), (6 * 2**20 - 65_535, 0, 3)],
 )
 def test_late_requests_are_dropped_only_if_their_client_repeats_them(window: int, length: int, last: int) -> None:
     """httpx, whose window grows by 2**24, repeats what a GOAWAY does not name, but no upload of unknown length."""
