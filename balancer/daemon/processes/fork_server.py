@@ -299,7 +299,10 @@ def _leave_orphan(channel: socket.socket, mains: Mains) -> int:
 
 
 def _follow_orders(channel: socket.socket, mains: Mains) -> int:
-    message = channel.recv(_MESSAGE_MAX)
+    try:
+        message = channel.recv(_MESSAGE_MAX)
+    except ConnectionResetError:  # the other end was closed with our process id unread
+        message = b""
     if not message:
         return OK  # the supervisor has ended, or waits no longer
     orders = msgspec.msgpack.decode(message, type=_Orders)
