@@ -79,15 +79,17 @@ class Server:
 
     def as_new(self, entry: Backend, *, added: bool) -> None:
         """Begin as a backend that was never checked."""
-        self.as_in_the_file(entry)
+        self.entry = entry
+        self.weight, self.drained = entry.weight, False
         self.next_check = 0.0
         self.ejected = self.half_open = self.healthy = self.unhealthy = self.proven = False
         self.added = added
 
-    def as_in_the_file(self, entry: Backend) -> None:
-        """Forget the wishes of operators, so that only the configuration counts."""
+    def edit(self, entry: Backend) -> None:
+        """A drain stays. So does a live weight, unless the file has a new one."""
+        if entry.weight != self.entry.weight:
+            self.weight = entry.weight
         self.entry = entry
-        self.weight, self.drained = entry.weight, False
 
     def serve(self, wire: "BackendWire", rng: Random) -> None:
         """Called when a request arrives. Answer it in several steps, fail, or send nothing."""

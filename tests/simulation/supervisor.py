@@ -181,7 +181,7 @@ class Supervisor:
             if server not in before:
                 server.as_new(entry, added=not starting)
             elif server.entry != entry:
-                server.as_in_the_file(entry)
+                server.edit(entry)
         self.servers = {server.slot: server for server in entries}
         self.world.laws.another_plan()
         self.states.configure(plan.config, plan.backends, starting=starting)

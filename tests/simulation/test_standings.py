@@ -23,6 +23,7 @@ from tests.support.running.tiers import others_in_ci, scaled
 SCHEDULES, FULL_SCHEDULES = 20, scaled(80)
 MANY_EJECTIONS = 69  # a seed
 SLOW_BACKEND_RECOVERS = 34  # a seed
+PANIC_ENDS = 198  # a seed
 CHUNK = 2  # schedules per test; the message of a broken law has the seed
 
 # Besides the events of the supervisor: how requests ended, and rare situations.
@@ -68,7 +69,7 @@ def test_the_rules_of_standings_hold_under_many_more_random_events(first: int) -
 @pytest.mark.ci  # it needs all schedules
 def test_the_random_events_reach_every_state() -> None:
     happened: Counter[str] = Counter()
-    for seed in (*range(SCHEDULES), MANY_EJECTIONS, SLOW_BACKEND_RECOVERS):
+    for seed in (*range(SCHEDULES), MANY_EJECTIONS, SLOW_BACKEND_RECOVERS, PANIC_ENDS):
         happened += happened_in(seed)
     assert set(happened) - RARE == {*EventKind, *REQUESTS, *LINES, *MEETINGS} - RARE
     assert happened["turn"] > 20 * SCHEDULES, "many wait"
