@@ -39,7 +39,7 @@ TESTS = (
 SELECTION = ("-m", "not (ci or full) or ci(unlisted=True)", "-k", "not uvloop and not return_their_pages")
 """uvloop's transports run none of our C code. The sanitizer's allocator distorts the count of resident pages."""
 PLAIN_HEADS = "balancer.protocols.http1._plain_heads"
-PLANTED_READ = ("find_pair(at, data + size,", "find_pair(at, data + size + 1,")
+PLANTED_READ = ("Py_MIN(offset, size), end)", "Py_MIN(offset, size), end + 1)")
 """With this change, `head_end` reads one byte too many, and still returns the right results."""
 
 
