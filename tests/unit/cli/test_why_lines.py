@@ -24,7 +24,7 @@ def test_a_tcp_connection_is_shown_without_an_http_status() -> None:
 
 
 def test_a_refused_token_is_shown_with_its_claim() -> None:
-    fields = dict.fromkeys(("id", "client", "method", "host", "path", "listener", "route", "pool"), "")
+    fields = dict.fromkeys(("id", "client", "protocol", "method", "host", "path", "listener", "route", "pool"), "")
     fields |= {"time": "2026-01-02T03:04:05Z", "scheme": "https", "kept_as": "failed", "reason": "token_invalid"}
     cause = 'the claim `aud` is "account", expected "shop"'
     record = msgspec.convert(fields | {"status": 401, "duration_ms": 1, "attempts": [], "login": cause}, RequestRecord)
