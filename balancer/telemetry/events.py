@@ -644,7 +644,9 @@ DISK_SLOW = _event(
 MEMBER_ON_LOOPBACK = _event(
     "member.on_loopback", "The member listens only on loopback, but the others are remote.", "reason", "remedy"
 )
-MAJORITY_LOST = _event("cluster.majority_lost", "The cluster has had no leader for 3 s.", "reason", "remedy")
+MAJORITY_LOST = _event(
+    "cluster.majority_lost", "The cluster has had no leader for 3 s, or for 10 s after a start.", "reason", "remedy"
+)
 MAJORITY_RETURNED = _event("cluster.majority_returned", "The cluster has a leader again.")
 TOLERANCE_LOW = _event(
     "cluster.tolerance_low",

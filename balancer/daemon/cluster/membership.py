@@ -61,6 +61,7 @@ class Membership:
         self._problems: list[Problem] = []
         self._loopback: OnLoopback | None = None
         self._lacks_majority = False  # as last logged
+        self._start_grace = RESTART  # the seconds that remain for the first election after our start
 
     def problems(self) -> list[Problem]:
         return self._problems
@@ -129,6 +130,10 @@ class Membership:
     def _log_majority(self, problem: Problem | None) -> None:
         member = self._link.member
         if member is not None and member.report is None:  # a starting member logs what it waits for
+            return
+        # Members never start at the same moment, and the wait for the others is no error.
+        self._start_grace = 0.0 if self.leader else max(0.0, self._start_grace - LOOK_EVERY)
+        if self._start_grace:
             return
         if problem is not None and not self._lacks_majority:
             self._lacks_majority = True

@@ -3,6 +3,7 @@
 import asyncio
 from typing import Any
 
+import pytest
 from structlog.testing import capture_logs
 
 from balancer.cluster.tolerance import Tolerance
@@ -58,6 +59,24 @@ def test_a_state_reported_by_the_member_becomes_a_problem_only_if_it_lasts() -> 
         run(scenario)
     events = [line["event"] for line in lines if line["event"].startswith("cluster.")]
     assert events == ["cluster.majority_lost", "cluster.majority_returned", "cluster.tolerance_low"]
+
+
+@pytest.mark.parametrize(("election", "errors"), [(RESTART - 2, []), (RESTART + 2, ["cluster.majority_lost"])])
+def test_a_starting_member_logs_no_error_for_its_wait_and_its_first_election(election, errors) -> None:
+    async def scenario(store: Store) -> None:
+        link = store.link("n1")
+        link.member.report = None
+        running = asyncio.create_task(Membership(link, Nodes(link)).run())
+        await asyncio.sleep(2 * RESTART + 0.5)
+        for _ in range(round(election)):
+            link.member.reported(report(leader=0, members=("n1", "n2")))
+            await asyncio.sleep(1)
+        running.cancel()
+        await asyncio.wait([running])
+
+    with capture_logs() as lines:
+        run(scenario)
+    assert [line["event"] for line in lines if line["log_level"] == "error"] == errors
 
 
 def test_an_etcd_that_does_not_answer_is_a_problem_until_it_answers() -> None:
