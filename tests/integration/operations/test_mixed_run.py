@@ -32,7 +32,7 @@ from tests.integration.faults.load import Load, Request, Result, Size
 from tests.integration.faults.mixed import Action, Cut, Episode, File
 from tests.support.daemons.daemon import Daemon, children_of, wait_until
 from tests.support.daemons.pausing import pause
-from tests.support.daemons.queries import client_ports_of, descriptors_of, get
+from tests.support.daemons.queries import anonymous_memory, client_ports_of, descriptors_of, get
 from tests.support.origins.faulty_origin import NORMAL, FaultyOrigin, journal_of, running_faulty_origins
 from tests.support.running.tiers import scaled
 
@@ -137,15 +137,6 @@ def counters(text: str) -> Iterator[tuple[str, float]]:
             series, _, value = line.rpartition(" ")
             if series.partition("{")[0] in growing:
                 yield series, float(value)
-
-
-def resident(pid: int) -> int:
-    """The memory of a process in bytes, or 0 if it has ended. A fork maps its code gradually, so no files count."""
-    try:
-        _, pages, of_files, *_ = map(int, Path(f"/proc/{pid}/statm").read_text().split())
-    except (OSError, ValueError):
-        return 0
-    return (pages - of_files) * os.sysconf("SC_PAGE_SIZE")
 
 
 # ---- tunnels and downloads, before backends that never fail
@@ -484,7 +475,7 @@ class Run:
         for problem in counted.hear(text, lambda series: any(f'backend="{name}"' in series for name in away)):
             self.complain(problem)
         for role, pid in (self.processes() | self.loaders()).items():
-            self.memory.setdefault(f"{role} {pid}", []).append((began, resident(pid)))
+            self.memory.setdefault(f"{role} {pid}", []).append((began, anonymous_memory(pid)))
 
     async def look_on(self, stop: asyncio.Event) -> None:
         """Read the metrics repeatedly until `stop` is set."""
@@ -599,7 +590,7 @@ def growth(run: Run) -> dict[str, int]:
         role = process.split(" ")[0]
         levels[role] = max([levels.get(role, 0), *(size for when, size in samples if when <= tenth)])
     living = (run.processes() | run.loaders()).items()
-    return {f"{role} {pid}": resident(pid) - levels[role.split(" ")[0]] for role, pid in living}
+    return {f"{role} {pid}": anonymous_memory(pid) - levels[role.split(" ")[0]] for role, pid in living}
 
 
 def unexplained(run: Run) -> list[str]:

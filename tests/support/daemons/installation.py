@@ -46,6 +46,11 @@ class Installation:
                 path = staged.package / "daemon" / "starting" / "startup.py"
                 path.write_text(f"{path.read_text()}\n{broken}\n")
 
+    def put_copy(self, package: Path) -> None:
+        """Install a copy of a package that pip has built."""
+        with self._replacement() as staged:
+            shutil.copytree(package, staged.package)
+
     def put_commit(self, commit: str) -> None:
         """Install the code of a commit, without the compiled parts."""
         require_commit(commit)

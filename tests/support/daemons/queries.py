@@ -81,6 +81,15 @@ def resident(pid: int) -> int:
     raise AssertionError("smaps_rollup has no line Rss")
 
 
+def anonymous_memory(pid: int) -> int:
+    """The memory of a process in bytes, or 0 if it has ended. A fork maps its code gradually, so no files count."""
+    try:
+        _, pages, of_files, *_ = map(int, Path(f"/proc/{pid}/statm").read_text().split())
+    except (OSError, ValueError):
+        return 0
+    return (pages - of_files) * os.sysconf("SC_PAGE_SIZE")
+
+
 def peak_memory(pid: int) -> int:
     """Return the highest number of bytes that a process has occupied."""
     (line,) = (line for line in Path(f"/proc/{pid}/status").read_text("ascii").splitlines() if "VmHWM" in line)

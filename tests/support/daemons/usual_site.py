@@ -35,8 +35,8 @@ SOURCES = ("files", "cache", "pool")
 PAGE = json.dumps([{"id": 7919 * number, "name": f"item {number}", "stock": True} for number in range(160)]).encode()
 """The backends' response for all other paths."""
 
-_USER = "nobody"
-_ENVIRON = {"PYTHONPATH": os.pathsep.join([str(PACKAGE.parent), str(Path(uvloop.__file__).parents[1])])}
+USER = "nobody"
+ENVIRON = {"PYTHONPATH": os.pathsep.join([str(PACKAGE.parent), str(Path(uvloop.__file__).parents[1])])}
 # Without `sndbuf`, thousands of paused responses would use up the kernel's memory for TCP.
 _NGINX = """daemon off; master_process off; pid nginx.pid; events {{ worker_connections 16000; }}
 http {{
@@ -51,6 +51,7 @@ http {{
         add_header X-Powered-By nginx;
         location /cache/ {{ alias public/files/; expires 1h; }}
         location /pool/ {{ alias public/files/; }}
+        location = /order {{ return 200 ordered; }}
         location / {{ try_files /page.json =404; }}
     }}
 }}
@@ -96,24 +97,20 @@ def usual_site(
     """
     with TemporaryDirectory(prefix="balancer-site-") as name:  # pytest's folders are closed to other users
         folder = Path(name)
-        for public in (folder, folder / "public", folder / "public" / "files"):
-            public.mkdir(exist_ok=True)
-            public.chmod(0o755)
-        _write_public(folder / "public" / "page.json", PAGE)
-        with _running_backends(folder) as ports:
-            settings = _configuration(folder, ports)
-            python = None if installed else _unprivileged_python()
+        with running_backends(folder) as ports:
+            settings = configuration(folder, ports)
+            python = None if installed else unprivileged_python()
             if python is not None:
-                settings["user"] = _USER
+                settings["user"] = USER
             if edit is not None:
                 edit(settings)
             program = (str(installed),) if installed else (python or sys.executable, "-m", "balancer")
-            environ = {"PYTHONPATH": ""} if installed else _ENVIRON
+            environ = {"PYTHONPATH": ""} if installed else ENVIRON
             with Daemon(settings, folder, program=program, environ=environ, launcher=launcher) as daemon:
                 yield UsualSite(daemon)
 
 
-def _configuration(folder: Path, ports: Sequence[int]) -> dict[str, Any]:
+def configuration(folder: Path, ports: Sequence[int]) -> dict[str, Any]:
     pair = issued(*HOSTS)
     security_fields = {
         "Strict-Transport-Security": "max-age=31536000",
@@ -163,7 +160,12 @@ def _write_public(path: Path, content: bytes) -> None:
 
 
 @contextmanager
-def _running_backends(folder: Path) -> Iterator[list[int]]:
+def running_backends(folder: Path) -> Iterator[list[int]]:
+    """Serve `folder`/public at two ports, and open both folders to all users."""
+    for public in (folder, folder / "public", folder / "public" / "files"):
+        public.mkdir(exist_ok=True)
+        public.chmod(0o755)
+    _write_public(folder / "public" / "page.json", PAGE)
     ports = free_ports(2)
     (folder / "nginx.conf").write_text(_NGINX.format(*ports))
     command = [str(require_program("nginx")), "-p", str(folder), "-c", "nginx.conf", "-e", "stderr"]
@@ -176,15 +178,15 @@ def _running_backends(folder: Path) -> Iterator[list[int]]:
             nginx.kill()
 
 
-def _unprivileged_python() -> str | None:
+def unprivileged_python() -> str | None:
     """A Python with which `nobody` can run the package, if we are root. Ours may be installed below /root."""
     if os.geteuid() != 0:
         return None
-    group = getpwnam(_USER).pw_gid
+    group = getpwnam(USER).pw_gid
     for python in (sys.executable, f"/usr/bin/python3.{sys.version_info.minor}"):
         command = [python, "-c", f"import uvloop; open({str(PACKAGE / '__init__.py')!r})"]
         with suppress(PermissionError, FileNotFoundError):
-            done = subprocess.run(command, env=_ENVIRON, user=_USER, group=group, extra_groups=(), capture_output=True)
+            done = subprocess.run(command, env=ENVIRON, user=USER, group=group, extra_groups=(), capture_output=True)
             if done.returncode == 0:
                 return python
     return None

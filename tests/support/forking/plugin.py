@@ -36,7 +36,7 @@ REAL = (
     "http2/test_http2_floods.py",
     "http3/test_http3_handshakes.py",
     "logins/test_rate_limits_sizes.py",
-    "operations/test_mixed_run.py",
+    "operations/test_mixed_",
     "operations/test_reload_soak.py",
     "sites/test_visitors.py",
     "udp/test_flood.py",

@@ -16,11 +16,11 @@ from tests.support.real_parts.programs import require_program
 
 
 class Prometheus:
-    """A running server that reads the metrics of `target` (HOST:PORT) at intervals of `seconds`."""
+    """A running server that reads the metrics of `target` (HOST:PORT, or several with commas) every `seconds`."""
 
     def __init__(self, folder: Path, target: str, token_file: Path | None = None, seconds: int = 2) -> None:
         text = (FOLDER / "prometheus.yaml").read_text(encoding="utf-8")
-        changes = {"127.0.0.1:9901": target, "15s": f"{seconds}s"}
+        changes = {'["127.0.0.1:9901"]': json.dumps(target.split(",")), "15s": f"{seconds}s"}
         if token_file is not None:
             changes |= {"# authorization:": "authorization:", "/etc/prometheus/balancer.token": str(token_file)}
         for old, new in changes.items():
