@@ -34,7 +34,12 @@ def reload(virtual, **pools):
 
 
 def drain(virtual, name, **keys):
-    virtual.admin(f"/api/v1/pools/app/backends/{name}", "PATCH", {"state": "drain", **keys})
+    return change(virtual, name, state="drain", **keys)
+
+
+def change(virtual, name, **keys):
+    """Return the notes."""
+    return "\n".join(virtual.admin(f"/api/v1/pools/app/backends/{name}", "PATCH", keys).get("notes", ()))
 
 
 @pytest.mark.parametrize("sticky", ["cookie", *SHARED], ids=str)
@@ -187,6 +192,9 @@ def test_an_added_server_that_is_written_with_a_name_exists_once(virtual):
         (named("ab", [ip(1), ip(6)]), {4, 5}),
         (named("ab", [ip(5), host(4)]), {4, 5}),
         (named("ab", [ip(6), ip(7)]), {6, 7}),
+        ([*named("ab", weight=0), ip(6)], {6}),
+        ([*named("a", backup=True), *named("b", [ip(6)])], {6}),
+        ([*named("a", backup=True), ip(2), ip(6)], {4, 5, 6}),
     ],
 )
 def test_a_deployment_lasts_while_the_file_lists_a_replaced_server(virtual, monkeypatch, backends, expected):
@@ -252,7 +260,7 @@ def test_a_pool_that_is_split(virtual, sticky, loses):
     ("backends", "expected", "text"),
     [
         ([ip(2), ip(4)], {2, 4}, "[]"),
-        ([*named("a", weight=0), ip(2), ip(4)], {2, 3, 4}, f"until you remove {ip(1)} from"),
+        ([*named("a", weight=0), ip(2)], {2, 3}, f"until you remove {ip(1)} from"),
         ([ip(1), *named("bc", IPS[1:], weight=0)], {2, 3}, f"no effect for {ip(2)}, {ip(3)}"),
     ],
 )
@@ -269,3 +277,44 @@ def test_a_reload_names_the_drain_that_a_new_address_inherits(virtual):
     drain(virtual, "a")
     assert "until `balancer undrain app a`" in reload(virtual, app=pool(named("ab", [ip(3), ip(2)])))
     assert serving(virtual) == {2}
+
+
+@pytest.mark.parametrize("order", [{"state": "drain"}, {"weight": 0}], ids=str)
+@pytest.mark.parametrize("sorry", [[], named("z", [ip(9)], backup=True)], ids=["alone", "backup"])
+def test_servers_are_replaced_in_turn_without_undrain(virtual, order, sorry):
+    start(virtual, app=pool(named("ab") + sorry))
+    servers = {"a": 1, "b": 2}
+    for server, name, other in zip(range(3, 7), "abab", "baba", strict=True):
+        assert (f"backend {other}: no other backend can serve" in change(virtual, name, **order)) == (server > 3)
+        assert serving(virtual, 2) == {servers[other]}
+        servers[name] = server
+        assert "still drained" in reload(virtual, app=pool(named("ab", map(ip, servers.values())) + sorry))
+        assert serving(virtual, 2) == {servers[other]}
+    assert len(virtual.events("live.change_ended")) == 3
+
+
+def test_all_servers_are_replaced_at_once_without_undrain(virtual):
+    start(virtual, app=pool(named("abc")))
+    assert ["no working backend" in drain(virtual, name) for name in "abc"] == [False, False, True]
+    assert reload(virtual, app=pool(named("abc", [ip(4), ip(5), host(3)]))) == ""
+    assert serving(virtual) == {4, 5}
+
+
+@pytest.mark.parametrize("keys", [{}, {"health_check": "/"}], ids=str)
+def test_an_inherited_drain_ends_when_the_others_fail(virtual, keys):
+    start(virtual, app=pool(named("ab"), **keys))
+    drain(virtual, "a")
+    reload(virtual, app=pool(named("ab", [ip(3), ip(2)]), **keys))
+    virtual.backend(ip(2)).connects = "refuse"
+    virtual.traffic(2, 10)
+    assert serving(virtual) == {3}
+
+
+def test_a_drain_at_the_new_address_is_not_inherited(virtual):
+    sorry = named("z", [ip(9)], backup=True)
+    start(virtual, app=pool(named("ab") + sorry))
+    drain(virtual, "a")
+    reload(virtual, app=pool(named("ab", [ip(3), ip(2)]) + sorry))
+    drain(virtual, "a")
+    assert "only its backups" in drain(virtual, "b")
+    assert serving(virtual) == {9}

@@ -107,7 +107,7 @@ class Operator:
         if everywhere:
             await self._change_everywhere(pool, name, weight, drained, keep_sessions=keep_sessions)
             notes = self._notes(pool, name, weight, drained) + self._ignored_weight(pool, weight)
-            return notes + (self._less_work(pool, name) if expects_work else [])
+            return notes + (self._less_work(pool, name) if expects_work else self._emptied_pool(pool))
         async with self._one_at_a_time:
             try:
                 self._live.entry(pool, name)
@@ -125,9 +125,21 @@ class Operator:
                     return ["it was removed, so it drains already"]
                 raise
             self._refuse_overruled(pool, name, weight, drained)
-            self._live.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
-            notes = self._less_work(pool, name) if expects_work else []
+            notes = self._live.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
+            notes += self._less_work(pool, name) if expects_work else self._emptied_pool(pool)
             return self._ignored_weight(pool, weight) + notes + self._live.saving_notes()
+
+    def _emptied_pool(self, pool: str) -> list[str]:
+        """Warn if a drain or weight 0 has taken the last working backend out of use."""
+        unusable = self._standings.unusable(pool)
+        layers = self.values
+        entries = self._live.backends().get(pool, {}).values()
+        left = [each for each in entries if each.name not in unusable and layers.allows_work(pool, each)]
+        if not left:
+            return [f"pool {pool} now has no working backend for new clients"]
+        if all(each.backup for each in left):
+            return [f"pool {pool} now has only its backups for new clients"]
+        return []
 
     def _ignored_weight(self, pool: str, weight: LiveWeight | None) -> list[str]:
         settings = self._reloader.pool(pool)

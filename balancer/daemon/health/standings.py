@@ -30,7 +30,7 @@ from balancer.daemon.health.kept_sessions import KeptSessions
 from balancer.daemon.workers.backend_slots import by_pool
 from balancer.daemon.workers.messages import BackendStates, Outcomes, Results
 from balancer.health.checks import HealthTracker
-from balancer.health.known_backend import Address, BackendFacts, EventKind, HealthEvent, History
+from balancer.health.known_backend import Address, BackendFacts, EventKind, HealthEvent, History, State
 from balancer.health.pool_standings import PoolStandings
 from balancer.health.recent_failures import ANY_URL
 from balancer.health.standing import Standing
@@ -48,6 +48,7 @@ BACKENDS_PER_SLICE = 1000
 GAUGES_PER_TICK = 1000
 
 _RULINGS = frozenset({EventKind.PANIC_BEGAN, EventKind.PANIC_ENDED, EventKind.WENT_DOWN, EventKind.CAME_BACK})
+_FAILURES = frozenset({EventKind.BECAME_UNHEALTHY, EventKind.EJECTED, EventKind.SPARED})
 
 
 class _Place(NamedTuple):
@@ -111,6 +112,11 @@ class Standings:
         self._epoch = 0
         self._sent_since_tick = False
         self._gauges: deque[tuple[PoolStandings, str]] = deque()  # backends whose gauge must still be set
+        self._lost: Callable[[str], None] = lambda pool: None
+
+    def on_loss(self, lost: Callable[[str], None]) -> None:
+        """Set the callback that gets the name of a pool in which a backend fails, or is taken out of use."""
+        self._lost = lost
 
     # ---- the configuration
 
@@ -330,6 +336,8 @@ class Standings:
             self._settle_trial(facts.slot)
             if wanted.in_use and not was_in_use:  # backends are drained in order to be stopped or replaced
                 self._records.results(facts.slot).valid_from = now
+        if was_in_use and not wanted.in_use:
+            self._lost(pool)
         self._send()
 
     def set_drained_addresses(self, pool: str, name: str, addresses: frozenset[Address]) -> None:
@@ -348,6 +356,8 @@ class Standings:
             self._settle_trial(facts.slot)
             if facts.address in before - addresses:
                 self._records.results(facts.slot).valid_from = now
+        if addresses - before:
+            self._lost(pool)
         self._send()
 
     def _end_sessions(self, now: float) -> None:
@@ -482,6 +492,22 @@ class Standings:
         wanted = place.pool.wanted(place.name)
         return wanted.in_use > 0 and place.address not in wanted.drained_addresses
 
+    def unusable(self, pool: str) -> set[str]:
+        """Return the backends whose addresses all fail, or are drained singly. O(backends of the pool)."""
+        standings = self._pools.get(pool)
+        if standings is None:
+            return set()
+        return {name for name in standings.names if not self._may_work(standings, name)}
+
+    def _may_work(self, pool: PoolStandings, name: str) -> bool:
+        drained = pool.wanted(name).drained_addresses
+        for facts in pool.facts(name):
+            spared_until, _ = facts.kept
+            fails = facts.state in (State.UNHEALTHY, State.EJECTED, State.HALF_OPEN) or self._now() < spared_until
+            if not fails and facts.address not in drained:
+                return True
+        return False
+
     def troubled_pools(self) -> set[str]:
         """Return the pools whose state may be a problem. O(their backends + those of pools with news)."""
         now, pools = self._now(), self._pools
@@ -598,6 +624,8 @@ class Standings:
                 expected = other_role or not self.serves(event.slot) or wanted.entry.terminating
                 self._records.happened(event.slot, event, self._now(), expected=expected)
                 _log_backend(place, event)
+                if event.kind in _FAILURES:
+                    self._lost(pool.name)
 
     def _pool_happened(self, pool: PoolStandings, event: HealthEvent) -> None:
         match event.kind:

@@ -1,6 +1,7 @@
 """Carries the live changes to an edited file. `config.renames` says which backends stay the same.
 
 - A drain ends when its backend is removed. A live weight also ends when the weight in the file changes.
+- A drain that follows a name to a new address can end sooner: see `inherited_drains`.
 - If a source removes the backend, both wait ABSENCE_MAX for its return.
 - An added backend ends when the file gets it, or when its pool leaves or no longer allows it.
 """
@@ -144,6 +145,8 @@ class _Carrier:
         heirs = [each for each in self._heirs(place, change, pool) if not is_other_instance(change.entry, each[1])]
         if heirs:
             carried = [_inherited(change, owner, entry, self._hosts) for owner, entry in heirs]
+            if _may_return(change, self._pools.get(pool)):  # no operator has chosen its new address
+                carried = [replace(each, has_moved=False) for each in carried]
             if change.weight is not None and all(each.weight is None for each in carried):
                 self._end(place, "its weight changed", LiveChange(pool=pool, entry=change.entry, weight=change.weight))
             return carried
@@ -201,6 +204,8 @@ def _inherited(change: LiveChange, pool: str, entry: model.Backend, hosts: Hosts
     after = set(resolved(address_of(entry), hosts))
     if address_of(entry) in change.drained_addresses:
         return replace(heir, drained=True, drained_addresses=frozenset())
+    if before.isdisjoint(after):
+        return replace(heir, has_moved=True)
     if after < before:
         return replace(heir, drained_addresses=change.drained_addresses & after)
     families = {":" in host for host, _, _ in before}  # an address of the other IP version is the same server

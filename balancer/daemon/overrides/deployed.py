@@ -1,7 +1,8 @@
 """The result of a pool's last deployment. No I/O.
 
 A deployment means "C and D replace A and B". It lasts while the file lists A or B, and other entries serve beside C and
-D. A file with neither ends it. One guard delays this: a deployed server answers, and one of the file does not.
+D. A file with neither ends it. So does one that sends the traffic to E, and keeps A or B only as backups or with
+weight 0. One guard delays the end: a deployed server answers, and one of the file does not.
 
 Invariant: a record that is out of use never comes into use again. It stays for `--back` and for the cache's key.
 """
@@ -47,7 +48,10 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.in_use and not self._is_listed_in(pool)
 
     def _is_listed_in(self, pool: Pool) -> bool:
-        return named_by(pool) == self.file or not self._anchors().isdisjoint(addresses_of(pool.backends))
+        named = named_by(pool)
+        names_others = not set(named).issubset(addresses_of(self.backends))
+        counting = named if names_others else addresses_of(pool.backends)
+        return named == self.file or not self._anchors().isdisjoint(counting)
 
     def _anchors(self) -> set[Address]:
         """Return the replaced addresses, or the kept ones if the deployment has only added servers."""
@@ -63,7 +67,8 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             return replace(self, pool=pool.name, is_absent=False)
         successors = Successors(pool.backends, hosts, self.file + addresses_of(self.backends))
         # New addresses under all the old names are the next release.
-        follows_names = any(map(successors.at, self._anchors()))
+        anchors = (entry for address in self._anchors() for entry in successors.at(address))
+        follows_names = any(entry.weight for entry in regular(anchors))
         deployed = addresses_of(self.backends)
         written = {address_of(entry): replace(entry, name="") for entry in self.written}  # a removed name is free
         for entry in self.written:
@@ -165,7 +170,7 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         named = named_by(pool)
         text = f"deployed to {listed(addresses_of(self.backends))}, but the file names {listed(named) or 'no server'}"
         anchors = sorted(self._anchors().intersection(addresses_of(pool.backends)))
-        if anchors and set(anchors).isdisjoint(named):
+        if anchors and set(anchors).isdisjoint(named) and not self.holds_back_file:
             text += f"; the deployment lasts until you remove {listed(anchors)} from the file"
         if ignored := sorted(self._serving_in(pool).intersection(addresses_of(pool.backends)).difference(named)):
             text += f"; weight 0 or `backup` has no effect for {listed(ignored)}"

@@ -6,12 +6,7 @@ from urllib.parse import quote
 from balancer.admin.overrides import Override, command, commands_to_end
 from balancer.admin.status import address_text, time_text
 from balancer.config import model
-from balancer.config.renames import (
-    Hosts,
-    Place,
-    Successors,
-    address_of,
-)
+from balancer.config.renames import Place
 from balancer.daemon.overrides.deployed import Deployed
 from balancer.daemon.overrides.deployment import names_of
 from balancer.daemon.overrides.live_changes import LiveChanges
@@ -79,11 +74,3 @@ def ended_deployments(before: LiveChanges, after: LiveChanges, pools: Iterable[m
         record = before.deployed.get(pool.name)
         if record is not None and record.in_use and not after.deployed[pool.name].in_use:
             yield from record.endings(pool)
-
-
-def inherited_drains(before: LiveChanges, after: LiveChanges, hosts: Hosts) -> Iterator[str]:
-    """An operator who has replaced a drained machine may expect the new one to serve."""
-    for place, change in after.changes.items():
-        old = before.changes.get(place)
-        if change.drained and old is not None and not Successors([change.entry], hosts).at(address_of(old.entry)):
-            yield f"{named(place)} is still drained at its new address, until {command('undrain', *place)}"

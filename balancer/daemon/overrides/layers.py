@@ -84,6 +84,10 @@ class Layers:
         weight = self.weight(pool, entry.name)
         return entry.weight if weight is None else weight, self.drained(pool, entry.name)
 
+    def allows_work(self, pool: str, entry: model.Backend) -> bool:
+        weight, drained = self.in_use(pool, entry)
+        return weight > 0 and not drained
+
     def keeps_sessions(self, pool: str, entry: model.Backend) -> bool:
         """Whether sessions stay at a drained backend. True only if every drain of the backend allows it."""
         draining = [layer for layer in (self._here, self._everywhere) if layer.drained(pool, entry.name)]

@@ -34,9 +34,14 @@ class LiveChange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     drained_addresses: frozenset[tuple[str, int, str]] = frozenset()  # single addresses of its host name
     written: bool = False  # the backend does not come from the `backends_from` that its pool has
     expires: float | None = None  # a Unix time, while the backend is absent
+    has_moved: bool = False  # the file has given the backend another address since
 
     def has_expired(self, now: float) -> bool:
         return self.expires is not None and now >= self.expires
+
+    @property
+    def is_inherited_drain(self) -> bool:
+        return self.has_moved and (self.drained or self.weight == 0)
 
     @property
     def is_empty(self) -> bool:
@@ -79,6 +84,11 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
                     base, weight=weight, drained=drained, keep_sessions=drained and keeps
                 )
         return changes
+
+    @cached_property
+    def pools_with_inherited_drains(self) -> set[str]:
+        """A deployment under way decides alone which backends of its pool serve."""
+        return {change.pool for change in self.changes.values() if change.is_inherited_drain} - self.deployments.keys()
 
     def pool_in_use(self, pool: model.Pool) -> model.Pool:
         """Lay over a pool of the file: its finished deployment, added backends, and its deployment under way."""
@@ -161,6 +171,8 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
                 known[pool] = addresses_of(in_use.backends)
             written = not registered and in_use.backends_from is not None
             base = LiveChange(pool=pool, entry=_entry_of(in_use, name), written=written)
+        if (pool, name) in self.changes and not drained and weight != 0:
+            base = replace(base, has_moved=self.changes[pool, name].has_moved)
         if addresses is None:
             addresses = frozenset() if drained is False else self.drained_addresses(pool, name)
         if weight is None:

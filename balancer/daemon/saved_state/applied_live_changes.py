@@ -9,6 +9,7 @@ and the change still stays in effect until the daemon ends. A refused change is 
 file.
 """
 
+import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Protocol
@@ -22,7 +23,7 @@ from balancer.clock import wall
 from balancer.config.model import Backend, Config, Pool
 from balancer.config.renames import NO_HOSTS, NO_RENAMES, Hosts, Renames, hosts_to_compare, renames_in_file, servers_of
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.overrides import descriptions
+from balancer.daemon.overrides import descriptions, inherited_drains
 from balancer.daemon.overrides.carrying import (
     carried_to,
     carried_to_pools,
@@ -131,6 +132,7 @@ class AppliedLiveChanges:
         self._file: PoolTable | None = None  # the `file` of the last plan that was used
         self._config: Config | None = None  # the configuration of the generation in use
         self._backends: Backends | None = None  # the backends of `_config`
+        standings.on_loss(self._backend_lost)
         if everywhere is not None:
             everywhere.on_change(self.apply_to)
 
@@ -213,6 +215,8 @@ class AppliedLiveChanges:
                     self._apply(pool.name, entry, kept)
         self.registered |= plan.registered
         self._file.update(plan.file.pools)
+        for name in kept.pools_with_inherited_drains:
+            self._backend_lost(name)
 
     def correct_renames(self, renames: Renames) -> None:
         """Replace the guessed renames of the start by those that the predecessor's backends show."""
@@ -247,6 +251,10 @@ class AppliedLiveChanges:
         if self.everywhere is not None and renames.backends:
             kept, copied = with_copies(kept, self.everywhere, file, renames)
             ended += copied
+        for pool in file.pools:
+            if pool.name in kept.pools_with_inherited_drains:
+                kept, needed = inherited_drains.ended_if_needed(kept, pool, self.everywhere)
+                ended += needed
         return kept, tuple(ended)
 
     def _switch_to(self, kept: LiveChanges, ended: Iterable[str]) -> None:
@@ -255,6 +263,8 @@ class AppliedLiveChanges:
         self._keep(kept)
         for pool, name in dict.fromkeys([*kept.in_effect, *self._standings.changed_live()]):
             self.apply_to(pool, name)
+        for pool in kept.pools_with_inherited_drains:
+            self._backend_lost(pool)
 
     def configure(self, config: Config) -> None:
         """Remember the configuration of the generation in use."""
@@ -264,8 +274,8 @@ class AppliedLiveChanges:
 
     def change(
         self, pool: str, name: str, *, weight: LiveWeight | None, drained: bool | None, keep_sessions: bool = False
-    ) -> None:
-        """Change a backend at this balancer.
+    ) -> list[str]:
+        """Change a backend at this balancer, and return a text for each inherited drain that this ends.
 
         An argument that is None keeps the old value. Raises UnknownBackendError.
         """
@@ -279,9 +289,13 @@ class AppliedLiveChanges:
             keep_sessions=keep_sessions,
             registered=(pool, name) in self.registered,
         )
+        ended: list[str] = []
         if not self.changes.is_absent(pool, name):
-            self._apply(pool, self.entry(pool, name), changes)
+            entry = self.entry(pool, name)
+            changes, ended = self._end_inherited_drains(pool, changes)  # first, so that the pool is never empty
+            self._apply(pool, entry, changes)
         self._keep(changes)
+        return ended
 
     def names_at(self, pool: str, text: str) -> dict[str, Address]:
         """Return the backends whose host names have the address `text`, or had it when its drain began."""
@@ -320,6 +334,31 @@ class AppliedLiveChanges:
         keeps = drained and layers.keeps_sessions(pool, entry)
         self._standings.set_live(pool, entry.name, weight=weight, drained=drained, keeps_sessions=keeps)
         self._standings.set_drained_addresses(pool, entry.name, changes.drained_addresses(pool, entry.name))
+
+    # ---- inherited drains
+
+    def _backend_lost(self, pool: str) -> None:
+        if pool in self.changes.pools_with_inherited_drains:
+            # The standings are in the middle of a change.
+            asyncio.get_running_loop().call_soon(self._keep_serving, pool)
+
+    def _keep_serving(self, pool: str) -> None:
+        changes, ended = self._end_inherited_drains(pool, self.changes)
+        if ended:
+            self._keep(changes)
+
+    def _end_inherited_drains(self, pool: str, changes: LiveChanges) -> tuple[LiveChanges, list[str]]:
+        """End them in the standings if the pool needs their backends. The caller keeps the returned changes."""
+        if pool not in changes.pools_with_inherited_drains or pool not in self.written_pools:
+            return changes, []
+        unusable = self._standings.unusable(pool)
+        kept, ended = inherited_drains.ended_if_needed(changes, self.written(pool), self.everywhere, unusable)
+        for words in ended:
+            log.info(events.LIVE_CHANGE_ENDED, change=words)
+        for name, entry in self.backends().get(pool, {}).items():
+            if kept.changes.get((pool, name)) != changes.changes.get((pool, name)) and self._standings.has(pool, name):
+                self._apply(pool, entry, kept)
+        return kept, ended
 
     # ---- what is in use
 
