@@ -22,10 +22,12 @@ class Health(StrEnum):
 class HealthTracker:
     """The health checks of one backend. `in_a_row` counts how many results in a row were the same."""
 
-    __slots__ = ("_check", "_in_step", "_is_needed", "_passed", "in_a_row", "state")
+    __slots__ = ("_check", "_in_step", "_is_needed", "_needs_confirmation", "_passed", "in_a_row", "state")
 
-    def __init__(self, check: HealthCheck) -> None:
+    def __init__(self, check: HealthCheck, *, needs_confirmation: bool = False) -> None:
+        """`needs_confirmation` makes `healthy_after` apply to the first checks too."""
         self._check = check
+        self._needs_confirmation = needs_confirmation
         self._passed = False
         self._is_needed = False
         # True until a random delay has separated this backend's checks from the checks of other backends.
@@ -61,7 +63,8 @@ class HealthTracker:
         state = Health.HEALTHY if passed else Health.UNHEALTHY
         healthy_after = 1 if is_needed else self._check.healthy_after
         required = healthy_after if passed else self._check.unhealthy_after
-        if state is self.state or (self.state is not Health.CHECKING and self.in_a_row < required):
+        decides_alone = self.state is Health.CHECKING and not (passed and self._needs_confirmation)
+        if state is self.state or (self.in_a_row < required and not decides_alone):
             return None
         self.state = state
         return state

@@ -200,7 +200,7 @@ class PoolStandings:
         if detection is not None and pool.sticky is not None and pool.sticky.by == "address":
             detection = replace(detection, latency=False)  # each change of a share would move sessions
         self._configure_detector(detection, kept)
-        self._configure_checks(pool.health_check)
+        self._configure_checks(pool.health_check, kept)
         self._configure_sessions(pool, kept, new)
         for known in new:
             if known.added and known.tracker is None:
@@ -248,7 +248,7 @@ class PoolStandings:
             self._detector.reconfigure(settings)
         self._detector.keep(self._known)
 
-    def _configure_checks(self, check: model.HealthCheck | None) -> None:
+    def _configure_checks(self, check: model.HealthCheck | None, kept: Set[int]) -> None:
         for known in self._known.values():
             if check is None:
                 known.tracker = None
@@ -257,7 +257,9 @@ class PoolStandings:
             # role. In a pool without a role, the old result is still good enough.
             before, known.question = known.question, (*check.question, known.wanted.entry.check_port)
             if known.tracker is None or (check.role is not None and known.question != before):
-                known.tracker = HealthTracker(check)
+                # A newcomer may be a former primary at a new address, which still claims its role.
+                joins = bool(kept) and known.slot not in kept
+                known.tracker = HealthTracker(check, needs_confirmation=joins and check.role is not None)
             else:
                 known.tracker.reconfigure(check)
 

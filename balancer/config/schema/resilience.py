@@ -292,7 +292,7 @@ class HealthCheck(Base):
         2,
         description="Successful checks in a row until an unhealthy backend is used again. The first check of a new "
         "backend decides alone. 2: a single success may be chance. With `role`, the default is 1, because only a "
-        "backend that has the role passes.",
+        "backend that has the role passes; a higher value also applies to a backend that joins the pool.",
     )
     unhealthy_after: Annotated[int, integer(1, 100)] = key(
         3,

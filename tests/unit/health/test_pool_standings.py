@@ -1183,6 +1183,18 @@ def test_an_outage_does_not_shorten_the_confirmation_of_a_role() -> None:
     assert eligible(standings) == ""
 
 
+@pytest.mark.parametrize(("role", "names", "checks"), [("primary", "ac", 3), ("primary", "cd", 1), (None, "ac", 1)])
+def test_a_backend_that_joins_must_confirm_its_role(role: str | None, names: str, checks: int) -> None:
+    settings = HealthCheck(role=role, healthy_after=3)
+    standings = healthy("ab", settings)
+    edited = pool_of(names, health_check=settings)
+    standings.configure(edited, resolved(edited), 1.0, starting=False)
+    for _ in range(checks):
+        assert "c" not in eligible(standings)
+        check(standings, "c", True)
+    assert "c" in eligible(standings)
+
+
 def test_of_the_unhealthy_backends_only_busy_ones_take_overflow() -> None:
     standings = healthy("abcdef")
     for name in "ab":
