@@ -265,6 +265,12 @@ STATE_NOT_SAVED = _event(
     "error",
     "remedy",
 )
+STATE_LEFT_BEHIND = _event(
+    "state.left_behind",
+    "The daemon has started without saved state, but another folder has some for the same file.",
+    "path",
+    "remedy",
+)
 STATE_TIED_TO_RELEASE = _event(
     "state.tied_to_release",
     "The daemon was started inside a release folder, so a start in the next one will not find the saved state.",

@@ -1,7 +1,10 @@
 """An edit of a pool changes only what was edited: sessions, drains and deployments stay with their servers."""
 
+from collections import Counter
+
 import pytest
 
+from balancer.admin.changes import NewBackend
 from balancer.config.session_labels import RESERVED_FOR
 from tests.support.virtual.daemon import virtual_daemon
 from tests.support.virtual.deploying import Terminal
@@ -137,6 +140,7 @@ def test_pools_with_other_servers_do_not_disturb_each_other(virtual, sticky):
         (pool(), pool(IPS[:2]), f"`balancer drain app {ip(3)} --keep-sessions --wait`"),
         (pool(), pool([*IPS[:2], {"address": ip(3), "weight": 0}]), f"drain app {ip(3)} --keep-sessions"),
         (pool(named("a")), pool(named("a", [ip(4)])), "if the new address is another server"),
+        (pool(named("abc")), pool(named("ab", IPS[1:])), "After the edit, a is another server"),
         (pool(), {"backends": IPS}, "leave it as it is"),
         (pool(), pool(sticky={"secret_file": "secret"}), "second line"),
         (pool(sticky="address"), pool(named("abc"), "address"), "`sticky: cookie` allows"),
@@ -318,3 +322,70 @@ def test_a_drain_at_the_new_address_is_not_inherited(virtual):
     drain(virtual, "a")
     assert "only its backups" in drain(virtual, "b")
     assert serving(virtual) == {9}
+
+
+def test_a_rollback_restores_weights_and_drains(virtual, monkeypatch):
+    def shares():
+        return Counter(int(virtual.ask().body) for _ in range(8))
+
+    addresses = [*IPS, "two.test:80"]
+    virtual.names["two.test"] = ["10.0.0.4", "10.0.0.5"]
+    start(virtual, app={"backends": named("abcd", addresses)})
+    change(virtual, "a", weight=3)
+    change(virtual, "b", weight=0)
+    drain(virtual, "c")
+    drain(virtual, ip(4))
+    terminal = Terminal(virtual, monkeypatch)
+    assert (terminal.deploy(ip(6)), shares()) == (0, {6: 8})
+    reload(virtual, app={"backends": named("wxyz", addresses)})
+    during = []
+    terminal.at(100, lambda: during.append(shares()))
+    for expected in ({1: 6, 5: 2}, {6: 8}, {1: 6, 5: 2}):
+        assert (terminal.deploy("--back"), shares()) == (0, expected)
+    assert during[0] == {1: 6, 5: 2}
+    assert "deployed to" not in str(virtual.components.operator.overrides())
+    change(virtual, "x", weight="file")
+    change(virtual, "y", state="active")
+    assert serving(virtual) == {1, 2, 3, 5}
+
+
+@pytest.mark.parametrize(("sticky", "is_shared"), [("cookie", False), ({"cookie": "SRV"}, True)])
+def test_a_command_says_who_loses_a_session(virtual, sticky, is_shared):
+    start(virtual, app=pool(named("abc"), sticky), api=pool(HOSTS, sticky))
+    users = log_in(virtual)
+    way = "`balancer drain app a --keep-sessions`, then `balancer weight app a file`"
+    assert way in change(virtual, "a", weight=0)
+    assert drain(virtual, "a", sessions="keep") == change(virtual, "a", weight="file") == ""
+    assert logouts(virtual, users) == 0
+    assert ("also lose their sessions in pool api" in drain(virtual, "b")) == is_shared
+    assert change(virtual, "b", weight=0) == ""
+
+
+def test_a_reload_warns_of_a_copy_of_a_deployed_pool(virtual, monkeypatch):
+    start(virtual, app=pool(IPS[:1]))
+    assert Terminal(virtual, monkeypatch).deploy(ip(4), "--move-sessions") == 0
+    assert f"release and sessions, list {ip(4)}" in reload(virtual, app=pool(IPS[:1]), api=pool(IPS[:1]))
+    assert reload(virtual, app=pool(IPS[:1]), api=pool(IPS[:1])) == ""
+
+
+def test_a_reload_warns_of_names_that_a_new_balancer_would_mistake(virtual, tmp_path):
+    (tmp_path / "secret").write_text("s" * 40)
+    (tmp_path / "secret").chmod(0o600)
+    sticky = {"secret_file": "secret"}
+    start(virtual, app=pool(named("abc"), sticky))
+    assert reload(virtual, app=pool(named("def"), sticky)) == ""
+    assert "the name e goes to another server" in reload(virtual, app=pool(named("efd"), sticky))
+
+
+def test_a_backend_is_added_while_an_inherited_drain_ends(virtual):
+    start(virtual, app=pool(named("ab"), health_check="/"))
+    drain(virtual, "a")
+    reload(virtual, app=pool(named("ab", [ip(3), ip(2)]), health_check="/"))
+    live = virtual.components._live
+    entry = NewBackend(name="c", address=ip(4)).entry()
+    config = virtual.components.reloader.generation.config
+    plan = live.plan(config, edit=lambda changes, file: changes.with_backend(file, "app", entry))
+    virtual.backend(ip(2)).connects = "refuse"
+    virtual.until(lambda: not live.changes.drained("app", "a"), 30)
+    live.use(plan)
+    assert (live.changes.added, live.changes.changes) == ({("app", "c"): entry}, {})

@@ -31,13 +31,13 @@ from balancer.daemon.overrides import descriptions
 from balancer.daemon.overrides.carrying import carried_to
 from balancer.daemon.overrides.deployed import addresses_of
 from balancer.daemon.overrides.deployment import Deployment, names_of
-from balancer.daemon.overrides.deployment_plan import former_backends, planned
+from balancer.daemon.overrides.deployment_plan import former_backends, planned, with_former_changes
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.reloading.deployed_pools import DeployedPools
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state import session_secret
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
-from balancer.daemon.saved_state.state_folder import StateFolder
+from balancer.daemon.saved_state.state_folder import StateFolder, way_back_to
 from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.health.checks import Health
 from balancer.health.known_backend import State
@@ -151,6 +151,9 @@ class Deployments:
         found = []
         if self._state.unread:
             found.append(NOT_SAVED.problem(f"the daemon has started without the saved state in {self._state.unread}"))
+        if folder := self._state.left_behind():
+            text = f"the daemon has started without the saved state in {folder}"
+            found.append(NOT_SAVED.problem(text, remedy=way_back_to(folder)))
         unsaved = self._state.unsaved()
         reason = self._state.live_changes.problem
         if reason and any(each.in_use for each in self._live.changes.deployed.values()):
@@ -272,6 +275,8 @@ class Deployments:
         if pool.health_check is None and self._is_udp(pool):
             raise RefusedChangeError("only a `health_check` shows whether a UDP server has started; give the pool one")
         deployment = planned(live, pool, wanted, order.owner)
+        if order.back:
+            deployment = with_former_changes(deployment, live, pool)
         self._refuse_overruled(deployment)
         return deployment
 

@@ -25,6 +25,7 @@ from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.overrides.layers import Layers
+from balancer.daemon.reloading import lost_sessions
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit
 from balancer.health.known_backend import State
@@ -104,9 +105,11 @@ class Operator:
         if keep_sessions:
             self._refuse_without_sessions(pool)
         expects_work = not drained and weight != 0
+        moves_sessions = weight == 0 or (drained and not keep_sessions)
+        losses = self._lost_sessions(pool, name, weight) if moves_sessions else []
         if everywhere:
             await self._change_everywhere(pool, name, weight, drained, keep_sessions=keep_sessions)
-            notes = self._notes(pool, name, weight, drained) + self._ignored_weight(pool, weight)
+            notes = self._notes(pool, name, weight, drained) + self._ignored_weight(pool, weight) + losses
             return notes + (self._less_work(pool, name) if expects_work else self._emptied_pool(pool))
         async with self._one_at_a_time:
             try:
@@ -127,7 +130,17 @@ class Operator:
             self._refuse_overruled(pool, name, weight, drained)
             notes = self._live.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
             notes += self._less_work(pool, name) if expects_work else self._emptied_pool(pool)
-            return self._ignored_weight(pool, weight) + notes + self._live.saving_notes()
+            return self._ignored_weight(pool, weight) + losses + notes + self._live.saving_notes()
+
+    def _lost_sessions(self, pool: str, name: str, weight: LiveWeight | None) -> list[str]:
+        """Call this before a change that moves the backend's sessions."""
+        settings = self._reloader.pool(pool)
+        if settings is None or settings.sticky is None or not self._standings.has(pool, name):
+            return []
+        if not any(each.eligible or each.keeps_sessions for each in self._standings.facts(pool, name)):
+            return []
+        notes = lost_sessions.of_weight_zero(settings, name) if weight == 0 else []
+        return notes + lost_sessions.in_other_pools(self._reloader.generation, settings, name)
 
     def _emptied_pool(self, pool: str) -> list[str]:
         """Warn if a drain or weight 0 has taken the last working backend out of use."""

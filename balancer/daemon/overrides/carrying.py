@@ -25,11 +25,12 @@ from balancer.config.renames import (
     resolved,
     servers_of,
 )
+from balancer.daemon.overrides.backend_change import LiveChange
 from balancer.daemon.overrides.deployed import addresses_of, follow_pools
 from balancer.daemon.overrides.deployment import names_of
 from balancer.daemon.overrides.descriptions import named
 from balancer.daemon.overrides.layers import Everywhere
-from balancer.daemon.overrides.live_changes import LiveChange, LiveChanges, has_source, why_unfit
+from balancer.daemon.overrides.live_changes import LiveChanges, has_source, why_unfit
 
 ABSENCE_MAX = 3600.0  # seconds; enough to restart or repair a server
 
@@ -198,8 +199,7 @@ class _Carrier:
 
 def _inherited(change: LiveChange, pool: str, entry: model.Backend, hosts: Hosts) -> LiveChange:
     """A drain stays with its servers when entries become one host name, or a host name becomes several entries."""
-    weight = change.weight if entry.weight == change.entry.weight else None
-    heir = replace(change, pool=pool, entry=entry, weight=weight, expires=None)
+    heir = replace(change.at(entry), pool=pool, expires=None)
     before = set(resolved(address_of(change.entry), hosts))
     after = set(resolved(address_of(entry), hosts))
     if address_of(entry) in change.drained_addresses:

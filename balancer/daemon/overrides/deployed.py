@@ -16,6 +16,7 @@ from balancer.admin.overrides import DISCARD_ALL, Override, command
 from balancer.admin.status import address_text
 from balancer.config.model import Backend, Pool
 from balancer.config.renames import Address, Hosts, Successors, address_of
+from balancer.daemon.overrides.backend_change import LiveChange
 
 ABSENT_MAX = 100  # records of pools that have left the file; the newest wait for their return
 
@@ -28,6 +29,7 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     # marks a standby, which was not replaced, and so serves when it gets a weight.
     written: tuple[Backend, ...] = ()
     former: tuple[Backend, ...] = ()  # they served before the deployment
+    former_changes: tuple[LiveChange, ...] = ()  # the weights and drains of the backends that it has taken out
     twins: tuple[str, ...] = ()  # other pools shared its addresses, so they are not this pool under a new name
     version: str = ""
     in_use: bool = True
@@ -42,6 +44,13 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def originals(self) -> list[Backend]:
         """A and B."""
         return [entry for entry in self.written if entry.weight and self.in_use]
+
+    def serving_beside(self) -> tuple[Address, ...]:
+        """Return the addresses of the file that are neither replaced nor deployed."""
+        if not self.in_use or self.holds_back_file:
+            return ()
+        covered = set(addresses_of((*self.originals, *self.backends)))
+        return tuple(address for address in self.file if address not in covered)
 
     def is_contested(self, pool: Pool) -> bool:
         """Whether `reviewed` must know which servers answer."""
@@ -102,7 +111,7 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if named == deployed:
             return ended
         # The file brings another version, which must not get the cached pages of this one.
-        return replace(ended, former=self.backends, version=f"{self.version}+")
+        return replace(ended, former=self.backends, former_changes=(), version=f"{self.version}+")
 
     def warning(self) -> str:
         silent = f"the file names {listed(self.silent)}, where no server answered"

@@ -13,6 +13,7 @@ from balancer.admin.changes import WEIGHT_MAX
 from balancer.config.model import Backend, Pool, StrategyName
 from balancer.config.model.pools import Rollout
 from balancer.config.renames import Address, Hosts, Successors, address_of
+from balancer.daemon.overrides.backend_change import LiveChange
 from balancer.daemon.overrides.deployed import (
     Deployed,
     addresses_of,
@@ -42,6 +43,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     is_final: bool = False  # the last verdict has passed
     lends: bool = True
     joined: tuple[Address, ...] = ()  # the file has got them since the beginning, so they are not replaced
+    restored: tuple[LiveChange, ...] = ()  # by `--back`; a drained backend is not in `new`, and returns at the end
 
     def __post_init__(self) -> None:
         if self.weights.keys() != set(names_of(self.old + self.new + self.kept)):  # a damaged file
@@ -78,8 +80,16 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
         if len(weights) < len(every) or set(names_of(unwritten)) & set(names_of(pool.backends)):
             return None  # two of its backends would have one name
         old, new, kept = (tuple(heirs[entry] for entry in side) for side in (self.old, self.new, self.kept))
+        restored = tuple(change.at(heirs[change.entry]) for change in self.restored if change.entry in heirs)
         return msgspec.structs.replace(
-            self, written=written, joined=addresses_of(joined), old=old, new=new, kept=kept, weights=weights
+            self,
+            written=written,
+            joined=addresses_of(joined),
+            old=old,
+            new=new,
+            kept=kept,
+            weights=weights,
+            restored=restored,
         )
 
     def _weight_after(self, before: Backend, after: Backend, pool: Pool) -> int:
@@ -98,8 +108,10 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
             version=self.version, new=tuple(new), percent=self.percent, lenders=lenders, is_final=self.is_final
         )
 
-    def result(self, earlier: Deployed | None, file: Sequence[Pool] = ()) -> Deployed:
-        """`file` has the pools that are on disk now."""
+    def result(
+        self, earlier: Deployed | None, file: Sequence[Pool] = (), ending: tuple[LiveChange, ...] = ()
+    ) -> Deployed:
+        """`file` has the pools that are on disk now. `ending` has the changes of the old backends."""
         loaded = Pool(name=self.pool, backends=self.written)
         on_disk = next((pool for pool in file if pool.name == self.pool), loaded)
         named = named_by(on_disk)
@@ -109,7 +121,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
         standbys = addresses_of(entry for entry in self.written + on_disk.backends if not entry.weight)
         backends = tuple(
             msgspec.structs.replace(without_settings(entry), weight=0 if address_of(entry) in standbys else 1)
-            for entry in self.kept + self.new
+            for entry in self._staying()
         )
         written = self._covered(on_disk, earlier)
         result = Deployed(pool=self.pool, backends=backends, file=named, written=written, twins=twins)
@@ -118,14 +130,20 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
         replaced = tuple(entry for entry in self.old if self.weights[entry.name])
         if replaced or self.new:
             former = tuple(map(without_settings, replaced + self.kept))
-            return msgspec.structs.replace(result, former=former, version=self.version)
+            return msgspec.structs.replace(result, former=former, former_changes=ending, version=self.version)
         if earlier is None:
             return result
-        return msgspec.structs.replace(result, former=earlier.former, version=earlier.version)
+        return msgspec.structs.replace(
+            result, former=earlier.former, former_changes=earlier.former_changes, version=earlier.version
+        )
+
+    def _staying(self) -> tuple[Backend, ...]:
+        out_of_use = tuple(change.entry for change in self.restored if change.stops_work)
+        return self.kept + self.new + out_of_use
 
     def _covered(self, on_disk: Pool, earlier: Deployed | None) -> tuple[Backend, ...]:
         """Return `Deployed.written`."""
-        left_behind = tuple(entry for entry in self.written if not shares_address([entry], self.kept + self.new))
+        left_behind = tuple(entry for entry in self.written if not shares_address([entry], self._staying()))
         replaced_before = () if earlier is None else addresses_of(earlier.originals)
         joined = set(self.joined).difference(replaced_before)
         entries = [entry for entry in regular(left_behind + on_disk.backends) if address_of(entry) not in joined]

@@ -1,6 +1,6 @@
 """Decides which backends a deployment adds, replaces and keeps, or why a pool cannot have one."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from hashlib import sha256
 
 from msgspec.structs import replace
@@ -10,6 +10,7 @@ from balancer.admin.status import address_text
 from balancer.config.model import Backend, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import address_of
+from balancer.daemon.overrides.backend_change import LiveChange
 from balancer.daemon.overrides.deployed import addresses_of, with_settings_of
 from balancer.daemon.overrides.deployment import Deployment, names_of
 from balancer.daemon.overrides.layers import Layers
@@ -74,6 +75,29 @@ def former_backends(live: LiveChanges, pool: Pool) -> tuple[Backend, ...]:
     return tuple(
         replace(each, name=address_text(*address_of(each))) if each.name in taken else each for each in record.former
     )
+
+
+def with_former_changes(deployment: Deployment, live: LiveChanges, pool: Pool) -> Deployment:
+    """Let `--back` restore the weights and drains that the last deployment has ended."""
+    restored = tuple(_former_changes(deployment, live, pool))
+    weights = dict(deployment.weights)
+    for change in restored:
+        if change.weight and not change.drained and pool.uses_weights:
+            weights[change.entry.name] = change.weight
+    return replace(deployment, restored=restored, weights=weights)
+
+
+def _former_changes(deployment: Deployment, live: LiveChanges, pool: Pool) -> Iterator[LiveChange]:
+    """A backend that was out of use returns only if the file lists it, because any other may be gone for good."""
+    new = {address_of(entry): entry for entry in deployment.new}
+    replaced = {address_of(entry): entry for entry in live.deployed[pool.name].replaced_in(pool)}
+    for change in live.deployed[pool.name].former_changes:
+        address = address_of(change.entry)
+        if change.stops_work and address in new:  # the server has had two entries
+            continue
+        entry = (replaced if change.stops_work else new).get(address)
+        if entry is not None and not change.at(entry).is_empty:
+            yield replace(change.at(entry), pool=pool.name, keep_sessions=False)
 
 
 def _why_not(pool: Pool) -> str:

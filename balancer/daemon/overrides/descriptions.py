@@ -7,7 +7,7 @@ from balancer.admin.overrides import Override, command, commands_to_end
 from balancer.admin.status import address_text, time_text
 from balancer.config import model
 from balancer.config.renames import Place
-from balancer.daemon.overrides.deployed import Deployed
+from balancer.daemon.overrides.deployed import Deployed, addresses_of, listed, named_by
 from balancer.daemon.overrides.deployment import names_of
 from balancer.daemon.overrides.live_changes import LiveChanges
 
@@ -74,3 +74,18 @@ def ended_deployments(before: LiveChanges, after: LiveChanges, pools: Iterable[m
         record = before.deployed.get(pool.name)
         if record is not None and record.in_use and not after.deployed[pool.name].in_use:
             yield from record.endings(pool)
+
+
+def revived_servers(live: LiveChanges, before: model.Config, after: model.Config) -> Iterator[str]:
+    """The copy of a deployed pool has the addresses of the old release. Both configurations include live changes."""
+    replaced = {address: record for record in live.deployed.values() for address in addresses_of(record.originals)}
+    if not replaced:
+        return
+    in_use = {address for pool in before.pools for address in named_by(pool)}
+    for pool in after.pools:
+        revived = [address for address in named_by(pool) if address in replaced and address not in in_use]
+        if revived and (record := replaced[revived[0]]).pool != pool.name:
+            yield (
+                f"pool {pool.name} lists {listed(revived)}, which a deployment has replaced in pool {record.pool}. "
+                f"For the same release and sessions, list {listed(addresses_of(record.backends))}"
+            )

@@ -5,55 +5,19 @@ Invariant: each fact is stored once, in its own layer. Nothing here is derived f
 
 from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
-from typing import Annotated
 
 import msgspec
 from msgspec.structs import replace
 
-from balancer.admin.changes import WEIGHT_MAX, LiveWeight, RefusedChangeError, UnknownBackendError
+from balancer.admin.changes import LiveWeight, RefusedChangeError, UnknownBackendError
 from balancer.admin.deployments import ways_to_end
-from balancer.admin.status import address_text
 from balancer.config import model
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import Address, Place, address_of
 from balancer.config.schema.scalars import shown
+from balancer.daemon.overrides.backend_change import LiveChange
 from balancer.daemon.overrides.deployed import Deployed, addresses_of, with_twins
 from balancer.daemon.overrides.deployment import Deployment, names_of
-
-
-class LiveChange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A live weight, a drain, or both. `weight` is None if the operator did not change the weight. `entry` is the
-    backend's entry in the configuration in use.
-    """
-
-    pool: str
-    entry: model.Backend
-    weight: Annotated[int, msgspec.Meta(ge=0, le=WEIGHT_MAX)] | None = None
-    drained: bool = False
-    keep_sessions: bool = False  # during the drain, sticky sessions stay at this backend until they end
-    drained_addresses: frozenset[tuple[str, int, str]] = frozenset()  # single addresses of its host name
-    written: bool = False  # the backend does not come from the `backends_from` that its pool has
-    expires: float | None = None  # a Unix time, while the backend is absent
-    has_moved: bool = False  # the file has given the backend another address since
-
-    def has_expired(self, now: float) -> bool:
-        return self.expires is not None and now >= self.expires
-
-    @property
-    def is_inherited_drain(self) -> bool:
-        return self.has_moved and (self.drained or self.weight == 0)
-
-    @property
-    def is_empty(self) -> bool:
-        return self.weight is None and not self.drained and not self.drained_addresses
-
-    def __str__(self) -> str:
-        weight = [] if self.weight is None else [f"live weight {self.weight} instead of {self.entry.weight}"]
-        drained = ["drained"] if self.drained else []
-        if self.keep_sessions:
-            drained = ["drained, but sessions stay"]
-        addresses = [f"{address_text(*address)} drained" for address in sorted(self.drained_addresses)]
-        return ", ".join([*weight, *drained, *addresses])
 
 
 class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
@@ -77,6 +41,7 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """`changes`, with the weights and drains by which deployments under way move the traffic."""
         changes = dict(self.changes)
         for pool, deployment in self.deployments.items():
+            changes |= {(pool, each.entry.name): each for each in deployment.restored if not each.stops_work}
             keeps = deployment.percent == 100 and not deployment.move_sessions
             for entry, weight, drained in deployment.settings():
                 base = changes.get((pool, entry.name)) or LiveChange(pool=pool, entry=entry)
@@ -231,11 +196,14 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """Finish a deployment. `file` has the pools that are on disk. Call `carried_to` next."""
         pool = deployment.pool
         moved = {(pool, name) for name in names_of(deployment.old + deployment.new)}
+        ending = tuple(self.changes[pool, name] for name in names_of(deployment.old) if (pool, name) in self.changes)
+        changes = {place: change for place, change in self.changes.items() if place not in moved}
+        changes |= {(pool, change.entry.name): change for change in deployment.restored}
         return replace(
             self.with_deployment(pool, None),
-            changes={place: change for place, change in self.changes.items() if place not in moved},
+            changes=changes,
             added={place: entry for place, entry in self.added.items() if place[0] != pool or entry.backup},
-            deployed={**self.deployed, pool: deployment.result(self.deployed.get(pool), file)},
+            deployed={**self.deployed, pool: deployment.result(self.deployed.get(pool), file, ending)},
         )
 
     def reviewed(self, file: model.Config, answering: Mapping[str, Collection[Address]]) -> "LiveChanges":

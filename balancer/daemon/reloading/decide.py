@@ -10,7 +10,7 @@ from balancer.config.model import Config
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import NO_RENAMES
 from balancer.daemon.overrides import inherited_drains
-from balancer.daemon.overrides.descriptions import silent_servers
+from balancer.daemon.overrides.descriptions import revived_servers, silent_servers
 from balancer.daemon.reloading import emptied_pools, lost_sessions
 from balancer.daemon.reloading.inputs import Inputs
 from balancer.daemon.reloading.plan import (
@@ -49,6 +49,8 @@ def decide(in_use: Prepare, inputs: Inputs, room: Room) -> ReloadPlan:
         _refuse_emptied_pools(in_use, target, inputs.listings)
         warnings += emptied_pools.warnings(inputs.listings) + silent_servers(target.live.kept)
         warnings += inherited_drains.warnings(target.live.before, target.live.kept)
+        warnings += revived_servers(target.live.kept, in_use.config, target.config)
+        warnings += lost_sessions.of_passed_names(target.config, renames)
     losses = lost_sessions.warnings(in_use, target, inputs.file.files, inputs.slots_with_sessions)
     sockets = room.sockets(target.config)
     return ReloadPlan(

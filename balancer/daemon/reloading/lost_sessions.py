@@ -1,11 +1,11 @@
-"""Warns of a reload that costs users their sticky sessions, and names the way that keeps them. No I/O."""
+"""Warns of a reload or a command that costs users their sticky sessions, and names the way that keeps them. No I/O."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from balancer.admin.overrides import command
-from balancer.config.model import Pool, Sticky
+from balancer.config.model import Config, Pool, Sticky
 from balancer.config.model.sticky import SHARED_SECRET, secrets_in
-from balancer.config.renames import Address, Server, continuations
+from balancer.config.renames import Address, Renames, Server, continuations
 from balancer.config.session_labels import identity_of
 from balancer.daemon.reloading.emptied_pools import pool_users
 from balancer.daemon.reloading.plan import Target
@@ -19,6 +19,45 @@ def warnings(old: Prepare, target: Target, files: Mapping[str, bytes], slots: Co
     if not slots:
         return []
     return list(_Comparison(old, target, files, slots).warnings())
+
+
+def of_passed_names(config: Config, renames: Renames) -> Iterator[str]:
+    """A name's codes stay with its former backend for a day, which a balancer without this past cannot know."""
+    for pool in config.pools:
+        sticky = pool.sticky
+        if sticky is None or not sticky.has_codes or (sticky.secret_file is None and config.coordination is None):
+            continue
+        passed = [entry.name for entry in pool.backends if (pool.name, entry.name) in renames.backends]
+        if passed:
+            yield (
+                f"pool {pool.name}: the name {passed[0]} goes to another server. If you add a balancer within a day, "
+                "users who switch between it and this one lose their sessions. To avoid this, choose unused names"
+            )
+
+
+def of_weight_zero(pool: Pool, name: str) -> list[str]:
+    """HAProxy keeps the sessions at weight 0, so its users do not expect this."""
+    if pool.sticky is None:
+        return []
+    text = "its users lose their sessions with their next request"
+    if not pool.sticky.has_codes:
+        return [text]
+    drain = command("drain", pool.name, name, "--keep-sessions")
+    return [f"{text}. To keep them, run {drain}, then {command('weight', pool.name, name, 'file')}"]
+
+
+def in_other_pools(in_use: Prepare, pool: Pool, name: str) -> list[str]:
+    """A shared session that leaves a backend in one pool leaves it in all. O(pools + backends)."""
+    if pool.sticky is None or pool.sticky.by != "cookie":
+        return []
+    group = pool.sticky.group_of(pool.name)
+    partners = {each.name for each in in_use.config.pools if each.sticky and each.sticky.group_of(each.name) == group}
+    addresses = {one.address for one in in_use.backends if (one.pool, one.name) == (pool.name, name)}
+    others = {one.pool for one in in_use.backends if one.pool in partners and one.address in addresses} - {pool.name}
+    return [
+        f"its users also lose their sessions in pool {other}, which shares them"
+        for other in sorted(others)[:_NAMES_MAX]
+    ]
 
 
 class _Comparison:
@@ -107,9 +146,10 @@ class _Comparison:
             return
         leaving = [each for each in homes if each not in self._heirs or self._gets_weight_zero(each)]
         if leaving:
-            yield _of_leaving(
+            text = _of_leaving(
                 leaving, ", because their backend is removed or gets weight 0", has_codes=before.has_codes
             )
+            yield text + self._of_reused_name(leaving[0], pool)
         moving = [each for each in homes if each in self._heirs and self._heirs[each][2] != each[2]]
         if moving:
             yield _of_leaving(moving, " if the new address is another server", has_codes=before.has_codes)
@@ -121,6 +161,11 @@ class _Comparison:
                 "users lose their sessions, because the secret changes. "
                 f"To keep them, write the old secret{origin} into the second line of `sticky.secret_file`"
             )
+
+    def _of_reused_name(self, server: Server, pool: Pool) -> str:
+        _, name, address = server
+        addresses = self._target.resolution.addresses.get((pool.name, name))
+        return f". After the edit, {name} is another server" if addresses and address not in addresses else ""
 
     def _gets_weight_zero(self, server: Server) -> bool:
         return self._before[server].weight > 0 and not self._after[self._heirs[server]].weight

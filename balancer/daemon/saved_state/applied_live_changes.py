@@ -102,6 +102,10 @@ class LivePlan(msgspec.Struct, frozen=True):
     """The renames that the live changes follow."""
     review: Review | None = None
     hosts: Hosts = {}
+    edit: Edit | None = None
+
+    def edited(self, changes: LiveChanges) -> LiveChanges:
+        return changes if self.edit is None else self.edit(changes, self.file)
 
 
 class AppliedLiveChanges:
@@ -168,16 +172,16 @@ class AppliedLiveChanges:
         kept, ended = self._carried(edited, extended, renames, review, hosts, discard=discard)
         registered = _further(file, extended)
         return LivePlan(
-            extended, kept.apply(extended), self.changes, kept, ended, registered, discard, renames, review, hosts
+            extended, kept.apply(extended), self.changes, kept, ended, registered, discard, renames, review, hosts, edit
         )
 
     def use(self, plan: LivePlan) -> None:
         """Apply and save the live changes of `plan`. Call this when the standings have its configuration."""
         kept, ended = plan.kept, plan.ended
-        # An operator has changed a weight or a drain while the workers prepared the configuration.
+        # A weight or a drain has changed while the workers prepared the configuration.
         if self.changes is not plan.before:
             kept, ended = self._carried(
-                self.changes, plan.file, plan.renames, plan.review, plan.hosts, discard=plan.discard
+                plan.edited(self.changes), plan.file, plan.renames, plan.review, plan.hosts, discard=plan.discard
             )
         self._first = plan if self._file is None else None
         self._file, self.registered = PoolTable(plan.file), set(plan.registered)
@@ -192,14 +196,16 @@ class AppliedLiveChanges:
         edited = self.changes if edit is None else edit(self.changes, extended)
         kept, ended = carried_to_pools(edited, extended, wall())
         registered = _further(part, extended)
-        return LivePlan(extended, kept.apply(extended), self.changes, kept, (*ended,), registered, False, NO_RENAMES)
+        return LivePlan(
+            extended, kept.apply(extended), self.changes, kept, (*ended,), registered, False, NO_RENAMES, edit=edit
+        )
 
     def update_pools(self, plan: LivePlan, part: Config) -> None:
         """Like `configure` and `use`. `part` has the backends of the plan that have got slots."""
         assert self._file is not None, "the first configuration is in use"
         kept, ended = plan.kept, list(plan.ended)
         if self.changes is not plan.before:
-            kept, ended = carried_to_pools(self.changes, plan.file, wall())
+            kept, ended = carried_to_pools(plan.edited(self.changes), plan.file, wall())
         for words in ended:
             log.info(events.LIVE_CHANGE_ENDED, change=words)
         if kept is not self.changes:

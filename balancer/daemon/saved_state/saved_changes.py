@@ -9,14 +9,16 @@ import msgspec
 from msgspec.structs import replace
 
 from balancer.admin.changes import WEIGHT_MAX
+from balancer.admin.status import address_text
 from balancer.config import model
 from balancer.config.renames import (
     Address,
     address_of,
 )
+from balancer.daemon.overrides.backend_change import LiveChange
 from balancer.daemon.overrides.deployed import Deployed, addresses_of, named_by, regular
 from balancer.daemon.overrides.deployment import Deployment
-from balancer.daemon.overrides.live_changes import LiveChange, LiveChanges
+from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
 VERSION = 1
@@ -34,6 +36,8 @@ class _Saved(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     deployments: tuple[Deployment, ...] = ()
     deployed: tuple[Deployed, ...] = ()
     addresses: dict[str, tuple[Address, ...]] = {}
+    # Entries of the file that serve beside a deployment. `deployed` has them too, because 0.7.0 uses only its backends.
+    beside: dict[str, tuple[Address, ...]] = {}
 
 
 class _Marked(_Added, frozen=True):
@@ -49,12 +53,14 @@ class _Marks(msgspec.Struct, frozen=True):
 
 
 def to_bytes(live: LiveChanges) -> bytes:
+    beside = {pool: addresses for pool, record in live.deployed.items() if (addresses := record.serving_beside())}
     saved = _Saved(
         version=VERSION,
         changes=tuple(live.changes.values()),
         added=tuple(_Added(pool, entry) for (pool, _), entry in live.added.items()),
         deployments=tuple(live.deployments.values()),
-        deployed=tuple(live.deployed.values()),
+        deployed=tuple(_with(record, beside.get(pool, ())) for pool, record in live.deployed.items()),
+        beside=beside,
         addresses={pool: live.addresses[pool] for pool, _ in live.changes if pool in live.addresses},
     )
     return msgspec.json.encode(saved) + b"\n"
@@ -68,7 +74,8 @@ def from_bytes(data: bytes, file: Sequence[model.Pool] = ()) -> LiveChanges:
         raise UnreadableJsonError(f"a weight is not within 0 to {WEIGHT_MAX}")
     pools = {pool.name: pool for pool in file}
     changes = zip(saved.changes, marks.changes, strict=True)
-    records = (*_records_from(marks, pools), *saved.deployed)
+    deployed = (_without(record, saved.beside.get(record.pool, ())) for record in saved.deployed)
+    records = (*_records_from(marks, pools), *deployed)
     return LiveChanges(
         deployed={each.pool: _completed(each, pools.get(each.pool)) for each in records},
         added={(each.pool, each.entry.name): each.entry for each in marks.added if not each.deployed},
@@ -76,6 +83,18 @@ def from_bytes(data: bytes, file: Sequence[model.Pool] = ()) -> LiveChanges:
         deployments={each.pool: each for each in saved.deployments},
         addresses=saved.addresses,
     )
+
+
+def _with(record: Deployed, addresses: Sequence[Address]) -> Deployed:
+    entries = (
+        model.Backend(name=address_text(host, port, path), host=host, port=port, path=path)
+        for host, port, path in addresses
+    )
+    return replace(record, backends=(*record.backends, *entries))
+
+
+def _without(record: Deployed, addresses: Sequence[Address]) -> Deployed:
+    return replace(record, backends=tuple(entry for entry in record.backends if address_of(entry) not in addresses))
 
 
 def _completed(record: Deployed, pool: model.Pool | None) -> Deployed:

@@ -8,7 +8,9 @@ Invariant: only the daemon in charge writes or deletes, so a failed start or upg
 
 import asyncio
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 
 from balancer.daemon.overrides.live_changes import LiveChanges
@@ -23,6 +25,7 @@ log = get_logger()
 
 SYSTEM = Path("/var/lib/balancer-state")  # /var/lib/balancer is the usual `data_dir` of a member
 _SAVE_AGAIN_AFTER = 5.0  # seconds; whoever repairs a disk often reboots next
+_NEIGHBOURS_MAX = 1000  # a huge folder must not delay the start
 _UNREAD_REMEDY = "give it to the daemon's user alone, or delete it; then run `balancer upgrade`"
 
 
@@ -33,6 +36,18 @@ def default_path(config_path: str, environ: Mapping[str, str], uid: int) -> Path
 def path_of_target(config_path: str, default: Path) -> Path:
     """Return the folder of a start that did not see the links in the path (`warn_of_hidden_link`)."""
     return default.with_name(f"balancer-{runtime_dir.digest_of(os.path.realpath(config_path))}")
+
+
+def likely_places(default: Path, environ: Mapping[str, str], uid: int) -> Iterator[Path]:
+    """Yield the folders that the same file has without STATE_DIRECTORY, or with one next to the present one."""
+    yield _base({**environ, "STATE_DIRECTORY": ""}, uid) / default.name
+    yield SYSTEM / default.name
+    with suppress(OSError), os.scandir(default.parent.parent) as entries:  # the account need not be able to list it
+        yield from (Path(entry.path, default.name) for entry in islice(entries, _NEIGHBOURS_MAX))
+
+
+def way_back_to(folder: Path) -> str:
+    return f"To use this state, restart with STATE_DIRECTORY={folder.parent}. Otherwise, delete {folder}."
 
 
 def warn_of_hidden_link(config_path: str, environ: Mapping[str, str]) -> None:
@@ -67,6 +82,7 @@ class StateFolder:
         self.path = path
         self.unread = ""  # why the daemon has started without some saved state
         self._runtime = runtime
+        self._left_behind: Path | None = None
         self.live_changes = self._file(runtime_dir.LIVE_CHANGES)
         self.shared_changes = self._file(runtime_dir.SHARED_CHANGES)
         self.session_secret = self._file(runtime_dir.SESSION_SECRET)
@@ -109,6 +125,23 @@ class StateFolder:
                 self._earlier = []
         if os.path.isdir(self.path) and self.path not in folders:
             self._protect_skipped_files()
+
+    def warn_of_state_in(self, folders: Iterable[Path]) -> None:
+        """Call this after `restore`. The files are not taken over, because this start may be a trial beside a site."""
+        if self.unread or any(file.content is not None for file in self._files):
+            return
+        others = (folder for folder in folders if folder != self.path)
+        self._left_behind = next(filter(self._has_state, others), None)
+        if self._left_behind is not None:
+            log.warning(events.STATE_LEFT_BEHIND, path=str(self._left_behind), remedy=way_back_to(self._left_behind))
+
+    def left_behind(self) -> Path | None:
+        """Return the folder that `warn_of_state_in` has found, until an operator deletes it."""
+        folder = self._left_behind
+        return folder if folder is not None and self._has_state(folder) else None
+
+    def _has_state(self, folder: Path) -> bool:
+        return any(os.path.exists(folder / file.path.name) for file in self._files)
 
     def _protect_skipped_files(self) -> None:
         for file in self._files:

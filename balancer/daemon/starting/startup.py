@@ -146,6 +146,8 @@ def _supervise(
             opened.callback(runtime.close)
             others = [default_place, state_folder.path_of_target(config_path, default_state)]
             state.restore(default_state, others, inherited)
+            if config.runtime_dir is None and inherited is None:
+                state.warn_of_state_in(state_folder.likely_places(default_state, os.environ, os.geteuid()))
             patience = PATIENCE_AFTER_CRASH if runtime.after_crash else 0.0
             bindings = ListeningSockets.open(config, patience=patience, inherited=inheritance.addresses, ahead=lenient)
             opened.callback(bindings.remove_files)

@@ -4,6 +4,7 @@ import json
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import partial
 from itertools import product
 from pathlib import Path
 from typing import Any
@@ -95,11 +96,11 @@ class Site:
         assert status == 200, answer
         assert wait_until(lambda: old not in self.daemon.supervisors(), SOON)
 
-    def assert_whole(self) -> None:
+    def assert_whole(self, *further: str) -> None:
         with urlopen(f"{self.daemon.admin}/api/v1/pools", timeout=SOON) as response:
             [pool] = json.load(response)["pools"]
         backends = {each["name"]: (each["drained"], each["weight"]) for each in pool["backends"]}
-        assert backends == {self.new[0]: (True, 1), self.new[1]: (False, 7)}
+        assert backends == {self.new[0]: (True, 1), self.new[1]: (False, 7)} | dict.fromkeys(further, (False, 1))
         assert not self._new_cookie(self._cookie), "the secret has changed"
 
 
@@ -166,6 +167,29 @@ def test_a_downgrade_names_its_step_and_then_loses_nothing(site: Site, release: 
     site.installation.put_commit(RELEASES[release])
     site.upgrade()
     site.assert_whole()
+
+
+@pytest.mark.parametrize("way", ["upgrade", pytest.param("restart", marks=pytest.mark.full)])
+def test_a_downgrade_to_the_last_release_needs_no_step(site: Site, way: str) -> None:
+    site.installation.put("2.0")
+    site.start()
+    site.change_all()
+    with running_origins(1) as [port]:
+        added = f"127.0.0.1:{port}"
+        site.file["pools"]["web"]["backends"].append(added)
+        site.daemon.write(site.file)
+        assert CliRunner().invoke(main, ["reload", "--admin", site.daemon.admin]).exit_code == 0
+        for install in (
+            partial(site.installation.put_commit, RELEASES[LAST_VERSION]),
+            partial(site.installation.put, "2.0"),
+        ):
+            install()
+            if way == "upgrade":
+                site.upgrade()
+            else:
+                site.daemon.stop()
+                site.start()
+            site.assert_whole(added)
 
 
 @pytest.mark.full(small="test_all_is_taken_over")

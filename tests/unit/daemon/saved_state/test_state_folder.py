@@ -252,3 +252,27 @@ def test_another_uid_gets_the_state_of_its_group(
     (tmp_path / "disk").chmod(mode)
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     assert (restored(tmp_path).session_secret.content == b"secret") == is_used
+
+
+@pytest.mark.parametrize("base", ["other-disk", "home/.local/state/balancer"])
+def test_a_start_with_another_state_directory_names_the_former_one(tmp_path: Path, base: str) -> None:
+    def start() -> StateFolder:
+        state = restored(tmp_path)
+        environ = {"HOME": f"{tmp_path}/home", "STATE_DIRECTORY": f"{tmp_path}/disk"}
+        state.warn_of_state_in(state_folder.likely_places(tmp_path / HOME, environ, 7))
+        state.own()
+        return state
+
+    put(tmp_path / base / "balancer-of-another-file", ALL)
+    assert start().left_behind() is None
+    put(tmp_path / base / "balancer-abc", ALL)
+    before = files_below(tmp_path)
+    with capture_logs() as logs:
+        warned = start()
+    assert warned.left_behind() == tmp_path / base / "balancer-abc"
+    assert [each["event"] for each in logs] == ["state.left_behind"]
+    assert files_below(tmp_path) == before
+    put(tmp_path / HOME, ALL)
+    assert start().left_behind() is None
+    shutil.rmtree(tmp_path / base)
+    assert warned.left_behind() is None
