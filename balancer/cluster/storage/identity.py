@@ -13,6 +13,7 @@ import msgspec
 from balancer.cluster.storage.disk import Disk
 from balancer.cluster.storage.errors import REJOIN, IdentityError
 from balancer.cluster.storage.wal_record import Identity, decode_header, segment_name, sequence_of
+from balancer.cluster.storage.wal_tail import written_end
 
 FORMAT = 1
 FILE = "identity"
@@ -101,4 +102,4 @@ def _only_begun(disk: Disk, names: list[str]) -> bool:
     if found != [segment_name(0)]:
         return False
     data = disk.read(found[0])
-    return len(data.rstrip(b"\0")) <= decode_header(found[0], data, len(data)).body
+    return written_end(data) <= decode_header(found[0], data, len(data)).body

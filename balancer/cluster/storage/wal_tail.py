@@ -52,6 +52,8 @@ from balancer.cluster.storage.wal_record import (
     record_size,
 )
 
+_ZEROS = bytes(4096)
+
 
 def find_seal(data: bytes, header: SegmentHeader, start: int) -> int:
     """Find a seal which proves that the record at `start` was durable. Return its offset, or -1 if there is none.
@@ -77,7 +79,12 @@ def find_seal(data: bytes, header: SegmentHeader, start: int) -> int:
 
 def written_end(data: bytes) -> int:
     """Return the offset after the last byte that is not zero."""
-    return len(data.rstrip(b"\0"))
+    # A new segment has 64 MiB of zeros, for which `rstrip` would take a third of a second.
+    end = len(data)
+    while data.endswith(_ZEROS, 0, end):
+        end -= len(_ZEROS)
+    start = max(0, end - len(_ZEROS))
+    return start + len(data[start:end].rstrip(b"\0"))
 
 
 def end_of_tail(data: bytes, header: SegmentHeader, stop: int, name: str) -> int:

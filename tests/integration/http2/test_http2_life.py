@@ -57,7 +57,7 @@ def connect(daemon: Daemon, listener: str = "web") -> FrameClient:
 
 def tls_client(daemon: Daemon) -> ssl.SSLSocket:
     """Return a client of `secure` that has chosen HTTP/2 and has sent nothing yet."""
-    context = ssl.create_default_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.set_alpn_protocols(["h2"])
     return context.wrap_socket(socket.create_connection(daemon.address("secure"), timeout=PATIENCE))

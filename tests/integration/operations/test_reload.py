@@ -309,7 +309,7 @@ def secure(cert: Path, key: Path) -> dict[str, Any]:
 
 
 def tls_client(address: tuple[str, int]) -> ssl.SSLSocket:
-    context = ssl.create_default_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     return context.wrap_socket(socket.create_connection(address, timeout=PATIENCE))

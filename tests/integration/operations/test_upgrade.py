@@ -66,7 +66,7 @@ def run_under_load(
     daemon: Daemon, clients: Clients, upgrades: int, answers: int, *, has_http2: bool = True
 ) -> LongLoad:
     """Upgrade several times while clients of all kinds send requests. `has_http2` describes the old version."""
-    context = ssl.create_default_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     entries = [Entry(daemon.address("plain")), Entry(daemon.address("secure"), context)]
     with ExitStack() as stack:

@@ -78,7 +78,7 @@ def origins(tmp_path: Path) -> Iterator[list[FaultyOrigin]]:
 
 def trusting() -> ssl.SSLContext:
     """The TLS settings of a client that accepts every certificate."""
-    context = ssl.create_default_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context
 

@@ -231,7 +231,7 @@ def test_a_rate_limit_also_applies_to_tls_passthrough_connections(scene: Scene, 
 def first_message(name: str) -> bytes:
     """The first message of a TLS client that connects to the server `name`."""
     sent = ssl.MemoryBIO()
-    connection = ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), sent, server_hostname=name)
+    connection = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), sent, server_hostname=name)
     with pytest.raises(ssl.SSLWantReadError):
         connection.do_handshake()
     return sent.read()

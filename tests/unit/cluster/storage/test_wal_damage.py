@@ -24,6 +24,7 @@ from balancer.cluster.storage.wal_record import (
     sequence_of,
 )
 from balancer.cluster.storage.wal_replay import recovered_from, replay
+from balancer.cluster.storage.wal_tail import written_end
 from tests.support.cluster.simulated_disk import SimulatedDisk
 from tests.support.cluster.storage_workload import FIRST, SEGMENT, WHO, Expected, Workload, reopen
 from tests.support.running.tiers import others_in_ci, others_in_full
@@ -334,3 +335,11 @@ def test_data_after_a_seal_proves_that_earlier_data_was_durable() -> None:
     disk.replace(segment_name(0), data[: 2 * SECTOR] + bytes(SECTOR) + data[3 * SECTOR :])
     with pytest.raises(WalCorruptError, match="the seal at"):
         Wal.open(disk, WHO)
+
+
+def test_the_written_end_is_found_before_any_number_of_zeros() -> None:
+    sizes = (0, 1, 4095, 4096, 4097, 8192, 20_000)
+    for gap in sizes:
+        assert written_end(bytes(gap)) == 0
+        for padding in sizes:
+            assert written_end(b"a" + bytes(gap) + b"b" + bytes(padding)) == gap + 2
