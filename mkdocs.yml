@@ -66,6 +66,7 @@ nav:
       - reference/failure-rules.md
       - reference/limits.md
       - reference/unsupported.md
+      - reference/known-faults.md
       - reference/guards.md
       - reference/sloppy-messages.md
       - reference/reloads.md
