@@ -206,7 +206,7 @@ class Acquisition(Generic[G]):
         holding = self._holdings.owned_by(task)
         if holding is None and not only_own and task not in self._refused:
             holding = self._holdings.next_to_end(or_block=or_block)
-            if holding is not None and not holding.oldest.held and self._holdings.count_held():
+            if holding is not None and self._is_superseded(holding.oldest):
                 log.warning(
                     "%s stays taken, because this release counts for an earlier grant that was lost or given up; "
                     "release each grant, best with `grant.release()`",
@@ -220,6 +220,13 @@ class Acquisition(Generic[G]):
         if holding.block is not None:
             holding.block.grant = None
         return holding.grant_of(task)
+
+    def _is_superseded(self, oldest: Grant) -> bool:
+        """If a lock has two grants, the older one is lost, although its watch may not have noticed that yet."""
+        held = self._holdings.count_held()
+        if oldest.held:
+            return self._terms.limit == 1 and held > 1
+        return held > 0
 
     def _describe(self, also_held: int = 0) -> str:
         """This counts only the users of this object, and sends no request."""

@@ -79,10 +79,8 @@ def this_process() -> Process:
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None
+    """This catches no RuntimeError, because that could be the exception of a signal handler."""
+    return asyncio._get_running_loop()
 
 
 def at_fork(**hooks: Callable[[], None]) -> None:

@@ -2,12 +2,14 @@
 
 A block and `grant.release()` name their grant. For a bare `release()`, the module `owners` finds it. With
 `thread_local=False`, the grants of `acquire()` have no owner, and the asyncio lock counts them instead.
+
+A signal handler can raise at any point. So each release may be repeated without harm, and an interrupted one is.
 """
 
 import asyncio
 import inspect
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator
-from contextlib import AsyncContextDecorator, ContextDecorator, contextmanager
+from contextlib import AsyncContextDecorator, ContextDecorator, contextmanager, suppress
 from functools import partial, wraps
 from typing import Any, Generic, Literal, ParamSpec, TypeVar, overload
 from weakref import WeakKeyDictionary
@@ -34,13 +36,25 @@ G = TypeVar("G", bound="Grant")
 _loss_events: WeakKeyDictionary[asyncio.Event, ThreadEvent] = WeakKeyDictionary()
 
 
+class _Ticket:
+    """Keeps a repeated release that names no grant from ending a second one."""
+
+    def __init__(self) -> None:
+        self._is_unused = True
+
+    def use(self) -> bool:
+        was_unused = self._is_unused
+        self._is_unused = False
+        return was_unused
+
+
 class Grant:
     """A lock that this process holds. Nothing can cancel blocking code, so check `held`, or wait for `lost`."""
 
     def __init__(self, portal: Portal, grant: AsyncGrant, owners: "Owners[Any]") -> None:
+        self._grant = grant  # first, because it explains why it cannot be pickled
         self._owners = owners
         self._portal = portal
-        self._grant = grant
         self._given_up = False
         self._lease: Lease | None = None
         self.key = grant.key
@@ -82,14 +96,22 @@ class Grant:
 
     def release(self) -> None:
         """End this grant, from any thread. Raises LockLostError if it was lost. Further calls do nothing."""
-        self._release(check=True)
+        try:
+            self._release(check=True)
+        except BaseException:
+            self._release(check=False)
+            raise
 
     def give_up(self) -> None:
         """Free the lock, from any thread. The end of its block, or a `release`, must still follow."""
         self._given_up = True
-        self._portal.finish(self._grant.give_up)
+        try:
+            self._portal.finish(self._grant.give_up)
+        except BaseException:
+            self._portal.finish(self._grant.give_up)
+            raise
 
-    def _release(self, *, check: bool) -> None:
+    def _release(self, check: bool) -> None:
         settled = self._owners.remove(self)
         try:
             with _reporting_loss(check=check):
@@ -97,6 +119,11 @@ class Grant:
         finally:
             for grant in settled:
                 grant._release(check=False)
+
+    def _release_soon(self) -> None:
+        """This does not wait, because the garbage collector may call it in any thread."""
+        for grant in (self, *self._owners.remove(self)):
+            self._portal.start(partial(_release_unchecked, grant._grant))
 
     def _end(self) -> None:
         try:
@@ -175,7 +202,16 @@ class Acquisition(Generic[G]):
 
     def release(self) -> None:
         """End the caller's grant, or anybody's with `thread_local=False`. Raises LockLostError if it was lost."""
-        self._release(check=True)
+        release = None
+        try:
+            release = self._choose_release()
+            release(True)
+        except BaseException as error:
+            # After a refusal, a second choice could find a grant that another thread has just got.
+            if release is not None or type(error) is not RuntimeError:
+                release = release or self._choose_release()
+                release(False)
+            raise
 
     def __enter__(self) -> G:
         return self._begin(..., Block.claim(self), is_entered=True)
@@ -184,11 +220,14 @@ class Acquisition(Generic[G]):
     def __exit__(self, kind: type[BaseException] | None, *_: object, block: Block | None = None) -> None:
         check = kind is None
         if block is None or not block.end(self):
-            self._release(check=check, is_exit=True)
+            release = self._choose_release(is_exit=True)
         elif block.grant is None:  # the block has called `release`, and perhaps `acquire` again
-            self._release(check=check)
+            release = self._choose_release()
         else:
-            block.grant._release(check=check)
+            release = block.grant._release
+        release(check)
+        if block is not None:
+            block.finish()
 
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
         """Hold the lock during each call of `function`."""
@@ -218,32 +257,47 @@ class Acquisition(Generic[G]):
         try:
             if has_owner:
                 self._owners.add(grant, block, is_entered=is_entered)
+            if block is not None:
+                block.on_interrupted_exit(grant._release_soon)
         except BaseException:  # an interruption
             grant._release(check=False)
             raise
         return grant
 
-    def _release(self, *, check: bool, is_exit: bool = False) -> None:
-        if grant := self._owners.take_from_caller(is_exit=is_exit):
-            grant._release(check=check)
-        elif unowned := self._next_unowned():
+    def _choose_release(self, *, is_exit: bool = False) -> Callable[[bool], None]:
+        """Return the release that the caller means, which takes `check`. The choice itself changes nothing."""
+        if grant := self._owners.owned_by_caller(is_exit=is_exit):
+            return partial(self._release_owned, grant)
+        if unowned := self._next_unowned():
             _ = unowned.held  # see `Grant._end`
-            with _reporting_loss(check=check):
-                self._portal.finish(self._lock.release)  # the loop chooses again, because releases can race
-        elif self._owners.may_count_release(is_exit=is_exit, in_any_thread=not self._thread_local):
-            self._count_release(check=check)
-        elif self._thread_local:
+            return partial(self._release_unowned, _Ticket())
+        if self._owners.may_count_release(is_exit=is_exit, in_any_thread=not self._thread_local):
+            return partial(self._count_release, _Ticket())
+        if self._thread_local:
             raise RuntimeError(
                 f"this thread has not acquired {printable(self.name)}; to release for another, {REMEDIES}"
             )
-        else:
-            raise RuntimeError(f"{printable(self.name)} cannot be released, because it was not acquired")
+        raise RuntimeError(f"{printable(self.name)} cannot be released, because it was not acquired")
+
+    def _release_owned(self, grant: G, check: bool) -> None:
+        self._owners.take(grant)
+        grant._release(check)
+
+    def _release_unowned(self, ticket: _Ticket, check: bool) -> None:
+        async def release() -> None:
+            if ticket.use():
+                await self._lock.release()  # the loop chooses again, because releases can race
+
+        with _reporting_loss(check=check):
+            self._portal.finish(release)
 
     def _next_unowned(self) -> AsyncGrant | None:
         holding = self._lock._holdings.next_to_end()
         return None if holding is None else holding.grant_of(None)
 
-    def _count_release(self, *, check: bool) -> None:
+    def _count_release(self, ticket: _Ticket, check: bool) -> None:
+        if not ticket.use():
+            return
         candidates = self._owners.grants()
         settled = self._owners.count_release()
         for grant in settled:
@@ -262,6 +316,11 @@ class Acquisition(Generic[G]):
 
 class Lock(Acquisition[Grant]):
     """A lock: `with client.lock("deploy") as grant: ...`."""
+
+
+async def _release_unchecked(grant: AsyncGrant) -> None:
+    with suppress(LockLostError):  # the caller has got another exception
+        await grant.release()
 
 
 @contextmanager

@@ -5,6 +5,7 @@ Invariant: callers take no lock. So a fork or a signal handler in the middle of 
 
 import asyncio
 import selectors
+import socket
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -32,22 +33,29 @@ class Call(Generic[T]):
         self._loop = _loops.get(self._process) or _start_loop()
         self._done = ThreadEvent()
         self._task: asyncio.Task[T] | None = None
+        self._outcome: asyncio.Future[T] | None = None
 
     def start(self) -> None:
         self._loop.call_soon_threadsafe(self._create_task)
 
-    def run(self, timeout: float | None = None) -> T:
-        """Start the work and wait for its result. After an interruption or a TimeoutError, the work goes on."""
+    def run(self) -> T:
+        """Start the work and wait for its result. After an interruption, the work goes on."""
+        self.run_for(None)
+        return self.result()
+
+    def run_for(self, timeout: float | None) -> bool:
+        """Start the work, and return whether it has ended in time."""
         self.start()
         if running_loop() is self._loop:
             raise RuntimeError("a password function or log handler cannot wait for the client that calls it")
-        if not self._done.wait(timeout):
-            raise TimeoutError
-        if self._process != this_process() or self._task is None or not self._task.done():
+        return self._done.wait(timeout)
+
+    def result(self) -> T:
+        if self._process != this_process() or self._outcome is None:
             raise RuntimeError("the call has no result, because the process has forked or is ending")
-        if self._task.cancelled():
+        if self._outcome.cancelled():
             raise ClosedError
-        return self._task.result()
+        return self._outcome.result()
 
     async def cancel(self) -> None:
         """Cancel the work, and wait for its end. Only the thread calls this."""
@@ -59,7 +67,28 @@ class Call(Generic[T]):
         self._task = self._loop.create_task(self._work())
         _tasks.add(self._task)
         self._task.add_done_callback(_tasks.discard)
-        self._task.add_done_callback(lambda _: self._done.set())
+        self._task.add_done_callback(self._finish)
+
+    def _finish(self, task: asyncio.Task[T]) -> None:
+        """The caller must not free the task, because its finalizer would drop the exception of a signal handler."""
+        self._task = None
+        self._outcome = self._loop.create_future()
+        if task.cancelled():
+            self._outcome.cancel()
+        elif (error := task.exception()) is not None:
+            self._outcome.set_exception(error)
+        else:
+            self._outcome.set_result(task.result())
+        self._done.set()
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    _csock: socket.socket
+
+    def _write_to_self(self) -> None:
+        """asyncio ignores each OSError here, and so also the TimeoutError of a caller's signal handler."""
+        with suppress(BlockingIOError):  # enough wake-ups are waiting
+            self._csock.send(b"\0")
 
 
 def is_running() -> bool:
@@ -99,7 +128,7 @@ def _start_loop() -> asyncio.AbstractEventLoop:
         nonlocal failure
         try:
             # The loop is made here, because gevent binds sockets to their thread.
-            loop = asyncio.SelectorEventLoop(_lazy_selector())
+            loop = _Loop(_lazy_selector())
             winner = _loops.setdefault(process, loop)  # several callers may start a thread at once
         except OSError as error:
             failure = error

@@ -66,13 +66,18 @@ class Owners(Generic[G]):
         uses = _of_generator(uses, sys._getframe(1)) or _of_thread(uses)
         return uses[-1].grant if uses else None
 
-    def take_from_caller(self, *, is_exit: bool) -> G | None:
-        """Take out the caller's newest grant. A direct call of `__exit__` prefers those of `__enter__`."""
+    def owned_by_caller(self, *, is_exit: bool) -> G | None:
+        """Return the caller's newest grant. A direct call of `__exit__` prefers those of `__enter__`."""
         frame = sys._getframe(1)
         uses = self._snapshot()
         entered = [use for use in uses if is_exit and use.is_entered]
         owned = _owned(entered, frame) or _owned(uses, frame)
-        return self._take(owned[-1]) if owned else None
+        return owned[-1].grant if owned else None
+
+    def take(self, grant: G) -> None:
+        """Take out a grant, also from its block."""
+        if use := self._uses.get(grant):
+            self._take(use)
 
     def may_count_release(self, *, is_exit: bool, in_any_thread: bool) -> bool:
         """Whether a caller that owns nothing can mean one of the grants."""

@@ -100,6 +100,11 @@ class Portal:
         """Run a release. It also runs after `close`, and goes on if its caller is interrupted."""
         return Call(work).run() if is_running() else None
 
+    def start(self, work: Work[None]) -> None:
+        """Like `finish`, without waiting."""
+        if is_running():
+            Call(work).start()
+
     def leave(self, block: Block[Any]) -> None:
         """Leave a block, unless `close` has done that, or a parent process entered it."""
         self.finish(partial(self._leave, block))
@@ -115,8 +120,8 @@ class Portal:
         # A signal handler may have interrupted a log handler, for which the loop's thread then waits. The close goes
         # on once we have returned.
         each_step = self._client._endpoints.timeout if grace is None else grace
-        with suppress(TimeoutError):
-            call.run(2 * each_step + LAST_TRY)
+        if call.run_for(2 * each_step + LAST_TRY):
+            call.result()
 
     async def _until_closed(self, work: Callable[[], Awaitable[T]], caller: int) -> T:
         if self._closed or _outlives_program(caller):

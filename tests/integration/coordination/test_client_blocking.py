@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import inspect
+import itertools
 import os
 import pickle
 import signal
@@ -16,7 +17,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import wraps
 from pathlib import Path
 from queue import Queue
-from types import SimpleNamespace
+from types import FrameType, SimpleNamespace
 
 import pytest
 
@@ -456,6 +457,63 @@ def test_an_interrupted_waiter_leaves_the_queue(client: blocking.Coordination, t
             wait_for_queue(client, 1)
     finally:
         signal.signal(signal.SIGUSR1, before)
+
+
+class Alarm:
+    """Raises at one of the points where Python runs signal handlers: a function begins, or C code returns."""
+
+    def __init__(self, points: int) -> None:
+        self.points_left = points
+
+    def __call__(self, frame: FrameType, event: str, _: object) -> None:
+        # The events of a generator include its finalizer, where Python drops exceptions.
+        if event in ("call", "c_return") and not frame.f_code.co_flags & inspect.CO_GENERATOR:
+            self.points_left -= 1
+            if self.points_left == 0:
+                raise TimeoutError
+
+
+@pytest.mark.parametrize("form", ["block", "lock", "grant", "any thread"])
+def test_an_interrupted_release_frees_its_place_and_no_other(client: blocking.Coordination, form: str) -> None:
+    def use(alarm: Alarm) -> bool:
+        try:
+            if form == "block":
+                with semaphore as grant:
+                    sys.setprofile(alarm)
+            else:
+                grant = semaphore.acquire()
+                sys.setprofile(alarm)
+                (grant if form == "grant" else semaphore).release()
+        except TimeoutError:
+            return True
+        finally:
+            sys.setprofile(None)
+        return False
+
+    semaphore = client.semaphore("l", 2, ttl=600, thread_local=form != "any thread")
+    other = semaphore.acquire()
+    first_point = 1 if form == "block" else 2  # a bare release must have begun
+    gc.disable()  # finalizers drop exceptions, and the release must not need a collection
+    try:
+        for points in itertools.count(first_point):
+            alarm = Alarm(points)
+            is_interrupted = use(alarm)
+            assert is_interrupted == (alarm.points_left == 0)
+            wait_for_queue(client, 1)
+            assert other.held
+            if not is_interrupted:
+                break
+    finally:
+        gc.enable()
+    assert points > 20
+
+
+def test_a_dropped_exit_stack_keeps_its_lock(client: blocking.Coordination) -> None:
+    lock = client.lock("l", ttl=600)
+    grant = ExitStack().enter_context(lock)
+    assert lock.locked()
+    assert grant.held
+    grant.release()
 
 
 def test_closing_ends_holders_and_waiters(url: str, client: blocking.Coordination, threads: ThreadPoolExecutor) -> None:

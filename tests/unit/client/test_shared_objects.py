@@ -21,6 +21,22 @@ def acquire_in_another_task(lock: Lock) -> "asyncio.Task[Grant]":
     return asyncio.create_task(acquire())
 
 
+def test_a_release_warns_of_a_forgotten_grant_before_its_loss_is_noticed(caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client:
+            lock = client.lock("l", thread_local=False)
+            first = await lock.acquire()
+            await client.delete(first.key)
+            second = await lock.acquire()
+            assert first.held
+            with pytest.raises(LockLostError):
+                await lock.release()
+            assert "l stays taken" in caplog.text
+            await second.release()
+
+    run(scenario)
+
+
 def test_programs_can_mock_a_lock() -> None:
     assert isinstance(create_autospec(Lock, instance=True).acquire, AsyncMock)
     assert isinstance(AsyncMock(spec=Lock).acquire, AsyncMock)
