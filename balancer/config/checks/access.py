@@ -1,6 +1,8 @@
 """Checks of networks and passwords."""
 
 from collections.abc import Iterator
+from functools import lru_cache
+from ipaddress import IPv4Network, IPv6Network, ip_network
 
 from balancer.config.checks.tokens import logins_of
 from balancer.config.model.network_lists import FILE, is_file
@@ -11,6 +13,9 @@ from balancer.config.schema.listeners import Listener
 from balancer.config.schema.routes import Route
 from balancer.config.schema.scalars import shown
 from balancer.errors import Problem
+
+_WORDS = ("all", "unix")
+_NETWORKS_REMEMBERED = 4096  # each route is compared with the same bans
 
 
 def check_access(file: File, source: Source) -> Iterator[Problem]:
@@ -67,23 +72,50 @@ def _ended_allow(route: Route, file: File, place: Path, source: Source) -> Itera
 
 
 def _ended_bans(route: Route, file: File, place: Path, source: Source) -> Iterator[Problem]:
-    """Warn if a route's lists admit the clients in a file that its listener denies.
-
-    Networks that are written into `allow` are deliberate exceptions, but a file there can have a whole country.
-    """
-    allows_file = any(map(is_file, route.allow))
-    allows_rest = bool(route.deny) and not route.allow and "all" not in route.deny
-    if not (allows_file or allows_rest) or source.damaged(place):
+    """Warn if a route's lists admit clients that its listener denies. `allow: all` and `deny: []` ask for that."""
+    is_deliberate = "all" in route.allow or ("deny" in route.model_fields_set and not route.deny)
+    if is_deliberate or not (route.allow or route.deny) or source.damaged(place):
         return
-    key, advice = ("allow", "to its `deny`") if allows_file else ("deny", "here, or write allow: all")
+    key, advice = "deny", "here, or write allow: all"
+    if route.allow:
+        key, advice = "allow", "to its `deny`"
+    if not route.deny:
+        advice += ", or write deny: []"
     for name, listener in file.listeners.items():
-        ended = [entry for entry in listener.deny if is_file(entry) and entry not in route.deny]
-        if ended and listener.is_http and listener.serves(route.name):
+        if not listener.is_http or not listener.serves(route.name):
+            continue
+        if ban := next((ban for ban in listener.deny if _lifts(route, ban)), None):
+            entry = f"{{file: {ban.removeprefix(FILE)}}}" if is_file(ban) else ban
             message = (
                 f"replaces the `deny` of listener {shown(name)}, so its banned clients may use this route; add "
-                f"{{file: {ended[0].removeprefix(FILE)}}} {advice}"
+                f"{entry} {advice}"
             )
             yield source.problem((*place, key, KEY), message, warning=True)
+
+
+def _lifts(route: Route, ban: str) -> bool:
+    """Whether the route may admit a client that it would refuse with `ban` in its own `deny`."""
+    if ban in _WORDS or ban in route.deny or ban in route.allow:
+        return False
+    if not route.allow:
+        return "all" not in route.deny
+    return any(_may_surround(allowed, ban) for allowed in route.allow if allowed not in _WORDS)
+
+
+def _may_surround(allowed: str, ban: str) -> bool:
+    """The smaller network decides, so one that is allowed inside a ban is an exception anyway."""
+    if is_file(allowed):
+        return True
+    outer = _network(allowed)
+    if is_file(ban):
+        return outer.num_addresses > 1
+    inner = _network(ban)
+    return inner.prefixlen > outer.prefixlen and inner.network_address in outer
+
+
+@lru_cache(maxsize=_NETWORKS_REMEMBERED)
+def _network(text: str) -> IPv4Network | IPv6Network:
+    return ip_network(text, strict=False)
 
 
 def _passwords(part: Listener | Route, place: Path, source: Source) -> Iterator[Problem]:

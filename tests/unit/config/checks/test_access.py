@@ -114,3 +114,32 @@ def test_an_allowed_file_that_ends_the_bans_of_the_listener_causes_a_warning() -
 def test_a_deny_that_ends_the_bans_of_the_listener_causes_a_warning() -> None:
     assert "add {file: bans} here" in problem("deny: 10.0.0.6", "deny: {file: bans}").message
     assert not loaded("deny: [10.0.0.6, {file: bans}]", "deny: {file: bans}").warnings
+
+
+@pytest.mark.parametrize(
+    ("route", "ban"),
+    [
+        ("allow: [unix, 10.0.0.0/8]", "{file: bans}"),
+        ("allow: 10.0.0.0/8", "10.6.0.0/16"),
+        ("allow: 10.0.0.0/8, deny: all", "10.6.0.0/16"),
+        ("allow: {file: country}", "10.6.0.0/16"),
+        ("deny: 192.0.2.1", "10.6.0.0/16"),
+    ],
+)
+def test_written_networks_that_lift_a_ban_cause_a_warning(route: str, ban: str) -> None:
+    found = problem(route, f"deny: {ban}")
+    assert found.warning
+    assert f"its banned clients may use this route; add {ban} " in found.message
+
+
+@pytest.mark.parametrize(
+    ("route", "ban"),
+    [
+        ("allow: 10.0.0.0/8, deny: []", "{file: bans}"),
+        ("allow: 10.0.0.1", "{file: bans}"),
+        ("allow: 10.0.0.0/8", "[192.0.2.1, '::a00:1', 10.0.0.0/8, 10.0.0.0/7, all]"),
+        ("allow: 10.0.0.0/8, deny: 10.6.0.0/16", "10.6.0.0/16"),
+    ],
+)
+def test_an_exception_or_an_untouched_ban_causes_no_warning(route: str, ban: str) -> None:
+    assert not loaded(route, f"deny: {ban}").warnings
