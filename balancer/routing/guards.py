@@ -7,12 +7,13 @@ the guards of the route for that path or host too, or it is refused. Hosts are d
 
 from collections.abc import Collection, Mapping
 from functools import cached_property
+from http import HTTPStatus
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from balancer.config.model import LookupTable, Match, Rewrite
+from balancer.config.model import LookupTable, Match, RespondAction, Rewrite
 from balancer.config.model.value_names import needed_values
 from balancer.errors import BAD_REQUEST, ProtocolError
 from balancer.routing.condition import Condition
@@ -46,6 +47,15 @@ class Guards(Struct, frozen=True, kw_only=True, dict=True):
     def exceeds(self, passed: "Guards") -> bool:
         return self.refuses or self.checks_more(passed)
 
+    def replaces_pages_of(self, host: bytes) -> bool:
+        """Whether the route has a fixed page for exactly this host, such as "opening soon".
+
+        A redirect or a wildcard does not count: a proxy that rewrites Host reports an alias, whose redirect would loop.
+        """
+        if not isinstance(self.action, RespondAction) or self.action.internal:
+            return False
+        return self.action.status < HTTPStatus.MULTIPLE_CHOICES and host.decode("latin-1") in self.match.hosts
+
     def spellings(self) -> list[Match]:
         """Return the conditions for the routing table. A guard for `/%40admin` also takes `/@admin`."""
         usual = usual_spelling(self.match) if self.checks or self.refuses else self.match
@@ -68,6 +78,8 @@ def follows_reported_host(host: bytes, own: Guards, other: Guards | None, sites:
         return False
     if other is None or other.refuses:
         return name_for(sites, host.decode("latin-1")) is not None
+    if other.replaces_pages_of(host):
+        return True
     if not other.checks_more(own):
         return False
     if own.checks_more(other):

@@ -11,7 +11,7 @@ from typing import Final
 from balancer.errors import ProtocolError
 from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.proxy_fields import URL_FIELDS
-from balancer.protocols.http1.target import check_host
+from balancer.protocols.http1.target import check_host, split_query
 from balancer.routing.guards import Guards
 from balancer.routing.host_edits import name_for
 
@@ -48,6 +48,8 @@ def _are_harmless(head: RequestHead, reported_host: bytes, own: Guards, find: Fi
             # A proxy that rewrites Host reports a name that no route knows.
             if host == head.host or name_for(sites, host.decode("latin-1")) is not None:
                 return False
-        elif other.checks_more(own):
+        elif other.checks_more(own) or other.replaces_pages_of(host):
             return False
+        elif other.answers and host == head.host and split_query(target)[0] != b"/":
+            return False  # a fixed answer may hide a page, as in `path_guards`
     return True

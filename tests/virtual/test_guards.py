@@ -284,6 +284,19 @@ def test_a_reported_host_has_its_guards(virtual: VirtualDaemon) -> None:
     assert virtual.ask("/", "X-Forwarded-Host: office", "X-Forwarded-For: 10.1.1.1").status == 400
 
 
+def test_a_fixed_answer_hides_its_page_from_reported_hosts_and_urls(virtual: VirtualDaemon) -> None:
+    page = {"respond": {"status": 202}}
+    redirect = {"redirect": "http://a/start"}
+    routes = at(page, hosts=["soon", "*.parked"]), at(redirect, hosts="alias"), at(redirect, path=["/", "/admin"])
+    virtual.start(text_of(*routes, APP, trusted_proxies=CLIENT))
+    expected = {"soon": 202, "cdn.parked": 200, "alias": 200}
+    assert {host: virtual.ask("/x", f"X-Forwarded-Host: {host}").status for host in expected} == expected
+    for name, hidden, harmless in (("x-original-host", "soon", "alias"), ("x-original-url", "/admin", "/?a")):
+        for value in (hidden, harmless):
+            assert virtual.ask("/x", f"{name}: {value}").status == 200
+            assert bool(virtual.backend("10.0.0.1:80").requests[-1].field(name)) == (value == harmless)
+
+
 def test_an_original_url_reaches_the_backend_unless_it_has_further_guards(virtual: VirtualDaemon) -> None:
     guarded = at(OFFICE, hosts="office"), at(OFFICE, path_prefix="/admin"), at(OFFICE, hosts="b", path="/x")
     virtual.start(text_of(*guarded, at(APP, hosts=["a", "b"]), REFUSAL, trusted_proxies=CLIENT))
