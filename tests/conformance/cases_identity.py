@@ -60,7 +60,7 @@ def _kept_id(name: str, value: str) -> Case:
 _bad_ids = {
     "empty": "",
     "space": "a b",
-    "long": "x" * 129,
+    "long": "x" * 256,
     "markup": "<script>",
     "quote": 'a"b',
     "obs-text": "a\xe9",

@@ -8,6 +8,7 @@ _VERSION = "4.1/9112-2.3-version"
 _TARGET = "4.1/9112-3-whitespace-in-target"
 _SIZE = "4.1/9112-7.1-chunk-size"
 _ZEROS = "4.3/cl-leading-zero"
+_REPEATED = "4.1/9112-6.3-repeated-cl"
 _CHUNKED = "Transfer-Encoding: chunked"
 _POST = "POST /in HTTP/1.1"
 _LINE = "HTTP/1.1 200 OK"
@@ -76,6 +77,9 @@ def _responses() -> list[Case]:
         "response-lf-end": (_LF, b"\r\nok", b"\nok\r\n\r\n", "closed"),
         "response-lf-everywhere": (_LF, b"\r", b"", "closed"),
         "response-cl-leading-zero": (_ZEROS, b": 2", b": 02", "reused"),
+        "response-cl-list-equal": (_REPEATED, b": 2", b": 2, 2", "reused"),
+        "response-cl-twice": (_REPEATED, b": 2", b": 2\r\nContent-Length: 2", "reused"),
+        "response-control-in-value": ("4.4/ctl-in-field", b" GMT", b"\x01GMT", "reused"),
     }
     cases = [_response(name, row, valid.replace(old, new), end) for name, (row, old, new, end) in changes.items()]
     for name, fields in {

@@ -91,7 +91,7 @@ _bad = {
     ),
     "no-colon": (_SPLITTING, b"HTTP/1.1 200 OK\r\nX\r\nContent-Length: 2\r\n\r\nok"),
     "nul": (_SPLITTING, b"HTTP/1.1 200 OK\r\nX: a\x00b\r\nContent-Length: 2\r\n\r\nok"),
-    "control": (_SPLITTING, b"HTTP/1.1 200 OK\r\nX: a\x01b\r\nContent-Length: 2\r\n\r\nok"),
+    "control": (_SPLITTING, b"HTTP/1.1 200 OK\r\nX\x01: b\r\nContent-Length: 2\r\n\r\nok"),
     "bad-name": (_SPLITTING, b"HTTP/1.1 200 OK\r\nX(Y: a\r\nContent-Length: 2\r\n\r\nok"),
     "space-first": (_SPLITTING, b"HTTP/1.1 200 OK\r\n X: a\r\nContent-Length: 2\r\n\r\nok"),
     "garbage": (_SPLITTING, b"\x16\x03\x01 garbage\r\n\r\n"),
@@ -171,7 +171,6 @@ _lengths = {
     "hex": "0x2",
     "empty": "",
     "list": "2,3",
-    "list-equal": "2, 2",
     "letter": "2a",
     "huge": "9" * 40,
     "space": "2 2",
@@ -197,11 +196,6 @@ _FRAMING_CASES: list[Case] = [
             f"response-cl-{name}", f"{_cl} {_SPLITTING}", reply(_LINE, DATE, f"Content-Length: {value}", body=b"ok")
         )
         for name, value in _lengths.items()
-    ),
-    bad_gateway(
-        "response-cl-twice",
-        f"4.1/9112-6.3-repeated-cl {_SPLITTING}",
-        reply(_LINE, _TWO_BYTES, _TWO_BYTES, body=b"ok"),
     ),
     bad_gateway(
         "response-cl-different",

@@ -12,7 +12,7 @@ from typing import Literal, Protocol
 from tests.support.origins.raw_origin import Reply
 
 PLACEHOLDERS: dict[bytes, bytes] = {
-    b"<id>": rb"[A-Za-z0-9._:/+=\-]{1,128}",
+    b"<id>": rb"[A-Za-z0-9._:/+=\-]{1,255}",
     b"<date>": rb"(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun), [0-9]{2} (?:Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)"
     rb" 20[0-9]{2} [0-9]{2}:[0-9]{2}:[0-9]{2} GMT",
     # RFC 7239: one element that names the client, with its pairs in any order.

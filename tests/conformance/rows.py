@@ -93,7 +93,7 @@ _PARSING = (
     (
         "9112-6.3-repeated-cl",
         "Content-Length twice, with equal or different values",
-        "400 and close; 502 if a backend sends it",
+        "400 and close; 502 if a backend sends different ones",
     ),
     (
         "9112-6.3-incomplete-body",
@@ -235,7 +235,11 @@ _SMUGGLING = (
     ("chunk-line-ends", "Invalid line ends in chunk extensions (TERM.EXT, EXT.TERM)", "400; never forwards extensions"),
     ("chunk-spill", "Chunk data that is longer or shorter than its size", "400"),
     ("chunk-size", "Chunk sizes that are too large or have a sign", "400"),
-    ("ctl-in-field", "NUL, CR, LF and other control characters in fields", "400"),
+    (
+        "ctl-in-field",
+        "NUL, CR, LF and other control characters in fields",
+        "400; in a value of a response, the others become spaces",
+    ),
     ("colon", "A field without a name or colon, or with white space before the colon", "400"),
     ("obs-fold", "Header fields that continue on the next line", "400"),
     ("http09", "Requests in the form of HTTP/0.9", "400"),

@@ -60,7 +60,7 @@ def offers_websocket(head: RequestHead) -> bool:
     return head.minor == 1 and offers == [b"websocket"] and b"upgrade" in options
 
 
-_request_id = re.compile(rb"[A-Za-z0-9._:/+=\-{}\[\]()|@#~,;]{1,128}").fullmatch
+_request_id = re.compile(rb"[A-Za-z0-9._:/+=\-{}\[\]()|@#~,;]{1,255}").fullmatch
 
 
 def sent_fields(head: RequestHead, options: list[bytes], listener: Listener) -> Pairs:

@@ -159,7 +159,8 @@ def read_chunks(data: bytes, at: int) -> Body:
         match = _size_line(data[at:behind])
         if match is None or not _good_size(match):
             return Body("bad", content, [], -1)
-        extensions += len(match[2])
+        if int(match[1], 16) < EXTENSION_MAX:
+            extensions += len(match[2])
         if extensions > EXTENSIONS_MAX:
             return Body("bad", content, [], -1)
         at = behind + 2

@@ -140,7 +140,7 @@ def _parse_any(head: list[bytes], asked: Asked, *, has_bare_lf: bool) -> _Parsed
     if not has_bare_lf:
         with suppress(_BadResponseError):
             return _parse(head, asked)
-    first, *lines = with_plain_numbers(head)
+    first, *lines = with_plain_numbers([head[0], *_with_one_length(list(map(_with_spaces, head[1:])))])
     line = re.fullmatch(rb"(HTTP/\d(?:\.\d)?)[ \t]+(\d+)(?:[ \t]|$)(.*)", first)
     fields = read_fields(lines)
     if line is None or fields is None:
@@ -151,6 +151,22 @@ def _parse_any(head: list[bytes], asked: Asked, *, has_bare_lf: bool) -> _Parsed
     if has_bare_lf or version != line[1]:
         parsed.options.append(b"close")
     return parsed
+
+
+def _with_spaces(line: bytes) -> bytes:
+    """Control bytes in a value become spaces, except NUL and CR, and except in the fields that the proxy obeys."""
+    if re.match(rb"(?i)(content-length|transfer-encoding|connection|upgrade|x-accel-redirect|x-sendfile):", line):
+        return line
+    name, colon, value = line.partition(b":")
+    return name + colon + re.sub(rb"[^\0\r\t -~\x80-\xff]", b" ", value)
+
+
+def _with_one_length(lines: list[bytes]) -> list[bytes]:
+    own = [line for line in lines if line.lower().startswith(b"content-length:")]
+    lengths = members([line.partition(b":")[2] for line in own])
+    if len(lengths) > 1 and all(map(bytes.isdigit, lengths)) and len(set(map(int, lengths))) == 1:
+        return [*(line for line in lines if line not in own), b"Content-Length: " + lengths[0]]
+    return lines
 
 
 def _parse(head: list[bytes], asked: Asked) -> _Parsed:

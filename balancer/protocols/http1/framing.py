@@ -31,7 +31,8 @@ a signature.
 """
 EXTENSION_BYTES_TOTAL_MAX: Final = 16 * 1024
 """All extensions of a message together may have this many bytes. Extensions cost work although they carry no data (see
-CVE-2023-39326 in Go).
+CVE-2023-39326 in Go). Those of chunks with at least EXTENSION_BYTES_MAX of data do not count, so that each chunk of a
+long body can have a signature.
 """
 PADDING_FREE: Final = SIZE_DIGITS_MAX
 """Spaces this close behind a size do not count for that total, because some servers pad each size to a fixed width."""
@@ -279,7 +280,8 @@ class ChunkedDecoder:
 
     def _count_extension_byte(self, state: int) -> None:
         self._extension += 1
-        if state != _GAP or self._extension > PADDING_FREE:
+        is_padding = state == _GAP and self._extension <= PADDING_FREE
+        if not is_padding and self._left < EXTENSION_BYTES_MAX:
             self._extensions += 1
         if self._extension > self._extension_max:
             raise ProtocolError(BAD_BODY, f"chunk extension over {self._extension_max} bytes")

@@ -17,6 +17,13 @@ _NUMBER_FIELD: Final = re.compile(rb"(\r\n(?:content-length|max-forwards):)[ \t]
 _EXPECT_FIELD: Final = re.compile(rb"\r\nexpect:([^\r]*)(?=\r\n)", re.IGNORECASE)
 _CHUNKED_FIELD: Final = re.compile(rb"(\r\ntransfer-encoding:)[ \t]*chunked[ \t]*(?=\r\n)", re.IGNORECASE)
 _HIDDEN_CODING: Final = re.compile(rb"[^\r]\ntransfer-encoding:", re.IGNORECASE).search
+_ZONE: Final = re.compile(rb"(\r\nhost:[ \t]*\[[0-9a-f:.]+)%[\w.~-]+(?=\])", re.IGNORECASE)
+_LENGTH_FIELD: Final = re.compile(rb"\r\ncontent-length:([^\r]*)(?=\r\n)", re.IGNORECASE)
+_CONTROL: Final = re.compile(rb"[\x01-\x08\x0b\x0c\x0e-\x1f\x7f]")  # not NUL, at which some programs end a value
+# These fields end a message or release a file, so a repair must not make them valid.
+_DECIDING_FIELDS: Final = frozenset(
+    b"content-length transfer-encoding connection upgrade x-accel-redirect x-sendfile".split()
+)
 _ESCAPES: Final = {octet: f"%{octet:02X}" for octet in range(0x80, 0x100)}
 
 
@@ -51,6 +58,7 @@ def repair_request(raw: bytes, *, is_translated: bool = False) -> Repaired:
     line, fields = _split(raw, BAD_REQUEST)
     fields = _NUMBER_FIELD.sub(_plain_number, fields)
     fields = _with_one_expectation(fields)
+    fields = _ZONE.sub(rb"\1", fields)  # `%eth0` names an interface of the client
     parts = _REQUEST_LINE(line)
     if parts is None or (is_translated and line.count(b" ") != 2):
         return Repaired(line + fields, closes)
@@ -67,6 +75,9 @@ def repair_response(raw: bytes) -> Repaired:
     """Raises ProtocolError."""
     closes = has_bare_lf(raw)
     line, fields = _split(raw, BAD_RESPONSE)
+    if _CONTROL.search(fields):
+        fields = b"\r\n".join([_without_controls(field) for field in fields.split(b"\r\n")])
+    fields = _with_one_length(fields)
     fields = _NUMBER_FIELD.sub(_plain_number, fields)
     fields, codings = _CHUNKED_FIELD.subn(rb"\1 chunked", fields)
     parts = _STATUS_LINE(line)
@@ -91,6 +102,24 @@ def _split(raw: bytes, refusal: Outcome) -> tuple[bytes, bytes]:
 
 def _plain_number(field: re.Match[bytes]) -> bytes:
     return b"%b %b" % (field[1], field[2].lstrip(b"0") or b"0")
+
+
+def _without_controls(field: bytes) -> bytes:
+    """Imperva's cookies have control bytes. Spaces replace them, because a removal could join `/` and `/host`."""
+    name, colon, value = field.partition(b":")
+    if name.lower() in _DECIDING_FIELDS:
+        return field
+    return name + colon + _CONTROL.sub(b" ", value)
+
+
+def _with_one_length(fields: bytes) -> bytes:
+    """An application and its server may both write the length (RFC 9110 section 8.6)."""
+    lengths = [each.strip(b" \t") for value in _LENGTH_FIELD.findall(fields) for each in value.split(b",")]
+    distinct = {each.lstrip(b"0") for each in lengths}
+    if len(lengths) < 2 or len(distinct) > 1 or not all(each.isdigit() for each in lengths):
+        return fields
+    others = _LENGTH_FIELD.sub(b"", fields)
+    return b"%bContent-Length: %b\r\n\r\n" % (others[:-2], lengths[0])
 
 
 def _with_one_expectation(fields: bytes) -> bytes:

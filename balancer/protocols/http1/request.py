@@ -30,8 +30,8 @@ from balancer.protocols.http1.repair import has_bare_lf, has_mixed_line_ends, re
 from balancer.protocols.http1.request_fields import RequestFields
 from balancer.protocols.http1.target import check_host, parse_target
 
-# No quotes, spaces, `$` or `<`, because backends write the id into their logs and pages.
-_REQUEST_ID: Final = re.compile(rb"[A-Za-z0-9._:/+=\-{}\[\]()|@#~,;]{1,128}")
+# No quotes, spaces, `$` or `<`, because backends write the id into their logs and pages. Rails allows this length.
+_REQUEST_ID: Final = re.compile(rb"[A-Za-z0-9._:/+=\-{}\[\]()|@#~,;]{1,255}")
 _KNOWN_METHODS: Final = frozenset([method.encode("ascii") for method in METHODS])
 _WITHOUT_LENGTH: Final = b"\r\ntransfer-encoding: chunked\r\n\r\n"  # the session of HTTP/2 ends such a head in this way
 
@@ -133,6 +133,8 @@ class RequestParser:
         if not self._keeps_id and request_id:
             return _read_head(raw, self._uri_bytes, self._header_count, False)
         if host_field != self._host_field:  # a plain head never has an empty one
+            if b"%" in host_field:  # it may have a zone, which needs a repair
+                return self._parse_unusual(raw, False)
             self._host = check_host(host_field)
             self._host_field = host_field
         head = RequestHead(
@@ -165,7 +167,7 @@ class RequestParser:
         """
         start = len(raw) - len(_WITHOUT_LENGTH)
         plain = plain_request(raw[:start] + b"\r\n\r\n", self._uri_bytes, self._header_count - 1)
-        if plain is None or b"\ncontent-length:" in raw or (not self._keeps_id and plain[5]):
+        if plain is None or b"%" in plain[4] or b"\ncontent-length:" in raw or (not self._keeps_id and plain[5]):
             return self._parse_unusual(raw, True)
         head = self._plain_head(raw, plain)
         head.length = CHUNKED

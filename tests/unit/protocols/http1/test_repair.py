@@ -6,6 +6,7 @@ from balancer.config.model import ListenerLimits
 from balancer.errors import ProtocolError
 from balancer.protocols.http1.framing import ChunkedDecoder
 from balancer.protocols.http1.request import RequestParser
+from balancer.protocols.http1.response import parse_response_head
 
 PARSER = RequestParser(ListenerLimits(uri_bytes=100))
 
@@ -52,7 +53,7 @@ def test_a_repeated_expectation_counts_once() -> None:
     assert (head.field(b"expect"), head.rare.continues, head.keep_alive) == ([b"100-continue"], True, True)
 
 
-@pytest.mark.parametrize("value", [b"{6F1C-11}", b"|4bf9.1.", b"Root=1-5;Self=2"])
+@pytest.mark.parametrize("value", [b"{6F1C-11}", b"|4bf9.1.", b"Root=1-5;Self=2", b"a" * 255])
 def test_the_request_ids_of_other_systems_stay(value: bytes) -> None:
     assert PARSER.parse(b"GET / HTTP/1.0\r\nX-Request-Id: %b\r\n\r\n" % value).request_id == value
 
@@ -62,3 +63,22 @@ def test_each_chunk_of_a_long_body_may_have_a_short_padding() -> None:
     assert ChunkedDecoder().feed(body, 0, []) == len(body)
     with pytest.raises(ProtocolError, match="in one message"):
         ChunkedDecoder().feed(body.replace(b" ", b" " * 20), 0, [])
+
+
+def test_each_chunk_of_a_long_body_may_have_a_signature() -> None:
+    body = b"400;chunk-signature=%b\r\n%b\r\n" % (b"a" * 64, bytes(1024)) * 300 + b"0\r\n\r\n"
+    assert ChunkedDecoder().feed(body, 0, []) == len(body)
+
+
+@pytest.mark.parametrize("zone", [b"%eth0.7", b"%25eth0", b"%12"])
+def test_routes_and_backends_get_a_host_without_its_zone(zone: bytes) -> None:
+    raw = b"GET / HTTP/1.1\r\nhost: [fe80::1%b]:81\r\n\r\n" % zone
+    for head in (PARSER.parse(raw), PARSER.parse_translated(raw)):
+        assert (head.host, head.field(b"host")) == (b"[fe80::1]", [b"[fe80::1]:81"])
+    upload = PARSER.parse_translated(raw[:-2] + b"transfer-encoding: chunked\r\n\r\n")
+    assert [upload.raw[start:end] for start, end in upload.cuts] == [b"\r\ntransfer-encoding: chunked"]
+
+
+def test_a_control_byte_never_becomes_the_space_before_a_coding() -> None:
+    with pytest.raises(ProtocolError):
+        parse_response_head(b"HTTP/1.1 200 OK\r\nTransfer-Encoding:\x0bchunked\r\n\r\n", b"GET")
