@@ -17,7 +17,7 @@ from balancer.config.hints.examples import BY_PLACE, likely_example, place_of
 from balancer.config.hints.file_names import is_file_name
 from balancer.config.hints.look_alikes import in_value
 from balancer.config.hints.nginx_haproxy_hints import LOCAL_CERTIFICATE, key_here, key_in_section
-from balancer.config.reading.files import Reader, nothing_found
+from balancer.config.reading.files import Reader, Texts, nothing_found
 from balancer.config.reading.include import include
 from balancer.config.reading.listener_routes import assign_routes, collect_routes
 from balancer.config.reading.misindented_sections import correct_indentation
@@ -46,6 +46,7 @@ class Loaded(msgspec.Struct, frozen=True):
     source: Source  # finds the positions of further problems, such as missing files
     routes: dict[str, Path]  # the place of each route in the file, by name
     disabled: tuple[str, ...] = ()  # routes with `enabled: false`, which `config` leaves out
+    texts: Texts = Texts()  # for the caller to set
 
 
 def nothing_further(_loaded: Loaded) -> list[Problem]:

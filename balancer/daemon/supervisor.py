@@ -94,13 +94,14 @@ class Supervisor:
         self._keeper = keeper
         self._predecessor = predecessor
         self._lost_supervisor = replaced
-        self._heartbeat = Heartbeat(keeper, opened.bindings, opened.admin, lambda: self._config)
+        self._heartbeat = Heartbeat(keeper, opened.bindings, opened.admin, lambda: self._config, opened.texts)
         self.phase = Phase.STARTING
         self._stop = StopRequest()
         self._replaced: asyncio.Future[tuple[Successor, InFlightReport]] = asyncio.Future()  # when a successor serves
         self._confirming: asyncio.Task[str] | None = None  # waits for the successor's member
         self._is_sole_daemon = asyncio.Event()  # set when no other daemon uses the admin address
-        self._reload_pending = False  # a reload waits for the end of our start, or of a successor's
+        # A reload waits for the end of our start, or of a successor's. Without a supervisor, nobody watched the file.
+        self._reload_pending = replaced is not None and config.watch
         self._tasks: set[asyncio.Task[Any]] = set()
         self._watching: asyncio.Task[None] | None = None
         self._member_task: asyncio.Task[None] | None = None
@@ -114,6 +115,7 @@ class Supervisor:
             upgrade=self.upgrade,
         )
         self._workers, self._reloader = self._components.workers, self._components.reloader
+        self._reloader.on_texts = self._heartbeat.keep_texts
         self._view, self._member = self._components.view, self._components.member
         self._admin = AdminServers(self._components.admin_api)
 

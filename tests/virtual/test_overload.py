@@ -123,6 +123,17 @@ def test_one_client_that_abandons_its_requests_holds_back_nobody_else(virtual: V
     assert [(line["status"], line["queue_ms"]) for line in virtual.log(client="10.2.0.2")] == [(200, 0)] * 6
 
 
+@pytest.mark.ci
+def test_the_status_says_that_only_one_client_is_held_back(virtual: VirtualDaemon) -> None:
+    shop = Shop(virtual, file_for(2))
+    shop.overload("10.2.0.1")
+    shop.crowd(8, "10.2.0.1")
+    problems = virtual.admin("/api/v1/status")["problems"]
+    texts = {part["kind"]: part["text"] for each in problems for part in (each, *each["effects"])}
+    assert "only this client" in texts["client_overloads"]
+    assert "pool_overloaded" not in texts
+
+
 def test_max_connections_stays_the_limit(virtual: VirtualDaemon) -> None:
     """This limit is too high for the patience of the clients, so all work is wasted."""
     shop = Shop(virtual, file_for(1, each="max_connections: 30"))

@@ -2,6 +2,8 @@
 
 from collections.abc import Callable, Sequence
 
+import msgspec
+
 BYTES_MAX = 4 * 1024 * 1024  # bytes of all files together; 20,000 backends need 1 MiB
 # The maximum number of included files. Reading this many files takes less than a second. Even a setup with one file per
 # site stays below the limit.
@@ -9,6 +11,16 @@ FILES_MAX = 1000
 
 Found = tuple[str, bytes]  # the name of a file, for messages, and its content
 Reader = Callable[[str], Sequence[Found]]  # returns the files that match a pattern of `include`, sorted
+
+
+class Texts(msgspec.Struct, frozen=True):
+    """All files of a configuration, as they were read. `included` has the names and contents for each pattern.
+
+    Patterns and names are bytes, because a path need not be UTF-8.
+    """
+
+    main: bytes = b""
+    included: dict[bytes, list[tuple[bytes, bytes]]] = {}
 
 
 class UnreadableError(Exception):

@@ -93,13 +93,12 @@ def spawn(orders: MemberStart) -> "subprocess.Popen[bytes]":
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
-def identify(config_path: str) -> str:
-    """Return a text that identifies the configuration file, its folder (for relative paths) and the code.
+def identify(config_path: str, text: bytes) -> str:
+    """Return a digest of the configuration's `text`, its folder (for relative paths) and the code.
 
-    Returns "" if the file cannot be read, or contains environment variables.
+    Returns "" if the text is too large for an early start, or contains environment variables.
     """
-    text = _content(config_path)
-    return "" if text is None or b"${" in text else _source(config_path, text)
+    return "" if len(text) > _FILE_MAX or b"${" in text else _source(config_path, text)
 
 
 def save(config: Config, source: str, orders: MemberStart) -> None:

@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from balancer.config.model import Config
+from balancer.config.reading.files import Texts
 from balancer.daemon.handover import held_sockets
 from balancer.daemon.handover.keeper import START_PATIENCE
 from balancer.daemon.handover.keeper_link import KeeperLink
@@ -17,15 +18,21 @@ PATIENCE_WITH_ROLES: Final = 4  # meanwhile, workers may write to a former prima
 
 
 class Heartbeat:
-    """`config()` returns the configuration in use."""
+    """`config()` returns the configuration in use, which was loaded from `texts`."""
 
     def __init__(
-        self, keeper: KeeperLink, listeners: ListeningSockets, admin: ListeningSockets, config: Callable[[], Config]
+        self,
+        keeper: KeeperLink,
+        listeners: ListeningSockets,
+        admin: ListeningSockets,
+        config: Callable[[], Config],
+        texts: Texts,
     ) -> None:
         self._keeper = keeper
         self._listeners = listeners
         self._admin = admin
         self._config = config
+        self._texts = texts
         self._patience = START_PATIENCE
         self._is_in_charge = False
         self._is_outdated = False
@@ -36,6 +43,12 @@ class Heartbeat:
         """From now on, the keeper replaces this supervisor if it ends."""
         self._is_in_charge = True
         self._update()
+
+    def keep_texts(self, texts: Texts) -> None:
+        """Call this after a reload."""
+        if texts != self._texts:
+            self._texts = texts
+            self._update()
 
     def resign(self) -> None:
         self._is_in_charge = False
@@ -58,6 +71,6 @@ class Heartbeat:
         self._keeper.beat(self._patience)
         self._is_outdated = True
         # Descriptors may be short, or the keeper paused. Each heartbeat then tries again.
-        with suppress(OSError), held_sockets.packed(self._listeners, self._admin) as descriptors:
+        with suppress(OSError), held_sockets.packed(self._listeners, self._admin, self._texts) as descriptors:
             self._keeper.hold(descriptors)
             self._is_outdated = False

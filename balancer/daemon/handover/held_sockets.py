@@ -1,7 +1,7 @@
-"""The listening sockets on their way from a supervisor, through the keeper, to its replacement.
+"""The listening sockets and the configuration on their way from a supervisor, through the keeper, to its replacement.
 
-The keeper holds a row of descriptors. The first is a file in memory, which describes the others. The replacement may
-have a later version, so fields may only be added.
+The keeper holds a row of descriptors. The first is a file in memory, with a `_Description` of the others. The
+replacement may have a later version, so fields may only be added.
 """
 
 import os
@@ -12,6 +12,7 @@ from contextlib import contextmanager
 import msgspec
 
 from balancer.config.model import Bind
+from balancer.config.reading.files import Texts
 from balancer.daemon.handover.takeover import Inheritance, Replaced
 from balancer.daemon.workers.listening_sockets import InheritedAddress, ListeningSockets
 from balancer.transport.ipc import memfd
@@ -29,6 +30,11 @@ class _Address(msgspec.Struct, frozen=True):
     secret: bytes
 
 
+class _Description(msgspec.Struct, frozen=True):
+    addresses: list[_Address]
+    texts: Texts
+
+
 class _Orders(msgspec.Struct, frozen=True):
     descriptors: list[int]
     cause: str
@@ -36,7 +42,7 @@ class _Orders(msgspec.Struct, frozen=True):
 
 
 @contextmanager
-def packed(listeners: ListeningSockets, admin: ListeningSockets) -> Iterator[Sequence[int]]:
+def packed(listeners: ListeningSockets, admin: ListeningSockets, texts: Texts) -> Iterator[Sequence[int]]:
     """Yield the descriptors for the keeper. Raises OSError."""
     addresses = []
     descriptors: list[int] = []
@@ -45,7 +51,7 @@ def packed(listeners: ListeningSockets, admin: ListeningSockets) -> Iterator[Seq
             count = len(one.sockets)
             addresses.append(_Address(bindings is admin, count, one.bind, one.listener, one.tls, one.file, one.secret))
             descriptors += (sock.fileno() for sock in one.sockets)
-    text = msgspec.json.encode(addresses)
+    text = msgspec.json.encode(_Description(addresses, texts))
     with open(memfd.create("balancer-addresses", len(text)), "wb") as description:
         description.write(text)
         description.flush()
@@ -60,9 +66,9 @@ def unpack(text: str) -> Inheritance:
     descriptors = iter(orders.descriptors)
     with open(next(descriptors), "rb") as description:
         description.seek(0)
-        addresses = msgspec.json.decode(description.read(), type=list[_Address])
-    inheritance = Inheritance(replaced=Replaced(orders.cause, orders.number))
-    for one in addresses:
+        described = msgspec.json.decode(description.read(), type=_Description)
+    inheritance = Inheritance(replaced=Replaced(orders.cause, orders.number, described.texts))
+    for one in described.addresses:
         sockets = [socket.socket(fileno=next(descriptors)) for _ in range(one.count)]
         known = inheritance.admin if one.is_admin else inheritance.addresses
         known.append(InheritedAddress(one.bind, sockets, one.listener, one.tls, one.file, secret=one.secret))

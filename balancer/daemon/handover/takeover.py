@@ -18,6 +18,7 @@ from balancer import __version__
 from balancer.cluster.engine.interface import EngineName
 from balancer.cluster.engine.log_entry import EntryKind
 from balancer.config.model import Bind
+from balancer.config.reading.files import Texts
 from balancer.daemon.handover.takeover_messages import (
     Address,
     CacheIndex,
@@ -54,10 +55,11 @@ class TakeoverError(BalancerError):
 
 
 class Replaced(msgspec.Struct, frozen=True):
-    """Why the keeper has replaced a supervisor. `number` counts its replacements."""
+    """Why the keeper has replaced a supervisor. `number` counts its replacements, and `texts` were in use."""
 
     cause: str
     number: int
+    texts: Texts
 
 
 class Inheritance(msgspec.Struct):

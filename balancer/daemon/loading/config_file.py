@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from balancer.config.load import Loaded, load, nothing_further
 from balancer.config.model import Config, Pool
-from balancer.config.reading.files import BYTES_MAX
+from balancer.config.reading.files import BYTES_MAX, Found, Reader, Texts
 from balancer.daemon.loading.included_files import IncludedFiles
 from balancer.daemon.loading.loader_messages import Included
 from balancer.daemon.sources.kubernetes.credentials import secret_files
@@ -28,6 +28,23 @@ def read_config(path: str, further: Callable[[Loaded], list[Problem]] = nothing_
 
     Raises UnusableFileError if the file cannot be read, and ConfigError if its content is wrong.
     """
+    text = _read_main(path)
+    included = IncludedFiles(path)
+    loaded = _load(text, path, included, further)
+    return replace(loaded, texts=Texts(text, included.texts))
+
+
+def load_texts(texts: Texts, path: str, further: Callable[[Loaded], list[Problem]]) -> Loaded:
+    """Like `read_config`, with the texts of an earlier call in place of the files. Raises ConfigError."""
+    unread = dict(texts.included)
+
+    def included(pattern: str) -> list[Found]:
+        return [(os.fsdecode(name), text) for name, text in unread.pop(os.fsencode(pattern), ())]
+
+    return replace(_load(texts.main, path, included, further), texts=texts)
+
+
+def _read_main(path: str) -> bytes:
     try:
         with open(path, "rb") as file:
             text = file.read(BYTES_MAX + 1)
@@ -41,8 +58,11 @@ def read_config(path: str, further: Callable[[Loaded], list[Problem]] = nothing_
         raise UnusableFileError(f"{path}: cannot be read: {error}") from error
     if len(text) > BYTES_MAX:
         raise UnusableFileError(f"{path}: is larger than {BYTES_MAX // 1024**2} MiB, which no configuration is")
+    return text
+
+
+def _load(text: bytes, path: str, included: Reader, further: Callable[[Loaded], list[Problem]]) -> Loaded:
     base = os.path.dirname(os.path.abspath(path))
-    included = IncludedFiles(path)
     loaded = load(text, path, os.environ, cores=usable_cores(), base=base, included=included, further=further)
     return replace(loaded, config=_with_secret_files(loaded.config))
 

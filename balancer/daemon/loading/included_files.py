@@ -34,6 +34,7 @@ class IncludedFiles:
         self._folder = os.path.dirname(path)
         # The set of files that were read. It begins with the main file, because a pattern can also match that file.
         self._read = {os.path.realpath(path)}
+        self.texts: dict[bytes, list[tuple[bytes, bytes]]] = {}  # all that was returned, as in `Texts`
 
     def __call__(self, pattern: str) -> list[Found]:
         if "\0" in pattern:
@@ -49,6 +50,8 @@ class IncludedFiles:
             size += len(found[-1][1])
             if len(found) > FILES_MAX or size > BYTES_MAX:
                 break  # the caller reports that there are too many files, or that they are too large
+        texts = self.texts.setdefault(os.fsencode(pattern), [])
+        texts += [(os.fsencode(os.path.abspath(name)), text) for name, text in found]
         return found
 
 

@@ -52,7 +52,7 @@ def read(path: str) -> Answer:
     if not all(map(_supervisor_runs, loaded.config.routes)):
         return BadConfig(("the running daemon is too old for `python` of routes; run `balancer upgrade`",))
     warnings = tuple(str(problem) for problem in loaded.warnings)
-    return GoodConfig(loaded.config, warnings, files, loaded.disabled, included_in(loaded))
+    return GoodConfig(loaded.config, warnings, files, loaded.disabled, included_in(loaded), loaded.texts)
 
 
 def serve(path: str, questions: BinaryIO, answers: BinaryIO) -> None:

@@ -7,6 +7,7 @@ may start the process.
 import msgspec
 
 from balancer.config.model import Config
+from balancer.config.reading.files import Texts
 from balancer.daemon.loading.file_contents import FileContents
 
 LENGTH = 4  # the number of bytes for the length at the beginning of each message (little-endian)
@@ -43,6 +44,7 @@ class GoodConfig(msgspec.Struct, frozen=True, tag=True):
     files: dict[str, bytes] = {}
     disabled: tuple[str, ...] = ()
     included: Included = Included()
+    texts: Texts = Texts()
 
 
 class BadConfig(msgspec.Struct, frozen=True, tag=True):

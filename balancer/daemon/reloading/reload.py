@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from balancer.admin.changes import STOPPING, ReloadResult, TransientRefusal, UnknownBackendError
 from balancer.clock import monotonic
 from balancer.config.model import Config, Pool
+from balancer.config.reading.files import Texts
 from balancer.daemon.loading.loader_messages import GoodConfig, Included
 from balancer.daemon.processes.process_setup import Settling
 from balancer.daemon.reloading import emptied_pools
@@ -53,6 +54,7 @@ class Reloader:
         self._gatherer = gatherer
         self._applier = applier
         self._on_result = on_result
+        self.on_texts: Callable[[Texts], None] = lambda texts: None  # gets the files of each applied reload
         self._included = included  # as the configuration in use has found them
         # These three have the values of the last `Target`.
         self._as_read = Config(listeners=(), routes=(), pools=())
@@ -262,6 +264,7 @@ class Reloader:
         )
         if change.cause is Cause.RELOAD:
             self._included = inputs.file.included
+            self.on_texts(proposal.file.texts)
             self._gatherer.certificates.retry()
             self._report_reload(result)
         return result

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 import msgspec
 
 from balancer.admin.tokens import Tokens
+from balancer.config.reading.files import Texts
 from balancer.daemon.cluster.early_member import EarlyMember
 from balancer.daemon.handover.former_defaults import Lines
 from balancer.daemon.loading.loader_messages import Included
@@ -25,3 +26,4 @@ class Opened(msgspec.Struct, frozen=True):
     member: EarlyMember | None = None
     included: Included = Included()
     missing_lines: Lines = {}
+    texts: Texts = Texts()

@@ -19,15 +19,16 @@ from msgspec.structs import replace
 from balancer.admin.tokens import Tokens
 from balancer.config.load import Loaded
 from balancer.config.model import Config
+from balancer.config.reading.files import Texts
 from balancer.daemon.admin.servers import as_listeners
 from balancer.daemon.admin.token_files import token_in
 from balancer.daemon.cluster import early_member
 from balancer.daemon.cluster.early_member import EarlyMember
 from balancer.daemon.handover.former_defaults import Lines, missing_lines
 from balancer.daemon.handover.keeper_link import KeeperLink
-from balancer.daemon.handover.takeover import Inheritance, Predecessor, TakeoverError
+from balancer.daemon.handover.takeover import Inheritance, Predecessor, Replaced, TakeoverError
 from balancer.daemon.handover.vacancy_notice import answer_waiting
-from balancer.daemon.loading.config_file import UnusableFileError, included_in, read_config
+from balancer.daemon.loading.config_file import UnusableFileError, included_in, load_texts, read_config
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.loader_messages import Included
 from balancer.daemon.loading.worker_files import FilesError, read_files
@@ -105,12 +106,10 @@ def _supervise(
     inheritance: Inheritance,
     member: EarlyMember | None,
 ) -> int:
-    source = early_member.identify(config_path)
     is_lenient = partial(_is_lenient, predecessor, inheritance)
-    config, included, lines = _read(config_path, is_lenient)
+    config, included, lines, texts = _read(config_path, is_lenient, inheritance.replaced)
     lenient = is_lenient(config)
-    if source != early_member.identify(config_path):
-        source = ""  # the file has just changed, so we do not know which version `config` came from
+    source = early_member.identify(config_path, texts.main)
     logs.configure(config.log.level, config.log.format, sys.stderr, process="supervisor")
     raise_descriptor_limit()
     if len(config.listeners) >= CONNECTION_COLUMNS:
@@ -159,7 +158,7 @@ def _supervise(
                 Supervisor,
                 config,
                 config_path,
-                Opened(bindings, admin, runtime, state, files, tokens, source, member, included, lines),
+                Opened(bindings, admin, runtime, state, files, tokens, source, member, included, lines, texts),
                 keeper=keeper,
                 predecessor=predecessor,
                 replaced=inheritance.replaced,
@@ -192,17 +191,29 @@ async def _serve(new: Callable[[], Supervisor]) -> int:
     return await new().serve()
 
 
-def _read(config_path: str, is_lenient: Callable[[Config], bool]) -> tuple[Config, Included, Lines]:
+def _read(
+    config_path: str, is_lenient: Callable[[Config], bool], replaced: Replaced | None
+) -> tuple[Config, Included, Lines, Texts]:
     def check(loaded: Loaded) -> list[Problem]:
         return check_named_files(loaded, is_start=True, lenient=is_lenient(loaded.config))
 
     try:
-        loaded = read_config(config_path, check)
+        loaded = _load(config_path, check, replaced)
     except (UnusableFileError, ConfigError) as error:
         raise UnableError(error, BAD_CONFIGURATION, verbatim=True) from error
     for problem in loaded.warnings:
         sys.stderr.write(f"{problem}\n")
-    return loaded.config, included_in(loaded), missing_lines(loaded)
+    return loaded.config, included_in(loaded), missing_lines(loaded), loaded.texts
+
+
+def _load(config_path: str, check: Callable[[Loaded], list[Problem]], replaced: Replaced | None) -> Loaded:
+    """A crash is no reload: the file may be half edited, or a reload may have refused it."""
+    if replaced is not None:
+        try:
+            return load_texts(replaced.texts, config_path, check)
+        except ConfigError as error:  # for example, it names a certificate that was deleted
+            sys.stderr.write(f"{error}\nbalancer: the configuration in use no longer loads, so the file is read\n")
+    return read_config(config_path, check)
 
 
 def _predecessor_folders(inheritance: Inheritance) -> PredecessorFolders | None:

@@ -109,9 +109,8 @@ def test_a_tls_connection_goes_to_the_pool_that_explain_names(
 ) -> None:
     before = lines_in(daemon.folder / "access.log")
     with socket.create_connection(daemon.address(listener), PATIENCE) as connection, suppress(OSError):
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(
-            connection, server_hostname=name
-        ).close()  # the backend is closed
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.wrap_socket(connection, server_hostname=name).close()  # the backend is closed
     found, line = explained(daemon, f"tls://{name}", listener=listener), last_line(daemon, before)
     assert (found["route"], found["pool"]["name"]) == (line["route"], line["pool"])
     assert line["pool"] == pool

@@ -22,7 +22,6 @@ PATIENCE = 90.0
 WORK = 0.05  # seconds; so each backend serves at most 20 requests per second
 DEADLINE = 0.5  # a client leaves after this time, and then sends its next request
 CLIENTS = 40  # they send 80 requests per second
-POOLS = ("crowd", "single")
 
 
 class OneSlot(Origin):
@@ -67,11 +66,9 @@ def impatient_clients(address: tuple[str, int], path: str, sources: Sequence[str
 def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     with ExitStack() as stack:
         queue = {"queue_timeout": "5s", "queue_max": 4, "adaptive_concurrency": True}
-        pools = {
-            name: {"backends": [f"127.0.0.1:{stack.enter_context(OneSlot()).port}" for _ in range(2)], **queue}
-            for name in POOLS
-        }
-        routes = [{"name": name, "match": {"path_prefix": f"/{name}"}, "pool": name} for name in POOLS]
+        backends = [f"127.0.0.1:{stack.enter_context(OneSlot()).port}" for _ in range(2)]
+        pools = {"crowd": {"backends": backends, **queue}}
+        routes = [{"name": "crowd", "pool": "crowd"}]
         file = {"workers": 2, "listeners": {"web": {"bind": "127.0.0.1:0"}}, "routes": routes, "pools": pools}
         made = Scene(file, tmp_path_factory.mktemp("overload"))
         stack.callback(made.close)
@@ -118,9 +115,3 @@ def test_an_overload_is_shown_with_the_missing_backends_and_stays_visible_after_
     assert wait_until(lambda: scene.metric("balancer_concurrency_limit", pool="crowd") == 0, PATIENCE)
     assert scene.metric("balancer_concurrency_limited_seconds_total", pool="crowd") > 0
     assert wait_until(lambda: events(scene, "began") and events(scene, "ended"), PATIENCE)
-
-
-def test_the_status_says_that_only_one_client_is_held_back(scene: Scene) -> None:
-    with impatient_clients(scene.daemon.address("web"), "/single", ["127.0.0.1"]):
-        assert wait_until(lambda: has_problem(scene, "client_overloads", "single", "only this client"), PATIENCE)
-    assert not has_problem(scene, "pool_overloaded", "single", "")

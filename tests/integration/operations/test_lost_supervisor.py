@@ -29,6 +29,7 @@ from tests.support.daemons.usual_site import SHOP, usual_site
 from tests.support.network.ports import free_ports, is_listening
 
 REPLACED = "daemon.supervisor_replaced"
+BANS = "192.0.2.1\n"
 AS_PID_1 = ("unshare", "--pid", "--fork", "--mount-proc", "--kill-child")
 TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
@@ -41,11 +42,18 @@ def lose(daemon: Daemon, number: signal.Signals = signal.SIGKILL, supervisor: in
     assert wait_until(lambda: len(daemon.events(REPLACED)) > before, PATIENCE), daemon.stderr
 
 
+def with_bans(file: dict[str, Any], folder: Path) -> dict[str, Any]:
+    """No supervisor starts without this list."""
+    (folder / "bans").write_text(BANS)
+    file["routes"][0]["deny"] = [{"file": "bans"}]
+    return file
+
+
 def lose_for_long(daemon: Daemon) -> None:
-    """Kill the supervisor while the file is broken."""
-    daemon.config_path.write_text("half_written: [")
+    """Kill the supervisor while the list of `with_bans` is missing."""
+    (daemon.folder / "bans").unlink()
     os.kill(daemon.pid, signal.SIGKILL)
-    assert wait_until(lambda: f"{daemon.config_path}:1:" in daemon.stderr, PATIENCE), daemon.stderr
+    assert wait_until(lambda: "no longer loads" in daemon.stderr, PATIENCE), daemon.stderr
 
 
 @contextmanager
@@ -119,7 +127,7 @@ def test_the_replacement_gets_the_sockets_of_the_last_upgrade_and_reload(tmp_pat
     removed, added = free_ports(2)
     path = tmp_path / "web.sock"
     file = configuration(workers=1, listeners={"web": {"bind": [f"127.0.0.1:{removed}", f"unix:{path}"]}})
-    with Daemon(file, tmp_path) as daemon:
+    with Daemon(with_bans(file, tmp_path), tmp_path) as daemon:
         assert upgrade(daemon)[0] == 200
         file["listeners"]["web"]["bind"][0] = f"127.0.0.1:{added}"
         daemon.write(file)
@@ -129,6 +137,7 @@ def test_the_replacement_gets_the_sockets_of_the_last_upgrade_and_reload(tmp_pat
         with SteadyLoad(("127.0.0.1", added), clients=1, target="/hello", new=True) as load:
             lose_for_long(daemon)
             load.go_on(5)
+            del file["routes"][0]["deny"]
             daemon.write(file)
             assert wait_until(lambda: daemon.events(REPLACED), PATIENCE)
             load.go_on(5)
@@ -138,12 +147,43 @@ def test_the_replacement_gets_the_sockets_of_the_last_upgrade_and_reload(tmp_pat
         assert not path.exists()
 
 
+def test_a_replacement_applies_no_edit_unless_the_file_is_watched(tmp_path: Path) -> None:
+    def write_site(body: str) -> None:
+        (tmp_path / "site.yaml").write_text(f"routes: [{{respond: {{status: 200, body: {body}}}}}]")
+
+    file = {"workers": 1, "listeners": {"web": {"bind": "127.0.0.1:0"}}, "include": ["site*.yaml"]}
+    write_site("started")
+    with Daemon(file, tmp_path) as daemon:
+
+        def served_after_a_kill() -> bytes:
+            orphan = daemon.workers()[0]
+            lose(daemon)
+            assert wait_until(lambda: not is_alive(orphan), PATIENCE)
+            return get(daemon.address("web"), "/")[1]
+
+        write_site("reloaded")
+        assert by_request(daemon).ok
+        write_site("refused")
+        daemon.write(file | {"runtime_dir": str(tmp_path / "elsewhere")})
+        assert not by_request(daemon).ok
+        assert served_after_a_kill() == b"reloaded"
+        daemon.config_path.write_text("half_written: [")
+        assert served_after_a_kill() == b"reloaded"
+
+        daemon.write(file | {"watch": True})
+        assert by_request(daemon).ok
+        pause(daemon.pid)
+        write_site("watched")
+        lose(daemon)
+        assert wait_until(lambda: get(daemon.address("web"), "/")[1] == b"watched", PATIENCE)
+
+
 def test_a_pause_is_no_freeze_and_orphans_leave_a_pool_with_a_role(tmp_path: Path, origins: list[int]) -> None:
     file = configuration(workers=1, ports=origins)
     file["listeners"]["database"] = {"bind": "127.0.0.1:0", "tcp": "primary"}
     check = {"path": "/", "role": "primary"}
     file["pools"]["primary"] = {"backends": [f"127.0.0.1:{origins[0]}"], "health_check": check}
-    with Daemon(file, tmp_path) as daemon:
+    with Daemon(with_bans(file, tmp_path), tmp_path) as daemon:
         database = daemon.address("database")
         assert wait_until(lambda: daemon.events("backend.became_healthy", pool="primary"), PATIENCE)
         processes = [daemon.process.pid, daemon.pid, *children_of(daemon.pid)]
@@ -155,20 +195,20 @@ def test_a_pause_is_no_freeze_and_orphans_leave_a_pool_with_a_role(tmp_path: Pat
         with socket.create_connection(database, PATIENCE) as session:
             assert wait_until(lambda: in_flight(daemon) == 1, PATIENCE)
             assert all(map(is_alive, processes))
-            daemon.config_path.write_text("half_written: [")
+            (tmp_path / "bans").unlink()
             pause(daemon.pid)
             with pytest.raises(ConnectionResetError):
                 session.recv(1)
         with pytest.raises(ConnectionError):
             get(database, "/")
         assert get(daemon.address("web"), "/")[0] == 200
-        daemon.write(file)
+        (tmp_path / "bans").write_text(BANS)
         assert wait_until(lambda: not any(map(is_alive, processes[1:])), PATIENCE)
         assert get(database, "/")[0] == 200
 
 
 def test_a_stop_without_a_supervisor_waits_for_the_exchanges(tmp_path: Path, origins: list[int]) -> None:
-    with Daemon(configuration(workers=1, ports=origins), tmp_path) as daemon:
+    with Daemon(with_bans(configuration(workers=1, ports=origins), tmp_path), tmp_path) as daemon:
         worker = daemon.workers()[0]
         with socket.create_connection(daemon.address("web"), PATIENCE) as upload:
             upload.sendall(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n1")
@@ -186,7 +226,7 @@ def test_commands_say_that_no_supervisor_starts_and_stop_works(tmp_path: Path) -
     def output_of(command: str) -> str:
         return CliRunner().invoke(main, [command, "--admin", daemon.admin], catch_exceptions=False).output
 
-    with Daemon(configuration(workers=1), tmp_path) as daemon:
+    with Daemon(with_bans(configuration(workers=1), tmp_path), tmp_path) as daemon:
         lose_for_long(daemon)
         assert wait_until(lambda: "no new one can start" in output_of("status"), PATIENCE)
         assert wait_until(lambda: "stopped" in output_of("stop"), PATIENCE)
