@@ -11,8 +11,10 @@ from random import Random
 
 import pytest
 
-from tests.integration.operations.mixed_cluster import kills, operations, troubles
+from tests.integration.operations.mixed_cluster import kills, operations, planted_faults, troubles
+from tests.integration.operations.mixed_cluster.cluster_site import Size
 from tests.integration.operations.mixed_cluster.run import Lane, Plan, Run
+from tests.support.daemons.usual_site import HOSTS
 from tests.support.real_parts.programs import RECIPES_PYTHON
 from tests.support.running.tiers import scaled
 
@@ -26,6 +28,7 @@ SEARCH = [
     *[operations.edit_search, operations.remove_and_return_backend] * 2,
     operations.weigh_search_backend,
     operations.deploy_search,
+    operations.deploy_search_in_steps,
     operations.deploy_bad_search,
     operations.change_workers,
     operations.reload_bad_file,
@@ -55,11 +58,18 @@ TROUBLES = [
 ]
 # The kills are so far apart that no keeper gives up, as it does after six lost supervisors in ten minutes.
 ALL_LANES = [Lane(SHOP, pause=30), Lane(SEARCH, pause=20), Lane(KILLS, pause=25), Lane(TROUBLES, pause=60)]
-SMALL_LANES = [
-    Lane([operations.edit_shop, operations.deploy_search]),
-    Lane([kills.kill_worker, kills.kill_keeper, kills.kill_supervisor, kills.kill_member, kills.kill_fork_server]),
-    Lane([troubles.burst_at_shop]),
-]
+# Each start of a supervisor costs seconds of CPU time, so this plan has few.
+SMALL = Plan(
+    seed=1,
+    lanes=[
+        Lane([kills.kill_worker, operations.deploy_search, kills.kill_supervisor]),
+        Lane([operations.edit_shop]),
+        Lane([troubles.burst_at_shop]),
+    ],
+    size=Size(hosts=HOSTS[-1:], workers=1, old_balancers=1),
+    users=6,
+    client_pause=1.5,
+)
 
 
 def assert_no_violation(run: Run) -> None:
@@ -73,9 +83,10 @@ def assert_no_violation(run: Run) -> None:
 @pytest.mark.timeout(900)
 def test_mishaps_in_a_cluster_harm_no_bystander(tmp_path: Path) -> None:
     with ExitStack() as stack:
-        run = Run(stack, Plan(seed=1, lanes=SMALL_LANES, workers=1, users=6, client_pause=1.0), tmp_path)
-        run.play()
+        run = Run(stack, SMALL, tmp_path)
+        run.play(planted_faults.DORMANT_BUGS)
         assert_no_violation(run)
+        planted_faults.assert_each_verdict_can_fail(run)  # here, because a second site would double the cost
 
 
 @pytest.mark.full(small="test_mishaps_in_a_cluster_harm_no_bystander")
@@ -87,7 +98,7 @@ def test_a_long_run_of_mishaps_harms_no_bystander(tmp_path: Path, capsys: pytest
         seconds=float(os.environ.get("MIXED_SECONDS") or scaled(600)),
         released=Path(released, "balancer") if released else None,
         lanes=ALL_LANES,
-        workers=2,
+        size=Size(hosts=HOSTS, workers=2, old_balancers=3),
         users=12,
         client_pause=0.5,
     )

@@ -26,7 +26,6 @@ TOKEN = "the-token-of-the-mixed-cluster-0123456789"
 _ROLES = {
     "fork server": "fork server",
     "member": "member",
-    "acme": "certificates",
     "certificate": "certificates",
     "load": "loader",
     "worker": "worker",
@@ -44,9 +43,13 @@ class Outage:
 class Balancer:
     daemon: Daemon
 
-    def __init__(self, name: str, folder: Path, installation: Installation, python: str | None) -> None:
+    def __init__(self, name: str, folder: Path, python: str | None) -> None:
         self.name = name
         self.folder = folder / name
+        self.folder.mkdir()
+        self.folder.chmod(0o755)
+        self.installation = Installation(self.folder / "installed")  # while it is empty, the tests' package runs
+        self.has_old_keeper = False
         self.port, self.admin_port, self.peer_port, self.client_port = free_ports(4)
         admin_url = f"http://127.0.0.1:{self.admin_port}"
         fields = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json", "Connection": "close"}
@@ -57,13 +60,11 @@ class Balancer:
         self.killed_pids: set[int] = set()
         self._program = (python or sys.executable, "-m", "balancer")
         self._environ = {
-            "PYTHONPATH": os.pathsep.join([str(installation.folder), usual_site.ENVIRON["PYTHONPATH"]]),
+            "PYTHONPATH": os.pathsep.join([str(self.installation.folder), usual_site.ENVIRON["PYTHONPATH"]]),
             "BALANCER_ADMIN": admin_url,
             "BALANCER_ADMIN_TOKEN_FILE": str(folder / "token"),
             "BALANCER_ENDPOINTS": f"127.0.0.1:{self.client_port}",
         }
-        self.folder.mkdir()
-        self.folder.chmod(0o755)
 
     def start(self, text: str) -> None:
         daemon = Daemon(text, self.folder, environ=self._environ, program=self._program, current_folder=self.folder)
@@ -126,7 +127,6 @@ class Balancer:
         """The role whose kill has ended the connection from this client's port, or ""."""
         if any(cut.took(port, opened, time.monotonic()) for cut in self.cuts):
             return "worker"
-        # A connection that began during the restart and has been served since then is not the old keeper's.
         return "keeper" if any(opened <= outage.began for outage in self.outages) else ""
 
 

@@ -12,7 +12,7 @@ from balancer.client import CoordinationError, blocking
 from tests.integration.operations.mixed_cluster.balancers import PATIENCE, Balancer
 from tests.integration.operations.mixed_cluster.cluster_site import PHOTO, Site
 from tests.integration.operations.mixed_cluster.journal import Journal, Violation
-from tests.support.daemons.usual_site import HOSTS, PAGE, SHOP
+from tests.support.daemons.usual_site import PAGE, SHOP
 
 LOCK_TTL = 5
 _WITNESS_PAGES = (
@@ -60,9 +60,10 @@ class Browser:
 class Witness(Browser):
     """Visits the untouched pool at one balancer. Only the kill of its worker or keeper may cost it a request."""
 
-    def __init__(self, journal: Journal, balancer: Balancer, rng: Random, *, http2: bool) -> None:
+    def __init__(self, site: Site, balancer: Balancer, rng: Random, *, http2: bool) -> None:
         super().__init__(http2=http2)
-        self._journal = journal
+        self._journal = site.journal
+        self._hosts = site.hosts
         self._balancer = balancer
         self._rng = rng
         self._http2 = http2
@@ -70,7 +71,7 @@ class Witness(Browser):
     def step(self) -> None:
         method, pattern, expected = self._rng.choice(_WITNESS_PAGES)
         target = pattern.format(self._rng.randrange(10))
-        fields = {"Host": self._rng.choice(HOSTS)}
+        fields = {"Host": self._rng.choice(self._hosts)}
         if not self._http2 and self._rng.random() < 0.3:
             fields["Connection"] = "close"
         request = f"{self._balancer.name}: {method} {target} over HTTP/{2 if self._http2 else 1}"
@@ -181,9 +182,10 @@ class Resource:
     def enter(self, grant: blocking.Grant) -> None:
         with self._lock:
             others = [other.token for other in self._grants if other.held]
-            if grant.held and (others or grant.token <= self._highest_token):
-                text = f"token {grant.token} came after {self._highest_token}; still held: {others}"
-                self._journal.report(Violation.TWO_HOLDERS, text)
+            if others and grant.held:
+                self._journal.report(Violation.TWO_HOLDERS, f"token {grant.token} came while {others} is still held")
+            elif grant.token <= self._highest_token and grant.held:
+                self._journal.report(Violation.TWO_HOLDERS, f"token {grant.token} came after {self._highest_token}")
             self._grants.append(grant)
             self._highest_token = max(self._highest_token, grant.token)
 
@@ -197,13 +199,14 @@ class Locker:
 
     def __init__(self, journal: Journal, members: list[Balancer], resource: Resource, rng: Random) -> None:
         self.lock_name = "stock"
+        self.turn_seconds = 0.4
         self._journal = journal
         self._resource = resource
         self._rng = rng
         self._client = blocking.Coordination([f"http://127.0.0.1:{member.client_port}" for member in members])
 
     def step(self) -> None:
-        seconds = 1.5 * LOCK_TTL if self._rng.random() < 0.03 else 0.4
+        seconds = 1.5 * LOCK_TTL if self._rng.random() < 0.03 else self.turn_seconds
         try:
             with self._client.lock(self.lock_name, ttl=LOCK_TTL, timeout=PATIENCE) as grant:
                 self._resource.enter(grant)

@@ -1,12 +1,13 @@
-"""Three balancers in a cluster, with their backends and their file. They begin with the last release."""
+"""Three balancers in a cluster, with their backends and their file."""
 
 import os
 import shutil
 import socket
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
+from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -23,44 +24,53 @@ from tests.support.cluster import three_balancers
 from tests.support.cluster.engines import chosen_engine
 from tests.support.daemons import usual_site
 from tests.support.daemons.daemon import wait_until
-from tests.support.daemons.installation import Installation
 from tests.support.daemons.releases import LAST_RELEASE
 
 PHOTO = Random(0).randbytes(100_000)
 T = TypeVar("T")
 
 
+@dataclass(frozen=True, kw_only=True)
+class Size:
+    hosts: Sequence[str]
+    workers: int
+    old_balancers: int  # so many begin with the last release
+
+
 class Site:
     """All that it starts ends with `stack`. No process of `spared` is killed, so its memory can show a leak."""
 
-    def __init__(self, stack: ExitStack, journal: Journal, workers: int) -> None:
+    def __init__(self, stack: ExitStack, journal: Journal, size: Size) -> None:
         self.journal = journal
         # pytest's folders are closed to other users.
         self.folder = Path(stack.enter_context(TemporaryDirectory(prefix="balancer-mixed-")))
-        self.installation = Installation(self.folder / "installed")
         self.shop = site_file.Pool(name="shop", cookie="server")
         self.search = site_file.Pool(name="search")
         self.shop_fleet = stack.enter_context(closing(Fleet(3)))
         self.search_fleet = stack.enter_context(closing(Fleet(2)))
-        self.workers = dict.fromkeys(three_balancers.NAMES, workers)
+        self.workers = dict.fromkeys(three_balancers.NAMES, size.workers)
+        self.hosts = size.hosts
         self.automatic_host = ""  # its certificate is ordered from an authority that is down
         self.renaming = threading.Lock()  # held while the balancers have different names for the shop
         self.writing = threading.Lock()  # held while a file is written, is wrong, or is needed for a start
         self._stack = stack
         self._python = usual_site.unprivileged_python()
-        self._witness_ports = stack.enter_context(usual_site.running_backends(self.folder))
+        self.witness_ports = stack.enter_context(usual_site.running_backends(self.folder))
         self._authority = stack.enter_context(socket.socket())
         self._authority.bind(("127.0.0.1", 0))
-        self.balancers = [Balancer(name, self.folder, self.installation, self._python) for name in self.workers]
+        self.balancers = [Balancer(name, self.folder, self._python) for name in self.workers]
         self.spared, *self.victims = self.balancers
+        self.old_balancers = self.balancers[: size.old_balancers]
 
     def start(self, released: Path | None) -> None:
         """`released` is the compiled package of the last release. Without it, that release runs interpreted."""
         self.journal.note(f"the site is in {self.folder}")
-        if released:
-            self.installation.put_copy(released)
-        else:
-            self.installation.put_commit(LAST_RELEASE)
+        for balancer in self.old_balancers:
+            balancer.has_old_keeper = True
+            if released:
+                balancer.installation.put_copy(released)
+            else:
+                balancer.installation.put_commit(LAST_RELEASE)
         self._write("token", TOKEN.encode(), 0o600)
         self._write("rules.py", site_file.RULES.encode(), 0o644)
         self._write("public/files/photo.jpg", PHOTO, 0o644)
@@ -88,9 +98,10 @@ class Site:
             shutil.copy(log, self.journal.folder / f"{balancer.name}.{log.name}")
 
     def text(self, balancer: Balancer) -> str:
-        settings = usual_site.configuration(self.folder, self._witness_ports)
+        settings = usual_site.configuration(self.folder, self.witness_ports)
         settings["listeners"]["web"]["bind"] = f"127.0.0.1:{balancer.port}"
-        settings["routes"][:0] = site_file.routes(self.shop, self.search, self.folder / "rules.py")
+        usual_routes = [route for route in settings["routes"] if route["match"]["hosts"][0] in self.hosts]
+        settings["routes"] = site_file.routes(self.shop, self.search, self.folder / "rules.py") + usual_routes
         for pool, fleet in ((self.shop, self.shop_fleet), (self.search, self.search_fleet)):
             settings["pools"][pool.name] = pool.settings(fleet.listed)
         if self.automatic_host:

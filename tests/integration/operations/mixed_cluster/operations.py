@@ -108,7 +108,12 @@ def deploy_shop(site: Site, rng: Random) -> None:
 
 
 def deploy_search(site: Site, rng: Random) -> None:
-    _replace_server(site, site.search.name, site.search_fleet, rng, *rng.choice([(), _STEPS]))
+    """The next edit of the file has the new addresses."""
+    _replace_server(site, site.search.name, site.search_fleet, rng)
+
+
+def deploy_search_in_steps(site: Site, rng: Random) -> None:
+    _replace_server(site, site.search.name, site.search_fleet, rng, *_STEPS)
     site.reload()
 
 

@@ -16,7 +16,7 @@ from random import Random
 from tests.integration.operations.mixed_cluster import operations
 from tests.integration.operations.mixed_cluster.balancers import PATIENCE
 from tests.integration.operations.mixed_cluster.clients import Locker, Resource, Searcher, User, Witness
-from tests.integration.operations.mixed_cluster.cluster_site import Site
+from tests.integration.operations.mixed_cluster.cluster_site import Site, Size
 from tests.integration.operations.mixed_cluster.journal import Journal
 from tests.integration.operations.mixed_cluster.monitor import Monitor
 from tests.support.daemons.daemon import wait_until
@@ -38,7 +38,7 @@ class Plan:
     seed: int
     lanes: Sequence[Lane]
     seconds: float = 0.0  # no action begins later; with 0, each action happens once, in the written order
-    workers: int
+    size: Size
     users: int
     client_pause: float
     released: Path | None = None
@@ -49,7 +49,7 @@ class Run:
 
     def __init__(self, stack: ExitStack, plan: Plan, folder: Path) -> None:
         self.journal = Journal(folder)
-        self.site = Site(stack, self.journal, plan.workers)
+        self.site = Site(stack, self.journal, plan.size)
         self.users: list[User] = []
         self.lockers: list[Locker] = []
         self._stack = stack
@@ -92,7 +92,7 @@ class Run:
             self.lockers.append(Locker(self.journal, members, resource, self._new_rng()))
         paced = [(client, 1.5) for client in (*self.users, *self.lockers)]
         for balancer in site.balancers:
-            paced += [(Witness(self.journal, balancer, self._new_rng(), http2=http2), pause) for http2 in (False, True)]
+            paced += [(Witness(site, balancer, self._new_rng(), http2=http2), pause) for http2 in (False, True)]
             paced.append((Searcher(site, self._new_rng()), 2 * pause))
         for client, _ in paced:
             self._stack.enter_context(closing(client))
@@ -121,13 +121,12 @@ class Run:
         assert wait_until(lambda: all(counts[what] >= goals[what] for what in goals), PATIENCE), self.journal.summary()
 
     def _upgrade(self, planted: str) -> None:
-        for balancer in self.site.balancers:
+        for balancer in self.site.old_balancers:
             # A member imports gRPC some seconds after its start, and the package must not be half replaced then.
             with socket.create_connection(("127.0.0.1", balancer.client_port), PATIENCE) as connection:
                 connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
                 assert connection.recv(1)
-        self.site.installation.put("99.0", broken=planted)
-        for balancer in self.site.balancers:
+            balancer.installation.put("99.0", broken=planted)
             self.journal.note(f"upgrade of {balancer.name}")
             operations.upgrade(self.site, balancer)
 
