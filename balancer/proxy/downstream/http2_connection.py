@@ -95,12 +95,13 @@ CHROMIUM_WINDOW: Final = 6 * 1024 * 1024
 
 
 class Http2Connection(MultiplexedConnection):
-    __slots__ = ("_flushing", "_frames", "_lagged", "_piece", "_repeats_dropped")
+    __slots__ = ("_flushing", "_frames", "_is_httpx", "_lagged", "_piece", "_repeats_dropped")
 
     def __init__(
         self, server: "ConnectionServer", listener: "ListenerPlan", reported: "ConnectionEnds | None" = None
     ) -> None:
         super().__init__(server, listener, reported)
+        self._is_httpx = False
         self._repeats_dropped = False
         self._lagged = False  # whether our PING had no answer at the last call of `_settle`
         self._flushing = False  # whether a call of `_flush` is planned
@@ -370,7 +371,9 @@ class Http2Connection(MultiplexedConnection):
     def admit_request(self, number: int, raw: bytes) -> bool:
         """A request on a connection that must end can trigger the next step."""
         if not self.requests:
-            self._repeats_dropped = self._frames.credit(number) in (HTTPX_WINDOW, CHROMIUM_WINDOW)
+            window = self._frames.credit(number)
+            self._is_httpx = window == HTTPX_WINDOW
+            self._repeats_dropped = self._is_httpx or window == CHROMIUM_WINDOW
         is_admitted = super().admit_request(number, raw)
         if not is_admitted or self.state == OPEN:
             return is_admitted
@@ -443,7 +446,9 @@ class Http2Connection(MultiplexedConnection):
         record_fault(self, self._frames.fault)
         self.streams.lose_all(None)  # some streams are left only if the client broke the rules of the protocol
         if self._stall is None:
-            self._watch_until(monotonic() + (LAST_SECONDS if self.context.closing else LINGER_SECONDS))
+            # httpx reuses an idle connection for 5 s, and reads the GOAWAY only after it has written its request.
+            may_hurry = self.context.closing and not self._is_httpx
+            self._watch_until(monotonic() + (LAST_SECONDS if may_hurry else LINGER_SECONDS))
         if self.transport.can_write_eof():
             self.transport.write_eof()
         else:  # TLS sends close_notify, and waits for the client's answer

@@ -252,6 +252,25 @@ def test_an_endless_upload_does_not_block_a_stopping_worker() -> None:
     run(story, CONFIG)
 
 
+@pytest.mark.parametrize(("window", "is_kept"), [(2**24, True), (1, False)], ids=["httpx", "another client"])
+def test_a_stopping_worker_keeps_an_idle_connection_while_httpx_may_write_to_it(window: int, is_kept: bool) -> None:
+    async def story(proxy: Proxy) -> None:
+        client = Client(proxy)
+        client.connection.data_received(credit(0, window) + client.request(1, "/own") + credit(1, window))
+        proxy.server.announce_close(1.0)
+        client.connection.close_for_shutdown(0.5)
+        began = monotonic()
+        for tenths in range(1, 49):
+            proxy.server.wheel.advance(began + tenths / 10)
+        assert client.connection.state == LINGERING
+        assert client.wire.closed != is_kept
+        proxy.server.wheel.advance(monotonic() + LINGER_SECONDS + 0.5)
+        assert client.wire.closed
+        client.lose()
+
+    run(story, CONFIG)
+
+
 def _after_last_response(proxy: Proxy, window: int = 1) -> tuple[Client, float]:
     """Return a client that has just received the response to request 3 on a connection that must end. Also return the
     time.
