@@ -33,6 +33,7 @@ ALONE = (
 
 LONGEST = (
     "tests/integration/coordination/test_patroni.py",
+    "tests/integration/operations/test_mixed_cluster.py",
     "tests/integration/releases/test_release_files.py",
     "tests/mutation/test_mutation.py",
     "tests/conformance/test_conformance.py",

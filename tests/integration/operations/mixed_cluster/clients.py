@@ -33,7 +33,7 @@ class Browser:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.check_hostname = False
         tls.verify_mode = ssl.CERT_NONE
-        self.client = httpx.Client(verify=tls, http2=http2, timeout=PATIENCE, limits=httpx.Limits(keepalive_expiry=30))
+        self.client = httpx.Client(verify=tls, http2=http2, timeout=PATIENCE)
         self.port = 0
         self.opened = 0.0
 
