@@ -62,7 +62,7 @@ ALL_LANES = [Lane(SHOP, pause=30), Lane(SEARCH, pause=20), Lane(KILLS, pause=25)
 SMALL = Plan(
     seed=1,
     lanes=[
-        Lane([kills.kill_worker, operations.deploy_search, kills.kill_supervisor]),
+        Lane([kills.kill_worker, operations.deploy_search, kills.kill_member]),
         Lane([operations.edit_shop]),
         Lane([troubles.burst_at_shop]),
     ],
