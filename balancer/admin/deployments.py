@@ -57,6 +57,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     other_pools: list[str]  # after `plan`, `check` and `finish`: those that still use an old server
     differs: list[str]  # how the pool differs from the file on disk, after `finish`
     notes: list[str]
+    sharing_pools: list[str] = []  # those of `other_pools` that share this pool's sticky sessions
 
 
 def ways_to_end(pool: str, options: Sequence[str] = ()) -> str:

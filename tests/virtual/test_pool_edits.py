@@ -156,7 +156,8 @@ def test_a_reload_says_who_loses_a_session(virtual, tmp_path, before, after, way
     assert "lose their sessions" in warning
     assert way in warning
     assert [event["problems"] for event in virtual.events("sessions.lost")] == [[warning]]
-    assert reload(virtual, shop=after) == ""
+    assert reload(virtual, app=after) == ""
+    assert "lose their sessions" not in reload(virtual, shop=after)
 
 
 def test_the_named_way_ends_the_warning(virtual):
@@ -368,12 +369,12 @@ def test_a_reload_warns_of_a_copy_of_a_deployed_pool(virtual, monkeypatch):
     assert reload(virtual, app=pool(IPS[:1]), api=pool(IPS[:1])) == ""
 
 
-def test_a_reload_warns_of_names_that_a_new_balancer_would_mistake(virtual, tmp_path):
+def test_a_reload_warns_of_names_that_other_balancers_would_mistake(virtual, tmp_path):
     (tmp_path / "secret").write_text("s" * 40)
     (tmp_path / "secret").chmod(0o600)
     sticky = {"secret_file": "secret"}
     start(virtual, app=pool(named("abc"), sticky))
-    assert reload(virtual, app=pool(named("def"), sticky)) == ""
+    assert reload(virtual, app=pool(named("def"), sticky)).endswith("so reload all at once")
     assert "the name e goes to another server" in reload(virtual, app=pool(named("efd"), sticky))
 
 
@@ -389,3 +390,23 @@ def test_a_backend_is_added_while_an_inherited_drain_ends(virtual):
     virtual.until(lambda: not live.changes.drained("app", "a"), 30)
     live.use(plan)
     assert (live.changes.added, live.changes.changes) == ({("app", "c"): entry}, {})
+
+
+@pytest.mark.parametrize("sticky", SHARED[:2], ids=str)
+@pytest.mark.parametrize("percent", [50, 100])
+def test_sharing_pools_are_deployed_in_turn(virtual, monkeypatch, sticky, percent):
+    def visit_both():
+        users.extend(user for user in log_in(virtual) if user.home == 4)
+        assert {user.visit(virtual, "/second") for user in users} == {1}
+        assert logouts(virtual, users) == 0
+
+    shared = pool(IPS[:1], {**sticky, "ends_after": "3s"})
+    start(virtual, app=shared, api=shared)
+    users = []
+    terminal = Terminal(virtual, monkeypatch)
+    assert (terminal.deploy(ip(4), "--dry-run", pools="app,api"), terminal.said("no session")) == (0, False)
+    terminal.at(percent, visit_both)
+    assert terminal.deploy(ip(4), "--steps", "50", "--step-time", "1", "--step-timeout", "1") == 3
+    assert terminal.said("together, as app,api")
+    assert terminal.deploy(ip(4), pools="api") == 0
+    assert {user.visit(virtual, target) for user in users for target in ("/second", "/")} == {4}

@@ -147,6 +147,12 @@ class Run:
         self._show_notes()
         if pools := self._other_pools():
             self._note(f"other pools use an old server too: {pools}")
+        own = list(dict.fromkeys(target.pool for target in self._targets))
+        if sharing := sorted({pool for target in self._targets for pool in target.seen.sharing_pools}.difference(own)):
+            self._note(
+                f"users of the new servers will have no session in {_joined(sharing)}. "
+                f"To avoid this, deploy the pools together, as {','.join(own + sharing)}"
+            )
 
     def _other_pools(self) -> str:
         moving = {target.pool for target in self._targets if target.is_open or not self._has_begun}

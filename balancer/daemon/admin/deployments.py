@@ -34,6 +34,7 @@ from balancer.daemon.overrides.deployment import Deployment, names_of
 from balancer.daemon.overrides.deployment_plan import former_backends, planned, with_former_changes
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.reloading.deployed_pools import DeployedPools
+from balancer.daemon.reloading.lost_sessions import share_sessions
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state import session_secret
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
@@ -338,6 +339,7 @@ class Deployments:
             failed=failed,
             unready=unready,
             other_pools=other_pools,
+            sharing_pools=[name for name in other_pools if share_sessions(pool, self._reloader.pool(name))],
             differs=[] if on_disk is None else self._differences(pool, on_disk),
             notes=self._notes(pool, is_finished=order.action == "finish"),
         )

@@ -50,7 +50,7 @@ def decide(in_use: Prepare, inputs: Inputs, room: Room) -> ReloadPlan:
         warnings += emptied_pools.warnings(inputs.listings) + silent_servers(target.live.kept)
         warnings += inherited_drains.warnings(target.live.before, target.live.kept)
         warnings += revived_servers(target.live.kept, in_use.config, target.config)
-        warnings += lost_sessions.of_passed_names(target.config, renames)
+        warnings += lost_sessions.at_other_balancers(target.config, renames)
     losses = lost_sessions.warnings(in_use, target, inputs.file.files, inputs.slots_with_sessions)
     sockets = room.sockets(target.config)
     return ReloadPlan(

@@ -21,12 +21,18 @@ def warnings(old: Prepare, target: Target, files: Mapping[str, bytes], slots: Co
     return list(_Comparison(old, target, files, slots).warnings())
 
 
-def of_passed_names(config: Config, renames: Renames) -> Iterator[str]:
-    """A name's codes stay with its former backend for a day, which a balancer without this past cannot know."""
+def at_other_balancers(config: Config, renames: Renames) -> Iterator[str]:
+    """Codes sign names. A balancer with the old file lacks the new names, and one without a past the old ones."""
+    renamed = {pool for pool, _ in renames.backends.values()}
     for pool in config.pools:
         sticky = pool.sticky
         if sticky is None or not sticky.has_codes or (sticky.secret_file is None and config.coordination is None):
             continue
+        if pool.name in renamed:
+            yield (
+                f"pool {pool.name}: sessions that begin under the new names can be lost at balancers with the old "
+                "file, so reload all at once"
+            )
         passed = [entry.name for entry in pool.backends if (pool.name, entry.name) in renames.backends]
         if passed:
             yield (
@@ -46,12 +52,17 @@ def of_weight_zero(pool: Pool, name: str) -> list[str]:
     return [f"{text}. To keep them, run {drain}, then {command('weight', pool.name, name, 'file')}"]
 
 
+def share_sessions(pool: Pool, other: Pool | None) -> bool:
+    if other is None or pool.sticky is None or other.sticky is None:
+        return False
+    return pool.sticky.group_of(pool.name) == other.sticky.group_of(other.name)
+
+
 def in_other_pools(in_use: Prepare, pool: Pool, name: str) -> list[str]:
     """A shared session that leaves a backend in one pool leaves it in all. O(pools + backends)."""
     if pool.sticky is None or pool.sticky.by != "cookie":
         return []
-    group = pool.sticky.group_of(pool.name)
-    partners = {each.name for each in in_use.config.pools if each.sticky and each.sticky.group_of(each.name) == group}
+    partners = {each.name for each in in_use.config.pools if share_sessions(pool, each)}
     addresses = {one.address for one in in_use.backends if (one.pool, one.name) == (pool.name, name)}
     others = {one.pool for one in in_use.backends if one.pool in partners and one.address in addresses} - {pool.name}
     return [
@@ -137,7 +148,7 @@ class _Comparison:
         resolved = self._target.resolution.addresses
         addresses = {address for entry in other.backends for address in resolved[other.name, entry.name]}
         has_servers = all(address in addresses for _, _, address in homes)
-        return has_servers and pool.sticky.group_of(pool.name) == other.sticky.group_of(other.name)
+        return has_servers and share_sessions(pool, other)
 
     def _of_pool(self, before: Sticky, pool: Pool, homes: Sequence[Server]) -> Iterator[str]:
         after = pool.sticky

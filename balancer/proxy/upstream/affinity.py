@@ -64,7 +64,7 @@ def codes_of(pool: model.Pool, state: PoolState, secret: bytes, registry: Regist
         return None
     if sticky.header is not None:
         return SessionHeader(pool.name, sticky, state, secret, registry)
-    return SessionCookies(pool.name, sticky, state, secret, registry)
+    return SessionCookies(pool.name, sticky, state, secret, registry, rollout=pool.rollout)
 
 
 def client_key(values: Callable[[], RequestValues]) -> bytes:

@@ -16,6 +16,7 @@ from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
 from balancer.balancing.sessions import takes_session
 from balancer.config import model
+from balancer.config.model.pools import Rollout
 from balancer.config.model.sticky import cookie_name
 from balancer.protocols.http1.forwarding import Edit
 from balancer.protocols.http1.message import RequestHead
@@ -42,13 +43,32 @@ def _attributes_of(settings: model.Sticky, *, secure: bool) -> bytes:
 
 
 class SessionCookies(SessionCodes):
-    __slots__ = ("_application", "_attributes", "_default_name", "_name", "_related", "_scope", "_secure_attributes")
+    __slots__ = (
+        "_application",
+        "_attributes",
+        "_default_name",
+        "_deployed",
+        "_name",
+        "_related",
+        "_scope",
+        "_secure_attributes",
+    )
 
-    def __init__(self, pool: str, settings: model.Sticky, state: PoolState, secret: bytes, registry: Registry) -> None:
+    def __init__(
+        self,
+        pool: str,
+        settings: model.Sticky,
+        state: PoolState,
+        secret: bytes,
+        registry: Registry,
+        *,
+        rollout: Rollout | None = None,
+    ) -> None:
         super().__init__(pool, settings.group_of(pool), state, secret, registry)
         self._name = f"{settings.cookie_of(pool)}=".encode("ascii")
         self._default_name = f"{cookie_name(pool)}=".encode("ascii")
         self._related: set[bytes] = set()  # the names of the group's cookies, with this pool's
+        self._deployed: frozenset[str] = frozenset() if rollout is None else frozenset(rollout.new)
         self._scope = f"{settings.domain} {settings.path}"
         self._attributes = _attributes_of(settings, secure=False)
         self._secure_attributes = _attributes_of(settings, secure=True)
@@ -80,12 +100,14 @@ class SessionCookies(SessionCodes):
         return found
 
     def _name_for(self, request: RequestHead) -> bytes:
-        """Leave the cookie to a pool that has set it and shares no server with this one, as another application."""
+        """Leave the cookie to a pool that has set it for another application, or for a release that this one lacks."""
         if len(self._partners) > 1:
             for code in cookie_values(request, self._name)[:CODES_MAX]:
                 issuer = self._issuer_of(code)
-                is_in_scope = isinstance(issuer, SessionCookies) and issuer._scope == self._scope
-                if issuer is not None and issuer is not self and is_in_scope and not self._shares_server_with(issuer):
+                if not isinstance(issuer, SessionCookies) or issuer is self or issuer._scope != self._scope:
+                    continue
+                is_other_release = issuer._homes[code].name in issuer._deployed and self._home_of(code) is None
+                if is_other_release or not self._shares_server_with(issuer):
                     return self._default_name
         return self._name
 
