@@ -8,9 +8,12 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Final
 
+# The code of workers comes first. It then shares fewer pages with the schema, and a fork copies fewer.
+from balancer.daemon.workers import worker_main, worker_process
+
+# isort: split
 from balancer.daemon.loading import loader, loader_main
 from balancer.daemon.processes.fork_server import Mains
-from balancer.daemon.workers import worker_main, worker_process
 from balancer.telemetry import standard_streams
 from balancer.transport.sockets.layer import extension as socket_layer
 
