@@ -1,9 +1,10 @@
 """A folder with the package, for tests that replace it while a daemon runs from it."""
 
+import os
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -27,6 +28,15 @@ def require_commit(commit: str) -> None:
     pytest.skip(reason)
 
 
+def _link_or_copy(source: str, target: str) -> None:
+    """Python replaces byte code and never edits it, so a link is enough for it."""
+    if source.endswith(".pyc"):
+        with suppress(OSError):  # the target is on another file system
+            os.link(source, target)
+            return
+    shutil.copy2(source, target)
+
+
 class Installation:
     """The package in `folder`, as pip leaves it. `environ` makes Python use it; each `put` replaces it."""
 
@@ -39,7 +49,7 @@ class Installation:
     def put(self, version: str, *, broken: str = "") -> None:
         """Install today's code with this version. `broken` is code that runs when a supervisor starts."""
         with self._replacement() as staged:
-            shutil.copytree(SOURCES, staged.package)
+            shutil.copytree(SOURCES, staged.package, copy_function=_link_or_copy)
             with (staged.package / "__init__.py").open("a") as file:
                 file.write(f"\n__version__ = {version!r}\n")
             if broken:
