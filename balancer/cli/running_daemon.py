@@ -13,7 +13,7 @@ import click
 import msgspec
 
 from balancer.cli.local_daemons import LocalDaemons, NoDaemonError
-from balancer.client.http import Server
+from balancer.client.http import ExchangeError, Server
 from balancer.daemon.privileges.runtime_dir import SYSTEM, temporary_folder
 from balancer.errors import BalancerError
 from balancer.text_encoding import EncodingError, decoded
@@ -21,6 +21,7 @@ from balancer.transport.api.http_client import HttpClientError, Response
 
 REFUSED = click.ClickException.exit_code
 NOT_REACHED = 2
+_MAY_APPLY = "but the balancer may still carry out this command; `balancer status` shows the result"
 _TIMEOUT = 10.0
 
 T = TypeVar("T")
@@ -82,13 +83,13 @@ class RunningDaemon:
             if answer.status == 401 and self._find_token():
                 answer = asyncio.run(self._exchange(method, path, body, timeout))
         except HttpClientError as error:
+            if method != "GET" and isinstance(error, ExchangeError) and error.sent:
+                raise NoDaemonError(f"{error}, {_MAY_APPLY}") from None
             raise NoDaemonError(f"{error}; is the daemon running, and is this its admin address?") from None
         except KeyboardInterrupt:
             if method == "GET":
                 raise
-            raise RefusedError(
-                "interrupted, but the balancer may still carry out this command; `balancer status` shows the result"
-            ) from None
+            raise RefusedError(f"interrupted, {_MAY_APPLY}") from None
         if answer.status == 401 and self.token is not None and self._local is None:
             raise RefusedError(f"{self.url} refused the token; check that --token-file names the file of this daemon")
         if answer.status == 401:

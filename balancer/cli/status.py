@@ -42,6 +42,7 @@ class _Answer(msgspec.Struct, kw_only=True):
     generation: int
     version: str = ""  # "" if the daemon is so old that it does not report its version
     compiled_parts: dict[str, bool] = {}
+    restart_gains: list[str] = []
     problems: list[Problem] | None = None  # None if the daemon is so old that it reports only `remarks`
     remarks: list[Problem] = []
     certificates: list[CertificateStatus] = []
@@ -95,6 +96,8 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
     click.echo(f"{styled('balancer', bold=True)} at {daemon.url}, configuration generation {known.generation}")
     if known.version:
         click.echo(f"version {_version(known)}")
+    for gain in known.restart_gains:
+        click.echo(f"note: only after one restart, {printable(gain)}")
     if problems:
         click.echo("\n" + styled("needs attention", fg="red", bold=True))
     _show_problems(problems, every=every)

@@ -24,6 +24,7 @@ from balancer.config.model import Config, HealthCheck, Pool, ResolvedBackend
 from balancer.daemon.admin.admin_view import AdminView
 from balancer.daemon.admin.operator import ON_ITS_OWN, Operator
 from balancer.daemon.admin.page_checks import page_check
+from balancer.daemon.handover.orphan_work import orphan_notes
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
@@ -365,7 +366,7 @@ class Deployments:
         ]
 
     def _notes(self, pool: Pool, *, is_finished: bool) -> list[str]:
-        notes = []
+        notes = orphan_notes() if is_finished else []
         problem = self._state.live_changes.problem
         if (self._view.config.runtime_dir or "").startswith(("/run/", "/var/run/", "/dev/shm/")):
             problem = "`runtime_dir` is in memory; remove this key or name a disk, and run `balancer upgrade`"

@@ -22,6 +22,7 @@ from balancer.clock import monotonic, wall
 from balancer.config.diff import slow_start_of
 from balancer.config.schema.scalars import shown
 from balancer.daemon.admin.removed_backends import RemovedBackends
+from balancer.daemon.handover.orphan_work import orphan_notes
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.overrides.layers import Layers
@@ -107,6 +108,8 @@ class Operator:
         expects_work = not drained and weight != 0
         moves_sessions = weight == 0 or (drained and not keep_sessions)
         losses = self._lost_sessions(pool, name, weight) if moves_sessions else []
+        if drained:
+            losses += orphan_notes()
         if everywhere:
             await self._change_everywhere(pool, name, weight, drained, keep_sessions=keep_sessions)
             notes = self._notes(pool, name, weight, drained) + self._ignored_weight(pool, weight) + losses

@@ -29,7 +29,7 @@ def orders(lifeline: socket.socket) -> bytes:
         return b""
 
 
-def is_cut(lifeline: socket.socket) -> bool:
+def is_cut(lifeline: socket.socket | int) -> bool:
     """Whether no process has the other end any more."""
     poll = select.poll()
     poll.register(lifeline, select.POLLHUP)

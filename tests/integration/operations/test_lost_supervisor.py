@@ -205,6 +205,8 @@ def test_a_pause_is_no_freeze_and_orphans_leave_a_pool_with_a_role(tmp_path: Pat
         (tmp_path / "bans").write_text(BANS)
         assert wait_until(lambda: not any(map(is_alive, processes[1:])), PATIENCE)
         assert get(database, "/")[0] == 200
+        drain = ["drain", "origins", f"127.0.0.1:{origins[0]}", "--admin", daemon.admin]
+        assert "WebSockets may still be open" in CliRunner().invoke(main, drain).output
 
 
 def test_a_stop_without_a_supervisor_waits_for_the_exchanges(tmp_path: Path, origins: list[int]) -> None:

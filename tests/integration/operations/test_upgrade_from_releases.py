@@ -41,6 +41,7 @@ EARLIER = [pytest.param(OTHER_PATHS[0], marks=pytest.mark.ci), pytest.param(OTHE
 UP_TO_0_4 = [pytest.param(RELEASE_0_4, marks=pytest.mark.ci), *EARLIER]
 SINCE_0_5 = list(RELEASES.values())[list(RELEASES).index("0.5.0-preview") :]
 ALL_RELEASES = [*UP_TO_0_4, *(pytest.param(each, marks=pytest.mark.ci) for each in SINCE_0_5)]
+WITH_OLD_KEEPER = {*OTHER_PATHS, *list(RELEASES.values())[: list(RELEASES).index("0.7.0") + 1]}
 SOON = 60.0
 
 
@@ -89,6 +90,8 @@ def replaced(release: str, file: dict[str, Any], folder: Path) -> Iterator[tuple
         assert wait_until(lambda: old not in daemon.supervisors(), SOON)
         load.go_on(20)
         assert "Traceback" not in daemon.stderr
+        shown = CliRunner().invoke(main, ["status", "--admin", daemon.admin]).stdout
+        assert ("only after one restart" in shown) == (release in WITH_OLD_KEEPER), shown
 
 
 def status_of(daemon: Daemon, host: str, **headers: str) -> int:

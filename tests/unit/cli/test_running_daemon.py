@@ -193,3 +193,10 @@ def test_an_interrupted_command_warns_that_the_change_may_still_be_made(monkeypa
     result = run("reload", "--admin", "http://127.0.0.1:9")
     assert result.exit_code == 1
     assert "the balancer may still carry out this command" in result.stderr
+
+
+def test_a_change_without_an_answer_may_still_apply() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        daemon = RunningDaemon(f"127.0.0.1:{frozen.getsockname()[1]}")
+        with pytest.raises(NoDaemonError, match="may still carry out this command"):
+            daemon.ask("/api/v1/reload", "POST", timeout=1)

@@ -134,6 +134,9 @@ class View:
     def refusals(self) -> list[RefusalStatus]:
         return []
 
+    def restart_gains(self) -> list[str]:
+        return []
+
     def http3_listeners(self) -> list[Http3Status]:
         return []
 
