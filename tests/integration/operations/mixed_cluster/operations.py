@@ -126,7 +126,8 @@ def deploy_bad_search(site: Site, rng: Random) -> None:
         deploy = ("deploy", site.search.name, "--cluster")
         if site.command(rng.choice(site.balancers), *deploy, bad.address, *_STEPS) == _DEPLOYED:
             site.command(site.spared, *deploy, "--back")
-        _deploy(site, site.search.name, good, ())
+        with site.journal.step():  # later deployments need the spare server
+            _deploy(site, site.search.name, good, ())
         bad.kill()
 
 
@@ -135,7 +136,8 @@ def _replace_server(site: Site, pool: str, fleet: Fleet, rng: Random, *options: 
         old = rng.choice(fleet.running())
         fleet.spare().start()
         old.is_retiring = True
-        _deploy(site, pool, [server for server in fleet.running() if server is not old], options)
+        with site.journal.step():
+            _deploy(site, pool, [server for server in fleet.running() if server is not old], options)
         old.kill()
         if fleet is site.search_fleet:
             fleet.listed = fleet.running()
@@ -145,8 +147,15 @@ def _deploy(site: Site, pool: str, servers: Collection[Server], options: Sequenc
     """Repeat the command until it succeeds. A kill or an overload may interrupt it."""
     deploy = ("deploy", pool, "--cluster")
     for _ in range(_ATTEMPTS):
-        if site.command(site.spared, *deploy, *(server.address for server in servers), *options) == _DEPLOYED:
+        if site.command(site.spared, *deploy, *_addresses(site, pool, servers), *options) == _DEPLOYED:
             return
         time.sleep(10)
         site.command(site.spared, *deploy, "--finish", "--drain-timeout", "8m")
     raise AssertionError(f"the deployment of {pool} does not succeed")
+
+
+def _addresses(site: Site, pool: str, servers: Collection[Server]) -> list[str]:
+    """`deploy` keeps a backend only under the address that the pool has for it, which may be a host name."""
+    backends = site.insist(lambda: site.spared.pool(pool))["backends"]
+    by_port = {int(backend["address"].rpartition(":")[2]): backend["address"] for backend in backends}
+    return [by_port.get(server.port, server.address) for server in servers]
