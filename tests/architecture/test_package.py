@@ -84,6 +84,7 @@ def test_a_usual_installation_has_each_package_that_a_module_imports(project: Pa
             installed.add(name)
             required += metadata.requires(name) or []
     code = "\n".join(path.read_text(encoding="utf-8") for path in (project / "balancer").rglob("*.py"))
+    code = code.replace("if TYPE_CHECKING:\n    from mypy_extensions ", "")  # only the compiler reads this
     words = set(re.findall(r'^ *(?:from|import) (\w+)|import_module\("(\w+)"', code, re.M))
     packages = metadata.packages_distributions()
     imported = {word for pair in words for word in pair if word in packages} - {"balancer"}

@@ -2,12 +2,18 @@
 
 import functools
 import ipaddress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from balancer.protocols.http1.mapped_addresses import plain_address
 
+if TYPE_CHECKING:
+    from mypy_extensions import i64  # compiled, a machine integer without checks for overflow
+
 # This many parsed addresses are kept, of about 200 bytes each, because many requests come from the same clients.
 CLIENTS_REMEMBERED: Final = 1024
+# With `ord`, compiled code would convert each byte back into a Python integer.
+_ZERO: Final = 0x30
+_DOT: Final = 0x2E
 
 IpNumber = tuple[int, int]
 """The version (4 or 6) and the address as a number."""
@@ -15,14 +21,15 @@ IpNumber = tuple[int, int]
 
 def ipv4_number(text: bytes) -> int:
     """Return the number of an IPv4 address, or -1. It accepts the same as `ipaddress`, which is far slower."""
-    number = 0
-    octet = -1
-    dots = 0
+    number: i64 = 0
+    octet: i64 = -1
+    dots: i64 = 0
     for index in range(len(text)):  # compiled, an index is cheaper than an iterator
-        byte = text[index]
-        if ord("0") <= byte <= ord("9") and octet != 0:
-            octet = max(octet, 0) * 10 + byte - ord("0")
-        elif byte == ord(".") and octet >= 0:
+        byte: i64 = text[index]
+        digit = byte - _ZERO
+        if 0 <= digit <= 9 and octet != 0:
+            octet = digit if octet < 0 else octet * 10 + digit
+        elif byte == _DOT and octet >= 0:
             number = number * 256 + octet
             octet = -1
             dots += 1

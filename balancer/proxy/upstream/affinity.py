@@ -36,6 +36,10 @@ class Affinity:
         text = _CLIENT if by_address else pool.hash_by if pool.strategy == "consistent_hash" else ""
         self._text = Text(text, unescaped, known=is_known, getter_of=key_getter) if text else None
 
+    @property
+    def has_keys(self) -> bool:
+        return self._text is not None
+
     def key(self, values: Callable[[], RequestValues], *, is_tunnel: bool) -> bytes | None:
         """Return the key for the strategy. None means that the strategy needs no key, or that the request has none."""
         if self._text is None:

@@ -136,7 +136,9 @@ class Picker:
         homes: list[BackendState] = []
         if affinity is not None and affinity.codes is not None:
             homes = [home for _, home in affinity.codes.find(head)]
-        key = None if affinity is None else affinity.key(requester.values, is_tunnel=self._asks_for_tunnel())
+        key = None
+        if affinity is not None and affinity.has_keys:
+            key = affinity.key(requester.values, is_tunnel=self._asks_for_tunnel())
         if pool.times is not None:
             key = self.stream_key(pool, monotonic())
         return Request(

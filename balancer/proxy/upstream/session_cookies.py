@@ -10,7 +10,7 @@ group. Its code is passed around with the name in front, as `NAME=CODE`.
 
 import re
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
@@ -24,6 +24,12 @@ from balancer.proxy.upstream.session_codes import CODE_LENGTH, CODES_MAX, Sessio
 from balancer.routing.edits import as_private, is_private
 from balancer.telemetry.registry import Registry
 
+if TYPE_CHECKING:
+    from mypy_extensions import i64  # compiled, a machine integer without checks for overflow
+
+_SEMICOLON: Final = 0x3B
+_SPACE: Final = 0x20
+_TAB: Final = 0x09
 _SAME_SITE: Final = {"lax": "; SameSite=Lax", "strict": "; SameSite=Strict", "none": "; SameSite=None", "off": ""}
 _PUBLIC: Final = re.compile(rb"\r\ncache-control:[^\r]*\b(?:public|s-maxage|max-age=0*[1-9])", re.IGNORECASE)
 _SETS_COOKIE: Final = re.compile(rb"\r\nset-cookie:", re.IGNORECASE)
@@ -230,17 +236,18 @@ def cookie_values(head: RequestHead, name: bytes) -> list[bytes]:
     """Return the values of a cookie. `name` is its name with the `=`."""
     values = []
     for field in head.field(b"cookie"):
-        start = field.find(name)
+        length: i64 = len(field)
+        start: i64 = field.find(name)
         while start >= 0:
-            end = start + len(name)
+            end: i64 = start + len(name)
             if start == 0 or _ends_value(field[start - 1]) or field[start - 1] == ord(":"):
                 start = end
-                while end < len(field) and not _ends_value(field[end]):
+                while end < length and not _ends_value(field[end]):
                     end += 1
                 values.append(field[start:end])
-            start = field.find(name, end) if end < len(field) else -1
+            start = field.find(name, end) if end < length else -1
     return values
 
 
-def _ends_value(byte: int) -> bool:
-    return byte == ord(";") or byte == ord(" ") or byte == ord("\t")
+def _ends_value(byte: "i64") -> bool:
+    return byte in (_SEMICOLON, _SPACE, _TAB)
