@@ -19,7 +19,8 @@ _GRAMMAR = Grammar([], [])
 _ABOVE_599 = re.compile(rb"(?<=HTTP/1\.[0-9] )[6-9](?=[0-9]{2})")
 _MAY_BE_REPAIRED = re.compile(
     rb"(?<!\r)\n|HTTP/(?!1\.[01] \d{3}[ \r])|length:\s*0\d|(?:\d|chunked) *\t|\n[0-9a-f]+(?:[ \t]*;[^\r]*)?[ \t]+\r"
-    rb"|HTTP/1\.0.*chunked|upgrade:.*upgrade:",
+    rb"|HTTP/1\.0.*chunked|upgrade:.*upgrade:"
+    rb"|length:[ \t]*(\d+)[ \t]*(?:,|\r.*length:)[ \t]*0*\1\b|\n[^\r:]+:[^\r]*[\x01-\x08\x0b\x0c\x0e-\x1f\x7f]",
     re.IGNORECASE | re.DOTALL,
 )
 _FRESHNESS = (
