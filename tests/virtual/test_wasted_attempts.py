@@ -31,6 +31,7 @@ def problems(virtual: VirtualDaemon) -> list[dict[str, Any]]:
             (BACKEND, "", "add `adaptive_concurrency: true`"),
             (BACKEND, "outlier_detection: off", "add `adaptive_concurrency: true`"),
             (BACKEND, "strategy: adaptive", "has found no backlog"),
+            (BACKEND, "health_check: /", "Set `max_connections`"),
             (f"{{address: '{BACKEND}', max_connections: 500}}", "", "a lower `max_connections`"),
         ],
         unpack=True,

@@ -50,6 +50,11 @@ def _remedy_of_waste(pool: model.Pool) -> str:
         return f"{_LOOK} `adaptive_concurrency` is on, but has found no backlog that a limit would remove."
     if any(backend.max_connections for backend in pool.backends):
         return f"{_LOOK} If the backends are overloaded instead, give each of them a lower `max_connections`."
+    if pool.has_windows:
+        return (
+            "Set `max_connections` of each backend to the requests that it can work on at once, so that no backlog "
+            "forms. If the backends are not overloaded, look for what the application waits for, such as a database."
+        )
     if pool.queue_timeout is None:
         return f"{problem_kinds.ATTEMPTS_WASTED.remedy} `adaptive_concurrency` also needs a `queue_timeout`."
     return ""
@@ -77,7 +82,7 @@ def _problem(pool: str, measured: LoggedEvent, since: float, *, is_over: bool) -
     was, arrive, can = ("was", "arrived", "could") if is_over else ("is", "arrive", "can")
     noun = "backend" if fields["missing_backends"] == 1 else "backends"
     load = _LOAD.format(arrive=arrive, can=can, noun=noun, **fields)
-    limit = f"the adaptive limit of requests in flight {was} {fields['limit']}"
+    limit = f"the automatic limit of requests in flight {was} {fields['limit']}"
     if fields["one_client"]:
         text = f"one client has abandoned most of its requests, so only this client {was} held back"
         details = (f"counting only this client, {load}", limit) if fields["missing_backends"] else (limit,)
