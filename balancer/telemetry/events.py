@@ -206,6 +206,11 @@ CERTIFICATE_RECEIVED = _event(
     "Another balancer ordered an automatic certificate, which is now in use here as well.",
     *("host", "expires"),
 )
+ORDERS_INTERRUPTED = _event(
+    "certificate.orders_interrupted",
+    "An internal error (`task.failed`) interrupts the work on automatic certificates for a minute. Certificates stay "
+    "in use.",
+)
 CERTIFICATE_ORDER_FAILED = _event(
     "certificate.order_failed",
     "An automatic certificate could not be ordered or renewed. The previous one stays in use. `failures` is the number "
@@ -847,7 +852,6 @@ CONTAINERS_UNREADABLE = _event("containers.unreadable", "The saved containers ca
 LIBRARY_LOGGED = _event("library.logged", "A library or the event loop wrote a message.", "logger", "message")
 
 RETIRED = (
-    _event("certificate.orders_interrupted", "No longer logged: such an error is now `task.failed`."),
     _event("cluster.was_left", "No longer logged: after an internal error (`task.failed`), the work goes on."),
     _event("checks.fell_back", "No longer logged: balancers do not share health checks any more.", "backends", "of"),
     _event("checks.were_shared_again", "No longer logged: balancers do not share health checks any more.", "of"),

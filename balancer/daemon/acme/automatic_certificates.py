@@ -73,6 +73,7 @@ class AutomaticCertificates:
     async def run(self) -> None:
         """Order and renew certificates, until cancelled."""
         if self._has_run:
+            log.error(events.ORDERS_INTERRUPTED)
             await asyncio.sleep(_AFTER_ERROR)
         self._has_run = True
         try:

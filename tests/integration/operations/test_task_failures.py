@@ -114,6 +114,7 @@ def raise_everywhere(folder: Path, origins: list[int], containers: ContainerApi,
                         assert_task_restarts(daemon, Tasks(pid), name)
             assert_work_goes_on(daemon, file, containers, origins[0])
         assert load.failures == []
+        assert daemon.events("certificate.orders_interrupted")
         assert all(map(is_alive, processes))
         assert daemon.stop() == 0
 
