@@ -12,7 +12,7 @@ import stat
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Literal, NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 SYSTEM_FILE = "/etc/balancer/balancer.yaml"
 _SMALL_FILE_MAX = 16384  # bytes; enough for three paths, or for a token
+
+Intent = Literal["read", "change", "stop"]
 
 
 class NoDaemonError(BalancerError):
@@ -61,8 +63,9 @@ class LocalDaemons:
         self._environ = environ
         self._uid = uid
         self._bases = [Path(base) for base in dict.fromkeys((environ.get("XDG_RUNTIME_DIR", ""), *bases)) if base]
+        self.notes: list[str] = []  # about the choice, for the user
 
-    def choose(self, *, for_change: bool = False) -> str:
+    def choose(self, intent: Intent = "read") -> str:
         """Return the admin address of the daemon of ./balancer.yaml, or else of the only one. Raises NoDaemonError."""
         found = self._in_default_folders()
         if own := self._of_file(DEFAULT_FILE, found):
@@ -80,9 +83,11 @@ class LocalDaemons:
         if len(by_url) > 1:
             raise NoDaemonError(f"several balancers run here; choose one:\n{listed}")
         [only] = by_url.values()
-        if for_change and (doubt := _doubt_about(only)):
+        if doubt := _doubt_about(only, intent):
             other = f". This one was found:\n{listed}" if running else ""
             raise NoDaemonError(f"{doubt}, so name the daemon with --admin{other}")
+        if intent == "change" and only.record.config and os.path.lexists(DEFAULT_FILE):
+            self.notes.append(f"the daemon runs with {only.record.config}, and not with ./{DEFAULT_FILE}")
         return only.record.url
 
     def token_for(self, url: str) -> str | None:
@@ -170,9 +175,12 @@ class LocalDaemons:
         return admin_settings(content, path, self._environ), author
 
 
-def _doubt_about(only: _Daemon) -> str:
+def _doubt_about(only: _Daemon, intent: Intent) -> str:
     """Return why the user may mean another daemon than the only one that was found, or ""."""
-    if os.path.lexists(DEFAULT_FILE):
+    if intent == "read":
+        return ""
+    # A file alone is no doubt for other commands: scripts copy it to /etc from their folder, and then reload.
+    if intent == "stop" and os.path.lexists(DEFAULT_FILE):
         return f"no daemon of ./{DEFAULT_FILE} was found"
     if only.pid and (others := started_in(os.curdir) - {only.pid}):
         return f"another balancer was started in this folder (process {min(others)})"

@@ -12,7 +12,7 @@ from urllib.parse import quote, urlsplit
 import click
 import msgspec
 
-from balancer.cli.local_daemons import LocalDaemons, NoDaemonError
+from balancer.cli.local_daemons import Intent, LocalDaemons, NoDaemonError
 from balancer.client.http import ExchangeError, Server
 from balancer.daemon.privileges.runtime_dir import SYSTEM, temporary_folder
 from balancer.errors import BalancerError
@@ -178,7 +178,7 @@ def admin_option(parameter: str) -> Callable[[Callable[..., None]], Callable[...
     )
 
 
-def with_daemon(function: Callable[..., None], *, for_change: bool = True) -> Callable[..., None]:
+def with_daemon(function: Callable[..., None], *, intent: Intent = "change") -> Callable[..., None]:
     """Add the options for the address of the daemon to a command, and pass the daemon to the command as its first
     argument. Errors are handled as in `daemon_at`.
     """
@@ -187,7 +187,7 @@ def with_daemon(function: Callable[..., None], *, for_change: bool = True) -> Ca
     @token_option
     @functools.wraps(function)
     def found(url: str | None, token_file: Path | None, **rest: Any) -> None:
-        with daemon_at(url, token_file, for_change=for_change) as daemon:
+        with daemon_at(url, token_file, intent=intent) as daemon:
             function(daemon, **rest)
 
     return found
@@ -195,12 +195,12 @@ def with_daemon(function: Callable[..., None], *, for_change: bool = True) -> Ca
 
 def with_daemon_to_read(function: Callable[..., None]) -> Callable[..., None]:
     """Like `with_daemon`, for a command that changes nothing. It takes the only daemon even if there is doubt."""
-    return with_daemon(function, for_change=False)
+    return with_daemon(function, intent="read")
 
 
 @contextmanager
 def daemon_at(
-    admin: str | None, token_file: Path | None, *, for_change: bool = False, instead: str = ""
+    admin: str | None, token_file: Path | None, *, intent: Intent = "read", instead: str = ""
 ) -> Iterator[RunningDaemon]:
     """Yield the daemon at the address `admin`, or else the local daemon.
 
@@ -209,7 +209,8 @@ def daemon_at(
     """
     local = LocalDaemons(os.environ, os.geteuid(), _bases())
     try:
-        url = admin or local.choose(for_change=for_change)
+        url = admin or local.choose(intent)
+        print_notes(local.notes)
         yield RunningDaemon(url, _token_of(token_file), None if token_file else local)
     except NoDaemonError as error:
         raise _NotReachedError(f"{error}\nOr {instead}." if instead else str(error)) from None

@@ -7,6 +7,7 @@ import math
 import os
 import signal
 import time
+from functools import partial
 from http import HTTPStatus
 
 import click
@@ -30,7 +31,7 @@ class _Process(msgspec.Struct):
 
 
 @click.command("stop")
-@with_daemon
+@partial(with_daemon, intent="stop")
 def command(daemon: RunningDaemon) -> None:
     """Stop the running daemon gracefully, and wait until it has ended. It finishes its requests first.
 

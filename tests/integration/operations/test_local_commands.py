@@ -53,14 +53,17 @@ def test_stop_beside_a_trial_never_ends_the_site(site: Daemon) -> None:
     here = Path.cwd()
     with Daemon(configuration(workers=1), here, current_folder=here) as trial:
         renamed = trial.config_path.rename("trial.yaml")
-        assert "another balancer was started in this folder" in run("stop").output
+        for command in ("stop", "reload"):
+            assert "another balancer was started in this folder" in run(command).output
         renamed.rename(trial.config_path)
         assert run("stop").exit_code == 0
         assert trial.events("daemon.stopped")
     repeated = run("stop")
     assert repeated.exit_code == 2
     assert f"--admin {site.admin}" in repeated.output
-    assert run("reload", "--admin", site.admin).exit_code == 0
+    reloaded = run("reload")
+    assert reloaded.exit_code == 0
+    assert f"note: the daemon runs with {site.config_path}" in reloaded.stderr
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")

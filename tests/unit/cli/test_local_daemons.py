@@ -48,25 +48,27 @@ def local(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalDaemons:
 def test_the_daemon_of_this_folder_is_preferred(local: LocalDaemons, text: str, folder: str) -> None:
     FILE.write_text(text)
     leave_folder(folder, TRIAL, FILE.name)
-    assert local.choose() == local.choose(for_change=True) == TRIAL
+    assert local.choose() == local.choose("stop") == TRIAL
 
 
 @pytest.mark.parametrize(("config", "pid"), [("balancer.yaml", DEAD), ("original.yaml", 0)])
 @pytest.mark.parametrize("text", ["runtime_dir: [", "admin: {bind: 127.0.0.1:1}", "runtime_dir: run"])
-def test_a_file_without_its_daemon_stops_only_changes(local: LocalDaemons, text: str, config: str, pid: int) -> None:
-    assert local.choose(for_change=True) == SITE
+def test_a_file_without_its_daemon_refuses_only_a_stop(local: LocalDaemons, text: str, config: str, pid: int) -> None:
+    assert local.choose("stop") == SITE
     FILE.write_text(text)
     leave_folder("run", TRIAL, config, pid=pid)
-    assert local.choose() == SITE
+    assert (local.choose(), local.notes) == (SITE, [])
+    assert local.choose("change") == SITE
+    assert "site.yaml, and not with ./balancer.yaml" in local.notes[0]
     with pytest.raises(NoDaemonError, match=rf"no daemon of ./balancer.yaml.*\n  --admin {SITE} .*site.yaml"):
-        local.choose(for_change=True)
+        local.choose("stop")
 
 
 def test_a_released_daemon_and_its_token_are_found_by_the_file(local: LocalDaemons) -> None:
     FILE.write_text("admin: {bind: 127.0.0.1:2, token_file: full}")
     assert local.token_for(TRIAL) is None
     leave_folder(f"base/balancer-0-{digest_of(os.path.realpath(FILE))}", TRIAL)
-    assert (local.choose(for_change=True), local.token_for(TRIAL)) == (TRIAL, "full-token")
+    assert (local.choose("stop"), local.token_for(TRIAL)) == (TRIAL, "full-token")
 
 
 def test_the_file_of_the_system_is_the_last_resort(local: LocalDaemons) -> None:
