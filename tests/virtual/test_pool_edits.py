@@ -410,3 +410,12 @@ def test_sharing_pools_are_deployed_in_turn(virtual, monkeypatch, sticky, percen
     assert terminal.said("together, as app,api")
     assert terminal.deploy(ip(4), pools="api") == 0
     assert {user.visit(virtual, target) for user in users for target in ("/second", "/")} == {4}
+
+
+def test_standbys_keep_their_weights_through_a_rollback(virtual, monkeypatch):
+    start(virtual, app={"backends": [*named("ab", weight=0), ip(3)]})
+    change(virtual, "a", weight=3)
+    drain(virtual, "b")
+    terminal = Terminal(virtual, monkeypatch)
+    assert terminal.deploy(ip(4)) == terminal.deploy("--back") == 0
+    assert {each["name"]: each["weight"] for each in terminal.pool()["backends"]} == {"a": 3, ip(3): 1}

@@ -90,7 +90,7 @@ def with_former_changes(deployment: Deployment, live: LiveChanges, pool: Pool) -
 def _former_changes(deployment: Deployment, live: LiveChanges, pool: Pool) -> Iterator[LiveChange]:
     """A backend that was out of use returns only if the file lists it, because any other may be gone for good."""
     new = {address_of(entry): entry for entry in deployment.new}
-    replaced = {address_of(entry): entry for entry in live.deployed[pool.name].replaced_in(pool)}
+    replaced = {address_of(entry): entry for entry in live.deployed[pool.name].replaced_in(pool) if entry.weight}
     for change in live.deployed[pool.name].former_changes:
         address = address_of(change.entry)
         if change.stops_work and address in new:  # the server has had two entries

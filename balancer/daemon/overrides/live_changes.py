@@ -199,6 +199,10 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         ending = tuple(self.changes[pool, name] for name in names_of(deployment.old) if (pool, name) in self.changes)
         changes = {place: change for place, change in self.changes.items() if place not in moved}
         changes |= {(pool, change.entry.name): change for change in deployment.restored}
+        for entry in deployment.kept + deployment.new:
+            change = changes.get((pool, entry.name))
+            if change is not None and not entry.weight:  # a deployed standby gets weight 1, but not by an edit
+                changes[pool, entry.name] = replace(change, entry=replace(entry, weight=1))
         return replace(
             self.with_deployment(pool, None),
             changes=changes,
