@@ -199,6 +199,7 @@ class PoolStatus(msgspec.Struct, frozen=True, kw_only=True):
     panic: bool = False
     affinity: bool = False
     avoids_slow: bool = True
+    uses_weights: bool = False
     queued: int = 0
     deployment: str = ""
     last_minute: Lately | None = None
@@ -337,6 +338,7 @@ async def pool_statuses(
                 panic=bool(facts.aggregate.values(metrics.PANIC, (pool.name,))[0]),
                 affinity=pool.sticky is not None or pool.strategy == "consistent_hash",
                 avoids_slow=pool.strategy == "adaptive" or bool(detection and detection.latency),
+                uses_weights=pool.uses_weights,
                 queued=int(facts.aggregate.values(metrics.QUEUE_LENGTH, (pool.name,))[0]),
                 deployment=facts.operator.deployment(pool.name),
                 last_minute=facts.clients(pool.name),

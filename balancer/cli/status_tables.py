@@ -75,11 +75,19 @@ def _show_pool(console: Console, pool: PoolStatus, troubled: Collection[object],
         console.print("  [dim]unchecked: in use, but without a `health_check` or an answer yet[/]", highlight=False)
 
 
+def _strategy_of(pool: PoolStatus) -> str:
+    """The default has the name of a strategy that ignores weights if it is written."""
+    weights = {backend.weight for backend in pool.backends if backend.weight}
+    if pool.strategy == "round_robin" and pool.uses_weights and len(weights) > 1:
+        return "round_robin with weights"
+    return pool.strategy
+
+
 def _table(pool: PoolStatus, backends: Sequence[BackendStatus], *, narrow: bool) -> Table:
     """Return the table of a pool. It shows only `backends`, because the pool may have too many."""
     with_role = f", only backends with the role {escape(printable(pool.role))}" if pool.role else ""
     table = Table(
-        title=f"[bold]{escape(pool.name)}[/]  {pool.strategy}{with_role}",
+        title=f"[bold]{escape(pool.name)}[/]  {_strategy_of(pool)}{with_role}",
         title_justify="left",
         title_style="",
         box=None,

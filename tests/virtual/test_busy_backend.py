@@ -21,6 +21,7 @@ def test_the_only_backend_stays_in_use_if_it_answers_but_its_checks_time_out(
     assert {call.status for call in virtual.traffic(2, 40)} == {200}
     assert [each["evidence"] for each in virtual.events("pool.panic_began")] == ["0 of 1 usable, 1 busy"]
     assert [each["kind"] for each in virtual.admin("/api/v1/status")["problems"]] == ["pool_panic"]
+    assert problems(virtual)[0]["remedy"].startswith("If it is overloaded, set its `max_connections`")
 
 
 CHECK = "health_check: /healthz"

@@ -20,7 +20,7 @@ from statistics import median_low
 import msgspec
 
 from balancer.admin.problems.causes import STATUS, Symptom, cause_of, reason_in, reason_of_check, symptom_of
-from balancer.admin.problems.effects import ATTEMPTS_FAIL, BACKEND_FAILS, Links, fold
+from balancer.admin.problems.effects import ATTEMPTS_FAIL, BACKEND_FAILS, CHECK_TIMED_OUT, Links, fold
 from balancer.admin.problems.kinds import (
     BACKEND_FAILING,
     BACKEND_FLAPPING,
@@ -70,6 +70,10 @@ EXCLUSIVE_ROLES = ("primary", "master", "leader", "writer")  # only one server m
 _PER_TURN = 300  # after this many backends or problems (about 2 ms), other tasks can run
 
 _AVOID_SLOW = "With `outlier_detection: {latency: true}` or `strategy: adaptive`, slow backends get fewer requests."
+_BUSY = (
+    "If it is overloaded, set its `max_connections` to the requests that it can work on at once; a longer "
+    "`queue_timeout` lets patient clients wait out a burst. If it hangs, repair it."
+)
 # The evidence for these kinds outlasts a drain or removal of the backend.
 _OF_EVENTS = (BACKEND_HANGS.name, BACKEND_SILENT.name, BACKEND_RESTS.name)
 _CLIENT_ERRORS = CODES.index("4xx")
@@ -238,13 +242,19 @@ def _of_backend(pool: PoolStatus, backend: BackendStatus) -> Problem | None:
         return None
     return kind.problem(
         f"{text}: {evidence}" if evidence else text,
-        remedy=cause.remedy if cause else "",
+        remedy=cause.remedy if cause else _remedy_if_busy(backend),
         since=since,
         details=_blind_check(backend) if cause else (),
         pool=pool.name,
         backend=backend.name,
         reason=UNRESOLVED if state == UNRESOLVED else reason,
     )
+
+
+def _remedy_if_busy(backend: BackendStatus) -> str:
+    """A short or mild overload shows only in its health checks. "" is the remedy of the kind."""
+    has_answered = backend.last_minute.requests > backend.last_minute.errors
+    return _BUSY if has_answered and CHECK_TIMED_OUT in backend.evidence else ""
 
 
 def _blind_check(backend: BackendStatus) -> tuple[str, ...]:

@@ -18,6 +18,7 @@ from balancer.admin.problems.kinds import Effect, Kind, Problem
 
 LINES_MAX = 4  # `details` shows this many effects; further ones mostly repeat them for other backends
 NAMES_MAX = 10  # of pools in one line
+CHECK_TIMED_OUT = "no answer within"  # in the evidence of a health check
 _PER_TURN = 200  # after this many problems (about 3 ms), other tasks can run
 
 
@@ -72,7 +73,7 @@ def _shows(*symptoms: Symptom) -> _Fits:
 
 
 def _check_timed_out(cause: Problem, effect: Problem) -> bool:
-    return "no answer within" in effect.text
+    return CHECK_TIMED_OUT in effect.text
 
 
 def _rejected_certificate(cause: Problem, effect: Problem) -> bool:

@@ -111,7 +111,7 @@ _ROWS = (
         "its working backends were overloaded, so failing, slow and starting backends got their whole share: "
         "{backends}",
         by=("pool",),
-        remedy="Repair these backends, or add backends.",
+        remedy="Give the backends `max_connections`, or add backends. Repair those that also fail without load.",
     ),
     _Row(
         events.BACKEND_RESTS,

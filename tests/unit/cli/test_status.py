@@ -17,6 +17,7 @@ from balancer.admin.status import BackendStatus, CertificateStatus, Connections,
 from balancer.admin.tokens import Tokens
 from balancer.admin.udp_listeners import UdpStatus
 from balancer.cli.status import command
+from balancer.cli.status_tables import show_pools
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.daemons.admin_address import Supervisor, served
 
@@ -406,3 +407,11 @@ def test_a_backend_that_lacks_the_required_role_is_not_reported_as_a_problem(tok
     assert "pool lost: pg2" not in told
     assert "db  random, only backends with the role primary" in told
     assert "pg2: unhealthy: status 503" in told
+
+
+@pytest.mark.parametrize("uses_weights", [False, True])
+def test_the_title_of_a_pool_says_whether_its_weights_count(uses_weights: bool, capsys) -> None:
+    backends = BackendStatus(name="a", address="a", weight=9), BackendStatus(name="b", address="b", weight=1)
+    pool = PoolStatus(name="web", strategy="round_robin", uses_weights=uses_weights, backends=backends)
+    show_pools([pool], set(), every=False)
+    assert ("round_robin with weights" in capsys.readouterr().out) == uses_weights
