@@ -460,7 +460,7 @@ def at_home(scene: Scene, home: BackendState | None, now: float = 0.0) -> Waitin
         return [] if its_home is None else [(b"code", its_home)]
 
     cookies = SimpleNamespace(find=find, code_for=lambda *_: b"code")
-    scene.pool.affinity = cast("Any", SimpleNamespace(codes=cookies, key=lambda _, is_tunnel: None))
+    scene.pool.affinity = cast("Any", SimpleNamespace(has_keys=True, codes=cookies, key=lambda _, is_tunnel: None))
     scene.pool.policy.has_affinity = True
     return scene.exchange(now)
 
