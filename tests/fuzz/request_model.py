@@ -121,7 +121,6 @@ def _repaired(lines: list[bytes]) -> list[bytes]:
     if len(distinct) < min(2, len(wishes)):
         fields = [line for line in fields if line not in expects] + [b"Expect: " + wish for wish in distinct]
     url = re.match(rb"(?i)[^ ]+ http(s?)://([^/?# ]*)", first)
-    fields = [re.sub(rb"(?i)\A(host:\s*\[[0-9a-f:.]+)%[\w.~-]+\]", rb"\1]", line) for line in fields]  # the zone
     hosts = [line[5:].strip(b" \t") for line in fields if line.lower().startswith(b"host:")]
     if url and hosts:
         port = rb":(443)?\Z" if url[1] else rb":(80)?\Z"

@@ -17,7 +17,6 @@ _NUMBER_FIELD: Final = re.compile(rb"(\r\n(?:content-length|max-forwards):)[ \t]
 _EXPECT_FIELD: Final = re.compile(rb"\r\nexpect:([^\r]*)(?=\r\n)", re.IGNORECASE)
 _CHUNKED_FIELD: Final = re.compile(rb"(\r\ntransfer-encoding:)[ \t]*chunked[ \t]*(?=\r\n)", re.IGNORECASE)
 _HIDDEN_CODING: Final = re.compile(rb"[^\r]\ntransfer-encoding:", re.IGNORECASE).search
-_ZONE: Final = re.compile(rb"(\r\nhost:[ \t]*\[[0-9a-f:.]+)%[\w.~-]+(?=\])", re.IGNORECASE)
 _LENGTH_FIELD: Final = re.compile(rb"\r\ncontent-length:([^\r]*)(?=\r\n)", re.IGNORECASE)
 _CONTROL: Final = re.compile(rb"[\x01-\x08\x0b\x0c\x0e-\x1f\x7f]")  # not NUL, at which some programs end a value
 # These fields end a message or release a file, so a repair must not make them valid.
@@ -58,7 +57,6 @@ def repair_request(raw: bytes, *, is_translated: bool = False) -> Repaired:
     line, fields = _split(raw, BAD_REQUEST)
     fields = _NUMBER_FIELD.sub(_plain_number, fields)
     fields = _with_one_expectation(fields)
-    fields = _ZONE.sub(rb"\1", fields)  # `%eth0` names an interface of the client
     parts = _REQUEST_LINE(line)
     if parts is None or (is_translated and line.count(b" ") != 2):
         return Repaired(line + fields, closes)

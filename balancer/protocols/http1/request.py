@@ -133,8 +133,6 @@ class RequestParser:
         if not self._keeps_id and request_id:
             return _read_head(raw, self._uri_bytes, self._header_count, False)
         if host_field != self._host_field:  # a plain head never has an empty one
-            if b"%" in host_field:  # it may have a zone, which needs a repair
-                return self._parse_unusual(raw, False)
             self._host = check_host(host_field)
             self._host_field = host_field
         head = RequestHead(
@@ -167,7 +165,7 @@ class RequestParser:
         """
         start = len(raw) - len(_WITHOUT_LENGTH)
         plain = plain_request(raw[:start] + b"\r\n\r\n", self._uri_bytes, self._header_count - 1)
-        if plain is None or b"%" in plain[4] or b"\ncontent-length:" in raw or (not self._keeps_id and plain[5]):
+        if plain is None or b"\ncontent-length:" in raw or (not self._keeps_id and plain[5]):
             return self._parse_unusual(raw, True)
         head = self._plain_head(raw, plain)
         head.length = CHUNKED

@@ -70,15 +70,6 @@ def test_each_chunk_of_a_long_body_may_have_a_signature() -> None:
     assert ChunkedDecoder().feed(body, 0, []) == len(body)
 
 
-@pytest.mark.parametrize("zone", [b"%eth0.7", b"%25eth0", b"%12"])
-def test_routes_and_backends_get_a_host_without_its_zone(zone: bytes) -> None:
-    raw = b"GET / HTTP/1.1\r\nhost: [fe80::1%b]:81\r\n\r\n" % zone
-    for head in (PARSER.parse(raw), PARSER.parse_translated(raw)):
-        assert (head.host, head.field(b"host")) == (b"[fe80::1]", [b"[fe80::1]:81"])
-    upload = PARSER.parse_translated(raw[:-2] + b"transfer-encoding: chunked\r\n\r\n")
-    assert [upload.raw[start:end] for start, end in upload.cuts] == [b"\r\ntransfer-encoding: chunked"]
-
-
 def test_a_control_byte_never_becomes_the_space_before_a_coding() -> None:
     with pytest.raises(ProtocolError):
         parse_response_head(b"HTTP/1.1 200 OK\r\nTransfer-Encoding:\x0bchunked\r\n\r\n", b"GET")
