@@ -5,6 +5,7 @@
 - `outliers`, `failure_rate` and `latency_outliers` judge real traffic, and `ejection` decides for how long a backend
   gets no traffic. `trials` lets workers test it.
 - `silence` notices a backend that hangs, and `session_grace` decides when a failing one loses its sessions.
+  `backlogs` keeps them at one that is only overloaded.
 - `comparison` is the test that these rules pass before they move traffic.
 - `eligibility` and `pool_standings` combine all rules: panic, roles, backups, drains and weights.
 - `headroom` finds out whether the other backends can carry the traffic that these rules move to them.

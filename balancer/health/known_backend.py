@@ -86,6 +86,7 @@ class History(msgspec.Struct, frozen=True):
     since: float = 0.0
     ejected_until: float | None = None
     ejections: int = 0  # the number of earlier ejections that still count; each makes the next ejection longer
+    in_grace: bool = False  # it is not up, but still has its sticky sessions
 
 
 class Wanted:

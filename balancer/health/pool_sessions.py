@@ -7,6 +7,7 @@ with --keep-sessions. Workers decide about single requests (`balancing.sessions`
 from collections.abc import Callable, Iterable, Set
 
 from balancer.config import model
+from balancer.health.backlogs import Backlogs
 from balancer.health.checks import Health
 from balancer.health.eligibility import Use
 from balancer.health.known_backend import KnownBackend
@@ -19,6 +20,7 @@ class PoolSessions:
 
     def __init__(self, in_use: Callable[[], Iterable[int]], failure_of: Callable[[int], str]) -> None:
         self._grace = SessionGrace(in_use)
+        self._backlogs = Backlogs()
         self._failure_of = failure_of
         self._check: model.HealthCheck | None = None
         self._has_codes = False
@@ -30,6 +32,7 @@ class PoolSessions:
         self._ejects = pool.outlier_detection is not None and pool.outlier_detection.mode == "enforce"
         wait = 0.0 if pool.retry is None else RetryRule(pool.retry).wait
         self._grace.configure(kept, restart_wait=wait, has_checks=self._check is not None)
+        self._backlogs.keep_only(kept)
         for known in new:
             if known.added:
                 self._grace.backend_added(known.slot)
@@ -46,11 +49,13 @@ class PoolSessions:
 
     def checked(self, known: KnownBackend, now: float, *, passed: bool, busy: bool, unanswered: bool) -> None:
         is_healthy = known.health is Health.HEALTHY
+        self._backlogs.checked(known.slot, now, unanswered=unanswered)
         if passed:
             is_usable = known.use in (Use.USABLE, Use.TERMINATING)
             self._grace.check_passed(known.slot, now, is_healthy=is_healthy, is_usable=is_usable)
         else:  # a busy backend still serves its sessions, and is relieved of new ones
-            self._grace.check_failed(known.slot, now, is_unhealthy=not is_healthy and not busy, unanswered=unanswered)
+            works = busy or (self._has_codes and self._backlogs.is_likely_at(known, now))
+            self._grace.check_failed(known.slot, now, is_unhealthy=not is_healthy and not works, unanswered=unanswered)
 
     def resume_unhealthy(self, slot: int) -> None:
         self._grace.resume_unhealthy(slot)
@@ -70,7 +75,7 @@ class PoolSessions:
         """Whether clients with a session may use the backend even if it is not eligible."""
         if known.use is Use.TERMINATING:
             return True
-        in_grace = self._is_in_grace(known) and not pool_is_down
+        in_grace = self.is_in_grace(known) and not pool_is_down
         if known.use is not Use.BARRED:
             return in_grace
         wanted = known.wanted
@@ -83,9 +88,9 @@ class PoolSessions:
 
     def are_testing(self, known: KnownBackend) -> bool:
         """Whether an ejected backend gets so many requests that a single answer may be luck."""
-        return known.use is Use.EJECTED and self._is_in_grace(known) and self._failure_of(known.slot) not in UNREACHABLE
+        return known.use is Use.EJECTED and self.is_in_grace(known) and self._failure_of(known.slot) not in UNREACHABLE
 
-    def _is_in_grace(self, known: KnownBackend) -> bool:
+    def is_in_grace(self, known: KnownBackend) -> bool:
         """Whether the backend's sessions stay, although it is not up."""
         check = self._check
         if known.up or self._grace.has_expired(known.slot):

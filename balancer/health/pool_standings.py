@@ -383,13 +383,14 @@ class PoolStandings:
             ejection = None if self._detector is None else self._detector.ejection(slot)
             until, times = (None, 0) if ejection is None else ejection
             healthy = None if known.health in (None, Health.CHECKING) else known.health is Health.HEALTHY
-            yield History(known.name, known.address, healthy, known.evidence, known.since, until, times)
+            in_grace = self._sessions is not None and self._sessions.is_in_grace(known)
+            yield History(known.name, known.address, healthy, known.evidence, known.since, until, times, in_grace)
 
     def resume(self, slot: int, history: History, now: float) -> list[HealthEvent]:
         known = self._known[slot]
         if known.tracker is not None and history.healthy is not None:
             known.tracker.resume(healthy=history.healthy)
-        if self._sessions is not None and known.health is Health.UNHEALTHY:
+        if self._sessions is not None and known.health is Health.UNHEALTHY and not history.in_grace:
             self._sessions.resume_unhealthy(slot)
         if self._detector is not None and history.ejected_until is not None:
             self._detector.resume(slot, history.ejected_until, history.ejections)

@@ -106,6 +106,7 @@ class SessionGrace:
             self._unhealthy.add(slot)
         else:  # the later time leaves the other backends a moment to run into the same fault
             self._checks_failed_at[slot] = now
+            self._unhealthy.discard(slot)
         self._note_outage(now)
 
     def check_passed(self, slot: int, now: float, *, is_healthy: bool, is_usable: bool) -> None:

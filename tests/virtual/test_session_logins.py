@@ -260,6 +260,33 @@ def test_a_backend_that_is_too_busy_for_its_checks_keeps_its_sessions(virtual):
     shop.assert_nobody_moved()
 
 
+def busy_shop(virtual):
+    shop = Shop(virtual, CHECK)
+    shop.first.backend.check_reply = SILENT
+    shop.browse(20)
+    return shop
+
+
+def test_a_busy_backend_keeps_its_sessions_while_it_works_for_visitors_who_have_left(virtual):
+    shop = busy_shop(virtual)
+    shop.first.fail(Reply(after=25))
+    shop.browse(25)
+    shop.first.recover()
+    shop.browse(10)
+    shop.assert_nobody_moved()
+    assert shop.errors() == 0
+
+
+@pytest.mark.parametrize(("check_reply", "seconds"), [(SILENT, 75), (Reply(503), 15)], ids=["freezes", "fails"])
+def test_a_busy_backend_loses_its_sessions_when_it_breaks(virtual, check_reply, seconds):
+    shop = busy_shop(virtual)
+    shop.first.fail(check_reply, checks_too=True)
+    virtual.advance(seconds)
+    shop.browse(1)
+    shop.assert_own_users_moved_once()
+    assert shop.errors() == 0
+
+
 def test_requests_at_a_frozen_backend_move_with_their_sessions(virtual):
     shop = Shop(virtual, CHECK)
     shop.first.fail(SILENT, checks_too=True)

@@ -118,6 +118,7 @@ class KnownBackend(msgspec.Struct, frozen=True, omit_defaults=True):
     check: int = 0  # a checksum of the role and the question of the pool's health checks; 0 if it has none
     succeeded_at: float = 0.0  # the last success that still shows that the backend works; 0 if there is none
     failures: Streak = NO_STREAK
+    in_grace: bool = False  # it is not up, but still has its sticky sessions
 
 
 class TakeOver(Struct, frozen=True, tag=True):

@@ -420,6 +420,7 @@ class Standings:
                 check=self._checksums.get(pool.name, 0),
                 succeeded_at=latest.succeeded_at if latest.succeeded_at > latest.valid_from else 0.0,
                 failures=latest.streak,
+                in_grace=one.in_grace,
             )
             for pool in self._pools.values()
             for one in pool.histories()
@@ -439,7 +440,14 @@ class Standings:
             if slot is not None:
                 pool = self._places[slot].pool
                 history = History(
-                    one.name, one.address, one.healthy, one.evidence, one.since, one.ejected_until, one.ejections
+                    one.name,
+                    one.address,
+                    one.healthy,
+                    one.evidence,
+                    one.since,
+                    one.ejected_until,
+                    one.ejections,
+                    one.in_grace,
                 )
                 self._happened(pool, pool.resume(slot, history, now))
                 self._records.results(slot).add(one.succeeded_at, one.failures, wall() - now)

@@ -1,0 +1,52 @@
+"""A backend whose checks time out keeps its sessions for a minute, if it may only have a backlog."""
+
+import pytest
+
+from balancer.config.model import HealthCheck, Sticky
+from balancer.health.latency_outliers import AnswerTimes
+from balancer.health.pool_standings import PoolStandings
+from tests.unit.health.test_pool_standings import pool_of, standings_of
+
+SILENT, WELL = map(ord, "ab")
+
+
+def new_process() -> PoolStandings:
+    return standings_of(pool_of("ab", health_check=HealthCheck(), sticky=Sticky(by="cookie")))
+
+
+def after_a_healthy_past() -> PoolStandings:
+    standings = new_process()
+    for slot in (SILENT, WELL):
+        standings.checked(slot, True, "200", 0.0)
+    return standings
+
+
+def sessions_move_at(standings: PoolStandings, seconds: range, answers_at: int = 0) -> int | None:
+    for now in seconds:
+        if now == answers_at:
+            standings.succeeded(SILENT, 1, AnswerTimes.alike(1, 0.01), now)
+        standings.checked(SILENT, False, "no answer", now, unanswered=True)
+        standings.checked(WELL, True, "200", now + 0.1)
+        standing = standings.standing(SILENT)
+        if standing.fails_checks and not standing.keeps_sessions:
+            return now
+    return None
+
+
+@pytest.mark.parametrize(("answers_at", "moves_at"), [(0, 14), (10, 16), (14, 74)])
+def test_only_an_answer_after_the_first_timeout_shows_a_backlog(answers_at: int, moves_at: int) -> None:
+    assert sessions_move_at(after_a_healthy_past(), range(10, 100, 2), answers_at) == moves_at
+
+
+def test_a_new_process_assumes_a_backlog() -> None:
+    assert sessions_move_at(new_process(), range(10, 100, 2)) == 70
+
+
+@pytest.mark.parametrize(("answers_at", "moves_at"), [(0, 30), (14, 90)], ids=["frozen", "busy"])
+def test_an_upgrade_neither_moves_sessions_nor_brings_them_back(answers_at: int, moves_at: int) -> None:
+    before = after_a_healthy_past()
+    sessions_move_at(before, range(10, 30, 2), answers_at)
+    after = new_process()
+    for history in before.histories():
+        after.resume(ord(history.name), history, 29.0)
+    assert sessions_move_at(after, range(30, 100, 2)) == moves_at
