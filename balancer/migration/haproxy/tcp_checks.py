@@ -25,18 +25,12 @@ _ONLY_CONNECTS: Final = (
 _NO_PROXY_HEADER: Final = (
     "a check sends a PROXY header only if its pool has `proxy_protocol` and it names no port, so this one only connects"
 )
-_NO_MYSQL_USER: Final = (
-    "the check only connects, for which the server can block the balancer; set `skip_name_resolve` there, or for "
-    "MariaDB add `user`, and import again"
-)
+_NO_MYSQL_USER: Final = "the check only connects; to test a login at MariaDB, add `user`, and import again"
 _ONLY_MARIADB: Final = (
     "The login of `mysql-check` works with MariaDB, but MySQL 9 refuses it and would count as down. "
-    "For MySQL, write `health_check: tcp`, and set `skip_name_resolve` at the server."
+    "For MySQL, write `health_check: tcp`."
 )
-_NO_NEW_LOGIN: Final = (
-    "the login of `post-80` has no counterpart, so the check only connects; set `skip_name_resolve` at the server, or "
-    "MySQL can block the balancer"
-)
+_NO_NEW_LOGIN: Final = "the login of `post-80` has no counterpart, so the check only connects"
 # The capabilities PROTOCOL_41 and SECURE_CONNECTION, the largest packet, and the character set utf8.
 _MYSQL_LOGIN_HEAD: Final = struct.pack("<IIB23x", 0x8200, 1 << 24, 33)
 _MYSQL_QUIT: Final = b"\1"

@@ -27,6 +27,7 @@ from balancer.protocols.http1.framing import LAST_CHUNK, ChunkedDecoder
 from balancer.protocols.http1.message import CHUNKED, NO_BODY, UNTIL_CLOSE
 from balancer.protocols.http1.plain_heads import HEAD_END
 from balancer.protocols.http1.response import HEAD_BYTES, parse_response_head
+from balancer.python_process import IS_LINUX
 from balancer.transport.probes.datagram_check import DatagramCheck
 from balancer.transport.probes.farewell import close, farewells
 from balancer.transport.probes.question import FailedError, TextSearch, body_of, cut, fields_of, host_of, judge_status
@@ -184,6 +185,8 @@ class _Probe:
             kind = socket.SOCK_STREAM if self._datagram is None else socket.SOCK_DGRAM
             sock = self._sock = socket.socket(family, kind | socket.SOCK_NONBLOCK)
             self._fd = sock.fileno()
+            if self._only_connects() and IS_LINUX:
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
             number = sock.connect_ex(address)
             self._loop.add_writer(self._fd, self._on_event)
         except OSError as error:
@@ -191,6 +194,15 @@ class _Probe:
         else:
             if number not in (0, errno.EINPROGRESS):
                 self._fail_by(OSError(number, os.strerror(number)))
+
+    def _only_connects(self) -> bool:
+        """Such a check sends a reset in place of the handshake's last ACK, as HAProxy does.
+
+        So the application sees no connection. MySQL blocks a host after 100 connections without a login.
+        """
+        _, _, path = self._target.address
+        has_data = self._stream is not None or self._tls is not None or self._target.proxy_protocol != "off"
+        return self._check.type == "tcp" and not has_data and not path
 
     def abort(self) -> None:
         """Close the connection with a reset. Further calls do nothing."""
@@ -216,7 +228,8 @@ class _Probe:
         self, passed: bool, evidence: str, *, ours: bool = False, answered: bool = False, unanswered: bool = False
     ) -> None:
         """End the check. If the backend has not `answered`, reset the connection."""
-        sock = self._let_go() if answered and self._datagram is None else None
+        closes_in_order = answered and self._datagram is None and not self._only_connects()
+        sock = self._let_go() if closes_in_order else None
         if sock is None:
             self.abort()
         elif self._check.type == "tcp":

@@ -254,8 +254,8 @@ def test_a_check_of_mysql_logs_in_if_it_has_a_user(tmp_path: Path) -> None:
     assert "works with MariaDB" in made.remarks
     newer = imported(text.format("user lb post-80"), tmp_path, "haproxy.cfg")
     assert "send_hex" not in newer.text
-    assert "skip_name_resolve" in newer.omissions
-    assert "can block the balancer" in imported(text.format(""), tmp_path, "haproxy.cfg").omissions
+    assert "only connects" in newer.omissions
+    assert "add `user`" in imported(text.format(""), tmp_path, "haproxy.cfg").omissions
 
 
 def test_a_plain_tcp_router_of_traefik_keeps_its_check(tmp_path: Path) -> None:

@@ -22,6 +22,7 @@ from balancer.transport.probes.probe import ProbeResult, Target, Tls, probe
 from balancer.transport.probes.question import CONTENT_BYTES
 from balancer.transport.tls.contexts import client_context
 from tests.support.network.certificates import authority, issued
+from tests.support.network.readable import is_readable
 from tests.support.running.polling import until
 from tests.support.running.virtual_loop import loop_time, run_without_stalls
 
@@ -378,6 +379,15 @@ def test_a_tcp_check_passes_with_a_connection(listening: socket.socket) -> None:
     assert done.evidence.startswith("connected in ")
 
 
+def test_a_plain_tcp_check_does_not_reach_the_application() -> None:
+    def is_unseen() -> bool:
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            assert run_probe(target_of(server.getsockname()[1]), HealthCheck(type="tcp", timeout=LONG)).passed
+            return not is_readable(server, 0)
+
+    assert any(is_unseen() for _ in range(20))  # if this process stalls for 0.2 s, the kernel ends the handshake
+
+
 @pytest.mark.parametrize("kind", ["tcp", "http"])
 def test_the_port_of_the_check_replaces_the_port_of_the_backend(listening: socket.socket, kind: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as unused:
@@ -514,17 +524,18 @@ def test_a_handshake_that_ends_early_or_hangs_fails_the_check() -> None:
 # The state of the connection after a check, and the time that checks take from the event loop.
 
 
+HTTP_ENDINGS = [
+    (OK, {}),
+    (b"HTTP/1.1 500 Oh\r\nContent-Length: 100002\r\n\r\nok", {}),
+    (b"HTTP/1.1 200 OK\r\n\r\nok", {"expect_text": "ok"}),
+]
+
+
 @pytest.mark.parametrize(
-    ("answer", "check"),
-    [
-        (OK, {}),
-        (b"HTTP/1.1 500 Oh\r\nContent-Length: 100002\r\n\r\nok", {}),
-        (b"HTTP/1.1 200 OK\r\n\r\nok", {"expect_text": "ok"}),
-        (b"", {"type": "tcp"}),
-    ],
-    ids=["passed", "another status", "text found", "tcp"],
+    ("answer", "check", "secure"),
+    [*((*ending, secure) for ending in HTTP_ENDINGS for secure in (False, True)), (b"", {"type": "tcp"}, True)],
+    ids=lambda value: len(value) if isinstance(value, bytes) else None,
 )
-@pytest.mark.parametrize("secure", [False, True])
 def test_the_checked_backend_sees_a_normal_end_of_the_connection(
     answer: bytes, check: dict[str, str], secure: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
