@@ -1,6 +1,7 @@
 """An edit of a pool changes only what was edited: sessions, drains and deployments stay with their servers."""
 
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 
@@ -57,6 +58,22 @@ def test_sessions_and_drains_outlast_each_spelling(virtual, sticky):
         assert (logouts(virtual, active), serving(virtual, 4)) == (0, {1, 2}), backends
         active.append(User(virtual))
     assert logouts(virtual, idle) == 0
+
+
+@pytest.mark.parametrize("sticky", ["cookie", *SHARED[1:]], ids=str)
+@pytest.mark.parametrize(("name", "backends"), [("app", "xyz"), ("app", "bca"), ("shop", "abc"), ("shop", "xyz")])
+def test_a_login_that_is_in_flight_during_a_rename_keeps_its_server(virtual, sticky, name, backends):
+    start(virtual, app=pool(named("abc"), sticky))
+    for backend in virtual.backends():
+        backend.reply = lambda asked, reply=backend.reply: replace(reply(asked), after=2)
+    login = virtual.begin("/login")
+    virtual.advance(0.1)
+    reload(virtual, **{name: pool(named(backends), sticky)})
+    assert not login.done
+    response = login.wait()
+    cookies = "; ".join(line.partition(";")[0] for line in response.all("set-cookie"))
+    fields = (f"Cookie: {cookies}", f"X-Session: {response.field('x-session')}")
+    assert {virtual.ask("/", *fields).body for _ in range(3)} == {response.body}
 
 
 def test_sessions_follow_a_name_to_its_new_address(virtual):

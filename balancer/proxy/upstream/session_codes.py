@@ -125,6 +125,10 @@ class SessionCodes:
             first = first or code
         return first
 
+    def _code_of(self, backend: BackendState) -> bytes:
+        """A reload may have renamed the backend since its request began. The code of its former name stays valid."""
+        return self._codes.get(backend) or self._sign(self._labelled(backend).label)[0]
+
     def _refresh(self) -> None:
         if self._members is not self._state.backends or (self._valid_until > 0 and wall() >= self._valid_until):
             self._learn()

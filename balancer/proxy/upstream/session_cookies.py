@@ -125,8 +125,8 @@ class SessionCookies(SessionCodes):
         """Whether the response of `backend` may have to set a cookie. `sent` is the client's valid code, or b""."""
         self._refresh()
         code = self._codes.get(backend)
-        if code is None:  # a reload has removed the backend since the request began
-            return False
+        if code is None:  # a reload has renamed or removed the backend since the request began
+            return self._begins_at_renamed(sent, backend)
         if sent == code:
             self._count(backend, "kept")
             return self._application is not None
@@ -137,6 +137,11 @@ class SessionCookies(SessionCodes):
             self._count(backend, "kept" if home is backend else "moved")
         return self._application is not None or home is not backend or not self._is_current(sent, backend)
 
+    def _begins_at_renamed(self, sent: bytes, backend: BackendState) -> bool:
+        renamed = self._by_address.get(backend.address)
+        home = self._home_of(_code_in(sent))
+        return renamed is not None and renamed is not home and takes_session(self._state, renamed, home)
+
     def edit(self, request: RequestHead, sent: bytes, backend: BackendState, *, secure: bool, status: int) -> Edit:
         """Return the function that sets the cookie in the field lines of a response with this `status`. Call this only
         after `needs_change` returned True. `secure` means that the client uses https.
@@ -146,7 +151,7 @@ class SessionCookies(SessionCodes):
         # Under a new name, the cookie gets the new code too.
         own = sent if name == self._name else sent.removeprefix(name)
         is_current = home is backend and self._is_current(own, backend)
-        code = own if is_current else self._codes[backend]
+        code = own if is_current else self._code_of(backend)
         names = [name]
         if home is not None and home is not backend:  # a cookie that stays behind could lead back to the old home
             moving = self._related_in(request)

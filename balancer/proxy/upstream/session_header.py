@@ -47,7 +47,7 @@ class SessionHeader(SessionCodes):
         """Count a response of `backend`, and return its edit. `sent` is the client's valid code, or b""."""
         if self._home_of(sent) is backend:
             self._count(backend, "kept")
-        code = self._codes.get(backend) or self._sign(self._labelled(backend).label)[0]  # a reload may have removed it
+        code = self._code_of(backend)
         return partial(self._line.sub, partial(self._line_for_client, request, code))
 
     def _line_for_client(self, request: RequestHead, code: bytes, line: re.Match[bytes]) -> bytes:
