@@ -179,7 +179,7 @@ def test_only_the_new_supervisor_checks_backends_after_an_upgrade(tmp_path: Path
     new = configuration(origins)
     with socket.create_server(("127.0.0.1", 0), backlog=4096) as checked:
         address = f"127.0.0.1:{checked.getsockname()[1]}"
-        check = {"type": "tcp", "interval": "50ms", "fast_interval": "50ms"}
+        check = {"type": "tcp", "send": "ping", "timeout": "50ms", "interval": "50ms", "fast_interval": "50ms"}
         new["pools"]["checked"] = {"backends": [address], "health_check": check}
         new["routes"].insert(0, {"name": "checked", "match": {"path": "/checked"}, "pool": "checked"})
         with Daemon(new, tmp_path) as daemon, socket.create_connection(daemon.address("plain")) as client:
@@ -190,7 +190,7 @@ def test_only_the_new_supervisor_checks_backends_after_an_upgrade(tmp_path: Path
             assert wait_until(lambda: len(daemon.events("daemon.started")) == 2, PATIENCE)
             pause(daemon.pid)
             checked.setblocking(False)
-            accept_all(checked)
+            assert accept_all(checked)
             assert not wait_until(lambda: accept_all(checked), 1.0)
 
 
