@@ -3,7 +3,7 @@
 import asyncio
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from tests.support.etcd.etcd_answers import Normal, Outcome
@@ -31,6 +31,8 @@ REMOVAL_SECONDS = 0.5  # for what comes from ours, and never from etcd
 NOTHING = b64encode(b"\0").decode()
 EVERYTHING = {"key": NOTHING, "range_end": NOTHING}
 BEARER = "Bearer "
+# By chance, etcd 3.5 puts this before its refusal of a waiter, probably if the rights end before the watch begins.
+_WRAPPED_DENIAL = "rpc error: code = PermissionDenied desc = "
 PENDING = Outcome(0, "", "still under way")
 
 
@@ -113,7 +115,7 @@ class Replay:
         if DENIED in outcome.text:
             # Ours removes the key of such a client after the answer. etcd never does.
             await _until_so(lambda: self._is_empty(queue), REMOVAL_SECONDS)
-        return outcome
+        return replace(outcome, text=outcome.text.replace(_WRAPPED_DENIAL, ""))
 
     async def _is_empty(self, prefix: bytes) -> bool:
         return not await self._queued(prefix)
