@@ -269,8 +269,8 @@ def test_clients_are_refused_at_once_if_no_backend_has_the_role(tmp_path: Path) 
                 assert first.rest()[0] == b""
                 assert waiting.rest()[0] == b"", "it does not wait for ten minutes"
             assert eventually(lambda: len(scene.daemon.events("pool.went_down")) == 2)
-            assert eventually(lambda: scene.ask("web").status == 503)
-            assert scene.logged(listener="web", status=503)["reason"] == "pool_down"
+            assert eventually(lambda: scene.ask("web", "/?later").status == 503)  # `serves` may have had a 503 too
+            assert scene.logged(target="/?later", status=503)["reason"] == "pool_down"
             assert is_refused(scene)
             assert scene.metric("balancer_panic") == 0
 
