@@ -38,7 +38,8 @@ def test_names_with_accents_are_equal_in_each_unicode_form(tmp_path: Path) -> No
             check=False,
             env={**os.environ, "PYTHONIOENCODING": "latin-1"},
         )
-        assert (drained.returncode, drained.stderr) == (0, b"")
+        assert drained.returncode == 0
+        assert drained.stderr.decode() == f"note: pool {CAFE} now has no working backend for new clients\n"
         as_typed = f"PATCH /api/v1/pools/{CAFE}/backends/сервер HTTP/1.1\r\nHost: localhost\r\n"
         body = json.dumps({"weight": 3}).encode()
         fields = f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\nConnection: close\r\n\r\n"
