@@ -421,10 +421,11 @@ class ProxyServer(ConnectionServer):
 
     # Stopping, in the phases of balancer/daemon/workers/shutdown.py.
 
-    def announce_close(self, patience: float) -> None:
+    def announce_close(self, patience: float, site_closes: bool = False) -> None:
         """Phase 1: continue to serve, but add `Connection: close` to every response."""
         self.closing = True
         self.patience = patience
+        self.site_closes = site_closes
 
     async def stop_listening(self) -> None:
         """Phase 2: accept the connections in the queues, close the listening sockets, and send FINs on idle

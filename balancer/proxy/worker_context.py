@@ -36,7 +36,7 @@ class WorkerContext:
 
     `closing` means that the worker stops, so every HTTP/1.1 response carries `Connection: close`. HTTP/2 has no such
     field. So a busy HTTP/2 connection waits up to `patience` seconds for a moment in which it can close without losing
-    a request of its client.
+    a request of its client. `site_closes` means that no other worker takes over.
     """
 
     def __init__(
@@ -72,6 +72,7 @@ class WorkerContext:
         self.passwords = PasswordChecks(self.loop)
         self.providers = Providers(self.loop)
         self.closing = False
+        self.site_closes = False
         self.patience = PATIENCE
         self.host_fields = host_fields(LoopMark())
         self._last_id = 0

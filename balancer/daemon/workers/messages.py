@@ -304,14 +304,14 @@ EXCHANGES_AFTER_UPGRADE = 6 * 3600.0  # seconds that old workers have to finish 
 class Drain(Struct, frozen=True, tag=True):
     """Begin a phase of the shutdown: announce the close in every response, stop listening, or finish and exit.
 
-    `patience` is for the first phase: busy HTTP/2 connections wait at most this many seconds for a safe moment to
-    close. The other fields are for the last phase.
+    `patience` and `site_closes` are for the first phase, and as in `WorkerContext`. The others are for the last phase.
     """
 
     phase: Literal["announce", "stop_listening", "finish"]
     grace: float = 0.0
     tunnel_grace: float = 0.0
     patience: float = 1.0
+    site_closes: bool = False
 
 
 class EndTunnels(Struct, frozen=True, tag=True):

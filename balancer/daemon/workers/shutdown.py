@@ -52,7 +52,7 @@ async def shut_down(
     """
     await workers.stop_restarting()
     log.debug(events.DAEMON_STOPPING, phase="announce")
-    await workers.everywhere(Drain("announce"), COMMAND_TIMEOUT)
+    await workers.everywhere(Drain("announce", site_closes=True), COMMAND_TIMEOUT)
     if config.listeners:
         await _until_quiet(config.shutdown_delay, workers, is_probed)
     end_changes()

@@ -457,7 +457,7 @@ class Worker:
         if self._handover is not None:
             self._handover.giving = False
         if message.phase == "announce":
-            server.announce_close(message.patience)
+            server.announce_close(message.patience, message.site_closes)
         elif message.phase == "stop_listening":
             await server.stop_listening()
         else:

@@ -447,7 +447,9 @@ class Http2Connection(MultiplexedConnection):
         self.streams.lose_all(None)  # some streams are left only if the client broke the rules of the protocol
         if self._stall is None:
             # httpx reuses an idle connection for 5 s, and reads the GOAWAY only after it has written its request.
-            may_hurry = self.context.closing and not self._is_httpx
+            # If no worker could serve its second try, waiting would only prolong the outage of a restart.
+            awaits_request = self._is_httpx and not self.context.site_closes
+            may_hurry = self.context.closing and not awaits_request
             self._watch_until(monotonic() + (LAST_SECONDS if may_hurry else LINGER_SECONDS))
         if self.transport.can_write_eof():
             self.transport.write_eof()

@@ -252,12 +252,18 @@ def test_an_endless_upload_does_not_block_a_stopping_worker() -> None:
     run(story, CONFIG)
 
 
-@pytest.mark.parametrize(("window", "is_kept"), [(2**24, True), (1, False)], ids=["httpx", "another client"])
-def test_a_stopping_worker_keeps_an_idle_connection_while_httpx_may_write_to_it(window: int, is_kept: bool) -> None:
+@pytest.mark.parametrize(
+    ("window", "site_closes", "is_kept"),
+    [(2**24, False, True), (2**24, True, False), (1, False, False)],
+    ids=["httpx", "httpx at the end of the daemon", "another client"],
+)
+def test_a_stopping_worker_keeps_an_idle_connection_while_httpx_may_write_to_it(
+    window: int, site_closes: bool, is_kept: bool
+) -> None:
     async def story(proxy: Proxy) -> None:
         client = Client(proxy)
         client.connection.data_received(credit(0, window) + client.request(1, "/own") + credit(1, window))
-        proxy.server.announce_close(1.0)
+        proxy.server.announce_close(1.0, site_closes)
         client.connection.close_for_shutdown(0.5)
         began = monotonic()
         for tenths in range(1, 49):
