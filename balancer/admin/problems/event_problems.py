@@ -192,8 +192,7 @@ _ROWS = (
         events.SUPERVISOR_REPLACED,
         kinds.DAEMON_CRASHED,
         LONG,
-        "the supervisor was replaced, because {cause}; this is replacement {number} since the start, "
-        "and it has read the file again",
+        "the supervisor was replaced, because {cause}; this is replacement {number} since the start",
     ),
     _Row(events.DAEMON_RECOVERED, kinds.DAEMON_CRASHED, LONG, "it has started after a crash, a kill or a power loss"),
     _Row(events.TASK_FAILED, kinds.TASK_FAILED, LONG, "an internal error ({error}) interrupted: {task}", by=("task",)),
