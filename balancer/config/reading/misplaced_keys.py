@@ -24,6 +24,8 @@ def right_place(path: Path) -> str:
     """Return the right place for the unknown key at `path`, or "" if no place or too many places fit."""
     key = snake_case(str(path[-1]))
     own = _owner(path[:-1])
+    if own == "a pool" and key in _places(own) and key in _places("a backend"):
+        own = "a backend"  # a pool has such a key only for Kubernetes, which few pools use
     found = _places(own).get(key, ()) or [one for owner in _OWNERS for one in _places(owner).get(key, ())]
     return f"it belongs elsewhere: write {' or '.join(found)}" if 0 < len(found) <= _PLACES_MAX else ""
 

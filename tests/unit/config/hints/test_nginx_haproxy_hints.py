@@ -128,6 +128,7 @@ def test_the_error_for_a_key_at_the_wrong_place_shows_the_correct_place() -> Non
         ("route", "websocket", "WebSocket works without a key"),
         ("pool", "max_body", "write limits.max_body of a listener or max_body of a route"),
         ("pool", "weight", "write weight of a backend"),
+        ("pool", "max_connections", "write max_connections of a backend"),
     ]
     assert failing(check, rows) == []
 
