@@ -272,7 +272,7 @@ STATE_NOT_SAVED = _event(
 )
 STATE_LEFT_BEHIND = _event(
     "state.left_behind",
-    "The daemon has started without saved state, but another folder has some for the same file.",
+    "The daemon has started without saved state, but another folder has some for the same file or listener.",
     "path",
     "remedy",
 )

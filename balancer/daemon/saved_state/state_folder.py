@@ -18,6 +18,7 @@ from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.saved_state import earlier_files, given_path, saved_changes
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
 from balancer.daemon.saved_state.saved_file import SavedFile
+from balancer.daemon.saved_state.site_mark import SiteMark
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -78,8 +79,9 @@ def _base(environ: Mapping[str, str], uid: int) -> Path:
 class StateFolder:
     """The saved files of a daemon. Call `restore` first. Nothing is written before `begin_saving` or `own`."""
 
-    def __init__(self, path: Path, runtime: Path) -> None:
+    def __init__(self, path: Path, runtime: Path, mark: SiteMark | None = None) -> None:
         self.path = path
+        self._mark = mark or SiteMark()
         self.unread = ""  # why the daemon has started without some saved state
         self._runtime = runtime
         self._left_behind: Path | None = None
@@ -134,6 +136,20 @@ class StateFolder:
         self._left_behind = next(filter(self._has_state, others), None)
         if self._left_behind is not None:
             log.warning(events.STATE_LEFT_BEHIND, path=str(self._left_behind), remedy=way_back_to(self._left_behind))
+        elif former := self._folder_of_moved_file():
+            # The status does not show this, because another site may have had the address.
+            remedy = (
+                f"If you have moved the configuration file, stop the daemon, and replace {self.path} with {former}. "
+                "Otherwise, nothing is lost."
+            )
+            log.warning(events.STATE_LEFT_BEHIND, path=str(former), remedy=remedy)
+
+    def _folder_of_moved_file(self) -> Path | None:
+        with suppress(OSError):  # the account need not be able to list the folders
+            neighbours = islice(self.path.parent.glob("balancer-*"), _NEIGHBOURS_MAX)
+            found = [folder for folder in neighbours if self._mark.matches(folder) and self._has_state(folder)]
+            return max(found, key=os.path.getmtime, default=None)
+        return None
 
     def left_behind(self) -> Path | None:
         """Return the folder that `warn_of_state_in` has found, until an operator deletes it."""
@@ -189,6 +205,7 @@ class StateFolder:
         self.begin_saving()
         if not all(file.survives_reboot for file in self._files):
             return
+        self._save_mark()
         names = [file.path.name for file in self._files]
         while self._earlier:
             folder = self._earlier.pop()
@@ -198,11 +215,18 @@ class StateFolder:
                 remedy = f"delete it; the state is now in {self.path}"
                 log.warning(events.STATE_NOT_SAVED, path=str(error.filename), error=error.strerror, remedy=remedy)
 
+    def _save_mark(self) -> None:
+        if any(file.may_write and file.content is not None and file.survives_reboot for file in self._files):
+            self._mark.save_in(self.path)
+
     async def keep_saved(self) -> None:
         """Repeat a save that has failed. Otherwise a reboot, even weeks later, would return to stopped servers."""
-        while True:
-            await asyncio.sleep(_SAVE_AGAIN_AFTER)
-            self.own()
+        try:
+            while True:
+                await asyncio.sleep(_SAVE_AGAIN_AFTER)
+                self.own()
+        finally:
+            self._save_mark()  # the first state may be younger than the last round
 
     def save_for_successor(self) -> None:
         for file in self._files:

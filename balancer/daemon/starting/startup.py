@@ -39,6 +39,7 @@ from balancer.daemon.privileges.runtime_dir import RuntimeDir, RuntimeDirError
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CANNOT_BIND, CRASHED, UnableError
 from balancer.daemon.saved_state import state_folder
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
+from balancer.daemon.saved_state.site_mark import SiteMark
 from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.starting.change_user import change_user
 from balancer.daemon.starting.missing_parts import can_serve
@@ -117,7 +118,8 @@ def _supervise(
     default_place = runtime_dir.default_path(config_path, os.environ, os.geteuid())
     place = config.runtime_dir or default_place
     default_state = state_folder.default_path(config_path, os.environ, os.geteuid())
-    state = StateFolder(Path(config.runtime_dir or default_state), Path(place))
+    mark = None if config.runtime_dir else SiteMark(bind for each in config.listeners for bind in each.bind)
+    state = StateFolder(Path(config.runtime_dir or default_state), Path(place), mark)
     if config.runtime_dir is None:
         state_folder.warn_of_hidden_link(config_path, os.environ)
     try:
