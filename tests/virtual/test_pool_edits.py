@@ -1,5 +1,7 @@
 """An edit of a pool changes only what was edited: sessions, drains and deployments stay with their servers."""
 
+import json
+import shutil
 from collections import Counter
 from dataclasses import replace
 
@@ -7,6 +9,8 @@ import pytest
 
 from balancer.admin.changes import NewBackend
 from balancer.config.session_labels import RESERVED_FOR
+from tests.released.interfaces import FOLDER
+from tests.support.daemons.releases import RELEASES
 from tests.support.virtual.daemon import virtual_daemon
 from tests.support.virtual.deploying import Terminal
 from tests.support.virtual.logged_in import User, host, ip, log_in, logouts, run_servers, serving, site
@@ -114,6 +118,15 @@ def test_balancers_with_other_files_or_pasts_accept_the_cookies(tmp_path):
     assert logouts_at("not yet edited", named("abc")) == 0
     assert logouts_at("edited", named("def"), RESERVED_FOR + 60) == logouts_at("new", named("def")) == 0
     assert logouts_at("edited", named("efd")) == logouts_at("new after a swap", named("efd")) == 0
+
+
+def test_cookies_from_before_a_rename_in_a_release_stay_valid(virtual, tmp_path):
+    released = FOLDER / RELEASES["0.8.0"] / "sessions"
+    shutil.copytree(released / "state", tmp_path / "state")
+    (tmp_path / "state").chmod(0o700)
+    start(virtual, shop=pool(named("xyz")))
+    for server, cookies in json.loads((released / "cookies.json").read_text()).items():
+        assert {virtual.ask("/", f"Cookie: {cookies}").body for _ in range(3)} == {server.encode()}
 
 
 def test_a_damaged_history_is_reported_and_replaced(virtual, tmp_path):

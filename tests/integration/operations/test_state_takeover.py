@@ -122,6 +122,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
                 ("0.5.0", False, "upgrade"),
                 ("0.6.0", False, "restart"),
                 ("0.6.0", False, "reboot"),
+                ("0.7.0", False, "upgrade"),
                 *product(OLD_FOLDERS, [True], ["restart", "upgrade"]),
             )
         ),
@@ -170,7 +171,7 @@ def test_a_downgrade_names_its_step_and_then_loses_nothing(site: Site, release: 
 
 
 @pytest.mark.parametrize("way", ["upgrade", pytest.param("restart", marks=pytest.mark.full)])
-def test_a_downgrade_to_the_last_release_needs_no_step(site: Site, way: str) -> None:
+def test_a_downgrade_to_0_7_needs_no_step(site: Site, way: str) -> None:
     site.installation.put("2.0")
     site.start()
     site.change_all()
@@ -180,7 +181,7 @@ def test_a_downgrade_to_the_last_release_needs_no_step(site: Site, way: str) -> 
         site.daemon.write(site.file)
         assert CliRunner().invoke(main, ["reload", "--admin", site.daemon.admin]).exit_code == 0
         for install in (
-            partial(site.installation.put_commit, RELEASES[LAST_VERSION]),
+            partial(site.installation.put_commit, RELEASES["0.7.0"]),
             partial(site.installation.put, "2.0"),
         ):
             install()

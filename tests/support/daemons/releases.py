@@ -12,6 +12,7 @@ RELEASES = {
     "0.5.0": "de44315",
     "0.6.0": "71e515a",
     "0.7.0": "b10aa4d",
+    "0.8.0": "ea6340d",
 }
 LAST_VERSION = list(RELEASES)[-1]
 LAST_RELEASE = RELEASES[LAST_VERSION]
