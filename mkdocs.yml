@@ -73,6 +73,7 @@ nav:
       - reference/guards.md
       - reference/sloppy-messages.md
       - reference/reloads.md
+      - reference/shared-configuration.md
       - reference/cache.md
       - reference/discovery.md
       - reference/files.md

@@ -60,7 +60,7 @@ balancing/overload: limiter long_pages places waste
 proxy: server worker_context
 proxy/downstream: client_connection client_connections client_handshake connection_server downstream handshake_failures
        handshakes http2_connection http2_stream listeners protocol_choice request_turns tcp_connection
-       http3_connection multiplexed_connection stream_table tcp_exchange unread_responses
+       departed_client http3_connection multiplexed_connection stream_table tcp_exchange unread_responses
 proxy/udp: choice plan port session session_report udp_attempt
 proxy/files/disk: disks file_cache file_lookup known_tags media_types private_files stubs
 proxy/files: file_responses file_stream folder guarded_files
@@ -69,7 +69,7 @@ proxy/gates: network_gate rate_limit_gate
 proxy/plans: challenges preflights
 proxy/logins: bearer_tokens identities identity_gate own_path_table sessions token_gate
 proxy/exchange: admission client_side encoded_body encoded_response exchange grpc_adapter late_fields listener_plan
-       recorder report route_entry route_plan session_fields special_responses tracer tunnel upload
+       logged_refusal recorder report route_entry route_plan session_fields special_responses tracer tunnel upload
 proxy/upstream: accounting affinity attempt backend_counters context dispatch hedge journal judging local_stream
        long_responses mirror own_request picker pool_plan pool_shares replay request requester session_codes
        session_cookies session_header buffered_response call_attempt client stopwatch stream wait_queue

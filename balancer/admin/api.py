@@ -29,14 +29,13 @@ from balancer.admin.compiled_parts import COMPILED_PARTS
 from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.dashboard.files import page_file
-from balancer.admin.http3_listeners import Http3Status
+from balancer.admin.listener_status import Http3Status, UdpStatus
 from balancer.admin.pool_summary import Excerpt
 from balancer.admin.problems.kinds import Problem
 from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.scrape import Scrapes
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import PROBES, READABLE, Access, Tokens, TokenSource
-from balancer.admin.udp_listeners import UdpStatus
 from balancer.config.schema.addresses import normal_name
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.api.host_check import HostCheck

@@ -13,6 +13,7 @@ import msgspec
 
 from balancer import __version__
 from balancer.admin.changes import LiveWeight, NewBackend, SupervisorChanges
+from balancer.admin.shared_config import PUSH_PATH
 from balancer.config.schema.scalars import shown
 from balancer.errors import BalancerError
 from balancer.transport.api.http_server import Request, Response
@@ -120,7 +121,7 @@ def check_change(request: Request, *, with_token: bool) -> None:
         raise BadRequestError(
             415, "json_required", "a request that changes something has Content-Type: application/json"
         )
-    if len(request.body) > BODY_MAX:
+    if len(request.body) > BODY_MAX and request.path != PUSH_PATH:  # a push has the server's own limit
         raise BadRequestError(413, "body_too_large", f"a body may have at most {BODY_MAX:,} bytes here")
 
 

@@ -9,6 +9,9 @@ import msgspec
 from balancer.admin.status import BackendStatus
 
 PATH = "/api/v1/pools/{pool}/deployment"
+# These are queries, because older daemons ignore a query, but refuse an unknown key in the body.
+RUNNING = "running=true"  # for GET: leave out the members whose balancers do not run
+IN_CLUSTER = "cluster=true"  # for POST: the command has --cluster
 
 Action = Literal[
     "plan", "begin", "adopt", "look", "check", "shift", "commit", "stop_lending", "end_tunnels", "finish", "undo"
@@ -58,6 +61,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     differs: list[str]  # how the pool differs from the file on disk, after `finish`
     notes: list[str]
     sharing_pools: list[str] = []  # those of `other_pools` that share this pool's sticky sessions
+    is_stored: bool = False  # after `finish`: the cluster has the result
 
 
 def ways_to_end(pool: str, options: Sequence[str] = ()) -> str:

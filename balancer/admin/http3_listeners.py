@@ -2,32 +2,13 @@
 
 from collections.abc import Iterator
 
-import msgspec
-
+from balancer.admin.listener_status import Http3Status
 from balancer.admin.problems.kinds import HTTP3_HANDSHAKES_FULL, HTTP3_MISSING, Problem
 from balancer.config.model import Config
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.last_minute import LastMinute
 from balancer.transport.quic import libraries
-
-
-class Http3Status(msgspec.Struct, frozen=True):
-    """The counts of the last minute. `connections` are new ones."""
-
-    listener: str
-    requests: int
-    connections: int
-    failed_handshakes: int
-
-    @property
-    def summary(self) -> str:
-        if not (self.requests or self.connections or self.failed_handshakes):
-            return "no client in the last minute; if that stays so, check that the firewall lets its UDP port through"
-        return (
-            f"requests {self.requests:,}, new connections {self.connections:,}, "
-            f"failed handshakes {self.failed_handshakes:,} in the last minute"
-        )
 
 
 class Http3Listeners:

@@ -13,11 +13,10 @@ import msgspec
 from balancer.admin import health_words
 from balancer.admin.cache import CacheStatus
 from balancer.admin.health_words import PROBLEM, Health, Tone
-from balancer.admin.http3_listeners import Http3Status
+from balancer.admin.listener_status import Http3Status, UdpStatus
 from balancer.admin.problems.kinds import Problem
 from balancer.admin.status import MIXED, PARTLY, UP, BackendStatus, Lately, PoolStatus
 from balancer.admin.traffic import Part, Tallies, Tally
-from balancer.admin.udp_listeners import UdpStatus
 from balancer.config.model import Config, Route
 
 Order = Literal["problems", "name", "requests", "errors", "latency", "in_flight"]

@@ -16,7 +16,7 @@ from balancer.telemetry.recent_events import LoggedEvent, Value
 PROBES: Final = ("/livez", "/readyz")
 # Left out: `config` and `containers` quote the configuration, `explain` confirms guesses of its secrets, and `requests`
 # has the paths of users, which can be links for a login.
-_OF_MONITORING: Final = ("status", "pools", "overview", "history", "events", "cluster")
+_OF_MONITORING: Final = ("status", "pools", "overview", "history", "events", "cluster", "cluster/balancers")
 READABLE: Final = frozenset((*PROBES, "/metrics", *(f"/api/v1/{name}" for name in _OF_MONITORING)))
 _PLACE: Final = re.compile(r".*?:\d+:\d+(?=: )")
 _QUOTED: Final = re.compile(r"`.*", re.DOTALL)

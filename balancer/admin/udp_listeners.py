@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterator, Sequence
 import msgspec
 
 from balancer import errors
+from balancer.admin.listener_status import UdpStatus
 from balancer.admin.problems.causes import Cause
 from balancer.admin.problems.kinds import DATAGRAMS_LOST, POOL_DOWN, POOL_EMPTY, SESSIONS_FULL, Problem
 from balancer.config import model
@@ -72,21 +73,6 @@ _FOR_UDP = {
     "refused with 503": "dropped",
 }
 _TCP_CHECK = "The health check uses TCP. If the backends only speak UDP, give `health_check` the type udp or dns."
-
-
-class UdpStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """One UDP listener. `sessions` includes waiting queries. `dropped` has the last minute's datagrams by reason."""
-
-    listener: str
-    pool: str
-    mode: str
-    sessions: int
-    max_sessions: int
-    dropped: dict[str, int] = {}
-
-    @property
-    def summary(self) -> str:
-        return f"{self.sessions:,} of {self.max_sessions:,} {'queries' if self.mode == 'query' else 'sessions'} open"
 
 
 class UdpListeners:

@@ -169,7 +169,11 @@ class PoolPolicy:
         return (self.queue is None or not self.queue.is_awaited()) and self.state.has_free(exclude=left_out)
 
     def may_wait(self, left_out: Collection[BackendState]) -> bool:
-        return self.queue is not None and self.queue.can_wait() and self.is_any_left(left_out)
+        return self.queue is not None and self.queue.can_wait() and self.is_worth_waiting(left_out)
+
+    def is_worth_waiting(self, left_out: Collection[BackendState]) -> bool:
+        """Whether a backend is left that serves the request as soon as it has room."""
+        return self.is_any_left(left_out) or self.state.has_ordered_reserve(exclude=left_out)
 
     def is_any_left(self, left_out: Collection[BackendState]) -> bool:
         """Full backends count too."""
@@ -347,7 +351,7 @@ class Failover:
         """
         queue = self._pool.queue
         if not self._pool.has_affinity:
-            return POOL_FULL if queue is not None and queue.is_busy(now) else self._first_choice(now)
+            return self._behind_queue(now) if queue is not None and queue.is_busy(now) else self._first_choice(now)
         backend = self._logged_in()
         if backend is not None:
             return backend
@@ -359,7 +363,11 @@ class Failover:
             return WaitFor(home)
         if self._state.absent and self._awaited_absent_home() is not None:
             return POOL_DOWN
-        return POOL_FULL if queue is not None and queue.is_awaited() else self._first_choice(now)
+        return self._behind_queue(now) if queue is not None and queue.is_awaited() else self._first_choice(now)
+
+    def _behind_queue(self, now: float) -> BackendState | Outcome:
+        """The queue outlasts a silence of all backends. New requests do not join it then, or they would all hang."""
+        return POOL_FULL if self._state.eligible else self._first_choice(now)
 
     def from_queue(self, now: float) -> BackendState | None:
         """Return the backend for a waiting request, or None if it must wait longer."""
@@ -374,9 +382,11 @@ class Failover:
         else:
             found = self._first_choice(now)
             backend = found if isinstance(found, BackendState) else None
-        if backend is None and now >= self._patient_until:
-            return self._state.pick_reserve(exclude=self.tried, rng=self._rng)
-        return backend
+        if backend is not None or now < self._patient_until:
+            return backend
+        if self._state.is_ordered and self._pool.is_any_left(self.tried):  # a full server is no reason to fail over
+            return None
+        return self._state.pick_reserve(exclude=self.tried, rng=self._rng)
 
     def past_limit(self, now: float, home: BackendState | None) -> BackendState | None:
         """Return the backend for a request that need not wait for a place under the limit of an overloaded pool. `home`
@@ -673,7 +683,7 @@ class Failover:
         if now < self._patient_until and self._pool.is_any_left(unreliable):
             return self._pick(unreliable, now)
         backend = self._pick(unreliable, now) or self._pick(self.tried, now)
-        if backend is None and not self._pool.is_any_left(self.tried):
+        if backend is None and not self._pool.is_worth_waiting(self.tried):
             return self._pick(self._unanswered_by, now)
         return backend
 

@@ -278,7 +278,16 @@ class PoolState:
         )
         self.places = sum([self._limit(backend) for backend in self._limited])
         self._room: Room | None = None  # created by the first pick that needs it
-        self.pick = self._pick_below_limits if self._limited else self._pick
+        if not self._limited:
+            self.pick = self._pick
+        elif self._uses_one_backup():
+            self.pick = self._pick_only_first
+        else:
+            self.pick = self._pick_below_limits
+
+    def _uses_one_backup(self) -> bool:
+        """A full backup passes nothing to the next one, because only one server of a database may get writes."""
+        return self.is_ordered and any(each.backup for each in self.eligible)
 
     def _set_portions(self) -> bool:
         """Return whether they differ. The largest is 1, so backends that start together get their whole load."""
@@ -356,8 +365,15 @@ class PoolState:
         """Choose a backup for a request that has failed at all other backends. The backup must be usable and have
         room. Returns None if there is no such backup. O(n).
         """
+        return self._draw(self._reserves(exclude), rng, in_order=self.is_ordered or self._orders_backups)
+
+    def _reserves(self, exclude: Collection[BackendState]) -> list[BackendState]:
         backups = [each for each in self.backends if each.reserve and each not in exclude]
-        return self._draw(backups, rng, in_order=self.is_ordered or self._orders_backups)
+        return backups[:1] if self.is_ordered or self._orders_backups else backups
+
+    def has_ordered_reserve(self, *, exclude: Collection[BackendState]) -> bool:
+        """Whether a request may wait for a full backup, because the next one will not help out. O(n)."""
+        return (self.is_ordered or self._orders_backups) and bool(self._reserves(exclude))
 
     def pick_for_copy(
         self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
@@ -401,13 +417,17 @@ class PoolState:
 
     def has_free_reserve(self, *, exclude: Collection[BackendState]) -> bool:
         """Whether `pick_reserve` would return a backup now. O(n)."""
-        return any(each.reserve and each not in exclude and not self.is_full(each) for each in self.backends)
+        return any(not self.is_full(each) for each in self._reserves(exclude))
 
     def has_free(self, *, exclude: Collection[BackendState]) -> bool:
         """Whether `pick` would return a backend now. Unlike a pick, this does not change which backend is next. O(n).
 
         Another worker can still fill the backend before the pick.
         """
+        if self._uses_one_backup():
+            backups = [each for each in self.eligible if each.backup and each not in exclude]
+            if backups:
+                return not self.is_full(backups[0])
         return any(each not in exclude and not self.is_full(each) for each in self.eligible)
 
     def is_in_use(self, backend: BackendState) -> bool:
@@ -437,6 +457,12 @@ class PoolState:
                 return backend
             left_out = {backend, *left_out}
         return self.strategy.pick(now=now, key=key, exclude=exclude, rng=rng)
+
+    def _pick_only_first(
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+    ) -> BackendState | None:
+        backend = self._pick(now=now, key=key, exclude=exclude, rng=rng)
+        return backend if backend is not None and self.claim(backend, rng) else None
 
     def _pick_below_limits(
         self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"

@@ -2,13 +2,24 @@
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
 
 import click
 import msgspec
 
 from balancer.cli.config_argument import config_argument
 from balancer.config.load import Loaded, nothing_further
-from balancer.daemon.loading.config_file import UnusableFileError, read_config
+from balancer.config.model.config import SCHEME
+from balancer.config.reading.files import UnreadableError
+from balancer.config.reading.shared_parts import shared_in
+from balancer.daemon.loading.config_file import (
+    SharedTexts,
+    UnusableFileError,
+    read_config,
+    read_main,
+    saved_on_this_machine,
+)
 from balancer.errors import ConfigError, Problem
 from balancer.python_process import IS_LINUX
 
@@ -54,11 +65,11 @@ def _machine_checks(path: str) -> tuple[Callable[[Loaded], list[Problem]], list[
     return checks, checks.notes
 
 
-def problems_of(path: str) -> tuple[list[Problem], list[str]]:
+def problems_of(path: str, shared: SharedTexts = saved_on_this_machine) -> tuple[list[Problem], list[str]]:
     """Return all problems of the configuration at `path`, and notes about what this command cannot check."""
     checks, notes = _machine_checks(path)
     try:
-        loaded = read_config(path, checks)
+        loaded = read_config(path, checks, shared)
         found = loaded.warnings
         if loaded.config.containers is not None:
             notes.append(_CONTAINERS)
@@ -67,17 +78,45 @@ def problems_of(path: str) -> tuple[list[Problem], list[str]]:
     return [msgspec.structs.replace(each, warning=each.warning and not each.tolerated) for each in found], notes
 
 
+def _with_shared_files(path: str, options: tuple[str, ...]) -> tuple[list[Problem], list[str]]:
+    """Like `problems_of`. The problems name the given files in place of `cluster:NAME`."""
+    files = {}
+    for option in options:
+        name, has_name, file = option.partition("=")
+        files[name.removeprefix(SCHEME) if has_name else Path(option).stem] = file if has_name else option
+    texts = {name: read_main(file) for name, file in files.items()}
+    with suppress(ConfigError):  # `problems_of` reports it
+        included = shared_in(read_config(path, shared=lambda *_: {}).texts)
+        if unused := sorted(files.keys() - included.keys()):
+            raise UnusableFileError(f"{path} does not include {SCHEME}{unused[0]}; write --shared NAME=FILE")
+
+    def with_saved(path: str, runtime_dir: str | None) -> dict[str, bytes]:
+        with suppress(UnreadableError):  # a name that is left without a text gets a warning
+            return {**saved_on_this_machine(path, runtime_dir), **texts}
+        return texts
+
+    problems, notes = problems_of(path, with_saved)
+    by_pattern = {SCHEME + name: file for name, file in files.items()}
+    return [msgspec.structs.replace(each, file=by_pattern.get(each.file, each.file)) for each in problems], notes
+
+
 @click.command()
 @config_argument
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object instead of lines.")
-def command(config: str, as_json: bool) -> None:
+@click.option(
+    "--shared",
+    multiple=True,
+    metavar="[NAME=]FILE",
+    help="Use FILE for `cluster:NAME`, in place of the saved version. The default NAME is that of the file.",
+)
+def command(config: str, as_json: bool, shared: tuple[str, ...]) -> None:
     """Check the configuration file CONFIG, and print every problem as FILE:LINE:COLUMN: PATH: message.
 
     The default is ./balancer.yaml. Exit status: 0 the file is good (warnings are allowed), 1 it has errors, 2 it cannot
     be read.
     """
     try:
-        problems, notes = problems_of(config)
+        problems, notes = _with_shared_files(config, shared) if shared else problems_of(config)
     except UnusableFileError as error:
         click.echo(_as_json(config, [], [], str(error)) if as_json else str(error), err=not as_json)
         sys.exit(UNUSABLE)

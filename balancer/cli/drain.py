@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 import click
 import msgspec
 
+from balancer.cli.other_balancers import note_unaffected
 from balancer.cli.running_daemon import (
     RefusedError,
     RunningDaemon,
@@ -115,6 +116,7 @@ def command(
         )
         click.echo(f"pool {name}: backend {each} drains{where}: it gets {work}")
         print_notes(notes)
+    unaffected = "" if everywhere else note_unaffected(daemon)
     if wait:
         remaining = RemainingWork(daemon, selected, everywhere=everywhere)
         sessions = " or sessions that have not ended" if keep_sessions else ""
@@ -131,6 +133,9 @@ def command(
             click.echo(f"left the cluster before its requests there had ended: balancer {lost}", err=True)
             sys.exit(NOT_EMPTY)
         click.echo("all sessions have ended" if keep_sessions else "nothing is in flight any more")
+        if unaffected:
+            advice = "before you stop the server, also drain it there, or use --cluster --wait"
+            print_notes([f"{unaffected} may still use the backend; {advice}"])
 
 
 def _still_drained(pool: str | None, backend: str | None, server: str | None, *, everywhere: bool) -> str:
@@ -161,6 +166,8 @@ def undrain(daemon: RunningDaemon, pool: str | None, backend: str | None, server
         notes = daemon.change_backend(name, each, {"state": "active"}, everywhere=everywhere)
         click.echo(f"pool {name}: backend {each} gets new work again{where}")
         print_notes(notes)
+    if not everywhere:
+        note_unaffected(daemon)
 
 
 def _selected(

@@ -36,6 +36,7 @@ _COMMANDS = {
     "cache": _Entry("cache", "Remove responses from the cache."),
     "notify": _Entry("notify", "Send a test message to the webhook for problems."),
     "cluster": _Entry("cluster.command", "Use the locks, elections, keys and members of the cluster."),
+    "config": _Entry("shared_config", "Push or roll back the configuration that a cluster shares."),
     "import": _Entry("import_configuration", "Convert a configuration of nginx, HAProxy, Caddy or Traefik."),
     "example": _Entry("example", "Print an example configuration."),
     "schema": _Entry("schema", "Print the JSON Schema of the configuration, for editors."),
@@ -60,7 +61,6 @@ _INSTEAD = {
     "add": "Write the backend into the file, and use `balancer reload`.",
     "remove": "Use `balancer drain POOL BACKEND --wait`. Then delete it from the file, and use `balancer reload`.",
     **dict.fromkeys(("backends", "pools", "list"), "Use `balancer status`."),
-    "config": "Use `balancer check` to test the file, or `balancer reload --dry-run` to see what it would change.",
     "validate": "Use `balancer check`.",
 }
 

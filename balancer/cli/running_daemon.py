@@ -1,6 +1,5 @@
 """The options with which commands name a daemon, and their requests to its admin address."""
 
-import asyncio
 import functools
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -13,11 +12,11 @@ import click
 import msgspec
 
 from balancer.cli.local_daemons import Intent, LocalDaemons, NoDaemonError
-from balancer.client.http import ExchangeError, Server
 from balancer.daemon.privileges.runtime_dir import SYSTEM, temporary_folder
 from balancer.errors import BalancerError
 from balancer.text_encoding import EncodingError, decoded
-from balancer.transport.api.http_client import HttpClientError, Response
+from balancer.transport.api import blocking_client
+from balancer.transport.api.http_client import ExchangeError, HttpClientError, Response
 
 REFUSED = click.ClickException.exit_code
 NOT_REACHED = 2
@@ -79,9 +78,9 @@ class RunningDaemon:
         """
         body = b"" if change is None else msgspec.json.encode(change)
         try:
-            answer = asyncio.run(self._exchange(method, path, body, timeout))
+            answer = self._exchange(method, path, body, timeout)
             if answer.status == 401 and self._find_token():
-                answer = asyncio.run(self._exchange(method, path, body, timeout))
+                answer = self._exchange(method, path, body, timeout)
         except HttpClientError as error:
             if method != "GET" and isinstance(error, ExchangeError) and error.sent:
                 raise NoDaemonError(f"{error}, {_MAY_APPLY}") from None
@@ -125,13 +124,9 @@ class RunningDaemon:
         except (msgspec.DecodeError, UnicodeDecodeError):
             return []
 
-    async def _exchange(self, method: str, path: str, body: bytes, timeout: float) -> Response:
+    def _exchange(self, method: str, path: str, body: bytes, timeout: float) -> Response:
         headers = (("authorization", f"Bearer {self.token}"),) if self.token else ()
-        server = Server(self.url)
-        try:
-            return await server.exchange(path, body, timeout=timeout, method=method, headers=headers)
-        finally:
-            server.close()
+        return blocking_client.exchange(self.url, path, body, timeout=timeout, method=method, headers=headers)
 
 
 def backend_path(pool: str, backend: str) -> str:

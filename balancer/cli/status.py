@@ -10,10 +10,9 @@ import msgspec
 from balancer import __version__
 from balancer.admin.cache import CacheStatus, summary
 from balancer.admin.deployments import ways_to_end
-from balancer.admin.http3_listeners import Http3Status
+from balancer.admin.listener_status import Http3Status, UdpStatus
 from balancer.admin.overrides import Override
 from balancer.admin.pool_summary import PoolSummary, summary_of
-from balancer.admin.problems.current import current
 from balancer.admin.problems.kinds import Problem
 from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.status import (
@@ -24,8 +23,8 @@ from balancer.admin.status import (
     Lately,
     PoolStatus,
 )
-from balancer.admin.udp_listeners import UdpStatus
 from balancer.cli.build_summary import in_words
+from balancer.cli.other_balancers import show_balancers
 from balancer.cli.pool_lines import clients_text, pool_lines
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, daemon_options, with_daemon_to_read
 from balancer.cli.terminal import printable, styled
@@ -62,8 +61,11 @@ class _Answer(msgspec.Struct, kw_only=True):
 @click.option("--problems", "only_problems", is_flag=True, help="Print only problems. Exit status 1: there are some.")
 @click.option("--json", "as_json", is_flag=True, help="Print the daemon's answer as JSON.")
 @click.option("--all", "every", is_flag=True, help="Show all problems, and a table with all backends for each pool.")
+@click.option("--cluster", is_flag=True, help="Show one row for each balancer of the cluster, instead of the pools.")
 @with_daemon_to_read
-def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, as_json: bool, every: bool) -> None:
+def command(
+    daemon: RunningDaemon, pools: tuple[str, ...], *, only_problems: bool, as_json: bool, every: bool, cluster: bool
+) -> None:
     """Show a running daemon: its problems, and its pools with their backends, states, weights and traffic.
 
     If there are more than 10 pools, each pool gets one line. Name a POOL to see its backends.
@@ -74,6 +76,10 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
     If a weight was set while the daemon runs, the weight in the file is shown, too. The mark `cluster` means that a
     weight applies at all balancers of the cluster. Exit status: 0 shown, 1 refused, 2 no daemon reached.
     """
+    if cluster and pools:
+        raise click.UsageError("give POOL or --cluster, not both")
+    if cluster:
+        sys.exit(show_balancers(daemon, as_json=as_json, only_problems=only_problems))
     if as_json and not pools:
         body = daemon.ask("/api/v1/status" if only_problems else "/api/v1/pools").body
         sys.stdout.write(body.decode())
@@ -85,7 +91,7 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
     unknown = set(pools) - {pool.name for pool in chosen}
     if unknown:
         raise RefusedError(f"unknown pool {', '.join(sorted(unknown))}; `balancer status` lists all pools")
-    listed = current(known.remarks, known.pools) if known.problems is None else known.problems
+    listed = _problems(known)
     problems = [problem for problem in listed if not pools or any(part.pool in pools for part in problem.parts)]
     if as_json:
         _show_json(answer.body, pools, problems)
@@ -130,6 +136,14 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
         from balancer.cli.status_tables import show_certificates
 
         show_certificates(known.certificates, every=every)
+
+
+def _problems(known: _Answer) -> list[Problem]:
+    if known.problems is not None:
+        return known.problems
+    from balancer.admin.problems.current import current  # slow to import, and only old daemons need it
+
+    return current(known.remarks, known.pools)
 
 
 def _query(pools: Sequence[str], *, only_problems: bool, every: bool) -> str:

@@ -8,9 +8,9 @@ from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
 
-from balancer.admin.problems.current import OUT
 from balancer.admin.status import (
     FAILING,
+    OUT,
     REMOVED,
     UNCHECKED,
     UNRESOLVED,

@@ -8,6 +8,7 @@ import click
 import msgspec
 
 from balancer.admin.status import PoolStatus
+from balancer.cli.other_balancers import note_unaffected
 from balancer.cli.pool_shares import shares_line
 from balancer.cli.running_daemon import RunningDaemon, everywhere_option, print_notes, with_daemon
 from balancer.errors import BalancerError
@@ -65,6 +66,8 @@ def command(daemon: RunningDaemon, pool: str, backend: str, weight: int | str, e
     click.echo(f"pool {pool}: backend {backend} has {now}{where}")
     _print_shares(daemon, pool, backend)
     print_notes(notes)
+    if not everywhere:
+        note_unaffected(daemon)
 
 
 def _print_shares(daemon: RunningDaemon, pool: str, backend: str) -> None:

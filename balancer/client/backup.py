@@ -5,8 +5,8 @@ from collections.abc import AsyncGenerator
 
 from balancer.client.calls import Calls
 from balancer.client.errors import NotReachedError, RefusedError, UnsupportedError
-from balancer.client.http import ExchangeError
 from balancer.cluster.store.errors import Code
+from balancer.transport.api.http_client import ExchangeError
 
 _PATH = "/v3/balancer/snapshot"
 _SILENCE_MAX = 30.0

@@ -16,13 +16,7 @@ from typing import Any, Final, TypeVar
 
 from balancer.client.resolver import Address, resolve
 from balancer.client.tls import Tls
-from balancer.transport.api.http_client import address_of, reason_of
-
-STAGGER = 0.25
-"""Seconds between two attempts, as RFC 8305 section 5 recommends.
-
-This is longer than most round trips, but short enough to try ten addresses within a usual timeout.
-"""
+from balancer.transport.api.http_client import STAGGER, address_of, reason_of
 
 _AVOIDED_MAX = 16  # at most this many failed addresses are remembered
 

@@ -76,8 +76,8 @@ class Contender(Generic[G]):
             async with self._patience:
                 with self._line_up() as line:
                     return await self._acquire(reach, line)
-        except TimeoutError as error:
-            if isinstance(error, NotAcquiredError) or not self._patience.expired():
+        except TimeoutError:
+            if not self._patience.expired():
                 raise
             name = printable(self.name)
             if not self._taken:

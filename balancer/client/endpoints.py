@@ -17,13 +17,13 @@ from balancer.backoff import exponential
 from balancer.client.connect import OpenSocket
 from balancer.client.errors import ClosedError, NotReachedError, OutcomeUnknownError, RefusedError
 from balancer.client.hedge import HEDGE_AFTER, Hedge, Request
-from balancer.client.http import ExchangeError, Headers, Lines, Server
+from balancer.client.http import Headers, Lines, Server
 from balancer.client.json import ONLY_TLS, refusal
 from balancer.client.login import Login, is_old, without_user
 from balancer.client.tls import Tls
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.refusals import ALREADY_ANSWERED, ANSWER_TOO_LARGE, UNHEALTHY, UNKNOWN_SESSION
-from balancer.transport.api.http_client import HttpClientError
+from balancer.transport.api.http_client import ExchangeError, HttpClientError
 
 # Seconds to wait after a round in which no server answered. The wait doubles with each round, up to _BACKOFF_MAX.
 _BACKOFF_FIRST = 0.02

@@ -102,10 +102,12 @@ class LockLostError(LeaseLostError):
     """A lock or a leadership was lost while the client held it. The client does not acquire it again by itself."""
 
 
-class NotAcquiredError(CoordinationError, TimeoutError):
+class NotAcquiredError(CoordinationError):
     """Another client held the lock or the leadership for the whole timeout. Our key does not stay in the queue.
 
     `holder` is None if it is not known, or has just released the lock.
+
+    It is no TimeoutError, because that is an OSError: a handler for the I/O inside a block would then catch it too.
     """
 
     def __init__(self, message: str, holder: Holder | None = None) -> None:

@@ -18,7 +18,6 @@ from balancer.cluster.store.responses import TxnResponse
 # earlier. A watch that begins late still gets all changes.
 _WATCH_AFTER = 0.1
 _TURNS_PER_TTL = 20  # an event loop with fewer turns has no time to open a watch between two renewals
-_CHECK_EVERY = 5.0  # seconds between two reads of a key that has no watch
 
 
 class Grant:
@@ -212,8 +211,11 @@ class Grant:
             if context.deletions.has_room(queue):
                 with context.deletions.follow(queue, revision, self._on_deleted) as ended:
                     await ended.wait()
-            else:
-                await asyncio.sleep(_CHECK_EVERY)
+            elif checked := await context.key_checks.next(self.key, self.token):
+                if (self.key, self.token) in checked.gone:
+                    self._on_deleted([self.key])
+                revision = checked.revision
+                continue
             if not self.why:
                 revision = await self._check_key() or revision
         if self.why != CLIENT_CLOSED:

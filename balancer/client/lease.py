@@ -28,6 +28,7 @@ from balancer.client.deadline import Deadline
 from balancer.client.deletions import Deletions
 from balancer.client.errors import ClosedError, LeaseLostError, NotReachedError, OutcomeUnknownError, RefusedError
 from balancer.client.json import StreamItem, decoded
+from balancer.client.key_checks import KeyChecks
 from balancer.client.loop_local import Process, running_loop, this_process
 from balancer.client.retries import log
 from balancer.client.spare_leases import Spare, SpareLeases
@@ -62,11 +63,14 @@ class Context(NamedTuple):
     spares: SpareLeases
     deletions: Deletions
     admission: Admission
+    key_checks: KeyChecks
 
     @classmethod
     def of(cls, calls: Calls, background: Background, clock: Callable[[], float], rng: Random) -> Self:
         spares = SpareLeases(background)
-        return cls(calls, background, clock, rng, spares, Deletions(calls, background), Admission(calls, background))
+        deletions = Deletions(calls, background)
+        admission = Admission(calls, background)
+        return cls(calls, background, clock, rng, spares, deletions, admission, KeyChecks(calls, background))
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("only a client or a blocking lock can be pickled; pass the client, or the token of a grant")

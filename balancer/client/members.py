@@ -14,7 +14,7 @@ from balancer.client.calls import Calls, Done, T
 from balancer.client.endpoints import LEARNED_MAX
 from balancer.client.errors import NotReachedError, RefusedError, UnsupportedError
 from balancer.client.etcd_versions import Outdated, Program, outdated
-from balancer.client.http import ExchangeError, Server
+from balancer.client.http import Server
 from balancer.client.json import decoded
 from balancer.cluster.reports import StoreUsage, TreeSessionsRequest, TreeSessionsResponse
 from balancer.cluster.store.errors import Code, CoordinationError
@@ -27,7 +27,7 @@ from balancer.cluster.store.responses import (
     ResponseHeader,
     StatusResponse,
 )
-from balancer.transport.api.http_client import HttpClientError
+from balancer.transport.api.http_client import ExchangeError, HttpClientError
 
 _STATUS = "/v3/maintenance/status"
 _STORE = "/v3/balancer/store"

@@ -16,13 +16,13 @@ from typing import Self
 
 from balancer.client.calls import Calls
 from balancer.client.errors import CompactedError, NotReachedError, RefusedError, RestoredError
-from balancer.client.http import ExchangeError
 from balancer.client.json import WatchMessage, decoded, encoded, fields
 from balancer.client.kv import RANGE
 from balancer.client.watch_stream import ELSEWHERE, BrokenError, WatchStream
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.requests import RangeRequest, WatchCreateRequest, WatchFilter
 from balancer.cluster.store.responses import CLOCK_REVISIONS, JUMP_LEAST, Event, RangeResponse, ResponseHeader
+from balancer.transport.api.http_client import ExchangeError
 
 IDLE = 10.0
 """Seconds of silence after which the watch checks whether the member still serves."""

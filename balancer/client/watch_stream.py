@@ -5,10 +5,11 @@ from contextlib import AsyncExitStack
 from typing import Any, Self
 
 from balancer.client.calls import Calls
-from balancer.client.http import ExchangeError, Lines, Server
+from balancer.client.http import Lines, Server
 from balancer.client.json import StreamItem, WatchMessage, decoded, encoded, events_of, refusal_in_stream
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.responses import Event
+from balancer.transport.api.http_client import ExchangeError
 
 _PATH = "/v3/watch"
 _WITH_LEADER = (("grpc-metadata-hasleader", "true"),)

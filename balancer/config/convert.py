@@ -5,6 +5,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from balancer.config import model
+from balancer.config.model.config import SCHEME
 from balancer.config.model.errors import BUILT_IN
 from balancer.config.model.pools import REQUEST_BUFFER
 from balancer.config.model.tcp_routes import for_tcp
@@ -301,7 +302,7 @@ def convert(file: File, cores: int, base: str) -> model.Config:
         metrics=_metrics(file, base),
         tracing=same(file.tracing, model.Tracing, base),
         notify=same(file.notify, model.Notify, base),
-        include=tuple(located(pattern, base) for pattern in file.include),
+        include=tuple(located(pattern, base) for pattern in file.include if not pattern.startswith(SCHEME)),
         cache=plain_store(file.cache),
         coordination=_coordination(file.coordination, base),
         containers=plain_containers(file),

@@ -10,19 +10,24 @@ from functools import partial
 from itertools import chain
 from pathlib import Path
 from random import Random
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from balancer.admin.api import AdminApi, json_response, reading
+from balancer.admin.changes import ReloadResult
 from balancer.admin.problems.kinds import ADDRESS_LIST_UNUSABLE
 from balancer.clock import monotonic, wall
 from balancer.config.model import Config
 from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
+from balancer.config.reading.shared_parts import shared_in
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.admin.admin_view import AdminView
+from balancer.daemon.admin.cluster_deployments import ClusterDeployments
 from balancer.daemon.admin.deployments import Deployments
 from balancer.daemon.admin.explanations import Explanations
 from balancer.daemon.admin.operator import Operator
+from balancer.daemon.admin.own_report import OwnReport
 from balancer.daemon.admin.process import process_paths
 from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.admin.request_view import RequestView
@@ -72,7 +77,8 @@ from balancer.daemon.workers.log_rotation import RotationWatch
 from balancer.daemon.workers.messages import BackendStates, Counters, EndTunnels, LogLevel, Prepare
 from balancer.daemon.workers.retiring_slots import RetiringSlots
 from balancer.daemon.workers.shared_memory import ROWS_MIN, Area, SharedMemory
-from balancer.daemon.workers.shared_memory_slots import SharedMemorySlots, room_for
+from balancer.daemon.workers.shared_memory_slots import SHARED_BACKENDS, SharedMemorySlots, room_for
+from balancer.daemon.workers.usable_cores import usable_cores
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import logs
 from balancer.telemetry.aggregate import Aggregate
@@ -87,6 +93,9 @@ from balancer.transport.scheduling.containment import (
     keep_all_running,
     keep_running,
 )
+
+if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
+    from balancer.daemon.shared_config.requests import SharedConfigRequests
 
 
 class Components:
@@ -177,7 +186,12 @@ class Components:
             configure=self._configure,
             configure_pools=self._configure_pools,
         )
-        return Reloader(gatherer, applier, opened.included, lambda result: self.view.reload_ended(result))
+        return Reloader(gatherer, applier, opened.included, opened.texts, self._reload_ended)
+
+    def _reload_ended(self, result: ReloadResult) -> None:
+        self.view.reload_ended(result)
+        if self._shared is not None:
+            self._shared.follower.reloaded()
 
     def _make_sources(self, folder: Path, rng: Random) -> None:
         self._names = BackendNames(saved=SavedNames(folder / runtime_dir.KNOWN_NAMES))
@@ -197,7 +211,11 @@ class Components:
     def _make_workers(self, opened: Opened, config_path: str, rng: Random, *, accept: bool) -> None:
         config = self.config
         rows = max(config.workers, ROWS_MIN, opened.bindings.slots)
-        self.memory = SharedMemory.create(rows=rows, backends=room_for(config), clients=config.rate_limit_clients)
+        backends = room_for(config)
+        if shared_in(opened.texts):  # the start may not know the version that it will serve
+            rows = max(rows, usable_cores())
+            backends += SHARED_BACKENDS
+        self.memory = SharedMemory.create(rows=rows, backends=backends, clients=config.rate_limit_clients)
         self._dead_names = DeadNames(lambda slot: self.standings.serves(slot))
         self.standings: Standings = Standings(
             send=self._send_standings,
@@ -242,6 +260,8 @@ class Components:
         self._missing = MissingParts(self.config, opened.files)
         self.former_defaults = FormerDefaults(opened.missing_lines)
         self.tokens = TokenFiles(self.config.admin, opened.tokens)
+        self.stored_deployments = self._make_stored_deployments()
+        self._shared = self._make_shared_config(opened)
         self.view: AdminView = AdminView(
             self.config,
             self._counted,
@@ -253,6 +273,7 @@ class Components:
             further_problems=(
                 lambda: inherited_drains.problems(self._live.changes),
                 self._missing.problems,
+                list if self._shared is None else self._shared.follower.problems,
                 partial(port_problems, self.config, opened.admin),
                 self.providers.problems,
                 lambda: self._deployments.problems(),
@@ -269,6 +290,10 @@ class Components:
             member_pid=lambda: None if self.member is None else self.member.pid,
         )
         self._notifier: Notifier = Notifier(self.view.survey, self.view.problem_view.onsets)
+        roster = None if self.coordination is None else self.coordination.roster
+        self._own_report = OwnReport(self.view, roster, dict if self._shared is None else self._shared.follower.numbers)
+        if self.coordination is not None:
+            self.coordination.reports.connect(self._own_report.current)
         self._rotation = RotationWatch(self._reopen_log)
         self._traffic = TrafficView(self.view, self.workers.pull_counters)
         self._requests = RequestView(self.workers.pull_counters, self.view.kept)
@@ -284,13 +309,57 @@ class Components:
             reloader=self.reloader,
             state=opened.state,
             relay=relay,
+            stored=self.stored_deployments,
         )
         if relay is not None:
             relay.connect(self._deployments.obey, self.tokens.current)
         further |= self.former_defaults.paths | self._deployments.paths | self._notifier.paths
         further |= process_paths(lambda: self.config, lambda: self.view.draining)
+        further |= self._own_report.paths
+        if self.stored_deployments is not None:
+            self.view.preconditions.append(self.stored_deployments.readiness)
+        if self._shared is not None:
+            further |= self._shared.paths
+            self.view.preconditions.append(self._shared.follower.why_not_ready)
         further[successor_member.PATH] = reading(self._member_state)
         self.admin_api = AdminApi(self.view, self.tokens, frozenset(self.config.admin.hosts), self.operator, further)
+
+    def _make_stored_deployments(self) -> ClusterDeployments | None:
+        if self.coordination is None:
+            return None
+        return ClusterDeployments(
+            self.coordination,
+            self._live,
+            self.operator,
+            reloader=self.reloader,
+            names=self._names,
+            health=self.health,
+            state=self._state,
+            tokens=self.tokens.current,
+        )
+
+    def _make_shared_config(self, opened: Opened) -> "SharedConfigRequests | None":
+        if self.coordination is None or self.stored_deployments is None:
+            return None
+        from balancer.daemon.shared_config.follower import Follower
+        from balancer.daemon.shared_config.lost_pools import LostPools
+        from balancer.daemon.shared_config.requests import SharedConfigRequests
+
+        follower = Follower(
+            self.coordination.link,
+            opened.shared,
+            opened.state.path,
+            reloader=self.reloader,
+            operator=self.operator,
+            live=self._live,
+            deployments=self.stored_deployments,
+            lost_pools=LostPools(self.health, self.standings),
+            tokens=self.tokens.current,
+            counted=self._counted,
+            is_fresh_start=not opened.runtime.inherited,
+        )
+        self.reloader.shared = follower.wanted
+        return SharedConfigRequests(self.coordination, follower, self.tokens.current)
 
     async def _member_state(self, request: Request) -> Response:
         member = self.member_upgrade
@@ -324,6 +393,7 @@ class Components:
         self._in_charge.cancel()
         self._retired.set()
         self._state.live_changes.may_write = False
+        self._state.deployment_marks.may_write = False
         self._state.session_history.may_write = False
 
     async def _run_in_charge(self, is_sole_daemon: asyncio.Event) -> None:
@@ -339,12 +409,16 @@ class Components:
             "certificate expiry": self._certificates.run,
             "automatic certificates": self._automatic.run,
         }
+        if self.stored_deployments is not None:
+            when_sole["missed deployments"] = partial(self.stored_deployments.run, self._deployments.is_driven)
         with_workers: dict[str, Work] = {
             "statistics": self._traffic.record_start,
             "log rotation": self._rotation.run,
             "notify": self._notifier.run,
             "missing parts": partial(self._missing.run, self._generation, self._reopen_log),
         }
+        if self._shared is not None:
+            with_workers["shared configurations"] = self._shared.run
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.health.run())
             tasks.create_task(keep_all_running(at_once))

@@ -169,7 +169,8 @@ class Supervisor:
 
     def _enter(self, phase: Phase) -> None:
         self.phase = phase
-        self._view.ready = phase >= Phase.SERVING
+        self._view.ready = phase >= Phase.TAKING_OVER  # probes may be waiting already when the admin address opens
+        self._view.has_successor = phase is Phase.RETIRING
         if phase > Phase.SERVING:
             self._heartbeat.resign()
             self._view.draining = True
@@ -216,9 +217,12 @@ class Supervisor:
             self._start_member()
             await self._components.health.until_all_checked(_FIRST_CHECKS_WITHIN)
             await self._workers.start()
+            self._enter(Phase.TAKING_OVER)
             await self._take_sole_resources()  # last, because the orphans still need the files of sockets if we fail
         elif self._predecessor is None:
             self._start_member()
+            if self._components.stored_deployments is not None:
+                await self._components.stored_deployments.begin()
             await self._workers.start()
         else:
             await self._replace_predecessor(self._predecessor)

@@ -16,7 +16,6 @@ from balancer.health.known_backend import KnownBackend
 
 LONGEST_SILENCE = 60.0  # seconds; by default, a request waits no longer for its response
 SLOW_ANSWERS_MIN = 8
-LONGEST_SILENCE_ALONE = 30.0  # seconds; shorter, because the other backends could serve its users
 _REPORT_DELAY = 2.0  # seconds; workers report their successes only once per second
 
 
@@ -57,16 +56,18 @@ class Backlogs:
         since = self._timing_out_since.get(known.slot)
         if since is None:
             return False
-        if not self._is_shared(known.slot, now):
-            has_queue = self._slow_answers.get(known.slot, 0) >= SLOW_ANSWERS_MIN
-            return has_queue and now < known.answered_at + LONGEST_SILENCE_ALONE
-        has_answered = known.answered_at > since + _REPORT_DELAY
         has_unknown_past = not known.proven and not known.added  # this process may have started during an overload
+        # Such a process cannot know whether a backend that passes now has just timed out too.
+        is_shared = self._has_another_timed_out(known.slot, now) and (has_unknown_past or not self._calm)
+        if not is_shared:
+            has_queue = self._slow_answers.get(known.slot, 0) >= SLOW_ANSWERS_MIN
+            return has_queue and now < known.answered_at + LONGEST_SILENCE
+        has_answered = known.answered_at > since + _REPORT_DELAY
         return (has_answered or has_unknown_past) and now < max(since, known.answered_at) + LONGEST_SILENCE
 
-    def _is_shared(self, slot: int, now: float) -> bool:
+    def _has_another_timed_out(self, slot: int, now: float) -> bool:
         others = (other for other in self._timed_out_at if other != slot)
-        return not self._calm and any(self._has_timed_out_lately(other, now) for other in others)
+        return any(self._has_timed_out_lately(other, now) for other in others)
 
     def _has_timed_out_lately(self, slot: int, now: float) -> bool:
         return now < self._timed_out_at.get(slot, -inf) + LONGEST_SILENCE

@@ -156,6 +156,14 @@ class PoolStandings:
         in_use = [known for known in self._known.values() if known.wanted.in_use]
         return bool(in_use) and not self.panic and all(each.state is State.UP and not each.kept[1] for each in in_use)
 
+    def untroubled(self, has_faults: Callable[[int], bool]) -> set[str]:
+        """Return the backends in use whose addresses are all up, without faults and not spared. O(backends)."""
+        troubled = {
+            slot for slot, each in self._known.items() if each.state is not State.UP or each.kept[1] or has_faults(slot)
+        }
+        in_use = ((name, each.slots) for name, each in self._wanted.items() if each.in_use)
+        return {name for name, slots in in_use if slots and troubled.isdisjoint(slots)}
+
     def is_each_up(self) -> bool:
         """Unlike in `is_untroubled`, drained backends count too. O(backends)."""
         return all(known.state is State.UP for known in self._known.values())

@@ -28,6 +28,7 @@ from balancer.proxy.downstream.listeners import WorkerListeners
 from balancer.proxy.downstream.retired_generations import RetiredGenerations
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.exchange.grpc_adapter import is_stream
+from balancer.proxy.exchange.route_entry import route_at
 from balancer.proxy.exchange.tracer import Tracer
 from balancer.proxy.plans.challenges import Challenges
 from balancer.proxy.plans.live_states import LiveStates
@@ -46,6 +47,7 @@ from balancer.proxy.upstream.connections.script_errors import ScriptErrors
 from balancer.proxy.upstream.connections.upstream import Upstream
 from balancer.proxy.upstream.dispatch import Dispatch
 from balancer.proxy.upstream.hedge import rescue
+from balancer.proxy.upstream.requester import Requester
 from balancer.proxy.upstream.silence_watch import SilenceWatch
 from balancer.telemetry import metrics
 from balancer.telemetry.access_log import AccessLog
@@ -192,7 +194,8 @@ class ProxyServer(ConnectionServer):
 
     def commit(self, snapshot: Snapshot) -> None:
         """Use the prepared `snapshot` for new exchanges. Exchanges under way keep their old plans."""
-        self.upstream.collecting.before_reload(snapshot.config.routes)
+        NETWORK_FILES.use(snapshot.files)  # the conditions of the new routes need them
+        self.upstream.collecting.before_reload(snapshot.config.routes, partial(_route_in, snapshot))
         old = self._snapshot
         self.host_fields = host_fields(loop_mark_of(snapshot.config))
         tracing = snapshot.config.tracing
@@ -201,7 +204,6 @@ class ProxyServer(ConnectionServer):
         for update in snapshot.updates:
             update()
         snapshot.updates.clear()
-        NETWORK_FILES.use(snapshot.files)
         self.upstream.buffer_space.resize(snapshot.config.buffer_space)
         self.retired.hold(False)
         self.live.rebind(snapshot)
@@ -310,7 +312,8 @@ class ProxyServer(ConnectionServer):
         self.reports.succeeded(self._active_backends())
 
     def is_idle(self) -> bool:
-        return not self.downstreams and not self._active.touched and monotonic() > self.last_accept + IDLE_AFTER
+        has_clients = self.downstreams or self.departed
+        return not has_clients and not self._active.touched and monotonic() > self.last_accept + IDLE_AFTER
 
     def _active_backends(self) -> list[BackendState]:
         if self._snapshot is None:
@@ -398,18 +401,21 @@ class ProxyServer(ConnectionServer):
         self.udp.leave({slot: ROLE_LOST_IN_TUNNEL if slot in lost_role else BACKEND_UNHEALTHY for slot in failing})
         frozen = frozenset(each.slot for each in changes if each.needs_rescue)
         if frozen:
-            self._leave_fetches(rescue, frozen)
+            self._leave_detached(rescue, frozen)
             self._leave(rescue, frozen, list(self.downstreams), MOVING_PER_TURN)
         if not lost_role or self._snapshot is None:
             return
         for backend in (*self._snapshot.backends.values(), *self.retired.backends().values()):
             if backend.slot in lost_role:
                 backend.connections.cut_unused()
-        self._leave_fetches(Dispatch.leave_former_role, lost_role)
+        self._leave_detached(Dispatch.leave_former_role, lost_role)
         self._leave(Dispatch.leave_former_role, lost_role, list(self.downstreams), LEAVING_PER_TURN)
 
-    def _leave_fetches(self, leave: Callable[[Dispatch], None], slots: Collection[int]) -> None:
-        """Call `leave` for the cache's fetches at these backends. Fetches belong to no client connection."""
+    def _leave_detached(self, leave: Callable[[Dispatch], None], slots: Collection[int]) -> None:
+        """Call `leave` for the requests at these backends that belong to no client connection."""
+        for client in list(self.departed):
+            if client.exchange.dispatch.is_at(slots):
+                leave(client.exchange.dispatch)
         for fetch in list(self.fetches):
             if fetch in self.fetches and fetch.dispatch.is_at(slots):
                 leave(fetch.dispatch)
@@ -466,12 +472,22 @@ class ProxyServer(ConnectionServer):
                 break
             await self._wait_gone(min(left))
         self.http3.close()
+        await self._finish_departed()
         await self.udp.finish(self._is_grace_over)
         await self.cache.finish(self._is_grace_over)
         await self._finish_flushing()
         if self._snapshot is not None:
             for backend in self._snapshot.backends.values():
                 backend.connections.close_idle()
+
+    async def _finish_departed(self) -> None:
+        """Wait until the backends have the uploads of clients that are gone."""
+        while self.departed:
+            if self._is_grace_over():
+                for client in list(self.departed):
+                    client.leave(SHUTDOWN)
+                return
+            await asyncio.sleep(FLUSH_POLL)
 
     async def _finish_flushing(self) -> None:
         """Wait until the backends have the last data of tunnels whose clients are gone."""
@@ -510,6 +526,14 @@ def _under_way(downstreams: Sequence[ClientConnection], slots: Collection[int]) 
         for exchange in downstream.under_way():
             if exchange.dispatch.is_at(slots):
                 yield exchange
+
+
+def _route_in(snapshot: Snapshot, requester: Requester) -> str | None:
+    """Return the name of the route that the request would get from `snapshot`."""
+    assert isinstance(requester, Exchange)  # only clients upload
+    listener = snapshot.listeners.get(requester.downstream.listener.name)
+    route = None if listener is None else route_at(requester, listener)
+    return None if route is None else route.name
 
 
 def loop_mark_of(config: model.Config) -> LoopMark:

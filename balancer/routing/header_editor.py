@@ -9,7 +9,8 @@ from functools import partial
 from typing import Final
 
 from balancer.config.model import SET_ONLY_FIELDS, UNEDITABLE_FIELDS, HeaderEdits
-from balancer.config.model.value_names import is_known
+from balancer.config.model.value_names import PLACEHOLDER, is_known
+from balancer.protocols.http1.client_view import ClientView
 from balancer.protocols.http1.field_lines import Names, field_names, field_values, has_field, without_fields
 from balancer.protocols.http1.forwarding import RequestEdit
 from balancer.protocols.http1.ip_numbers import CLIENTS_REMEMBERED
@@ -19,6 +20,7 @@ from balancer.routing.values import RequestValues, Text, for_header
 _name: Final = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+").fullmatch  # a token (RFC 9110 section 5.6.2)
 _value: Final = re.compile(r"[^\x00\r\n]*").fullmatch
 _HOST: Final[Names] = (b"host",)
+_OF_SITE: Final = frozenset(("scheme", "host", "port"))
 
 
 def is_written(name: str) -> bool:
@@ -32,16 +34,16 @@ def is_written(name: str) -> bool:
 class _Line:
     """A line to append. A default is appended only if the head has no line with its name."""
 
-    __slots__ = ("constant", "is_client", "is_default", "is_host", "name", "start", "value")
+    __slots__ = ("constant", "is_default", "is_host", "name", "needs", "start", "value")
 
     def __init__(self, name: str, value: str, captures: Sequence[str], *, is_default: bool) -> None:
         self.name = name.lower().encode("ascii")
         self.is_host = self.name == b"host"
         self.is_default = is_default
-        self.is_client = value == "{client}"
         self.start = b"\r\n%b: " % name.encode("ascii")
         self.value = Text(value, for_header, known=partial(is_known, captures=captures))
         self.constant = self.start + self.value.constant if self.value.is_constant else b""
+        self.needs: list[str] = [] if self.constant else [found["name"] for found in PLACEHOLDER.finditer(value)]
 
     def fill(self, values: RequestValues | None) -> bytes:
         """Return b"" if the request gives an empty value."""
@@ -111,7 +113,17 @@ class HeaderEditor:
     Raises ValueError for fields that cannot be edited, and for names or values that would break the format of the head.
     """
 
-    __slots__ = ("_needs_only_client", "constant", "lines", "removed", "removed_of_ours", "removed_with_host", "varies")
+    __slots__ = (
+        "_needs_client",
+        "_needs_only_view",
+        "_needs_site",
+        "constant",
+        "lines",
+        "removed",
+        "removed_of_ours",
+        "removed_with_host",
+        "varies",
+    )
 
     def __init__(self, *steps: HeaderEdits, captures: Sequence[str] = ()) -> None:
         removed: set[str] = set()
@@ -128,27 +140,45 @@ class HeaderEditor:
         self.removed_with_host: Names = self.removed + _HOST
         self.removed_of_ours: Names = field_names(filter(is_written, removed))
         self.varies = not all(line.constant for line in lines)
-        self._needs_only_client = all(line.is_client for line in lines if not line.constant)
+        needs = {name for line in lines for name in line.needs}
+        self._needs_client = "client" in needs
+        self._needs_site = not needs.isdisjoint(_OF_SITE)
+        self._needs_only_view = needs - {"client"} <= _OF_SITE
         self.constant = FieldChanges(self, None)
 
     def for_request(self, values: RequestValues) -> FieldChanges:
         return FieldChanges(self, values) if self.varies else self.constant
 
     def request_edit(self, values: RequestValues) -> RequestEdit:
-        """Many sites set X-Real-IP to `{client}`, which gives the same edit for all requests of a visit."""
-        if not self._needs_only_client:
+        """Many sites set X-Real-IP to `{client}` and Host to `{host}`. All requests of a visit get the same edit."""
+        if not self._needs_only_view:
             return self.for_request(values).apply_to_request
-        address = values.view.address
-        latest = _LATEST.get(address)
-        if latest is None or latest[0] is not self:
+        view = values.view
+        key: object = view.address if self._needs_client else view.authority
+        latest = _LATEST.get(key)
+        if latest is None or latest.editor is not self or (self._needs_site and not latest.has_site_of(view)):
             if len(_LATEST) >= CLIENTS_REMEMBERED:
                 _LATEST.clear()
-            latest = self, self.for_request(values).apply_to_request
-            _LATEST[address] = latest
-        return latest[1]
+            latest = _LatestEdit(self, view, self.for_request(values).apply_to_request)
+            _LATEST[key] = latest
+        return latest.edit
 
 
-_LATEST: Final[dict[str, tuple[HeaderEditor, RequestEdit]]] = {}  # by client; one table bounds the memory of all routes
+class _LatestEdit:
+    __slots__ = ("_authority", "_port", "_scheme", "edit", "editor")
+
+    def __init__(self, editor: HeaderEditor, view: ClientView, edit: RequestEdit) -> None:
+        self.editor = editor
+        self.edit = edit
+        self._scheme = view.scheme
+        self._authority = view.authority
+        self._port = view.port
+
+    def has_site_of(self, view: ClientView) -> bool:
+        return view.authority == self._authority and view.scheme == self._scheme and view.port == self._port
+
+
+_LATEST: Final[dict[object, _LatestEdit]] = {}  # by client, or else by host; one table bounds the memory of all routes
 
 
 def _check_step(step: HeaderEdits) -> None:

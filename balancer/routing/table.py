@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, Generic, TypeVar
 
 from balancer.config.model import Match
-from balancer.protocols.http1.message import ALLOW
+from balancer.protocols.http1.message import ALLOW, RequestHead
 from balancer.routing.condition import Condition, Request
 from balancer.routing.guards import Guards
 from balancer.routing.match import compile_beside_paths, compile_methods, compile_paths, needs_values, parts_of
@@ -198,15 +198,16 @@ class RoutingTable(Generic[T]):
         """
         if self._all is not None:
             return self._all.target
-        candidates = self._merged.get(request.host)
+        host = _host_of(request)
+        candidates = self._merged.get(host)
         if candidates is None:
-            candidates = self._candidates(request.host)
+            candidates = self._candidates(host)
         found = candidates.find(request, client)
         if found is None:
             return None
         if self._guards_of is None:
             return found.target
-        if self._strict and request.unusual_path:
+        if self._strict and _unusual_path_of(request):
             check_readings(request, client, self._guards_of(found.target), self._guards_for)
         if self._tests_methods and request.has_unknown_method:
             check_unknown_method(request, client, self._guards_of(found.target), self._guards_for)
@@ -287,6 +288,27 @@ def _order(entry: _Entry[T]) -> int:
     return entry.order
 
 
+# Both branches give the same value. Compiled code reads a RequestHead directly, but searches a Protocol by name.
+
+
+def _host_of(request: Request) -> bytes:
+    if isinstance(request, RequestHead):
+        return request.host
+    return request.host
+
+
+def _path_of(request: Request) -> bytes:
+    if isinstance(request, RequestHead):
+        return request.path
+    return request.path
+
+
+def _unusual_path_of(request: Request) -> bytes:
+    if isinstance(request, RequestHead):
+        return request.unusual_path
+    return request.unusual_path
+
+
 def _first(candidates: list[_Entry[T]], request: Request, client: str) -> _Entry[T] | None:
     """Return the first route that matches. The path is read only if a route needs it, because that can fail."""
     path: bytes | None = None
@@ -295,7 +317,7 @@ def _first(candidates: list[_Entry[T]], request: Request, client: str) -> _Entry
             continue
         for test in entry.paths:
             if path is None:
-                path = request.path
+                path = _path_of(request)
             if not test.accepts(request.path_with_parameters if test.sees_parameters else path):
                 break
         else:

@@ -23,7 +23,7 @@ class ChosenLog:
     fields of a LoggedRequest.
     """
 
-    __slots__ = ("_format", "_has_calls", "_http2_format", "_skip", "listener", "needs_values", "path", "route")
+    __slots__ = ("_format", "_has_calls", "_http2_format", "_skip", "listener", "path", "route")
 
     def __init__(
         self,
@@ -53,7 +53,6 @@ class ChosenLog:
             self._http2_format = compile_format(form, fields, captures, tokens)
         self._has_calls = form in ("json", "logfmt") and ALL in names and "grpc_status" not in names
         self._skip = _compiled(log.skip or ())
-        self.needs_values = self._format.needs_values or bool(log.skip)
 
     @classmethod
     def of(
@@ -78,7 +77,10 @@ class ChosenLog:
         for skip in self._skip:
             if skip.holds(logged):
                 return b""
-        line = (self._http2_format if logged.protocol in (HTTP2, HTTP3) else self._format).line(logged)
+        form = self._format
+        if self._http2_format is not form and logged.protocol in (HTTP2, HTTP3):
+            form = self._http2_format
+        line = form.line(logged)
         if logged.grpc_status < 0 or not self._has_calls:
             return line
         if line.startswith(b"{"):
@@ -110,8 +112,9 @@ class _Skip:
         if self._matches is None or logged.head is None:
             return self._matches is None
         try:
-            request = logged.values() if self._matches.needs_values and logged.values else logged.head
-            return self._matches.find(request, logged.client.decode("ascii")) is not None
+            values = logged.values() if self._matches.needs_values else None
+            request = logged.head if values is None else values
+            return self._matches.find(request, logged.client().decode("ascii")) is not None
         except ProtocolError:  # the path of the request cannot be normalised, so it matches no condition
             return False
 

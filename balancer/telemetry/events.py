@@ -162,6 +162,19 @@ USER_IGNORED = _event(
     "daemon.user_ignored", "The daemon was not started as root, so it cannot change to `user`.", "user"
 )
 RELOADED = _event("config.reloaded", "A new configuration is in use.", "generation", "changes", "duration_ms")
+SHARED_CONFIG_PUSHED = _event(
+    "config.pushed",
+    "A push of a shared configuration has ended. `result` is done, refused, rolled_back or incomplete.",
+    "name",
+    "result",
+    "summary",
+)
+SHARED_CONFIG_IN_USE = _event(
+    "config.shared_in_use", "This balancer uses this version of a shared configuration.", "name", "version"
+)
+SHARED_CONFIG_ROLLED_BACK = _event(
+    "config.shared_rolled_back", "A push was not completed, so this balancer returns to the version before it.", "name"
+)
 RELOAD_UNNEEDED = _event(
     "config.reload_unneeded", "The configuration was read again and has not changed.", "generation"
 )
@@ -241,6 +254,13 @@ DEPLOYMENT = _event(
     "action",
     "percent",
     "backends",
+)
+DEPLOYMENT_TAKEN = _event(
+    "live.deployment_taken",
+    "This balancer has caught up with a `deploy --cluster`. `in_use` is false if the backends of its file apply.",
+    "pool",
+    "backends",
+    "in_use",
 )
 LIVE_CHANGE_ENDED = _event(
     "live.change_ended",
@@ -615,6 +635,12 @@ UPLOAD_NOT_STORED = _event(
     "upload.not_stored",
     "The body of a request could not be stored on the disk, so its backend gets it directly from the client. This is "
     "logged at most once a minute; `unlogged` counts the requests in between.",
+    *("folder", "error", "unlogged"),
+)
+UPLOAD_NOT_BUFFERED = _event(
+    "upload.not_buffered",
+    "An upload that is buffered only by default could not be stored on the disk, so it is streamed. Give "
+    "`TMPDIR` a writable directory, or write `buffer_requests: off`.",
     *("folder", "error", "unlogged"),
 )
 RESPONSE_NOT_STORED = _event(

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from balancer.config.model.access_log_fields import ALL, FIELDS, TEMPLATES, is_loggable
 from balancer.config.model.value_names import PLACEHOLDER
+from balancer.telemetry import logged_request as keys
 from balancer.telemetry.access_line import TARGET_BYTES, duration, escape, stamp
 from balancer.telemetry.hidden_values import without_tokens
 from balancer.telemetry.log_writer import PIPE_BYTES
@@ -29,11 +30,12 @@ from balancer.telemetry.logged_request import (
     grpc_status,
     span_id,
     trace_id,
+    value_of,
 )
 
 Fill = Callable[[bytes, tuple[bytes, ...], tuple[bytes, ...], list[object]], bytes | None]
-Source = str | Further
-"""Where a value comes from. A string names an attribute of LoggedRequest."""
+Source = int | Further
+"""Where a value comes from. A number is a key for `value_of`."""
 
 
 def _leave_to_twin(*_: object) -> None:
@@ -81,47 +83,77 @@ class Gap(NamedTuple):
 
 
 _JSON_SAFE: Final = bytes(byte for byte in range(0x20, 0x7F) if byte not in b'"\\')
-_OWN: Final = {
-    **{name: ("b", name) for name in ("client", "listener", "route", "pool", "backend", "protocol")},
-    **{name: ("b", name) for name in ("ended_by", "phase", "reason", "cache")},
-    **{name: ("i", name) for name in ("attempts", "status", "bytes_in", "bytes_out", "body_bytes_out")},
-    "time": ("z", "now"),
-    "time_unix": ("u", "now"),
-    "connect_ms": ("r", "connect"),
-    "connect_s": ("s", "connect"),
-    "first_byte_ms": ("m", "first_byte"),
-    "first_byte_s": ("s", "first_byte"),
-    "backend_ms": ("m", "last_attempt"),
-    "backend_s": ("s", "last_attempt"),
-    "queue_ms": ("m", "queued"),
-    "queue_s": ("s", "queued"),
-    "total_ms": ("m", "total"),
-    "total_s": ("s", "total"),
+_OWN: Final[dict[str, tuple[str, int]]] = {
+    "client": ("b", keys.CLIENT),
+    "listener": ("b", keys.LISTENER),
+    "route": ("b", keys.ROUTE),
+    "pool": ("b", keys.POOL),
+    "backend": ("b", keys.BACKEND),
+    "protocol": ("b", keys.PROTOCOL),
+    "ended_by": ("b", keys.ENDED_BY),
+    "phase": ("b", keys.PHASE),
+    "reason": ("b", keys.REASON),
+    "cache": ("b", keys.CACHE),
+    "attempts": ("i", keys.ATTEMPTS),
+    "status": ("i", keys.STATUS),
+    "bytes_in": ("i", keys.BYTES_IN),
+    "bytes_out": ("i", keys.BYTES_OUT),
+    "body_bytes_out": ("i", keys.BODY_BYTES_OUT),
+    "time": ("z", keys.NOW),
+    "time_unix": ("u", keys.NOW),
+    "connect_ms": ("r", keys.CONNECT),
+    "connect_s": ("s", keys.CONNECT),
+    "first_byte_ms": ("m", keys.FIRST_BYTE),
+    "first_byte_s": ("s", keys.FIRST_BYTE),
+    "backend_ms": ("m", keys.LAST_ATTEMPT),
+    "backend_s": ("s", keys.LAST_ATTEMPT),
+    "queue_ms": ("m", keys.QUEUED),
+    "queue_s": ("s", keys.QUEUED),
+    "total_ms": ("m", keys.TOTAL),
+    "total_s": ("s", keys.TOTAL),
 }
-"""The values that need no escapes. Each has its kind (see `Gap`), and the name of the field in LoggedRequest."""
+"""The values that need no escapes. Each has its kind (see `Gap`), and its key."""
 _NUMBERS: Final = "iurms"
-_OF_CLIENT: Final = {"id": "request_id", "method": "method", "target": "target"}
+_OF_CLIENT: Final = {"id": keys.REQUEST_ID, "method": keys.METHOD, "target": keys.TARGET}
 _COMPUTED: Final = {"backend_address": Computed(address), "time_local": LocalTime(), "v": Computed(lambda _: b"1")}
 # A group of `path_regex` with one of these names wins, because released configurations may have such a group.
 _ADDED_LATER: Final = {"trace_id": trace_id, "span_id": span_id, "grpc_status": grpc_status}
 
 
-class LineFormat:
-    """A compiled format. Only with `needs_values` does it read `LoggedRequest.values`."""
+class _Reader:
+    """A `Source` in a form whose type compiled code need not search for."""
 
-    __slots__ = ("_gaps", "_kinds", "_safe", "_sources", "_texts", "needs_values")
+    __slots__ = ("_further", "_key")
+
+    def __init__(self, source: Source) -> None:
+        self._key = source if isinstance(source, int) else -1
+        self._further = source if isinstance(source, Further) else None
+
+    def read(self, logged: LoggedRequest) -> object:
+        further = self._further
+        return value_of(logged, self._key) if further is None else further.of(logged)
+
+
+@lru_cache(maxsize=64)  # gaps share their tables, so that a line touches less memory
+def _table_of(safe: bytes) -> bytes:
+    return bytes([byte in safe for byte in range(256)])
+
+
+class LineFormat:
+    """A compiled format."""
+
+    __slots__ = ("_gaps", "_kinds", "_readers", "_safe", "_texts")
 
     def __init__(self, texts: list[bytes], gaps: list[Gap]) -> None:
         """`texts` has one more item than `gaps`."""
         self._texts = (*texts[:-1], texts[-1] + b"\n")
         self._gaps = gaps
-        self._sources = [source for gap in gaps for source in gap.sources]
-        self.needs_values = any(isinstance(source, Computed) for source in self._sources)
+        self._readers = [_Reader(source) for gap in gaps for source in gap.sources]
         self._kinds = "".join([gap.kind for gap in gaps]).encode("ascii")
-        self._safe = tuple(bytes(byte in gap.safe for byte in range(256)) for gap in gaps)
+        self._safe = tuple([_table_of(gap.safe) for gap in gaps])
 
     def values_of(self, logged: LoggedRequest) -> list[object]:
-        return [getattr(logged, source) if isinstance(source, str) else source.of(logged) for source in self._sources]
+        return [reader.read(logged) for reader in self._readers]
 
     def line(self, logged: LoggedRequest) -> bytes:
         values = self.values_of(logged)
@@ -316,15 +348,15 @@ class _Builder:
         the kind of the gap, and the characters that delimit the text.
         """
         safe = bytes(byte for byte in _JSON_SAFE if byte not in ends)
-        own, source = _OWN.get(name, ("", ""))
-        if own:
-            gap = Gap(own.upper() if own in "rms" and missing == "-" else own, (source,))
+        if name in _OWN:
+            own, key = _OWN[name]
+            gap = Gap(own.upper() if own in "rms" and missing == "-" else own, (key,))
         elif name in _COMPUTED:
             gap = Gap("b", (_COMPUTED[name],))
         elif name in _ADDED_LATER and name not in self._captures:
             gap = Gap("b", (Computed(_ADDED_LATER[name]),))
         elif name == _REQUEST and kind == "t":
-            gap = Gap("q", ("method", "target", "protocol"), safe)
+            gap = Gap("q", (keys.METHOD, keys.TARGET, keys.PROTOCOL), safe)
         elif name == _REQUEST:
             gap = Gap(kind, (Computed(_request),), safe)
         elif name in _OF_CLIENT:

@@ -1,7 +1,7 @@
 """The values of one request that lines of the access log can contain. docs/reference/access-log.md lists them.
 
-A `LoggedRequest` holds what every request has. Other values, such as header fields, are computed only for formats that
-contain them.
+A line pays only for the values that its format names. So a `LoggedRequest` holds only the few that are at hand, and
+reads all others when a format asks for them.
 """
 
 from collections.abc import Callable
@@ -9,8 +9,9 @@ from functools import partial
 from time import localtime, strftime
 from typing import Final
 
-from balancer.balancing.backend import Address
-from balancer.errors import OUTCOMES, ProtocolError
+from balancer.balancing.backend import BackendState
+from balancer.errors import OUTCOMES, Outcome, ProtocolError
+from balancer.protocols.http1.field_lines import joined_values
 from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.trace_context import parent_of
 from balancer.routing.values import Getter, RequestValues, claimed_user, getter
@@ -20,78 +21,154 @@ from balancer.telemetry.request_record import Trace
 class LoggedRequest:
     """A request that has ended. Times are in seconds. A negative time means that this step was never reached.
 
-    `client`, the names (such as `route`) and the words (such as `reason`) need no escapes in any format. If the request
-    could not be read, `head` and `values` are None. A log that does not need `values` gets None, too.
+    Subclasses read from an exchange or a session, so make the line before the connection's next request begins. The
+    methods of this class describe a request that reached no route.
+
+    The client, and the names of the listener, route, pool and backend, need no escapes in any format.
     """
 
-    def __init__(
-        self,
-        *,
-        now: float,  # seconds of the wall clock
-        request_id: bytes,
-        client: bytes,
-        listener: bytes,
-        route: bytes,
-        method: bytes,
-        target: bytes,
-        protocol: bytes,
-        status: int,
-        ended_by: bytes,
-        phase: bytes,
-        reason: bytes,
-        bytes_out: int,
-        body_bytes_out: int,  # the number of bytes after the head of the response
-        total: float,
-        pool: bytes = b"-",
-        backend: bytes = b"-",
-        attempts: int = 0,
-        bytes_in: int = 0,
-        connect: float = -1.0,
-        first_byte: float = -1.0,
-        last_attempt: float = -1.0,
-        address: Address | None = None,  # the address of the backend
-        head: RequestHead | None = None,
-        values: Callable[[], RequestValues] | None = None,
-        user: bytes | None = None,  # the logged-in user, or None if no login was checked
-        cache: bytes = b"-",  # what the cache of the route did
-        queued: float = 0.0,  # the time in the queues of pools
-        trace: Trace | None = None,  # None if the balancer does not trace the request
-        grpc_status: int = -1,  # -1 unless the request is a call of gRPC
-    ) -> None:
-        self.now = now
-        self.request_id = request_id
-        self.client = client
-        self.listener = listener
-        self.route = route
-        self.pool = pool
-        self.backend = backend
-        self.attempts = attempts
-        self.method = method
-        self.target = target
-        self.protocol = protocol
-        self.status = status
-        self.ended_by = ended_by
-        self.phase = phase
-        self.reason = reason
-        self.bytes_in = bytes_in
-        self.bytes_out = bytes_out
-        self.body_bytes_out = body_bytes_out
-        self.connect = connect
-        self.first_byte = first_byte
-        self.last_attempt = last_attempt
-        self.total = total
-        self.address = address
-        self.head = head
-        self.values = values
-        self.user = user
-        self.cache = cache
-        self.queued = queued
-        self.trace = trace
-        self.grpc_status = grpc_status
+    now: float  # seconds of the wall clock
+    request_id: bytes
+    listener: bytes
+    route: bytes
+    method: bytes
+    target: bytes
+    protocol: bytes
+    status: int
+    outcome: Outcome
+    total: float
+    head: RequestHead | None  # None if the request could not be read
+    grpc_status: int  # -1 unless the request is a call of gRPC
+
+    def client(self) -> bytes:
+        raise NotImplementedError
+
+    def bytes_in(self) -> int:
+        return 0
+
+    def bytes_out(self) -> int:
+        raise NotImplementedError
+
+    def body_bytes_out(self) -> int:
+        """The number of bytes after the head of the response."""
+        raise NotImplementedError
+
+    def pool(self) -> bytes:
+        return b"-"
+
+    def backend(self) -> BackendState | None:
+        """The backend of the last attempt."""
+        return None
+
+    def attempts(self) -> int:
+        return 0
+
+    def connect(self) -> float:
+        return -1.0
+
+    def first_byte(self) -> float:
+        return -1.0
+
+    def last_attempt(self) -> float:
+        return -1.0
+
+    def queued(self) -> float:
+        """The time in the queues of pools."""
+        return 0.0
+
+    def cache(self) -> bytes:
+        """What the cache of the route did."""
+        return b"-"
+
+    def user(self) -> bytes | None:
+        """The logged-in user, or None if no login was checked."""
+        return None
+
+    def trace(self) -> Trace | None:
+        """None if the balancer does not trace the request."""
+        return None
+
+    def values(self) -> RequestValues | None:
+        """None if the request could not be read."""
+        return None
+
+
+# The keys for `value_of`. Compiled code compares a number in one instruction, but needs a hundred to look up a name.
+CLIENT: Final = 0
+METHOD: Final = 1
+TARGET: Final = 2
+PROTOCOL: Final = 3
+STATUS: Final = 4
+BODY_BYTES_OUT: Final = 5
+NOW: Final = 6
+TOTAL: Final = 7
+REQUEST_ID: Final = 8
+LISTENER: Final = 9
+ROUTE: Final = 10
+POOL: Final = 11
+BACKEND: Final = 12
+ATTEMPTS: Final = 13
+BYTES_IN: Final = 14
+BYTES_OUT: Final = 15
+CONNECT: Final = 16
+FIRST_BYTE: Final = 17
+LAST_ATTEMPT: Final = 18
+QUEUED: Final = 19
+CACHE: Final = 20
+ENDED_BY: Final = 21
+PHASE: Final = 22
+REASON: Final = 23
+
+
+def value_of(logged: LoggedRequest, key: int) -> object:
+    if key == CLIENT:
+        return logged.client()
+    if key == METHOD:
+        return logged.method
+    if key == TARGET:
+        return logged.target
+    if key == PROTOCOL:
+        return logged.protocol
+    if key == STATUS:
+        return logged.status
+    if key == BODY_BYTES_OUT:
+        return logged.body_bytes_out()
+    if key == NOW:
+        return logged.now
+    if key == TOTAL:
+        return logged.total
+    if key == REQUEST_ID:
+        return logged.request_id
+    if key == LISTENER:
+        return logged.listener
+    if key == ROUTE:
+        return logged.route
+    if key == POOL:
+        return logged.pool()
+    if key == BACKEND:
+        backend = logged.backend()
+        return b"-" if backend is None else backend.log_name
+    if key == ATTEMPTS:
+        return logged.attempts()
+    if key == BYTES_IN:
+        return logged.bytes_in()
+    if key == BYTES_OUT:
+        return logged.bytes_out()
+    if key == CONNECT:
+        return logged.connect()
+    if key == FIRST_BYTE:
+        return logged.first_byte()
+    if key == LAST_ATTEMPT:
+        return logged.last_attempt()
+    if key == QUEUED:
+        return logged.queued()
+    if key == CACHE:
+        return logged.cache()
+    return _WORDS[logged.outcome.reason][key - ENDED_BY]
 
 
 class Further:
-    """A value that is not in LoggedRequest. Those of `combined` have classes, which compiled code calls directly."""
+    """A value that has no key. Those of `combined` have classes, which compiled code calls directly."""
 
     def of(self, logged: LoggedRequest) -> bytes:
         raise NotImplementedError
@@ -110,15 +187,16 @@ class _Header(Further):
         self._name = name
 
     def of(self, logged: LoggedRequest) -> bytes:
-        return b"" if logged.head is None else b", ".join(logged.head.field(self._name))
+        return b"" if logged.head is None else joined_values(logged.head.raw, self._name)
 
 
 class _User(Further):
     """The user who has logged in. If no login was checked, the name that the client sent."""
 
     def of(self, logged: LoggedRequest) -> bytes:
-        if logged.user is not None:
-            return logged.user
+        user = logged.user()
+        if user is not None:
+            return user
         return b"" if logged.head is None else claimed_user(logged.head)
 
 
@@ -126,13 +204,13 @@ class LocalTime(Further):
     """The time at which the request ended, in the form of the Common Log Format. It is formatted once per second."""
 
     def __init__(self) -> None:
-        self._second = -1
+        self._second = -1.0
         self._text = b""
 
     def of(self, logged: LoggedRequest) -> bytes:
-        second = int(logged.now)
-        if second != self._second:
-            self._second = second
+        if not self._second <= logged.now < self._second + 1.0:
+            second = int(logged.now)
+            self._second = float(second)
             self._text = strftime("%d/%b/%Y:%H:%M:%S %z", localtime(second)).encode("ascii")
         return self._text
 
@@ -146,28 +224,28 @@ def further(name: str) -> Further:
 
 
 def _value(value: Getter, logged: LoggedRequest) -> bytes:
-    values = logged.values
-    if values is None:
-        return b""
     try:
-        return value(values())
+        values = logged.values()
+        return b"" if values is None else value(values)
     except ProtocolError:  # such as a path that cannot be normalised, for which the request was refused
         return b""
 
 
 def address(logged: LoggedRequest) -> bytes:
     """Return the address of the last backend in the form that nginx uses in its log."""
-    return b"-" if logged.address is None else str(logged.address).encode("utf-8")
+    backend = logged.backend()
+    return b"-" if backend is None else str(backend.address).encode("utf-8")
 
 
 def trace_id(logged: LoggedRequest) -> bytes:
     """Return the id of the trace that the backend got: our own, or else that of the client's traceparent."""
-    found = logged.trace or (None if logged.head is None else parent_of(logged.head.raw))
+    found = logged.trace() or (None if logged.head is None else parent_of(logged.head.raw))
     return b"-" if found is None else found.trace_id.encode("ascii")
 
 
 def span_id(logged: LoggedRequest) -> bytes:
-    return b"-" if logged.trace is None else logged.trace.span_id.encode("ascii")
+    trace = logged.trace()
+    return b"-" if trace is None else trace.span_id.encode("ascii")
 
 
 def grpc_status(logged: LoggedRequest) -> bytes:
@@ -176,10 +254,10 @@ def grpc_status(logged: LoggedRequest) -> bytes:
 
 HTTP2: Final = b"HTTP/2.0"  # the form that nginx uses in its log
 HTTP3: Final = b"HTTP/3.0"
-PROTOCOLS: Final = (b"HTTP/1.0", b"HTTP/1.1", HTTP2, HTTP3, b"TCP")
+PROTOCOLS: Final[tuple[bytes, ...]] = (b"HTTP/1.0", b"HTTP/1.1", HTTP2, HTTP3, b"TCP")
 """The `protocol` for each `RequestHead.minor`. For a TCP connection, `minor` is -1, which selects the last item."""
-WORDS: Final = {
-    reason: (outcome.source.value.encode("ascii"), outcome.phase.value.encode("ascii"), reason.encode("ascii"))
+_WORDS: Final = {
+    reason: [outcome.source.value.encode("ascii"), outcome.phase.value.encode("ascii"), reason.encode("ascii")]
     for reason, outcome in OUTCOMES.items()
 }
-"""The fields `ended_by`, `phase` and `reason` for each Outcome.reason."""
+"""The values of ENDED_BY, PHASE and REASON for each Outcome.reason."""

@@ -314,8 +314,8 @@ BUFFERED_BYTES = _family(
 BUFFER_LIMITS = _family(
     "balancer_buffer_limits_reached_total",
     Kind.COUNTER,
-    "Bodies whose buffering has reached a limit: buffer_responses, buffer_space, count (of responses in a worker) or "
-    "disk (full or not writable).",
+    "Bodies whose buffering has reached a limit: buffer_responses, buffer_space, count (of responses, or of uploads "
+    "without a client, in a worker) or disk (full or not writable).",
     "pool",
     "limit",
 )
@@ -592,6 +592,12 @@ CERTIFICATE_ORDER_TIME = _family(
 CONFIG_GENERATION = _family(
     "balancer_config_generation", Kind.GAUGE, "Number of the configuration in use. Every reload increases it."
 )
+CONFIG_INFO = _family(
+    "balancer_config_info",
+    Kind.GAUGE,
+    "Always 1. The label is equal at balancers that use the same routes and pools.",
+    "fingerprint",
+)
 CONFIG_RELOADS = _family(
     "balancer_config_reloads_total",
     Kind.COUNTER,
@@ -602,6 +608,12 @@ CONFIG_LAST_RELOAD_SUCCESS = _family(
     "balancer_config_last_reload_success",
     Kind.GAUGE,
     "1 if the last configuration that was read is in use, 0 if it was refused.",
+)
+SHARED_CONFIG_VERSION = _family(
+    "balancer_shared_config_version",
+    Kind.GAUGE,
+    "The version of each included shared configuration that is in use, or 0 if there is none.",
+    "name",
 )
 BUILD_INFO = _family(
     "balancer_build_info",

@@ -47,6 +47,7 @@ CHECKING = ("pydantic", "yaml", "balancer.config.schema.file", "balancer.config.
 SUPERVISING = ("asyncio", "uvloop", "structlog", "balancer.daemon.supervisor", "balancer.proxy.exchange")
 SERVING = ("balancer.proxy", "balancer.protocols.http2", "balancer.transport.sockets.layer")
 UNUSED_AT_FIRST = ("click", "prometheus_client", "balancer.cluster.peers", "balancer.cluster.member", "ctypes")
+STATUS = "balancer.cli.main, balancer.cli.status, balancer.cli.status_tables"
 FOR_SOME_USERS = (
     "acme",
     "balancer.client.blocking",
@@ -76,7 +77,7 @@ FOR_SOME_USERS = (
         ("balancer.daemon.starting.startup", UNUSED_AT_FIRST),
         ("balancer.daemon.preload", ("click", "prometheus_client", "balancer.cluster.member")),
         ("balancer.daemon.handover.keeper", (*CHECKING, *SUPERVISING, *UNUSED_AT_FIRST, "msgspec")),
-        ("balancer.cli.status", (*CHECKING, "uvloop", "structlog", "prometheus_client", *SERVING)),
+        (STATUS, (*CHECKING, *SUPERVISING, *SERVING, "prometheus_client", "balancer.config.model")),
         ("balancer.daemon.cluster.member_main", CHECKING),
     ],
     ids=["worker", "loader", "supervisor", "fork server", "keeper", "status", "member"],
@@ -104,7 +105,7 @@ def test_the_garbage_collector_runs_but_ignores_the_imported_modules(module: str
     assert b"<True True>" in result.stdout + result.stderr
 
 
-AT_THE_START = ("balancer.daemon.cluster.", "balancer.daemon.acme.shared_orders")
+AT_THE_START = ("balancer.daemon.cluster.", "balancer.daemon.shared_config.", "balancer.daemon.acme.shared_orders")
 """A supervisor with `coordination` imports these before it serves, and others never do."""
 
 

@@ -41,12 +41,18 @@ def test_the_extension_equals_its_twins_for_any_bytes():
         assert field_lines.without_fields(lines, names) == field_lines.without_fields_twin(lines, names)
         assert field_lines.has_field(lines, names) == field_lines.has_field_twin(lines, names)
         assert field_lines.field_values(lines, name) == field_lines.field_values_twin(lines, name)
+        assert field_lines.joined_values(lines, name) == field_lines.joined_values_twin(lines, name)
 
 
 @compiled
 @pytest.mark.parametrize("arguments", [(), (b"",), ("", ()), (b"", ("a",)), (b"", [b"a"])])
 def test_the_extension_refuses_other_types(arguments):
-    for function in (field_lines.without_fields, field_lines.has_field, field_lines.field_values):
+    for function in (
+        field_lines.without_fields,
+        field_lines.has_field,
+        field_lines.field_values,
+        field_lines.joined_values,
+    ):
         with pytest.raises(TypeError):
             function(*arguments)
 

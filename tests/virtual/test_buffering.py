@@ -7,14 +7,17 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
+from h2.config import H2Configuration
+from h2.connection import H2Connection
 
 from balancer.protocols.http1.framing import LAST_CHUNK, encode_chunk
-from balancer.proxy.upstream import buffer_space
+from balancer.proxy.downstream import departed_client
+from balancer.proxy.upstream import body_buffer, buffer_space
 from balancer.proxy.upstream.backend_kinds import CLOSES_IN_A_ROW
 from tests.support.daemons.scripted import CutError, request
-from tests.support.virtual.backends import HOLD, Backend, Reply, Served
+from tests.support.virtual.backends import HOLD, RESET, Backend, Reply, Served
 from tests.support.virtual.clock import on_time
-from tests.support.virtual.daemon import VirtualDaemon
+from tests.support.virtual.daemon import CLIENT, VirtualDaemon
 from tests.support.virtual.network import Peer
 
 MIB = 1024 * 1024
@@ -233,11 +236,15 @@ def test_an_upload_without_room_is_streamed(virtual: VirtualDaemon, directory: P
     served.answer()
     assert client.response().status == 200
     assert (virtual.metric(LIMITS, limit=limit), virtual.metric(USED)) == (1, 0)
+    virtual.advance(5)
+    assert not virtual.events("upload.not_stored"), "that event is a problem, but the upload was served as always"
 
 
-def two_pools(target: str) -> str:
+def two_pools(target: str, before: str = "") -> str:
+    """`before` has the conditions of an earlier route."""
+    first = f"{{name: first, pool: green, {before}}}, " if before else ""
     return f"""
-        routes: [{{name: all, {target}}}]
+        routes: [{first}{{name: all, {target}}}]
         pools: {{blue: {{backends: [10.0.0.1:80]}}, green: {{backends: [10.0.0.2:80]}}}}
     """
 
@@ -248,10 +255,12 @@ def two_pools(target: str) -> str:
         (two_pools("pool: green"), True),
         (two_pools("split: {weights: {blue: 0, green: 1}}"), True),
         ("routes: [{name: new, pool: green}]\npools: {green: {backends: [10.0.0.2:80]}}", True),
+        (two_pools("pool: blue", before="match: {path_prefix: /photo}"), True),
+        (two_pools("pool: blue", before="match: {path_prefix: /other}"), False),
         (two_pools("split: {weights: {blue: 1, green: 1}}"), False),
         (two_pools("pool: blue, timeout: 1h"), False),
     ],
-    ids=["other pool", "no share", "removed", "smaller share", "same pool"],
+    ids=["other pool", "no share", "removed", "shadowed", "other route", "smaller share", "same pool"],
 )
 def test_an_upload_reaches_its_backend_as_soon_as_its_pool_loses_the_route(
     virtual: VirtualDaemon, text: str, streams: bool
@@ -290,22 +299,6 @@ def test_the_drain_of_the_last_backend_waits_for_an_upload(virtual: VirtualDaemo
     assert client.response().status == 200
 
 
-@pytest.mark.parametrize(("missing", "arrives"), [(0, True), (1, False)])
-def test_a_complete_upload_arrives_although_its_client_closes_at_once(virtual: VirtualDaemon, missing, arrives) -> None:
-    backend = start(virtual)
-    introduce(virtual, backend, SYNC)
-    backend.reply = HOLD
-    client = virtual.connect().send(request("/reading", "Content-Length: 2000", method="POST") + BODY[:1000])
-    virtual.advance(1)
-    client.send(BODY[1000 : 2000 - missing]).close()
-    virtual.advance(1)
-    assert len(backend.requests) == 1 + arrives
-    if arrives:
-        served = backend.take()
-        assert served.body() == BODY[:2000]
-        served.answer()
-
-
 def test_a_reload_keeps_buffering_for_the_pool_of_a_listener(virtual: VirtualDaemon) -> None:
     text = """
         listeners: {web: {bind: "127.0.0.1:8080", pool: app}}
@@ -320,6 +313,258 @@ def test_a_reload_keeps_buffering_for_the_pool_of_a_listener(virtual: VirtualDae
     virtual.advance(1)
     assert len(backend.requests) == 1
     assert client.send(BODY[MIB:]).response().status == 200
+
+
+@pytest.mark.parametrize("pool", ["", "timeouts: {attempt: 60s, first_byte: off}"])
+@pytest.mark.parametrize("answers", [True, False])
+def test_a_backend_has_the_time_of_the_upload_to_read_it(virtual: VirtualDaemon, pool: str, answers: bool) -> None:
+    backend = start_gunicorn(virtual, pool)
+    client = virtual.connect().send(request("/import", "Content-Length: 10", method="POST"))
+    for _ in range(10):
+        virtual.advance(10)
+        client.send("x")
+    served = backend.take()
+    began = virtual.now
+    if answers:
+        virtual.advance(159)
+        assert served.body() == b"x" * 10
+        served.answer()
+    assert client.response().status == (200 if answers else 504)
+    assert virtual.now - began == on_time(159 if answers else 160)
+
+
+def test_a_hanging_disk_stops_neither_the_event_loop_nor_new_bodies(
+    virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backend = start_gunicorn(virtual)
+    hanging = []
+    run_in_executor = virtual.loop.run_in_executor
+
+    def hang_on_disk(executor, function, *arguments):
+        if executor is not body_buffer.THREADS:
+            return run_in_executor(executor, function, *arguments)
+        hanging.append(virtual.loop.create_future())
+        return hanging[-1]
+
+    monkeypatch.setattr(virtual.loop, "run_in_executor", hang_on_disk)
+    monkeypatch.setattr(body_buffer, "folder", lambda: pytest.fail("the event loop opens a file"))
+    download, _ = stalled_download(virtual, backend, LENGTH, *SYNC)
+    upload = virtual.connect().send(request("/photo", LENGTH, method="POST") + BODY)
+    virtual.advance(1)
+    assert len(hanging) == 2
+    backend.reply = Reply(fields=SYNC)
+    assert virtual.ask("/page").status == 200
+    assert upload.response().status == 200
+    assert virtual.metric(LIMITS, limit="disk") == 1
+    download.close()
+
+
+# Clients that leave after their last byte.
+
+
+def start_gunicorn(virtual: VirtualDaemon, pool: str = "", *, each: str = "") -> Backend:
+    backend = start(virtual, pool, each=each, top="listeners: {web: {bind: 127.0.0.1:8080, http2: on}}")
+    introduce(virtual, backend, SYNC)
+    backend.reply = HOLD
+    return backend
+
+
+def begin_upload(virtual: VirtualDaemon, size: int = 2000, seconds: float = 1) -> Peer:
+    """The last 1,000 bytes are still missing."""
+    client = virtual.connect().send(request("/reading", f"Content-Length: {size}", method="POST") + BODY[: size - 1000])
+    virtual.advance(seconds)
+    return client
+
+
+def fire_and_forget(virtual: VirtualDaemon, size: int = 2000) -> None:
+    begin_upload(virtual, size).send(BODY[size - 1000 : size]).close()
+    virtual.advance(1.1)  # a paused connection is checked once per second
+
+
+def leave_http2(virtual: VirtualDaemon, size: int, missing: int, way: str) -> None:
+    h2 = H2Connection(H2Configuration(client_side=True))
+    h2.initiate_connection()
+    pseudo = [(":method", "POST"), (":scheme", "http"), (":authority", "a"), (":path", "/reading")]
+    h2.send_headers(1, [*pseudo, ("content-length", str(size))])
+    client = virtual.connect().send(h2.data_to_send())
+    virtual.advance(1)
+    client.receive()
+    h2.receive_data(client.buffer)
+    body = BODY[: size - missing]
+    for offset in range(0, len(body), 10_000):
+        h2.send_data(1, body[offset : offset + 10_000], end_stream=offset + 10_000 >= size and not missing)
+    client.send(h2.data_to_send())
+    if way == "cancel":
+        virtual.advance(0.1)
+        h2.reset_stream(1)
+        client.send(h2.data_to_send())
+        return
+    if way == "goaway":
+        h2.close_connection()
+        client.send(h2.data_to_send())
+    leave(virtual, client, way)
+
+
+def leave(virtual: VirtualDaemon, client: Peer, way: str) -> None:
+    if way == "reset":
+        virtual.advance(0.1)  # a reset destroys what has not been read yet
+        client.reset()
+    elif way == "finish":
+        client.finish()
+    else:
+        client.close()
+
+
+@pytest.mark.parametrize("missing", [0, 1])
+@pytest.mark.parametrize(
+    ("protocol", "way"),
+    [("http1", way) for way in ("close", "finish", "reset")]
+    + [("http2", way) for way in ("close", "finish", "reset", "goaway", "cancel")],
+)
+def test_only_a_complete_upload_outlives_its_client(
+    virtual: VirtualDaemon, protocol: str, way: str, missing: int
+) -> None:
+    backend = start_gunicorn(virtual, each="max_connections: 1")
+    other = virtual.begin("/other")
+    busy = backend.take()
+    if protocol == "http2":
+        leave_http2(virtual, 2000, missing, way)
+    else:
+        leave(virtual, begin_upload(virtual).send(BODY[1000 : 2000 - missing]), way)
+    virtual.advance(2)
+    busy.answer(Reply(fields=SYNC))
+    assert other.wait().status == 200
+    if missing:
+        assert virtual.logged(target="/reading")["reason"] == "client_gone_in_request"
+        assert "/reading" not in backend.targets
+        return
+    served = backend.take()
+    assert served.body() == BODY[:2000]
+    served.answer(Reply(201))
+    virtual.advance(0.1)
+    line = virtual.logged(target="/reading")
+    assert (line["status"], line["bytes_out"], line["client"]) == (201, 0, CLIENT)
+    assert virtual.metric("balancer_backend_in_flight") == 0
+
+
+def test_an_upload_keeps_its_place_until_a_slow_backend_has_all_of_it(virtual: VirtualDaemon) -> None:
+    backend = start_gunicorn(virtual)
+    fire_and_forget(virtual, len(BODY))
+    served = backend.take()
+    virtual.advance(30)
+    assert virtual.metric("balancer_backend_in_flight") == 1
+    assert served.body() == BODY
+    virtual.advance(1.1)
+    assert virtual.logged(target="/reading")["reason"] == "client_gone"
+    assert (virtual.metric("balancer_backend_in_flight"), virtual.metric(USED)) == (0, 0)
+
+
+def test_a_backend_can_answer_while_it_reads_the_upload_of_a_departed_client(virtual: VirtualDaemon) -> None:
+    backend = start_gunicorn(virtual)
+    client = begin_upload(virtual, len(BODY)).send(BODY[-1000:])
+    served = backend.take().send(f"HTTP/1.1 200 OK\r\n{CHUNKED}\r\n\r\n".encode() + encode_chunk([BODY]))
+    virtual.advance(1)
+    client.reset()
+    virtual.advance(5)
+    assert not served.unsent
+    assert served.body() == BODY
+    virtual.advance(1.1)
+    assert virtual.logged(target="/reading")["reason"] == "client_gone_in_response"
+
+
+@pytest.mark.parametrize(
+    ("pool", "reason"), [("", "first_byte_timeout"), ("timeouts: {first_byte: off}", "client_gone")]
+)
+def test_a_backend_that_reads_nothing_does_not_keep_the_upload(
+    virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch, pool: str, reason: str
+) -> None:
+    monkeypatch.setattr(departed_client, "DELIVERY_MAX", 70)
+    start_gunicorn(virtual, pool)
+    fire_and_forget(virtual, len(BODY))
+    virtual.advance(72)
+    assert virtual.logged(target="/reading")["reason"] == reason
+    assert (virtual.metric("balancer_backend_in_flight"), virtual.metric(USED)) == (0, 0)
+
+
+@pytest.mark.parametrize("failure", ["refuse", "reset", "503"])
+def test_the_upload_of_a_departed_client_is_repeated_only_if_no_backend_has_seen_it(
+    virtual: VirtualDaemon, failure: str
+) -> None:
+    virtual.start("pools: {app: {strategy: first, backends: [10.0.0.1:80, 10.0.0.2:80]}}")
+    first, second = virtual.backends()
+    introduce(virtual, first, SYNC)
+    first.reply = second.reply = HOLD
+    if failure == "refuse":
+        first.connects = "refuse"
+    client = virtual.connect().send(request("/reading", "Content-Length: 2", method="PUT") + b"a")
+    virtual.advance(1)
+    client.send("b").close()
+    virtual.advance(0.1)
+    if failure == "refuse":
+        assert second.take().body() == b"ab"
+        return
+    first.take().answer(RESET if failure == "reset" else Reply(503))
+    virtual.advance(5)
+    assert not second.requests
+    assert virtual.logged(target="/reading")["attempts"] == 1
+
+
+def test_a_client_that_gives_up_in_the_queue_cancels_its_upload(virtual: VirtualDaemon) -> None:
+    backend = start_gunicorn(virtual, each="max_connections: 1")
+    virtual.begin("/other")
+    backend.take()
+    client = begin_upload(virtual).send(BODY[1000:2000])
+    virtual.advance(2.5)
+    client.close()
+    virtual.advance(0.1)
+    assert virtual.logged(target="/reading")["reason"] == "client_gone_in_queue"
+
+
+def test_a_written_buffer_does_not_outlive_its_client(virtual: VirtualDaemon) -> None:
+    start_gunicorn(virtual, "buffer_requests: on")
+    fire_and_forget(virtual, len(BODY))
+    assert virtual.logged(target="/reading")["reason"] == "client_gone"
+
+
+def test_a_worker_keeps_a_limited_number_of_uploads_without_clients(
+    virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(departed_client, "DEPARTED_MAX", 1)
+    start_gunicorn(virtual)
+    for _ in range(2):
+        fire_and_forget(virtual, len(BODY))
+    assert virtual.logged(target="/reading")["reason"] == "client_gone"
+    assert (virtual.metric("balancer_backend_in_flight"), virtual.metric(LIMITS, limit="count")) == (1, 1)
+
+
+def test_a_queued_upload_without_a_client_outlasts_its_pool(virtual: VirtualDaemon) -> None:
+    backend = start_gunicorn(virtual, "queue_timeout: 30s", each="max_connections: 1")
+    virtual.begin("/other")
+    busy = backend.take()
+    fire_and_forget(virtual, len(BODY))
+    fire_and_forget(virtual)
+    virtual.reload("routes: [{name: all, pool: other}]\npools: {other: {backends: [10.0.0.2:80]}}")
+    busy.answer(Reply(fields=SYNC))
+    served = backend.take()
+    virtual.advance(10)
+    assert served.body() == BODY
+    served.answer(Reply(fields=SYNC))
+    assert backend.take().body() == BODY[:2000]
+
+
+@pytest.mark.parametrize("reads", [True, False])
+def test_a_graceful_stop_waits_for_an_upload_without_a_client(virtual: VirtualDaemon, reads: bool) -> None:
+    backend = start_gunicorn(virtual)
+    fire_and_forget(virtual, len(BODY))
+    [worker] = virtual.processes.workers.values()
+    stop = virtual.loop.create_task(worker.server.finish(10, 10))
+    virtual.advance(5)
+    assert not stop.done()
+    if reads:
+        assert backend.take().body() == BODY
+    virtual.advance(1.2 if reads else 5.2)
+    assert stop.done()
+    assert virtual.logged(target="/reading")["reason"] == ("client_gone" if reads else "shutdown")
 
 
 # Responses.

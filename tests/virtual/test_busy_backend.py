@@ -162,6 +162,18 @@ def test_patient_clients_wait_out_a_burst(virtual, workers, factor, seconds):
 
 
 @pytest.mark.ci
+@pytest.mark.parametrize("workers", [1, 2])
+def test_a_lasting_overload_of_patient_clients_delays_only_its_excess(virtual, workers):
+    small_site(virtual, workers=workers)
+    virtual.traffic(1.4 * CAPACITY, 115)
+    during = virtual.traffic(1.4 * CAPACITY, 15)
+    after = virtual.traffic(CAPACITY / 2, 10)
+    virtual.advance(15)
+    assert sum(call.done and call.status == 200 and call.seconds < 15 for call in during) >= 0.75 * CAPACITY * 15
+    assert all(call.done and call.status == 200 and call.seconds < 15 for call in after)
+
+
+@pytest.mark.ci
 @pytest.mark.parametrize(("pool", "seconds"), [("timeouts: {first_byte: 15s}", 15), ("queue_timeout: 5s", 5)])
 def test_a_held_request_waits_for_first_byte_or_a_written_queue_timeout(virtual, pool, seconds):
     small_site(virtual, pool)
@@ -190,6 +202,9 @@ def test_held_requests_outlast_a_silence_of_all_backends_or_use_their_fallback(v
     virtual.until(lambda: virtual.events("pool.went_down"), within=60)
     virtual.advance(0.5)
     assert bool(virtual.metric("balancer_queue_length")) != has_fallback
+    new = virtual.begin("/")
+    virtual.advance(3.5)  # it may wait for a restart
+    assert (new.done, new.status) == (True, 200 if has_fallback else 503)
     assert {call.wait().status for call in calls} == {200}
 
 

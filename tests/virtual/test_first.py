@@ -135,6 +135,21 @@ def test_ordered_backups_serve_one_at_a_time(virtual: VirtualDaemon, keys: str) 
         assert serving() == [dead + 1]
 
 
+@pytest.mark.parametrize("check", ["", "health_check: /healthz"])
+@pytest.mark.parametrize(("keys", "dead"), [(FIRST, 0), (FIRST, 1), ("ordered_backups: true", 1)])
+def test_the_excess_of_a_full_backend_waits_and_reaches_no_later_backup(virtual, keys, dead, check) -> None:
+    entries = ", ".join(f"{{address: 10.0.0.{at}:80, backup: {at > 1}, max_connections: 2}}" for at in (1, 2, 3))
+    virtual.start(f"pools: {{app: {{{keys}, backends: [{entries}], {check}}}}}")
+    backends = virtual.backends()
+    for backend in backends[:dead]:
+        backend.crash()
+    virtual.advance(CHECKS_SETTLE)
+    backends[dead].reply = Reply(after=4)
+    calls = [virtual.begin() for _ in range(4)]
+    assert [call.wait().status for call in calls] == [200] * 4
+    assert len(backends[dead].requests) == 4
+
+
 def test_deploy_refuses_the_pool() -> None:
     pool = Pool(name="app", strategy="first")
     with pytest.raises(RefusedChangeError, match="cannot divide its traffic"):

@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 
 import balancer
+from balancer.admin import pool_statuses
 from balancer.daemon.admin import traffic_view
-from tests.support.virtual.backends import SILENT, Reply
+from tests.support.virtual.backends import RESET, SILENT, Reply
 from tests.support.virtual.daemon import VirtualDaemon, virtual_daemon
 
 PACKAGE = str(Path(balancer.__file__).parent)
@@ -89,3 +90,54 @@ def test_a_scrape_has_the_problems_of_the_status(virtual: VirtualDaemon, reply: 
     scraped = {labels["kind"] for labels, _ in virtual.samples("balancer_problems")}
     assert scraped
     assert scraped == {each["kind"] for each in virtual.admin("/api/v1/status")["problems"]}
+
+
+def large_pool(size: int, keys: str = "") -> str:
+    return f"pools: {{app: {{backends: [{', '.join(f'10.0.0.{n}:80' for n in range(1, size + 1))}], {keys}}}}}"
+
+
+@pytest.mark.parametrize(
+    ("reply", "troubled", "keys"),
+    [
+        (Reply(after=0.4), 1, ""),
+        (Reply(after=0.4), 5, ""),
+        (Reply(status=404), 1, ""),
+        (Reply(status=500), 1, ""),
+        (Reply(status=500), 6, ""),
+        (SILENT, 1, "timeouts: {first_byte: 1s}"),
+        (RESET, 5, "health_check: /health, panic_threshold: 50%"),
+    ],
+    ids=["slow", "most are slow", "404", "500", "all answer 500", "silent", "panic"],
+)
+def test_the_survey_finds_the_same_as_a_visit_of_all_backends(
+    virtual: VirtualDaemon, reply: Reply, troubled: int, keys: str
+) -> None:
+    async def both() -> tuple[object, object]:
+        pools = await view.pools()
+        everything = await view.listed_problems(await view.problems(), pools)
+        return everything, await view.survey()
+
+    virtual.start(large_pool(6, keys))
+    view = virtual.components.view
+    virtual.traffic(12, 12)
+    for backend in virtual.backends()[-troubled:]:
+        backend.reply = backend.check_reply = reply
+    found = []
+    for rate in (12, 12, 12, 0, 0, 0):
+        virtual.traffic(rate, 7 if rate else 25)
+        everything, surveyed = virtual.run(both())
+        assert surveyed == everything
+        found.append(everything)
+    assert any(found)
+
+
+def test_the_survey_skips_the_working_backends_of_a_pool(
+    virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    virtual.start(large_pool(30, "health_check: /health"))
+    virtual.backend("10.0.0.7:80").crash()
+    virtual.traffic(10, 15)
+    visited = []
+    monkeypatch.setattr(pool_statuses, "address_of", lambda backend: visited.append(backend.name) or backend.name)
+    assert [each.backend for each in virtual.run(virtual.components.view.survey())] == ["10.0.0.7:80"]
+    assert visited == ["10.0.0.1:80", "10.0.0.7:80"]

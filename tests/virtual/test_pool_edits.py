@@ -241,6 +241,19 @@ def test_a_deployment_lasts_while_the_file_lists_a_replaced_server(virtual, monk
     assert bool(logouts(virtual, users)) == is_warned == (4 not in expected)
 
 
+@pytest.mark.parametrize(("written", "deployed"), [(HOSTS, IPS), (IPS, HOSTS)])
+def test_a_deployed_server_outlasts_each_spelling_in_the_file(virtual, monkeypatch, written, deployed):
+    start(virtual, app=pool(written))
+    terminal = Terminal(virtual, monkeypatch)
+    assert terminal.deploy(ip(5), "--move-sessions") == 0
+    assert terminal.deploy(deployed[0], ip(4), "--move-sessions") == 0
+    users = log_in(virtual)
+    for backends in (deployed, written, deployed):
+        reload(virtual, app=pool(backends))
+        assert serving(virtual) == {1, 4}
+        assert not logouts(virtual, users)
+
+
 @pytest.mark.parametrize(("options", "status", "server"), [([], 0, 1), (["--keep-sessions"], 3, 2)])
 def test_a_rollback_moves_sessions(virtual, monkeypatch, options, status, server):
     start(virtual, app=pool([ip(1)]))

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.support.virtual.backends import Reply
+from tests.support.virtual.backends import SILENT, Reply
 from tests.support.virtual.daemon import VirtualDaemon
 
 NAMES = ("stable", "canary", "third", "sorry")
@@ -51,6 +51,31 @@ def test_a_visitor_keeps_one_pool_at_all_workers_and_never_moves_back(virtual: V
     virtual.reload(file("canary: 50%, stable: 50%", BY_USER, workers=2))
     moves = set(zip(before, pools_of_users(virtual), strict=True))
     assert moves == {("stable", "stable"), ("stable", "canary"), ("canary", "canary")}
+
+
+def test_a_drained_pool_serves_the_sessions_that_it_keeps(virtual: VirtualDaemon) -> None:
+    virtual.backend("10.0.0.2:80").reply = Reply(body=b"canary")  # a cacheable response would get no cookie
+    virtual.start(file("stable: 1, canary: 1", BY_USER, pool="sticky: cookie"))
+    visitor = f"X-Visitor: {pools_of_users(virtual, 20).index('canary')}"
+    cookie = virtual.ask("/", visitor).field("Set-Cookie").partition(";")[0]
+    virtual.admin("/api/v1/pools/canary/backends/10.0.0.2:80", "PATCH", {"state": "drain", "sessions": "keep"})
+    assert virtual.ask("/", visitor, f"Cookie: {cookie}").body == b"canary"
+    assert virtual.ask("/", visitor).body == b"stable"
+
+
+@pytest.mark.parametrize("failure", [SILENT, Reply(status=500)])
+def test_kept_sessions_leave_a_drained_pool_that_fails_its_checks(virtual: VirtualDaemon, failure: object) -> None:
+    canary = virtual.backend("10.0.0.2:80")
+    canary.reply = Reply(body=b"canary")
+    virtual.start(file("stable: 1, canary: 1", BY_USER, pool="sticky: cookie, health_check: /healthz"))
+    visitor = f"X-Visitor: {pools_of_users(virtual, 20).index('canary')}"
+    cookie = "Cookie: " + virtual.ask("/", visitor).field("Set-Cookie").partition(";")[0]
+    virtual.admin("/api/v1/pools/canary/backends/10.0.0.2:80", "PATCH", {"state": "drain", "sessions": "keep"})
+    assert virtual.ask("/", visitor, cookie).body == b"canary"
+    canary.reply = canary.check_reply = failure
+    virtual.advance(20)
+    call = virtual.begin("/", visitor, cookie)
+    assert (call.wait().body, call.seconds < 1) == (b"stable", True)
 
 
 def test_requests_without_the_value_are_assigned_alone(virtual: VirtualDaemon) -> None:

@@ -1,10 +1,14 @@
 // Shows the cluster: its members, its leader, the balancers in it, and the locks. Without a cluster, it shows nothing.
 
+import { balancersTable } from "./balancers.js";
 import { byId, element, show } from "./elements.js";
 import { badge, failure, number } from "./texts.js";
 
-/** `cluster` is the last answer of /api/v1/cluster. If that answer is out of date, `error` has the reason. */
-export function showCluster(cluster, error) {
+/**
+ * `cluster` and `balancers` are the last answers of /api/v1/cluster and /api/v1/cluster/balancers. If one of them is
+ * out of date, `error` has the reason.
+ */
+export function showCluster(cluster, balancers, error) {
   const section = byId("cluster");
   section.hidden = !cluster.enabled && !error;
   const title = element("h2", { id: "cluster-title" }, "Cluster");
@@ -13,7 +17,8 @@ export function showCluster(cluster, error) {
     element("div", { class: "heading" }, title, cluster.enabled && state(cluster)),
     error && failure(`The state of the cluster is not up to date: ${error.message}.`),
     cluster.error && failure(cluster.error),
-    cluster.enabled && element("div", { class: "parts" }, members(cluster), balancers(cluster), locks(cluster)),
+    cluster.enabled && balancersTable(balancers),
+    cluster.enabled && element("div", { class: "parts" }, members(cluster), locks(cluster)),
   );
 }
 
@@ -34,11 +39,6 @@ function named(name, remark) {
 function members(cluster) {
   const items = cluster.members.map((each) => named(each.name, each.leader ? " leader" : each.learner && " learner"));
   return part("members", "Members", items, "unknown");
-}
-
-function balancers(cluster) {
-  const items = cluster.balancers.map((name) => named(name, name === cluster.name && " this one"));
-  return part("balancers", "Balancers", items, "unknown");
 }
 
 function locks({ locks: listed, locks_total: total, locks_note: note, reached }) {

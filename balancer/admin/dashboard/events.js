@@ -87,7 +87,7 @@ function details(fields) {
   return Object.entries(fields)
     .filter(([name, value]) => !isKnown(name, value) && String(value ?? "") !== "")
     .map(([name, value]) => {
-      if (name === "version") return `version ${shortVersion(value)}`;
+      if (name === "version") return `version ${shortVersion(String(value))}`;
       const words = name.replace(/_ms$/, "").replaceAll("_", " ");
       if (Array.isArray(value)) return `${words}: ${value.join("; ")}`;
       if (name === "evidence" || name === "address") return value;

@@ -30,6 +30,7 @@ let firstVersion = null; // the version that has served the files of this page
 let events = [];
 let eventsTotal = 0;
 let cluster = { enabled: false };
+let balancers = {};
 let largeRow = ALL_TRAFFIC; // the row that the large plots show
 let cursor = null;
 let paused = false;
@@ -100,9 +101,11 @@ async function fetchCluster() {
   if (askingCluster) return;
   askingCluster = true;
   const { answer, error } = await outcomeOf(read("cluster"));
+  const rows = answer?.enabled ? await outcomeOf(read("cluster/balancers")) : {};
   askingCluster = false;
   cluster = answer ?? cluster;
-  showCluster(cluster, error);
+  balancers = rows.answer ?? balancers;
+  showCluster(cluster, balancers, error ?? rows.error);
 }
 
 // ---- showing

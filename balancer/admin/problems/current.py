@@ -7,8 +7,8 @@ To add a problem, add its kind to `kinds`. If the problem follows from the state
 `_of_pool` or `_of_backend`. If it follows from an event, add a row to `event_problems`. Otherwise, add a
 `KIND.problem(...)` to one of `AdminView._finders`. If another problem explains it, add a rule to `effects`.
 
-Scrapes and the periodic survey skip pools without a sign of trouble. So a new problem of a pool needs its sign in
-`may_stand_out` or `Standings.troubled_pools`.
+Scrapes and the periodic survey skip pools and backends without a sign of trouble. So a new problem of a pool needs its
+sign in `balancer/daemon/admin/suspects.py`.
 """
 
 from bisect import bisect_left
@@ -43,15 +43,12 @@ from balancer.admin.problems.kinds import (
     Problem,
 )
 from balancer.admin.problems.wording import because, codes_as_words, without_codes
-from balancer.admin.status import MIXED, OUTAGES_WITHIN, PARTLY, UNRESOLVED, UP, BackendStatus, PoolStatus
+from balancer.admin.status import MIXED, OUT, OUTAGES_WITHIN, PARTLY, UNRESOLVED, UP, BackendStatus, PoolStatus
 from balancer.errors import COMPLETED
 from balancer.health.retry import UNREACHABLE
 from balancer.telemetry.metrics import BOUNDS, CODES, ERROR_RESPONSE
 from balancer.telemetry.request_record import AttemptRecord
 from balancer.transport.scheduling.containment import contained
-
-# In these states, a backend has no share of the requests, although the operator has not drained it.
-OUT = (UNRESOLVED, "unhealthy", "ejected", MIXED)
 
 FLAPS = 3  # a backend with this many outages counts as flapping; a restart causes one outage, and a failed deploy two
 # A backend counts as failing after UNANSWERED_MIN attempts in a row without an answer, or after ERRORS_MIN errors in a
@@ -73,7 +70,7 @@ _PER_TURN = 300  # after this many backends or problems (about 2 ms), other task
 _AVOID_SLOW = "With `outlier_detection: {latency: true}` or `strategy: adaptive`, slow backends get fewer requests."
 _BUSY = (
     "If it is overloaded, set its `max_connections` to the requests that it can work on at once, and a "
-    "`queue_timeout` that lets patient clients wait out a burst. If it hangs, repair it."
+    "`queue_timeout` as long as its clients will wait. If it hangs, repair it."
 )
 # The evidence for these kinds outlasts a drain or removal of the backend.
 _OF_EVENTS = (BACKEND_HANGS.name, BACKEND_SILENT.name, BACKEND_RESTS.name)

@@ -522,6 +522,18 @@ FILE_REFUSED = _kind(
     "The last reload failed, because the configuration file has mistakes.",
     "Correct the file, then run `balancer reload`.",
 )
+SHARED_CONFIG_BEHIND = _kind(
+    "shared_config_behind",
+    "configuration",
+    "This balancer has refused the current version of a shared configuration, and so differs from the others.",
+    "`balancer reload` shows why. Correct that on this machine, or push a version that fits all.",
+)
+SHARED_CONFIG_MISSING = _kind(
+    "shared_config_missing",
+    "configuration",
+    "This balancer includes a shared configuration, but gets no valid version of it from the cluster.",
+    "Give all balancers the same admin token, and run `balancer config push FILE`.",
+)
 DEPLOYMENT_ABANDONED = _kind(
     "deployment_abandoned",
     "configuration",
@@ -533,6 +545,18 @@ DEPLOYMENT_KEPT = _kind(
     "configuration",
     "The file names other servers for a deployed pool. They did not answer, so the deployed ones still serve.",
     "Start these servers, and they take over. Or write the deployed addresses into the file, and reload.",
+)
+DEPLOYMENT_NOT_APPLIED = _kind(
+    "deployment_not_applied",
+    "configuration",
+    "This balancer has missed a `deploy --cluster`, and cannot apply it, usually because no deployed server answers.",
+    "Start these servers, and they take over. If they are outdated, run `balancer deploy POOL ADDRESS... --cluster`.",
+)
+DEPLOYMENT_NOT_STORED = _kind(
+    "deployment_not_stored",
+    "configuration",
+    "The cluster's copy of a `deploy --cluster` is missing, outdated, or not signed with this balancer's admin token.",
+    "Give all balancers the same admin token. Then run `balancer deploy POOL ADDRESS... --cluster`.",
 )
 DRAIN_INHERITED = _kind(
     "drain_inherited",

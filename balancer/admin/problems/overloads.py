@@ -14,10 +14,8 @@ from balancer.config import model
 from balancer.telemetry import events
 from balancer.telemetry.recent_events import LoggedEvent, RecentEvents
 
-_LOAD = (
-    "{offered_per_second:,} requests per second {arrive}, and the pool {can} serve {served_per_second:,}; "
-    "this load would need {missing_backends:,} more {noun} than the {backends:,} in use"
-)
+_LOAD = "{offered_per_second:,} requests per second {arrive}, and the pool {can} serve {served_per_second:,}"
+_NEEDED = "; this load would need {missing_backends:,} more {noun} than the {backends:,} in use"
 _LOOK = "Look for what the application waits for, such as a database."
 
 
@@ -81,7 +79,8 @@ def _problem(pool: str, measured: LoggedEvent, since: float, *, is_over: bool) -
     fields = measured.fields
     was, arrive, can = ("was", "arrived", "could") if is_over else ("is", "arrive", "can")
     noun = "backend" if fields["missing_backends"] == 1 else "backends"
-    load = _LOAD.format(arrive=arrive, can=can, noun=noun, **fields)
+    template = _LOAD + _NEEDED if fields["backends"] else _LOAD
+    load = template.format(arrive=arrive, can=can, noun=noun, **fields)
     limit = f"the automatic limit of requests in flight {was} {fields['limit']}"
     if fields["one_client"]:
         text = f"one client has abandoned most of its requests, so only this client {was} held back"

@@ -7,6 +7,8 @@ no longer late.
 
 Before backends with a backlog, fresh requests go first at once. That would make patient clients wait for the end of a
 burst. So until clients are seen to give up, a request that has waited for PATIENT seconds has its priority back.
+A queue that still grows after BURST seconds is no burst. Fresh requests then go first until it is empty. Otherwise each
+visitor would wait as long as the most patient one, also after the overload.
 
 Invariant: without a known backlog, only wasted turns make requests late. A "turn" is the start of a request from the
 queue. It is wasted if the client gives up while a backend works on the request. A client that gives up in the queue
@@ -29,18 +31,31 @@ LATE_UNTIL: Final = 1.5
 KEPT: Final = 5.0  # the overload is over if no client has given up for this time
 FRESH: Final = 1.0  # seconds
 PATIENT: Final = 11.0  # seconds; many programs give up after 10
+BURST: Final = 60.0  # seconds; a request waits no longer by default
 NONE_LATE: Final = (0.0, 0.0)
 
 
 class Patience:
     """How long the clients of one pool wait before they give up, as one worker sees it."""
 
-    __slots__ = ("_kept_until", "_seconds", "_turns")
+    __slots__ = ("_is_lasting", "_kept_until", "_longest_queue", "_queue_began", "_seconds", "_turns")
 
     def __init__(self) -> None:
         self._turns: deque[float] = deque(maxlen=TURNS)  # for each turn: seconds until the client gave up, or 0
         self._seconds = 0.0
         self._kept_until = 0.0
+        self._queue_began = 0.0
+        self._longest_queue = 0
+        self._is_lasting = False
+
+    def joined(self, here: int, elsewhere: int, now: float) -> None:
+        """Report a new request, and how many wait already. Those of other workers count, so that all decide alike."""
+        if not here:
+            self._queue_began = now
+        waiting = here + elsewhere
+        if not here or waiting > self._longest_queue:
+            self._longest_queue = waiting
+            self._is_lasting = now >= self._queue_began + BURST
 
     def answered(self) -> None:
         """Report that a request from the queue got a response."""
@@ -73,6 +88,8 @@ class Patience:
 
         `fresh_first` is for backends with a backlog. There, each request is late after FRESH seconds.
         """
+        if fresh_first and self._is_lasting_without_losses(now):
+            return -math.inf, now - FRESH
         if now >= self._kept_until:
             return (now - PATIENT, now - FRESH) if fresh_first else NONE_LATE
         seconds = self._seconds
@@ -80,3 +97,10 @@ class Patience:
         if fresh_first:
             return -math.inf, now - min(age, FRESH)
         return now - seconds * LATE_UNTIL, now - age
+
+    def stale_before(self, timeout: float, now: float) -> float:
+        """Late requests that arrived before this time go newest first. Patient clients are served in order."""
+        return -math.inf if self._is_lasting_without_losses(now) else now - timeout
+
+    def _is_lasting_without_losses(self, now: float) -> bool:
+        return self._is_lasting and now >= self._kept_until

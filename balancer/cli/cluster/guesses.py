@@ -35,7 +35,16 @@ _CLUSTER: Final = {
     "move-leader": "Use `balancer cluster members transfer NAME`.",
     "certs": "Use `balancer cluster certificates CONFIG`.",
 }
-_HINTS: Final[Mapping[str | None, Mapping[str, str]]] = {"cluster": _CLUSTER, "members": _MEMBERS}
+_CONFIG: Final = {
+    **dict.fromkeys(("apply", "write", "put", "set", "create"), "Use `balancer config push FILE`."),
+    **dict.fromkeys(("get", "read", "view", "pull", "dump"), "Use `balancer config show`."),
+    **dict.fromkeys(("log", "versions"), "Use `balancer config history`."),
+    **dict.fromkeys(("undo", "revert"), "Use `balancer config rollback`."),
+    **dict.fromkeys(("list", "ls", "status"), "Use `balancer status --cluster`."),
+    **dict.fromkeys(("check", "validate", "test"), "Use `balancer config push --dry-run FILE`, or `balancer check`."),
+    "edit": "Save the output of `balancer config show`, edit it, and run `balancer config push FILE`.",
+}
+_HINTS: Final[Mapping[str | None, Mapping[str, str]]] = {"cluster": _CLUSTER, "members": _MEMBERS, "config": _CONFIG}
 
 
 class HintingGroup(click.Group):

@@ -16,11 +16,12 @@ from urllib.parse import quote
 import msgspec
 
 from balancer.admin.changes import STOPPING, UPGRADING
-from balancer.admin.deployments import PATH, Action, Order, Progress, ways_to_end
+from balancer.admin.deployments import IN_CLUSTER, PATH, RUNNING, Action, Order, Progress, ways_to_end
 from balancer.cli.deploy.evidence import VERDICTS, Evidence
 from balancer.cli.deploy.output import Output
 from balancer.cli.deploy.target import Target
 from balancer.cli.local_daemons import NoDaemonError
+from balancer.cli.other_balancers import missing_balancers
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, daemon_options
 from balancer.clock import monotonic
 from balancer.errors import BalancerError
@@ -33,6 +34,7 @@ REQUEST_GRACE = 300.0  # for downloads and uploads, which a client cannot simply
 _PAGE_GRACE = 3.0  # a page that was loaded just before the move asks for its next file within this time
 _RELAYED_LOOK_EVERY = 2.0  # each look at another balancer writes to the cluster
 _DAEMON_PATIENCE = 60.0  # enough for a restart or an upgrade
+_CLUSTER_PATIENCE = 10.0  # enough for an election, and for the lease of a dead balancer to end
 _LAST_CHECK_PATIENCE = 6.0  # one failed probe must not stop a deployment
 _TOO_OLD = "the running daemon is too old for this command; run `balancer upgrade`"
 EXIT_STATUS = {
@@ -54,6 +56,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     move_sessions: bool
     end_tunnels: bool
     everywhere: bool
+    require_all: bool
     back: bool
     finish: bool
     undo: bool
@@ -74,6 +77,7 @@ class Run:
         scope = ["--cluster"] if options.everywhere else []
         self._ways_to_end = ways_to_end(",".join(each.pool for each in targets), [*scope, *daemon_options()])
         self._not_covered: list[str] = []
+        self._absent: list[str] = []  # the members whose balancers are off, or cut off from the network
         self._has_begun = False
         self._signals = 0
 
@@ -84,8 +88,7 @@ class Run:
         """Return a key of EXIT_STATUS."""
         options = self._options
         try:
-            self._find_balancers()
-            self._ask_targets("adopt" if options.finish or options.undo else "plan")
+            self._reach_targets("adopt" if options.finish or options.undo else "plan")
             if options.undo:
                 if self._not_covered and not options.everywhere:
                     self._note(f"a deployment at {_joined(self._not_covered)} would stay as it is (see --cluster)")
@@ -105,17 +108,53 @@ class Run:
 
     # ---- the plan
 
+    def _reach_targets(self, action: Action) -> None:
+        """Begin again if a balancer has just failed, because the cluster needs a moment to notice that."""
+        own = list(self._targets)
+        deadline = monotonic() + _CLUSTER_PATIENCE
+        while True:
+            try:
+                self._find_balancers()
+                self._ask_targets(action)
+                break
+            except RefusedError as error:
+                if error.code != "out_of_reach" or self._signals or monotonic() >= deadline:
+                    raise
+            self._targets = list(own)
+            sleep(LOOK_EVERY)
+        if self._absent and action == "plan" and self._would_split_sessions():
+            raise RefusedError(
+                f"not reached through the cluster: {_joined(self._absent)}. If a balancer returns during the "
+                "deployment, it logs out the users of the new servers. To accept that, add --move-sessions"
+            )
+        if self._absent:
+            text = f"note: not reached, so nothing changes there now: {_joined(self._absent)}"
+            self._output.event("absent", text, balancers=self._absent)
+
+    def _would_split_sessions(self) -> bool:
+        may_move = self._options.move_sessions or self._options.end_tunnels
+        return not may_move and any(target.seen.session_wait and target.seen.new for target in self._targets)
+
     def _find_balancers(self) -> None:
         answer = self._daemon.ask(_path(self._targets[0]), good=(200, 405))
         if answer.status == 405:
             raise RefusedError(_TOO_OLD)
         others = self._daemon.decoded(answer, list[str])
-        if self._options.everywhere:
-            self._targets += [
-                Target(one.pool, one.addresses, one.checks, name) for name in others for one in self._targets
-            ]
-        else:
+        if not self._options.everywhere:
             self._not_covered = others
+            return
+        running = self._daemon.decoded(self._daemon.ask(f"{_path(self._targets[0])}?{RUNNING}"), list[str])
+        self._absent = [name for name in others if name not in running]
+        if self._options.require_all:  # an etcd has no members that are balancers, so ask who has run lately
+            self._absent = sorted({*self._absent, *missing_balancers(self._daemon)})
+        if self._absent and self._options.require_all:
+            raise RefusedError(
+                f"not reached through the cluster: {_joined(self._absent)}. "
+                "If no client reaches them either, leave out --require-all"
+            )
+        self._targets += [
+            Target(one.pool, one.addresses, one.checks, name) for name in running for one in self._targets
+        ]
 
     def _ask_targets(self, action: Action) -> None:
         """Leave out other balancers without the pool, and the targets that an interrupted run has not left open."""
@@ -297,11 +336,27 @@ class Run:
         result = "deployed" if has_changed else "unchanged"
         text = "deployed" if has_changed else "nothing to do: exactly these backends serve already"
         old = _joined(name for target in self._targets for name in target.seen.old)
+        if self._options.everywhere and not self._is_stored():
+            self._note("the cluster has not stored the result, so repeat the command after you add a balancer")
+        elif self._options.everywhere and not has_changed:
+            text += ", and the cluster has stored them"
         if pools := self._other_pools():
             return self._end("old_in_use", f"{text}, but other pools still use the old servers: {pools}")
+        if absent := _joined(self._absent):
+            # If a running balancer is too old to store results, an absent one may be too old to apply them.
+            if not all(target.seen.is_stored for target in self._targets):
+                return self._end("unfinished", f"{text}, but not at {absent}; repeat the command when all members run")
+            self._note(f"{absent} will apply it on return, except with 0.8.0 or older; then repeat the command")
+            text += f", but not yet at {absent}"
+            old = old and f"{old}, unless clients still reach {absent}"
         if others := _joined(self._not_covered):
             return self._end(result, f"{text}; before you stop a server, also deploy at {others} (see --cluster)")
         return self._end(result, f"{text}; you can stop {old}" if old else text)
+
+    def _is_stored(self) -> bool:
+        """One balancer is enough for each pool. Those of 0.8.0 store nothing."""
+        stored = {target.pool for target in self._targets if target.seen.is_stored}
+        return all(target.pool in stored for target in self._targets)
 
     def _undo(self, result: str, text: str) -> str:
         """A target that refuses does not keep the others at a bad version."""
@@ -363,10 +418,11 @@ class Run:
     def _order(self, target: Target, action: Action, **details: Any) -> None:
         """Once the deployment has begun, wait out a restart or an upgrade. A second signal ends this wait."""
         order = Order(action, self._owner, balancer=target.balancer, **details)
+        path = f"{_path(target)}?{IN_CLUSTER}" if self._options.everywhere else _path(target)
         deadline = monotonic() + _DAEMON_PATIENCE
         while True:
             try:
-                answer = self._daemon.ask(_path(target), "POST", order, timeout=_DAEMON_PATIENCE)
+                answer = self._daemon.ask(path, "POST", order, timeout=_DAEMON_PATIENCE)
                 break
             except (NoDaemonError, RefusedError) as error:
                 if not (_may_pass(error) and self._has_begun) or self._signals > 1 or monotonic() >= deadline:

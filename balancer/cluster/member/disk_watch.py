@@ -7,13 +7,13 @@ Invariant: a leader hands over only when the other members have shown that they 
 hang, no successor could save its vote, and the cluster would lose its reads and leases as well.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable
 
 from balancer.cluster.member.driver import Driver
 from balancer.cluster.storage.errors import HUNG
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.ticks import sleep_about
 
 log = get_logger()
 
@@ -25,7 +25,7 @@ async def watch_disk(driver: Driver, name: str, write_failure: Callable[[], Awai
     waited = 0.0  # the duration of the present hang at the last look
     was_slow = False
     while True:
-        await asyncio.sleep(LOOK)
+        await sleep_about(LOOK)
         slow_sync = driver.slow_sync
         if slow_sync and not was_slow:
             log.warning(events.DISK_SLOW, name=name, sync_ms=round(slow_sync * 1000))

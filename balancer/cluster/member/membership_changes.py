@@ -34,6 +34,7 @@ from balancer.cluster.store.command import Command, encode
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import UNHEALTHY
 from balancer.cluster.store.requests import EMPTY_WRITE
+from balancer.transport.scheduling.ticks import sleep_about
 
 TIMEOUT = 7.0
 """After this many seconds, the outcome of a change counts as unknown. Other requests have the same timeout."""
@@ -305,7 +306,7 @@ class MembershipChanges:
         status = self._driver.replica.node.status
         known = status().membership
         while status().membership == known:
-            await asyncio.sleep(LOOK)
+            await sleep_about(LOOK)
 
     def _members(self) -> tuple[PublishedMember, ...]:
         return decode_published(self._driver.replica.node.status().membership.context)

@@ -34,6 +34,7 @@ from balancer.cluster.store.state_machine import StateMachine
 from balancer.cluster.store.users import FIRST_REVISION
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.ticks import sleep_about
 
 log = get_logger()
 
@@ -127,7 +128,7 @@ class ReleaseGate:
                     if answer.uuid == member.uuid:
                         await asyncio.to_thread(self.save, newest_kind=min(answer.newest_kind, max(EntryKind)))
                         answered.add(member.node_id)
-            await asyncio.sleep(LEARN_EVERY)
+            await sleep_about(LEARN_EVERY)
 
     def save(self, *, newest_kind: int = 0, removed: bool = False, distrusted: str = "") -> None:
         """Save the origin with these changes. Blocks."""

@@ -23,6 +23,7 @@ from balancer.cluster.peers.frames import Answer, Ask
 from balancer.cluster.procedures import add_commands
 from balancer.cluster.storage.errors import EXIT_REMOVED
 from balancer.errors import BalancerError
+from balancer.transport.scheduling.ticks import sleep_about
 
 LOOK = 1.0
 """Seconds between two checks whether this member was removed. Other members are asked only if no leader is known."""
@@ -79,7 +80,7 @@ async def until_removed(
     # A founder belongs to the cluster from the start. Older releases have not saved when a member joined.
     member_at = _newest((origin.joined_at or None) if origin.joined else 0, status())
     while True:
-        await asyncio.sleep(LOOK)
+        await sleep_about(LOOK)
         now = status()
         member_at = _newest(member_at, now)
         if member_at is None:

@@ -47,7 +47,7 @@ def decode_identity(data: bytes) -> Identity:
     try:
         content = msgspec.json.decode(lines[1], type=_Content)
         uuid = bytes.fromhex(content.node_uuid)
-    except ValueError as error:
+    except (ValueError, msgspec.DecodeError) as error:
         raise IdentityError(f"{FILE}: {error}. {REJOIN}") from error
     if content.format != FORMAT:
         raise IdentityError(f"{FILE}: the directory has format {content.format}, this program reads format {FORMAT}")

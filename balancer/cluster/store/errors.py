@@ -40,6 +40,4 @@ class CoordinationError(BalancerError):
 
 
 def _without_init(kind: type[CoordinationError], args: tuple[object, ...]) -> CoordinationError:
-    error = kind.__new__(kind)
-    error.args = args  # `__new__` of a TimeoutError would ignore them
-    return error
+    return kind.__new__(kind, *args)

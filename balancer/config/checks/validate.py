@@ -86,7 +86,7 @@ def check(file: File, source: Source, base: str) -> list[Problem]:
 
 
 def _whole(file: File, source: Source) -> Iterator[Problem]:
-    if not _is_only_member(file, source):
+    if not _is_only_member(file, source) and not source.awaits_shared:
         yield from _traffic(file, source)
     if not file.admin.bind:
         yield source.problem(("admin", "bind"), "needs an address, such as 127.0.0.1:9901")

@@ -1,6 +1,6 @@
 """The names of the values that lines of the access log can contain.
 
-`balancer/telemetry/logged_values.py` computes the values. Texts can also contain the values of the request in
+`balancer/telemetry/logged_request.py` computes the values. Texts can also contain the values of the request in
 `value_names`.
 """
 

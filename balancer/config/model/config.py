@@ -11,6 +11,8 @@ from balancer.config.model.pools import Pool
 from balancer.config.model.routes import Route
 from balancer.config.model.tracing import Tracing
 
+SCHEME = "cluster:"  # begins an entry of `include` that names a shared configuration; `Config.include` leaves it out
+
 
 class Log(Struct, frozen=True, kw_only=True):
     """Logging. `access` is "stdout", "off" or the path of a file."""

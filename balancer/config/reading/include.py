@@ -12,11 +12,13 @@ from balancer.config.hints.nginx_haproxy_hints import key_here
 from balancer.config.reading.files import BYTES_MAX, FILES_MAX, Found, Reader, UnreadableError
 from balancer.config.reading.misindented_sections import correct_indentation
 from balancer.config.reading.name_forms import unify_names
-from balancer.config.reading.shorthands import drop_extensions
+from balancer.config.reading.shared_parts import NAME, NAME_RULE, shared_name
+from balancer.config.reading.shorthands import child, drop_extensions
 from balancer.config.reading.source import Path
 from balancer.config.reading.spellings import respell
 from balancer.config.reading.yaml_nodes import (
     NODES_MAX,
+    WHOLE_FILE,
     Document,
     EmptyFileError,
     Mapping,
@@ -33,6 +35,7 @@ from balancer.config.schema.suggestions import did_you_mean, is_typo
 from balancer.errors import ConfigError, Problem
 
 SECTIONS = ("hosts", "conditions", "maps", "rate_limits", "listeners", "routes", "pools")
+_TRAFFIC = (*SECTIONS, "containers")
 _KINDS = {
     "hosts": "host",
     "conditions": "condition",
@@ -41,6 +44,10 @@ _KINDS = {
     "listeners": "listener",
     "pools": "pool",
 }
+_NO_VERSION = (
+    "no version of {} is saved on this machine, so no listener, route or pool is used or checked until the cluster "
+    "has one; store it with `balancer config push FILE`, or check it with `balancer check --shared FILE`"
+)
 
 
 def include(document: Document, name: str, environ: Environ[str, str], read: Reader) -> None:
@@ -54,23 +61,61 @@ def include(document: Document, name: str, environ: Environ[str, str], read: Rea
         return
     place = root.entries["include"][1]
     files: list[Found] = []
+    has_version: dict[str, bool] = {}  # by the pattern of each shared configuration
     for path, node in _patterns(place):
         try:
-            found = read(substitute(node.text, environ))
+            pattern = substitute(node.text, environ)
+            found = [] if pattern in has_version else read(pattern)
         except ValueError:
             continue  # another check reports the missing variable
         except UnreadableError as error:
             document.problems.append(_problem(name, node, path, str(error)))
             continue
-        if not found:
+        if (shared := shared_name(pattern)) is not None:
+            has_version.setdefault(pattern, bool(found))
+            if message := _unusable(shared, root):
+                document.problems.append(_problem(name, node, path, message))
+            elif not has_version[pattern]:
+                document.problems.append(_problem(name, node, path, _NO_VERSION.format(pattern), warning=True))
+        elif not found:
             message = f"{shown(node.text)} matches no file"
             document.problems.append(_problem(name, node, path, message, warning=True))
         files += found
+    if not all(has_version.values()):
+        # The missing part may have the access rules for the rest. So nothing is served without it.
+        for section in _TRAFFIC:
+            root.entries.pop(section, None)
+        document.awaits_shared = True
+        return
     _bounded(files, name, place)
     parts = _composed(files, root.size, name, place)
     _Merger(document, name).merge(parts)
     with_settings = set(document.files)
     document.blank = tuple(path for path, data in files if path not in with_settings and b"#" not in data)
+
+
+def form_problems(data: bytes, name: str) -> list[Problem]:
+    """Return the errors that `data` has as an included file, whichever file includes it."""
+    main = compose(b"include: []", "the file of each machine")
+    try:
+        parts = _composed([(name, data)], 0, name, main.root)
+    except ConfigError as error:
+        return error.problems
+    if not parts:
+        return [Problem(name, 1, 1, WHOLE_FILE, f"has no settings; write {', '.join(SECTIONS)} here")]
+    _Merger(main, "the file of each machine").merge(parts)
+    return [problem for problem in main.problems if not problem.warning]
+
+
+def _unusable(shared: str, root: Mapping) -> str:
+    """Return why the main file `root` cannot include the shared configuration of this name, or ""."""
+    if not NAME.fullmatch(shared):
+        return f"{shown(shared)} is no name of a shared configuration; {NAME_RULE}"
+    if "coordination" not in root.entries:
+        return "a shared configuration is stored in the cluster; add `coordination` to this file"
+    if child(child(root, "admin"), "token_file") is None:
+        return "a shared configuration is signed; add `admin.token_file`, with the same token at all balancers"
+    return ""
 
 
 def _patterns(node: Node) -> Iterator[tuple[Path, Scalar]]:

@@ -29,6 +29,7 @@ class Source:
         self._origins = document.origins
         self.files = document.files or (name,)
         self.blank = document.blank
+        self.awaits_shared = document.awaits_shared
         self.incomplete = document.incomplete
         self.problems = list(document.problems)
         self._root = document.root

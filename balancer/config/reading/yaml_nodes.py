@@ -98,6 +98,7 @@ class Document(msgspec.Struct):
     problems: list[Problem]
     files: tuple[str, ...] = ()
     blank: tuple[str, ...] = ()
+    awaits_shared: bool = False  # a shared configuration has no version, so the sections for traffic are left out
     # Sections in which an entry lacks its name. A reference to an unknown name may mean that entry.
     incomplete: set[tuple[str | int, ...]] = msgspec.field(default_factory=set)
     origins: dict[tuple[str | int, ...], Origin] = msgspec.field(default_factory=dict)

@@ -228,7 +228,8 @@ class File(Base):
         "routes matters: if `include` is above `routes` in this file, the routes of the included files come first, and "
         "otherwise they come last. The files are used in the order of the list. The files of one pattern are sorted by "
         "name. At most 1,000 files are allowed, and together they must not be larger than a single file "
-        "may be. Empty: this file is the whole configuration.",
+        "may be. `cluster:NAME` stands for a shared configuration, which `balancer config push` stores in the cluster. "
+        "Empty: this file is the whole configuration.",
     )
     hosts: dict[Host, HostSettings] = key(
         dict,

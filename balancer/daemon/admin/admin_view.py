@@ -16,11 +16,18 @@ from balancer.admin.changes import ReloadResult, UnknownBackendError
 from balancer.admin.coalescing import Coalesced
 from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
-from balancer.admin.http3_listeners import Http3Listeners, Http3Status
+from balancer.admin.http3_listeners import Http3Listeners
 from balancer.admin.kept_requests import KeptRequests
+from balancer.admin.listener_status import Http3Status, UdpStatus
+from balancer.admin.pool_statuses import (
+    MEDIAN_OF,
+    PoolFacts,
+    address_of,
+    needed_only_by_splits,
+    pool_statuses,
+)
 from balancer.admin.pool_summary import Excerpt, PoolSummary, summary_of
 from balancer.admin.problems import kinds as problem_kinds
-from balancer.admin.problems.current import may_stand_out
 from balancer.admin.problems.event_problems import event_problems
 from balancer.admin.problems.failing_requests import FailingRequests
 from balancer.admin.problems.full_connections import FullConnections
@@ -33,24 +40,19 @@ from balancer.admin.problems.silent_backends import SilentBackends
 from balancer.admin.problems.worker_load import Reading, WorkerLoad
 from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.status import (
-    MEDIAN_OF,
     TABLES_MAX,
     UNCHECKED,
     UP,
     BackendStatus,
     CertificateStatus,
     Lately,
-    PoolFacts,
     PoolStatus,
-    address_of,
-    needed_only_by_splits,
     needed_pools,
-    pool_statuses,
     time_text,
 )
 from balancer.admin.tokens import places_of
 from balancer.admin.traffic import Tallies, Tally, Traffic, no_tallies, total
-from balancer.admin.udp_listeners import UdpListeners, UdpStatus
+from balancer.admin.udp_listeners import UdpListeners
 from balancer.clock import cpu_time, monotonic, wall
 from balancer.config.checks.role_advice import ADVICE, pools_of_tcp, pools_without_role
 from balancer.config.model import Config, Pool, ResolvedBackend
@@ -58,9 +60,11 @@ from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.acme.certificate_orders import UNUSABLE
 from balancer.daemon.admin.alert_series import AlertSeries
 from balancer.daemon.admin.cache_view import CacheView
+from balancer.daemon.admin.fingerprint_view import FingerprintView
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.problem_view import ProblemView
 from balancer.daemon.admin.process_usage import ProcessUsage
+from balancer.daemon.admin.suspects import Suspects
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.privileges.privileges import is_root_by_default
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
@@ -124,6 +128,8 @@ class AdminView:
         self.counted = counted
         self.ready = False
         self.draining = False
+        self.has_successor = False
+        self.preconditions: list[Callable[[], str | None]] = []  # each returns why the daemon is not ready, or None
         self._probed_at = -PROBED
         self._workers = workers
         self._memory = memory
@@ -165,6 +171,7 @@ class AdminView:
         self._member_usage = ProcessUsage(counted, metrics.MEMBER_CPU, metrics.MEMBER_RESIDENT)
         self._member_pid = member_pid
         self.problem_view = ProblemView(counted, self.kept)
+        self.fingerprint = FingerprintView(counted)
         self._alert_series = AlertSeries(counted)
         self._started = wall()
         self._parts = parts
@@ -260,14 +267,23 @@ class AdminView:
 
     def readiness(self) -> str | None:
         self._probed_at = monotonic()
+        return self.why_not_ready()
+
+    def why_not_ready(self) -> str | None:
+        """Like `readiness`, but the call does not count as a probe."""
+        if self.has_successor:
+            return None  # the probe asks about the listeners, and the successor serves them
         if self.draining:
             return "draining"
         if not self.ready:
             return "starting"
-        if reason := self._kubernetes.readiness():
-            return reason
+        for precondition in (*self.preconditions, self._kubernetes.readiness):
+            if reason := precondition():
+                return reason
         if not self._reaches:
             return f"no backend has an address yet; {self._names_unresolved()}"
+        if self._workers.all_frozen():
+            return "no worker answers"
         return None if self._workers.ready() or not self.config.workers else "no worker"
 
     def is_probed(self) -> bool:
@@ -308,14 +324,10 @@ class AdminView:
     async def survey(self) -> list[Problem]:
         """Return the problems as the status lists them, from the counts that the workers have reported so far."""
         own = await self.problems()
-        suspects = {problem.pool for problem in own if problem.pool}
-        for place, labels in enumerate(self.traffic.attempts.active(), start=1):
-            if may_stand_out(self.traffic.attempts.of(*labels) or ()):
-                suspects.add(labels[0])
-            if place % BACKENDS_PER_TURN == 0:
-                await asyncio.sleep(0)
-        suspects.update(self._standings.troubled_pools(), self._unresolved)
-        pools = tuple(pool for pool in self.config.pools if pool.name in suspects) if suspects else ()
+        suspects = Suspects(self._standings, own)
+        for _ in suspects.read_traffic(self.traffic):
+            await asyncio.sleep(0)
+        pools = suspects.among(self.config.pools, self._unresolved)
         return await self.listed_problems(own, await self._statuses(pools, no_tallies()))
 
     async def problems(self) -> list[Problem]:
@@ -396,6 +408,9 @@ class AdminView:
     async def coordination(self) -> CoordinationStatus | None:
         return None if self._parts is None else await self._parts.survey.status()
 
+    async def running_outside_cluster(self) -> list[str]:
+        return [] if self._parts is None else await self._parts.survey.listening_without_balancer()
+
     def restart_gains(self) -> list[str]:
         # Keepers up to 0.7.0 close the lifeline.
         if self._workers.lifeline >= 0 and lifeline.is_cut(self._workers.lifeline):
@@ -427,6 +442,8 @@ class AdminView:
                 await asyncio.sleep(0)
         with contained("problems"):
             await self.problem_view.set_metrics(await self.survey())
+        with contained("statistics"):
+            await self.fingerprint.of(self.config)
         with contained("cache"):
             self.cache.set_metrics()
         self._count_lost_events()
@@ -535,14 +552,19 @@ class AdminView:
             in_split=self._in_split,
             buffering=self._buffering,
         )
-        backends = [backend for pool in pools for backend in self._by_pool.get(pool.name, ())]
+        backends = [backend for pool in pools for backend in self._resolved(pool)]
         return await pool_statuses(msgspec.structs.replace(self.config, pools=pools), backends, facts)
+
+    def _resolved(self, pool: Pool) -> list[ResolvedBackend]:
+        """The survey passes pools with only some of their backends."""
+        names = {backend.name for backend in pool.backends}
+        return [backend for backend in self._by_pool.get(pool.name, ()) if backend.name in names]
 
     def _buffering(self, pool: Pool) -> tuple[str, str]:
         if pool.name in self._of_tcp:  # its health checks may still find gunicorn
             return "", ""
         cells = self._memory.kinds()
-        backends = self._by_pool.get(pool.name, ())
+        backends = self._resolved(pool)
         return buffering.describe(pool, [KindCell(cells, each.slot, each.address).kind for each in backends])
 
     def forget_worker(self, slot: int) -> None:

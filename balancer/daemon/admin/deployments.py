@@ -6,6 +6,7 @@ Invariant: an order makes at most one edit of the live changes, which checks the
 import asyncio
 from contextlib import suppress
 from functools import partial
+from hashlib import sha256
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -14,8 +15,8 @@ from msgspec.structs import replace
 from balancer import __version__
 from balancer.admin.api import Paths, json_response
 from balancer.admin.change_requests import BadRequestError, decoded_body
-from balancer.admin.changes import NewBackend, RefusedChangeError, UnknownBackendError
-from balancer.admin.deployments import PATH, Order, Progress, Relayed, ways_to_end
+from balancer.admin.changes import NewBackend, OutOfReachError, RefusedChangeError, UnknownBackendError
+from balancer.admin.deployments import IN_CLUSTER, PATH, RUNNING, Order, Progress, Relayed, ways_to_end
 from balancer.admin.problems.kinds import DEPLOYMENT_ABANDONED, DEPLOYMENT_KEPT, NOT_SAVED, Problem
 from balancer.admin.status import BackendStatus
 from balancer.clock import monotonic
@@ -23,6 +24,7 @@ from balancer.config.checks.role_advice import pools_of_tcp
 from balancer.config.model import Config, HealthCheck, Pool, ResolvedBackend
 from balancer.config.renames import renames_in_file
 from balancer.daemon.admin.admin_view import AdminView
+from balancer.daemon.admin.cluster_deployments import ClusterDeployments
 from balancer.daemon.admin.operator import ON_ITS_OWN, Operator
 from balancer.daemon.admin.page_checks import page_check
 from balancer.daemon.handover.orphan_work import orphan_notes
@@ -47,6 +49,7 @@ from balancer.health.known_backend import State
 from balancer.telemetry import events, metrics
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import Request, Response
+from balancer.transport.scheduling.ticks import sleep_about
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
     from balancer.daemon.cluster.order_relay import OrderRelay
@@ -73,6 +76,7 @@ class Deployments:
         reloader: Reloader,
         state: StateFolder,
         relay: "OrderRelay | None",
+        stored: ClusterDeployments | None,
     ) -> None:
         self._live = live
         self._operator = operator
@@ -82,6 +86,8 @@ class Deployments:
         self._reloader = reloader
         self._state = state
         self._relay = relay
+        self._stored = stored
+        self._driven: set[str] = set()  # the pools for which this daemon has got an order
         self._started = monotonic()
         self._had_secret = state.session_secret.content is not None
         self._ordered_at = dict.fromkeys(live.changes.deployments, monotonic())  # by pool
@@ -91,7 +97,7 @@ class Deployments:
     async def watch_guards(self, names: BackendNames) -> None:
         """Let the file take over as soon as a deployment has no reason to hold it back."""
         while True:
-            await asyncio.sleep(_ASK_AGAIN_AFTER)
+            await sleep_about(_ASK_AGAIN_AFTER)
             live = self._live.changes
             held = [name for name, each in live.deployed.items() if each.holds_back_file and self._reloader.pool(name)]
             if not held:
@@ -101,6 +107,13 @@ class Deployments:
             if review := await pools.end_of_guards(live, part):
                 with suppress(RefusedChangeError):  # by an upgrade or a worker; the next round tries again
                     await self._operator.edit(held[0], review)
+
+    def is_driven(self, pool: str, version: str) -> bool:
+        """Whether a command may still finish the pool's deployment. After a restart, only the one of `version` may."""
+        deployment = self._live.changes.deployments.get(pool)
+        if deployment is None or monotonic() > self._ordered_at.get(pool, 0.0) + ABANDONED_AFTER:
+            return False
+        return pool in self._driven or (deployment.is_final and deployment.version == version)
 
     def save_for_successor(self) -> None:
         """Raises UpgradeFailedError if a successor would read older changes, and so return to stopped servers."""
@@ -141,7 +154,8 @@ class Deployments:
             for pool, each in deployments.items()
             if now > self._ordered_at[pool] + ABANDONED_AFTER
         ]
-        return kept + abandoned + self._unsaved() + self._lost()
+        stored = [] if self._stored is None else self._stored.problems()
+        return kept + abandoned + stored + self._unsaved() + self._lost()
 
     def _lost(self) -> list[Problem]:
         damaged = self._state.live_changes.damaged_copy()
@@ -165,23 +179,30 @@ class Deployments:
             found.append(NOT_SAVED.problem(unsaved[0], details=tuple(unsaved[1:])))
         return found
 
-    async def _other_balancers(self, _request: Request, pool: str) -> Response:
-        """A member that is down counts too, because it will come back with its old backends."""
+    async def _other_balancers(self, request: Request, pool: str) -> Response:
+        """Without the cluster, nobody knows which members are down. So then all count as running."""
         self._live.written(pool)
         status = await self._view.coordination()
         if status is None:
             return json_response([])
-        members = [member.name for member in status.members if status.embedded]
+        only_running = request.query == RUNNING and status.reached and status.name in status.balancers
+        if only_running and (outside := await self._view.running_outside_cluster()):
+            raise OutOfReachError(
+                f"running, but not reached through the cluster: {', '.join(outside)}. Clients there would stay at the "
+                "old servers. `balancer status` at that machine shows the cause; or stop its balancer"
+            )
+        members = [member.name for member in status.members if status.embedded and not only_running]
         others = sorted({*status.balancers, *members} - {status.name})
         return json_response(others if others or status.reached else ["(unknown: the cluster does not answer)"])
 
     async def _answer(self, request: Request, pool: str) -> Response:
         order = decoded_body(request, Order, _ORDER_LIKE)
         if not order.balancer:
-            return json_response(await self._carry_out(order, pool))
+            return json_response(await self._carry_out(order, pool, in_cluster=request.query == IN_CLUSTER))
         if self._relay is None:
             raise RefusedChangeError(ON_ITS_OWN)
-        answer = await self._relay.send(order.balancer, pool, msgspec.json.encode(order).decode())
+        text = msgspec.json.encode(order).decode()
+        answer = await self._relay.send(order.balancer, pool, text, is_patient=order.action != "plan")
         if answer.code:
             raise BadRequestError(answer.status, answer.code, f"balancer {order.balancer}: {answer.body}")
         return json_response(msgspec.Raw(answer.body))
@@ -189,14 +210,14 @@ class Deployments:
     async def obey(self, pool: str, order: str) -> Relayed:
         """Carry out an order that another balancer has passed on."""
         try:
-            progress = await self._carry_out(msgspec.json.decode(order, type=Order), pool)
+            progress = await self._carry_out(msgspec.json.decode(order, type=Order), pool, in_cluster=True)
         except (BadRequestError, UnknownBackendError) as error:
             return Relayed(409, str(error), error.code)
         except (RefusedChangeError, msgspec.DecodeError) as error:
             return Relayed(409, str(error), "refused")
         return Relayed(200, msgspec.json.encode(progress).decode())
 
-    async def _carry_out(self, order: Order, pool: str) -> Progress:
+    async def _carry_out(self, order: Order, pool: str, *, in_cluster: bool) -> Progress:
         finished = self._finished.get(pool)
         if finished is not None and finished[0] == order and pool not in self._live.changes.deployments:
             return finished[1]
@@ -204,6 +225,7 @@ class Deployments:
         deployment = self._after(order, self._live.changes, self._live.written(pool))
         if order.action != "plan":
             self._ordered_at[pool] = monotonic()
+            self._driven.add(pool)
         if order.action == "shift" and not order.percent and self._live.changes.deployments[pool].percent:
             await self._refuse_outage(deployment)
         other_pools = self._other_pools(deployment) if order.action in ("plan", "check", "finish") else []
@@ -215,10 +237,28 @@ class Deployments:
             await self._operator.edit(pool, partial(self._edited, order, pool, on_disk))
             backends = names_of(deployment.new + deployment.kept)
             log.info(events.DEPLOYMENT, pool=pool, action=order.action, percent=deployment.percent, backends=backends)
+        if order.action != "finish":
+            return await self._progress(order, deployment, other_pools, on_disk)
+        is_stored, notes = await self._share(deployment, in_cluster=in_cluster)
         progress = await self._progress(order, deployment, other_pools, on_disk)
-        if order.action == "finish":
-            self._finished = {pool: (order, progress)}
+        progress = replace(progress, is_stored=is_stored, notes=progress.notes + notes)
+        self._finished = {pool: (order, progress)}
         return progress
+
+    async def _share(self, deployment: Deployment, *, in_cluster: bool) -> tuple[bool, list[str]]:
+        """Return whether the cluster has the finished deployment, and notes for the operator."""
+        if self._stored is None:
+            return False, []
+        pool = deployment.pool
+        if not in_cluster:
+            await self._stored.finished(pool, "")
+            addresses = self._stored.stored_addresses(pool)
+            return False, [f"the cluster's deployment of pool {pool} is still {addresses}"] if addresses else []
+        # All balancers of one command get the same id.
+        facts = msgspec.json.encode((deployment.owner, deployment.version))
+        if failure := await self._stored.finished(pool, sha256(facts).hexdigest()[:16]):
+            return False, [f"the deployment could not be stored in the cluster: {failure}"]
+        return True, []
 
     def _edited(self, order: Order, pool: str, on_disk: Config | None, live: LiveChanges, _file: Config) -> LiveChanges:
         deployment = self._after(order, live, self._live.written(pool))  # again, because the edit has waited for a lock
@@ -284,6 +324,8 @@ class Deployments:
         return deployment
 
     def _refuse_overruled(self, deployment: Deployment) -> None:
+        if not deployment.new and not deployment.old:  # it moves no traffic, and only stores the result again
+            return
         values, pool = self._live.values, deployment.pool
         for entry, _, _ in deployment.settings():
             stays_drained = "cluster" in values.drained_by(pool, entry.name) and entry not in deployment.old
@@ -393,7 +435,11 @@ class Deployments:
 
     async def _unready(self, pool: Pool, deployment: Deployment, pages: dict[str, HealthCheck]) -> dict[str, str]:
         resolved = self._reloader.in_use.part([pool.name]).backends
-        old_names, names = names_of(deployment.old), names_of(deployment.new + deployment.kept)
+        old_names = names_of(deployment.old)
+        # A server that the cluster drains gets no traffic, and may be off for maintenance.
+        drained_by = self._live.values.drained_by
+        kept = (name for name in names_of(deployment.kept) if "cluster" not in drained_by(pool.name, name))
+        names = [*names_of(deployment.new), *kept]
         old = {one.address: one.name for one in resolved if one.name in old_names}
         targets = [one for one in resolved if one.name in names]
         reasons = await asyncio.gather(*(self._why_unfit(pool, one, pages) for one in targets))

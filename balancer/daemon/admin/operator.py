@@ -25,6 +25,7 @@ from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.handover.orphan_work import orphan_notes
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.loading.loader_messages import Sources
 from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.reloading import lost_sessions
 from balancer.daemon.reloading.reload import Reloader
@@ -228,12 +229,19 @@ class Operator:
         if not result.ok:
             raise RefusedChangeError("; ".join(result.problems))
 
-    async def reload(self, *, dry_run: bool, discard_live: bool) -> ReloadResult:
+    async def reload(
+        self,
+        *,
+        dry_run: bool,
+        discard_live: bool,
+        sources: Callable[[], Sources] | None = None,
+        edit: Edit | None = None,
+    ) -> ReloadResult:
         if not dry_run:
             self._reopen_logs()
             self._refuse_during_upgrade()
         async with self._reloading:
-            return await self._reloader.reload(dry_run=dry_run, discard_live=discard_live)
+            return await self._reloader.reload(dry_run=dry_run, discard_live=discard_live, sources=sources, edit=edit)
 
     async def upgrade(self) -> str:
         async with self._reloading, self._one_at_a_time:  # wait until a change that has begun is complete

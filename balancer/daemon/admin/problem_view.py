@@ -32,6 +32,7 @@ _PER_TURN = 500  # after this many problems or metric series (about 3 ms), other
 class ProblemView:
     def __init__(self, counted: Aggregate, kept: KeptRequests) -> None:
         self.onsets = Onsets()
+        self.latest: Sequence[Problem] = ()  # the last result of `listed`
         self._counted = counted
         self._kept = kept
         self._aftermath = Aftermath(kept)
@@ -67,8 +68,10 @@ class ProblemView:
         with contained("problems"):
             for _ in chain(*steps):
                 await asyncio.sleep(0)
+            self.latest = folded
             return folded
-        return found or [*own]  # unfolded problems are better than none
+        self.latest = found or own  # unfolded problems are better than none
+        return [*self.latest]
 
     def _add_evidence(self, found: list[Problem]) -> Iterator[None]:
         """Add the exact error of the latest failed attempt to each problem that has the same place and reason."""

@@ -25,6 +25,7 @@ from balancer.telemetry.events import EVENTS
 from balancer.telemetry.last_minute import SECONDS
 from balancer.telemetry.recent_events import RECENT, newest_of_each_kind
 from balancer.transport.api.http_server import Request, Response
+from balancer.transport.scheduling.ticks import sleep_about
 
 ROWS_MAX = 1000  # the maximum number of rows of each kind in one overview, which then has about 1 MB
 CURVES_MAX = 200  # the maximum number of names in one request for history; the answer then has about 1 MB
@@ -56,7 +57,7 @@ class TrafficView:
         """End a period every SECONDS, and add its point to the history."""
         began = monotonic()
         while True:
-            await asyncio.sleep(SECONDS)
+            await sleep_about(SECONDS)
             await self._pull_counters()  # without this call, some periods would contain more worker reports than others
             now, tallies = monotonic(), no_tallies()
             await _in_turns(chain(self._view.end_period(now), self._view.traffic.last_period(tallies)))
@@ -73,7 +74,7 @@ class TrafficView:
             history = self._fine
             if history is None or refresh_seconds(self._view.config) > FINE_SECONDS:
                 break
-            await asyncio.sleep(FINE_SECONDS)
+            await sleep_about(FINE_SECONDS)
             await self._pull_counters()
             now = monotonic()
             for counts in traffic.counts:

@@ -26,6 +26,7 @@ from balancer.cluster.store.requests import Compare
 from balancer.cluster.store.state_machine import QUOTA
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.ticks import sleep_about
 
 log = get_logger()
 
@@ -92,7 +93,7 @@ class Compaction:
         self._least = 0
         due = now() + bounds.interval
         while True:
-            await asyncio.sleep(bounds.look)
+            await sleep_about(bounds.look)
             (standing,) = await self._client.status()
             # If the member does not answer, for example because it restarts, ask again later. If this balancer loses
             # the duty meanwhile, `Duties` cancels this method.

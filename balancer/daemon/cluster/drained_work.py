@@ -28,6 +28,7 @@ from balancer.daemon.cluster.nodes import NODES_MAX, Nodes
 from balancer.daemon.saved_state.saved_json import decode
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.ticks import sleep_about
 
 log = get_logger()
 
@@ -119,7 +120,7 @@ class DrainedWork:
                 if lease is not None and written != (lease.id, value) and not self._replaced:
                     await self._link.client.put(self._key, msgspec.json.encode(value), lease=lease)
                     written = lease.id, value
-            await asyncio.sleep(LOOK_EVERY)
+            await sleep_about(LOOK_EVERY)
 
     def _own(self) -> Collection[_Work]:
         now = asyncio.get_running_loop().time()

@@ -49,6 +49,7 @@ from balancer.telemetry import events, logs, standard_streams
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.recent_events import RECENT
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received
+from balancer.transport.scheduling.ticks import sleep_about
 
 log = get_logger()
 
@@ -124,7 +125,7 @@ class MemberProgram:
     async def _report(self, cycles: CycleCollector) -> None:
         """Report to the supervisor regularly. The check of the memory shares this timer, to save a wakeup."""
         while True:
-            await asyncio.sleep(REPORT_EVERY)
+            await sleep_about(REPORT_EVERY)
             driver, service = self._member.driver, self._member.service
             if driver is None or service is None:
                 self._report_wait()

@@ -35,6 +35,7 @@ from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, pair
 from balancer.transport.scheduling.containment import keep_running
+from balancer.transport.scheduling.ticks import sleep_about
 from balancer.transport.sockets.listening import BindError, bind_sockets, bound, url
 
 log = get_logger()
@@ -212,7 +213,7 @@ class MemberProcess:
         """
         last_reports = looks = 0
         while looks < SILENCE_MAX:
-            await asyncio.sleep(REPORT_EVERY)
+            await sleep_about(REPORT_EVERY)
             looks = looks + 1 if last_reports == self._reports != 0 else 0
             last_reports = self._reports
         log.error(events.MEMBER_KILLED, pid=process.pid, silence_ms=round(looks * REPORT_EVERY * 1000))

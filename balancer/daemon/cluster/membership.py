@@ -29,6 +29,7 @@ from balancer.daemon.cluster.nodes import PART, Nodes
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.recent_events import RECENT
+from balancer.transport.scheduling.ticks import sleep_about
 
 log = get_logger()
 
@@ -91,12 +92,12 @@ class Membership:
             # The looks are the clock. So time in which this process was paused does not make a problem last.
             for looks in count():
                 self._look(looks * LOOK_EVERY)
-                await asyncio.sleep(LOOK_EVERY)
+                await sleep_about(LOOK_EVERY)
 
     async def _ask_etcd(self) -> None:
         while True:
             self._servers = await self._link.client.status()
-            await asyncio.sleep(ASK_EVERY)
+            await sleep_about(ASK_EVERY)
 
     async def _watch_addresses(self, cluster: EmbeddedCluster, member: MemberConnections) -> None:
         """Check again when the members change, because a cluster of one may grow."""
@@ -110,7 +111,7 @@ class Membership:
                 log.error(events.MEMBER_ON_LOOPBACK, reason=loopback.text, remedy=loopback.remedy)
             self._loopback = loopback
             while member.report is None or member.report.addresses in ({}, addresses):
-                await asyncio.sleep(ASK_EVERY)
+                await sleep_about(ASK_EVERY)
             addresses = member.report.addresses
 
     def _look(self, now: float) -> None:

@@ -1,6 +1,6 @@
 """The balancers that are alive. Each balancer writes one key with its own lease, and watches the keys of all balancers.
 
-    /balancer/nodes/NAME  {"version": 1, "pools": {}}
+    /balancer/nodes/NAME  {"version": 1, "pools": {}, "release": "0.9.0"}
 
 A balancer that stops gives its lease back. This deletes its key, and the other balancers notice the deletion within
 milliseconds. If a balancer dies or loses the cluster, its key is deleted when its lease ends, within TTL. If the
@@ -13,15 +13,18 @@ An etcd grants leases of at least 1.5 times its election timeout. This minimum m
 import asyncio
 from collections import deque
 from collections.abc import Collection
+from typing import Annotated
 
 import msgspec
 
+from balancer import __version__
 from balancer.client.errors import LeaseLostError
 from balancer.client.kv import get, missing, modified_at, put
 from balancer.client.lease import Lease
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse, TxnResponse
 from balancer.daemon.cluster.key_mirror import KeyMirror
 from balancer.daemon.cluster.link import ClusterLink, Reached
+from balancer.daemon.cluster.report import TEXT_MAX
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -54,10 +57,14 @@ _OWN_LEASES = 8
 
 
 class _Value(msgspec.Struct, frozen=True, kw_only=True):
-    """The value of a balancer's key. `pools` is always empty, but it is a part of the format."""
+    """The value of a balancer's key. `pools` is always empty, but it is a part of the format.
+
+    Releases before 0.9.0 do not write `release`, and ignore it.
+    """
 
     pools: dict[str, str] = {}
     version: int = VERSION
+    release: Annotated[str, msgspec.Meta(max_length=TEXT_MAX)] = ""
 
 
 class Nodes:
@@ -71,6 +78,7 @@ class Nodes:
         self._link = link
         self._key = f"{PREFIX}{link.name}"
         self._balancers = KeyMirror(PREFIX, "nodes", str, _value_of, changed=self._report, most=NODES_MAX)
+        self._logged_as_live: set[str] = set()
         # What this balancer knows about its own key:
         self._lease: Lease | None = None
         self._own_leases: deque[int] = deque(maxlen=_OWN_LEASES)
@@ -84,6 +92,10 @@ class Nodes:
     def live(self) -> Collection[str]:
         """The names of all balancers that are alive, or the last known names while the cluster does not answer."""
         return self._balancers.values.keys()
+
+    def release_of(self, name: str) -> str:
+        """Return the version of a balancer in `live`, or "" if it is older than 0.9.0."""
+        return self._balancers.values[name]
 
     @property
     def lease(self) -> Lease | None:
@@ -129,7 +141,7 @@ class Nodes:
     async def _enter(self, lease: Lease, reached: Reached) -> None:
         """Write the key of this balancer. If another process uses this name, wait until the name is free."""
         client = self._link.client
-        mine = put(self._key, msgspec.json.encode(_Value()), lease=lease)
+        mine = put(self._key, msgspec.json.encode(_Value(release=__version__)), lease=lease)
         while True:
             answer = await client.txn([missing(self._key)], then=[mine], otherwise=[get(self._key)])
             reached()
@@ -184,21 +196,23 @@ class Nodes:
 
     def _report(self, names: Collection[str]) -> None:
         for name in names:
-            if name in self.live:
-                log.info(events.NODE_JOINED, node=name)
-            else:
+            if name not in self.live:
+                self._logged_as_live.discard(name)
                 log.info(events.NODE_LEFT, node=name)
+            elif name not in self._logged_as_live:  # otherwise, only its value has changed
+                self._logged_as_live.add(name)
+                log.info(events.NODE_JOINED, node=name)
 
 
-def _value_of(_name: str, value: bytes) -> int:
-    """Check the value of a balancer's key, and return its version."""
+def _value_of(_name: str, value: bytes) -> str:
+    """Check the value of a balancer's key, and return its release."""
     try:
-        version = msgspec.json.decode(value, type=_Value).version
-    except (msgspec.MsgspecError, RecursionError) as error:
+        found = msgspec.json.decode(value, type=_Value)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise UnreadableJsonError(str(error)) from None
-    if version != VERSION:
-        raise UnreadableJsonError(f"version {version}; this balancer reads version {VERSION}")
-    return version
+    if found.version != VERSION:
+        raise UnreadableJsonError(f"version {found.version}; this balancer reads version {VERSION}")
+    return found.release
 
 
 def _only(answer: TxnResponse) -> KeyValue | None:

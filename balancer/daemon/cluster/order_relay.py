@@ -1,4 +1,4 @@
-"""Passes the orders of `balancer deploy --cluster` to other balancers, whose admin addresses are usually private.
+"""Passes the orders of `deploy --cluster` and `config push` to other balancers, whose admin addresses are private.
 
     /balancer/deploy/orders/NAME/ID  {"version": 1, "pool": "web", "order": "...", "sent": 1.7e9, "signature": "..."}
     /balancer/deploy/answers/ID      {"version": 1, "answer": {"status": 200, "body": "..."}, "signature": "..."}
@@ -11,7 +11,6 @@ stores it, so a copy is invalid. Answers are signed too.
 """
 
 import asyncio
-import hmac
 import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -28,10 +27,12 @@ from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse
 from balancer.daemon.cluster.link import ClusterLink, Reached
 from balancer.daemon.cluster.nodes import Nodes
+from balancer.daemon.cluster.signed_keys import matches, sign
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
 ORDERS: Final = "/balancer/deploy/orders/"
 ANSWERS: Final = "/balancer/deploy/answers/"
+SHARED_CONFIG: Final = ""  # in place of a pool, for the orders of `balancer config push`
 VERSION: Final = 1
 ANSWER_WITHIN: Final = 25.0  # seconds; an order may probe servers and read the file
 FRESH: Final = 120.0  # seconds; clocks may differ by almost this much
@@ -39,8 +40,8 @@ _LOOK_EVERY: Final = 0.05
 _CLEAN_UP_WITHIN: Final = 2.0
 _NOT_SIGNED: Final = Relayed(
     409,
-    "the order or its answer has no valid signature; --cluster needs `admin.token_file` with the same token at all "
-    "balancers, and the same time",
+    "the order or its answer has no valid signature; all balancers need `admin.token_file` with the same token, "
+    "and the same time",
     "refused",
 )
 
@@ -53,21 +54,13 @@ class _Envelope(msgspec.Struct, frozen=True):
     version: int = VERSION
 
     def signature_in(self, key: bytes, create_revision: int, version: int, token: str) -> str:
-        return _sign(token, key, create_revision, version, self.pool, self.order, self.sent)
+        return sign(token, key, create_revision, version, self.pool, self.order, self.sent)
 
 
 class _Reply(msgspec.Struct, frozen=True):
     answer: Relayed
     signature: str
     version: int = VERSION
-
-
-def _sign(token: str, *content: object) -> str:
-    return hmac.digest(token.encode(), msgspec.json.encode(content), "sha256").hex()
-
-
-def _match(signature: str, expected: str) -> bool:
-    return hmac.compare_digest(signature.encode(), expected.encode())
 
 
 class OrderRelay:
@@ -78,16 +71,18 @@ class OrderRelay:
         self._nodes = nodes
         self._prefix = f"{ORDERS}{link.name}/"
         self._arrived = asyncio.Event()
+        self.obey_pushes: Callable[[str], Awaitable[Relayed]] | None = None
 
     def connect(self, obey: Callable[[str, str], Awaitable[Relayed]], tokens: Callable[[], Awaitable[Tokens]]) -> None:
         self._obey = obey
         self._tokens = tokens
 
-    async def send(self, balancer: str, pool: str, order: str) -> Relayed:
-        """Raises OutOfReachError."""
+    async def send(self, balancer: str, pool: str, order: str, *, is_patient: bool = True) -> Relayed:
+        """Raises OutOfReachError. A patient sender still waits when the receiver has left, as it does in an upgrade."""
         lease = self._nodes.lease
+        not_reached = OutOfReachError(f"balancer {balancer} is not reached through the cluster")
         if lease is None or balancer not in self._nodes.live:
-            raise OutOfReachError(f"balancer {balancer} is not reached through the cluster")
+            raise not_reached
         token = (await self._tokens()).full
         if not token:
             return _NOT_SIGNED
@@ -98,9 +93,11 @@ class OrderRelay:
             async with asyncio.timeout(ANSWER_WITHIN):
                 await self._store(key, _Envelope(pool, order, wall()), token, lease.id)
                 while (answer := await client.get(ANSWERS + name, serializable=True)) is None:
+                    if not is_patient and balancer not in self._nodes.live:
+                        raise not_reached
                     await asyncio.sleep(_LOOK_EVERY)
             reply = decode(answer.value, _Reply, VERSION)
-            return reply.answer if _match(reply.signature, _sign(token, key, reply.answer)) else _NOT_SIGNED
+            return reply.answer if matches(reply.signature, sign(token, key, reply.answer)) else _NOT_SIGNED
         except (TimeoutError, CoordinationError, UnreadableJsonError) as error:
             reason = str(error) or "it may need `balancer upgrade`"
             raise OutOfReachError(f"balancer {balancer} does not answer: {reason}") from None
@@ -143,7 +140,7 @@ class OrderRelay:
             for order in [each for each in orders if each.value]:
                 token = (await self._tokens()).full or ""
                 answer = await self._answer(order, token)
-                reply = msgspec.json.encode(_Reply(answer, _sign(token, order.key, answer)))
+                reply = msgspec.json.encode(_Reply(answer, sign(token, order.key, answer)))
                 key = ANSWERS.encode() + order.key.rpartition(b"/")[2]
                 done = [put(key, reply, lease=order.lease), put(order.key, b"", lease=order.lease)]
                 await client.txn([modified_at(order.key, order.mod_revision)], then=done)
@@ -155,6 +152,8 @@ class OrderRelay:
         except UnreadableJsonError as error:
             return Relayed(400, str(error), "bad_body")
         expected = envelope.signature_in(order.key, order.create_revision, order.version, token)
-        if not token or not _match(envelope.signature, expected) or abs(wall() - envelope.sent) > FRESH:
+        if not token or not matches(envelope.signature, expected) or abs(wall() - envelope.sent) > FRESH:
             return _NOT_SIGNED
+        if envelope.pool == SHARED_CONFIG and self.obey_pushes is not None:
+            return await self.obey_pushes(envelope.order)
         return await self._obey(envelope.pool, envelope.order)

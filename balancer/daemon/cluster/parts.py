@@ -9,12 +9,15 @@ from balancer.config.model import Config
 from balancer.daemon.cluster.cluster_live_changes import ClusterLiveChanges
 from balancer.daemon.cluster.cluster_purges import ClusterPurges
 from balancer.daemon.cluster.compaction import Compaction
+from balancer.daemon.cluster.deployment_keys import DeploymentKeys
 from balancer.daemon.cluster.drained_work import DrainedWork
 from balancer.daemon.cluster.duties import Duties
 from balancer.daemon.cluster.link import ClusterLink, warn_of_faults
 from balancer.daemon.cluster.membership import Membership
 from balancer.daemon.cluster.nodes import Nodes
 from balancer.daemon.cluster.order_relay import OrderRelay
+from balancer.daemon.cluster.reports import Reports
+from balancer.daemon.cluster.roster import Roster
 from balancer.daemon.cluster.shared_limits import SharedLimits
 from balancer.daemon.cluster.shared_session_secret import SharedSessionSecret
 from balancer.daemon.cluster.survey import Survey
@@ -30,7 +33,7 @@ class ClusterParts:
     """The cluster functions of a balancer. Create the object inside the running event loop.
 
     `run` runs until it is cancelled. Call `close` after that. Call `configure` for each generation of the configuration
-    that comes into use. Only `run`, `close` and `survey` wait for the cluster.
+    that comes into use. Only `run`, `close`, `survey` and `roster` wait for the cluster.
     """
 
     def __init__(
@@ -38,7 +41,9 @@ class ClusterParts:
     ) -> None:
         self.link = link
         self.nodes = Nodes(link)
+        self.reports = Reports(link, self.nodes)
         self.membership = Membership(link, self.nodes)
+        self.roster = Roster(link, self.reports, self.membership)
         self.survey = Survey(link, self.nodes, self.membership)
         self.duties = Duties(link, counted)
         self.changes = ClusterLiveChanges(link, changes)
@@ -47,6 +52,7 @@ class ClusterParts:
         self.limits = SharedLimits(link, self.nodes)
         self.purges = ClusterPurges(link, self.nodes)
         self.orders = OrderRelay(link, self.nodes)
+        self.deployments = DeploymentKeys(link)
         self.session_secret = SharedSessionSecret(link)
         if link.compacts:
             compaction = Compaction(link.client)
@@ -67,6 +73,7 @@ class ClusterParts:
     async def run(self) -> None:
         works: dict[str, Work] = {
             "cluster nodes": self.nodes.run,
+            "cluster reports": self.reports.run,
             "cluster problems": self.membership.run,
             "cluster duties": self.duties.run,
             "cluster changes": self.changes.run,
@@ -75,9 +82,11 @@ class ClusterParts:
             "cluster rate limits": self.limits.run,
             "cluster purges": self.purges.run,
             "cluster deployments": self.orders.run,
+            "stored deployments": self.deployments.run,
             "cluster sessions": self.session_secret.run,
         }
         if not self.link.embedded:
+            works["cluster roster"] = self.roster.stay_known
             works["etcd version"] = partial(warn_of_faults, self.link)
         await keep_all_running(works)
 

@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from math import inf
 from operator import attrgetter
+from urllib.parse import urlsplit
 
 from balancer.admin.coalescing import Coalesced
 from balancer.admin.coordination import CoordinationStatus, LockStatus, MemberStatus
@@ -21,6 +22,7 @@ from balancer.cluster.store.users import OWN_PREFIX
 from balancer.daemon.cluster.link import ClusterLink
 from balancer.daemon.cluster.membership import Membership
 from balancer.daemon.cluster.nodes import Nodes
+from balancer.daemon.sources.names.connection_test import accepts
 
 WITHIN = 1.5  # the time limit for one survey in seconds; the dashboard waits for the result
 KEPT = 1.0  # seconds for which an answer is cached
@@ -44,6 +46,7 @@ class Survey:
         self._nodes = nodes
         self._membership = membership
         self._members: dict[int, tuple[str, bool]] = {}  # by id: the name, and whether it is a learner
+        self._peer_urls: dict[str, str] = {}  # by name
         self._locks: list[tuple[bytes, list[KeyValue]]] = []  # the name and the queue of each lock
         self._values: dict[tuple[bytes, int], str] = {}  # the values of the shown claims, by key and revision
         self._notes: list[str] = []
@@ -73,6 +76,19 @@ class Survey:
             locks_note=" ".join(notes),
         )
 
+    async def listening_without_balancer(self) -> list[str]:
+        """Return the embedded members whose balancers are out of the cluster, although their ports accept connections.
+
+        A daemon holds that port also while its member hangs or restarts, so such a balancer may well have clients.
+        """
+        status = await self.status()
+        if not status.embedded or not status.reached:
+            return []
+        urls = {name: urlsplit(url) for name, url in self._peer_urls.items() if name not in status.balancers}
+        urls.pop(status.name, None)
+        tests = (accepts(url.hostname or "", url.port or 0, WITHIN) for url in urls.values())
+        return [name for name, listens in zip(urls, await asyncio.gather(*tests), strict=True) if listens]
+
     async def _refresh_if_due(self) -> None:
         now = asyncio.get_running_loop().time
         if now() < self._due:
@@ -82,6 +98,7 @@ class Survey:
             async with asyncio.timeout(WITHIN):
                 members = await self._link.client.members()
                 self._members = {each.ID: (each.name or f"{each.ID:x}", each.isLearner) for each in members}
+                self._peer_urls = {self._members[each.ID][0]: each.peerURLs[0] for each in members if each.peerURLs}
                 keys = await self._read_locks(now())
                 await self._read_values()
         except TimeoutError:

@@ -1,6 +1,5 @@
 """A supervisor's side of its own replacement: it shows the keeper that it runs, and leaves its sockets there."""
 
-import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -11,6 +10,7 @@ from balancer.daemon.handover import held_sockets
 from balancer.daemon.handover.keeper import START_PATIENCE
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.workers.listening_sockets import ListeningSockets
+from balancer.transport.scheduling.ticks import sleep_about
 
 EVERY: Final = 1.0
 PATIENCE: Final = 15  # seconds; a slow disk or a hanging fork server can block the supervisor for several
@@ -59,7 +59,7 @@ class Heartbeat:
                 if self._is_outdated:
                     self._update()
                 self._keeper.beat(self._patience)
-                await asyncio.sleep(EVERY)
+                await sleep_about(EVERY)
         finally:
             self._keeper.beat(patience=0)  # the end of the process may wait for a reader of the log
 

@@ -138,6 +138,10 @@ class FaultRecords:
         is_unstable = record.outages and now < record.outages[-1] + STABLE_AFTER
         return bool(is_unstable or record.results.streak.count or record.slowed or record.pace.is_slow(now))
 
+    def is_slow(self, slot: int, now: float) -> bool:
+        record = self._records.get(slot)
+        return record is not None and record.pace.is_slow(now)
+
     def faults(self, slot: int, now: float) -> Faults:
         record = self._records.get(slot)
         if record is None:

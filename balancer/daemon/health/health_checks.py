@@ -119,6 +119,9 @@ class HealthChecks:
             checks[backend.slot] = Check(backend.slot, target, check, tls, trackers[backend.slot])
         return checks
 
+    def check_of(self, slot: int) -> Check | None:
+        return self._checks.get(slot)
+
     def check_now(self, slots: Sequence[int]) -> None:
         self._schedule.probe_now(slots)
 

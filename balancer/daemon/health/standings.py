@@ -5,8 +5,8 @@ Invariant: a worker that has read all its messages has exactly the standings tha
 first gets all standings from `welcome`, and then every change.
 
 If traffic shows that a backend fails, the workers are informed immediately. Results of health checks may wait for the
-next tick, so that ten thousand results do not cause ten thousand messages. One worker at a time gets the trial of an
-ejected backend.
+next tick, so that ten thousand results do not cause ten thousand messages. A change of role never waits, or writes
+would go to a former primary meanwhile. One worker at a time gets the trial of an ejected backend.
 """
 
 import asyncio
@@ -300,7 +300,8 @@ class Standings:
             self._unreachable(slot)
         if health_events:
             self._happened(place.pool, health_events)
-            if not self._sent_since_tick or any(event.kind in _RULINGS for event in health_events):
+            is_urgent = place.pool.role is not None or any(event.kind in _RULINGS for event in health_events)
+            if is_urgent or not self._sent_since_tick:
                 self._send()
 
     def set_live(
@@ -527,6 +528,18 @@ class Standings:
         if pool.role is not None or not pool.is_untroubled():
             return True
         return any(self._records.has_faults(slot, now) for slot in pool.slots)
+
+    def untroubled_backends(self, pool: str) -> set[str]:
+        """Return the backends whose state is no problem, and no part of one. O(backends of the pool)."""
+        standings, now = self._pools.get(pool), self._now()
+        if standings is None or standings.role is not None or standings.panic:  # these problems count all backends
+            return set()
+        return standings.untroubled(lambda slot: self._records.has_faults(slot, now))
+
+    def has_slow_backend(self, pool: str) -> bool:
+        """Whether a backend is much slower than it was. O(backends of the pool)."""
+        now = self._now()
+        return pool in self._pools and any(self._records.is_slow(slot, now) for slot in self._pools[pool].slots)
 
     def faults(self, slot: int) -> Faults:
         """Return what went wrong lately at the address with this slot."""

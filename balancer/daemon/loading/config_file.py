@@ -3,33 +3,54 @@ refer to both. No other module reads environment variables for the configuration
 """
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import cache
 
 from msgspec.structs import replace
 
 from balancer.config.load import Loaded, load, nothing_further
 from balancer.config.model import Config, Pool
-from balancer.config.reading.files import BYTES_MAX, Found, Reader, Texts
+from balancer.config.reading.files import BYTES_MAX, Found, Reader, Texts, UnreadableError, nothing_found
 from balancer.daemon.loading.included_files import IncludedFiles
 from balancer.daemon.loading.loader_messages import Included
 from balancer.daemon.sources.kubernetes.credentials import secret_files
 from balancer.daemon.workers.usable_cores import usable_cores
-from balancer.errors import BalancerError, Problem
+from balancer.errors import BalancerError, ConfigError, Problem
+from balancer.python_process import IS_LINUX
 
 
 class UnusableFileError(BalancerError):
     """The configuration file could not be read, so it is unknown whether its content is valid."""
 
 
-def read_config(path: str, further: Callable[[Loaded], list[Problem]] = nothing_further) -> Loaded:
+SharedTexts = Callable[[str, str | None], Mapping[str, bytes]]
+"""Gets the path of a configuration file and its `runtime_dir`. Returns the shared configurations by name."""
+
+
+def saved_on_this_machine(path: str, runtime_dir: str | None) -> Mapping[str, bytes]:
+    """The `SharedTexts` of commands. They need not run with the account or the environment of the daemon."""
+    if not IS_LINUX:
+        return {}
+    from balancer.daemon.loading import saved_shared  # only Linux has what it imports
+
+    copies = saved_shared.load(saved_shared.directories(path, runtime_dir, likely=True), of_any_user=True)
+    if copies.problem:
+        raise UnreadableError(f"{copies.problem}; use sudo, or `balancer check --shared FILE`")
+    return copies.texts
+
+
+def read_config(
+    path: str,
+    further: Callable[[Loaded], list[Problem]] = nothing_further,
+    shared: SharedTexts = saved_on_this_machine,
+) -> Loaded:
     """Load the configuration file at `path`. Relative paths in the file start from the folder of the file. `further`
-    runs additional checks and returns their problems, as in `load`.
+    runs additional checks and returns their problems, as in `load`. `shared` is called only for `cluster:NAME`.
 
     Raises UnusableFileError if the file cannot be read, and ConfigError if its content is wrong.
     """
-    text = _read_main(path)
-    included = IncludedFiles(path)
+    text = read_main(path)
+    included = IncludedFiles(path, cache(lambda: shared(path, _runtime_dir(text, path))))
     loaded = _load(text, path, included, further)
     return replace(loaded, texts=Texts(text, included.texts))
 
@@ -44,7 +65,15 @@ def load_texts(texts: Texts, path: str, further: Callable[[Loaded], list[Problem
     return replace(_load(texts.main, path, included, further), texts=texts)
 
 
-def _read_main(path: str) -> bytes:
+def _runtime_dir(text: bytes, path: str) -> str | None:
+    """The saved shared configurations are needed before the file is loaded, and this key says where they are."""
+    try:
+        return _load(text, path, nothing_found, nothing_further).config.runtime_dir
+    except ConfigError:  # the caller's own attempt reports it
+        return None
+
+
+def read_main(path: str) -> bytes:
     try:
         with open(path, "rb") as file:
             text = file.read(BYTES_MAX + 1)

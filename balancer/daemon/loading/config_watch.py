@@ -13,6 +13,7 @@ from balancer.config.reading.files import FILES_MAX
 from balancer.daemon.loading.file_states import Debouncer, FileState, state_of
 from balancer.daemon.loading.included_files import matching, may_be_listed
 from balancer.daemon.privileges.privileges import as_starter
+from balancer.transport.scheduling.ticks import sleep_about
 
 EVERY = 0.5  # seconds between two checks
 
@@ -87,7 +88,8 @@ class ConfigWatch:
             else:
                 self.begin(await self._look(), wall())
                 began = True
-            await asyncio.sleep(EVERY)
+            # A file must rest for the whole time between two checks.
+            await (asyncio.sleep(EVERY) if began else sleep_about(EVERY))
 
     async def _look(self) -> Look:
         """Return the present state of the files. A thread reads the state, because a file system can hang. If root

@@ -2,8 +2,10 @@
 
 import glob
 import os
+from collections.abc import Callable, Mapping
 
 from balancer.config.reading.files import BYTES_MAX, FILES_MAX, Found, UnreadableError
+from balancer.config.reading.shared_parts import shared_name
 from balancer.config.schema.scalars import shown
 
 
@@ -28,9 +30,13 @@ def may_be_listed(pattern: str) -> bool:
 
 
 class IncludedFiles:
-    """Returns the files that match an include pattern of the configuration at `path`. No file is returned twice."""
+    """Returns the files that match an include pattern of the configuration at `path`. No file is returned twice.
 
-    def __init__(self, path: str) -> None:
+    `shared()` returns the texts of the shared configurations by name.
+    """
+
+    def __init__(self, path: str, shared: Callable[[], Mapping[str, bytes]] = dict) -> None:
+        self._shared = shared
         self._folder = os.path.dirname(path)
         # The set of files that were read. It begins with the main file, because a pattern can also match that file.
         self._read = {os.path.realpath(path)}
@@ -39,6 +45,8 @@ class IncludedFiles:
     def __call__(self, pattern: str) -> list[Found]:
         if "\0" in pattern:
             raise UnreadableError(f"{shown(pattern)} is not the path of a file")
+        if (name := shared_name(pattern)) is not None:
+            return self._shared_text(pattern, name)
         found: list[Found] = []
         size = 0
         for path in matching(os.path.join(self._folder, pattern)):
@@ -52,6 +60,12 @@ class IncludedFiles:
                 break  # the caller reports that there are too many files, or that they are too large
         texts = self.texts.setdefault(os.fsencode(pattern), [])
         texts += [(os.fsencode(os.path.abspath(name)), text) for name, text in found]
+        return found
+
+    def _shared_text(self, pattern: str, name: str) -> list[Found]:
+        text = self._shared().get(name)
+        found = [] if text is None else [(pattern, text)]
+        self.texts[os.fsencode(pattern)] = [(os.fsencode(name), text) for name, text in found]
         return found
 
 

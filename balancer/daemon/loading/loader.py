@@ -16,7 +16,15 @@ from typing import cast
 import msgspec
 
 from balancer.daemon.loading.file_contents import FileContents
-from balancer.daemon.loading.loader_messages import LENGTH, RUNS_FUNCTIONS, Answer, BadConfig, GoodConfig
+from balancer.daemon.loading.loader_messages import (
+    KNOWS_SHARED,
+    LENGTH,
+    RUNS_FUNCTIONS,
+    Answer,
+    BadConfig,
+    GoodConfig,
+    Sources,
+)
 from balancer.daemon.loading.tls_files import TlsFiles
 from balancer.daemon.processes import answering_process, fork_server
 from balancer.daemon.processes.answering_process import AnsweringProcess
@@ -46,10 +54,12 @@ class Loader:
         self._turn = asyncio.Lock()
         self._reaping: set[asyncio.Task[str]] = set()
 
-    async def load(self) -> GoodConfig | BadConfig:
+    async def load(self, sources: Sources | None = None) -> GoodConfig | BadConfig:
         """Read the configuration file again, and return the result. A busy machine can need minutes for this."""
+        # The installed release may be an older one, which knows only the empty question.
+        question = b"" if sources in (None, Sources()) else msgspec.json.encode(sources)
         # The cast is safe, because only the question of `read_replaced` is answered with FileContents.
-        return cast("GoodConfig | BadConfig", await self._answer(b""))
+        return cast("GoodConfig | BadConfig", await self._answer(question))
 
     async def read_replaced(self, wanted: Sequence[TlsFiles | str]) -> FileContents:
         """Return the contents of the usable files in `wanted`.
@@ -120,7 +130,8 @@ class Loader:
 
     def _spawn(self, channel: int, errors: int) -> Child:
         streams = {0: channel, 1: channel, 2: errors}
-        program = Program(ENTRY, self._path, "loader", streams=streams, environ={RUNS_FUNCTIONS: "2"}, privileged=True)
+        environ = {RUNS_FUNCTIONS: "2", KNOWS_SHARED: "1"}
+        program = Program(ENTRY, self._path, "loader", streams=streams, environ=environ, privileged=True)
         return fork_server.spawn(program)
 
     async def _explain_end(self) -> str:

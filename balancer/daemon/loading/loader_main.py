@@ -1,8 +1,8 @@
 """Configuration process: reads and checks the configuration for the supervisor.
 
 Each line on standard input is a question. For an empty line, the process reads the configuration file and checks it as
-`balancer check` does. Any other line is a list in JSON, which names TLS files, error pages and files with passwords.
-The process reads these files and checks them.
+`balancer check` does. An object in JSON asks for the same, with `Sources`. Any other line is a list in JSON, which
+names TLS files, error pages and files with passwords. The process reads these files and checks them.
 
 The process writes each result to standard output: the length in 4 bytes, then a `loader_messages.Answer` as msgpack.
 The process ends when its input ends.
@@ -16,17 +16,27 @@ import msgspec
 
 from balancer.config.model import Route
 from balancer.config.model.value_names import function_values
-from balancer.daemon.loading.config_file import UnusableFileError, included_in, read_config
+from balancer.config.reading.shared_parts import shared_in
+from balancer.daemon.loading.config_file import UnusableFileError, included_in, load_texts, read_config
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.file_contents import read_replaced
-from balancer.daemon.loading.loader_messages import LENGTH, RUNS_FUNCTIONS, Answer, BadConfig, GoodConfig
+from balancer.daemon.loading.loader_messages import (
+    KNOWS_SHARED,
+    LENGTH,
+    RUNS_FUNCTIONS,
+    Answer,
+    BadConfig,
+    GoodConfig,
+    Sources,
+)
 from balancer.daemon.loading.tls_files import TlsFiles
 from balancer.daemon.loading.worker_files import FilesError, read_files
 from balancer.daemon.processes.exit_codes import OK
 from balancer.daemon.processes.process_setup import ignore_signals
 from balancer.errors import ConfigError
 
-_WANTED = msgspec.json.Decoder(list[TlsFiles | str])
+_WANTED: msgspec.json.Decoder[Sources | list[TlsFiles | str]] = msgspec.json.Decoder(Sources | list[TlsFiles | str])
+_ONLY_FILES = Sources()
 
 
 def _supervisor_runs(route: Route) -> bool:
@@ -36,10 +46,13 @@ def _supervisor_runs(route: Route) -> bool:
     return int(os.environ.get(RUNS_FUNCTIONS, "0")) >= (2 if has_values else 1)
 
 
-def read(path: str) -> Answer:
+def read(path: str, sources: Sources = _ONLY_FILES) -> Answer:
     """Return the configuration at `path` with the contents of its files, or a BadConfig with all problems."""
     try:
-        loaded = read_config(path, check_named_files)
+        if sources.texts is None:
+            loaded = read_config(path, check_named_files, lambda *_: sources.shared)
+        else:
+            loaded = load_texts(sources.texts, path, check_named_files)
         files = read_files(loaded.config)
     except ConfigError as error:
         # The log and the status show only the first problems, so errors must come before warnings.
@@ -51,6 +64,8 @@ def read(path: str) -> Answer:
         return BadConfig(tuple(str(error).splitlines()))
     if not all(map(_supervisor_runs, loaded.config.routes)):
         return BadConfig(("the running daemon is too old for `python` of routes; run `balancer upgrade`",))
+    if shared_in(loaded.texts) and KNOWS_SHARED not in os.environ:
+        return BadConfig(("the running daemon is too old for `cluster:`; first upgrade it with the former file",))
     warnings = tuple(str(problem) for problem in loaded.warnings)
     return GoodConfig(loaded.config, warnings, files, loaded.disabled, included_in(loaded), loaded.texts)
 
@@ -59,13 +74,14 @@ def serve(path: str, questions: BinaryIO, answers: BinaryIO) -> None:
     """Write an answer for every line of `questions`, until the input ends."""
     for question in questions:
         gc.disable()  # nearly all objects of a file live until the answer
-        wanted = question.strip()
-        answer = read_replaced(_WANTED.decode(wanted)) if wanted else read(path)
+        wanted = _WANTED.decode(question) if question.strip() else _ONLY_FILES
+        answer = read(path, wanted) if isinstance(wanted, Sources) else read_replaced(wanted)
         message = msgspec.msgpack.encode(answer)
         answers.write(len(message).to_bytes(LENGTH, "little") + message)
         answers.flush()
         gc.enable()
-        gc.collect(0 if wanted else 2)  # a full collection would cost more than a short list of bans
+        # A full collection would cost more than a short list of bans.
+        gc.collect(2 if isinstance(wanted, Sources) else 0)
 
 
 def main(path: str) -> int:

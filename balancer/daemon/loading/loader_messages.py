@@ -15,6 +15,15 @@ RUNS_FUNCTIONS = "BALANCER_RUNS_FUNCTIONS"
 """A supervisor sets this variable for the process. An older one would drop `python`, and so leave the route open.
 One that sets it to 1 knows neither `python.values` nor values in `rewrite.to`.
 """
+KNOWS_SHARED = "BALANCER_KNOWS_SHARED"
+"""A supervisor sets this variable too. An older one would never send a shared configuration, and so serve nothing."""
+
+
+class Sources(msgspec.Struct, frozen=True):
+    """A question: load the files with these shared configurations, or else load `texts` and read no file for them."""
+
+    shared: dict[str, bytes] = {}
+    texts: Texts | None = None
 
 
 class Included(msgspec.Struct, frozen=True):

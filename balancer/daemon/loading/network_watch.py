@@ -18,6 +18,7 @@ from balancer.daemon.loading.file_states import PATHS_PER_SECOND, Debouncer, Loo
 from balancer.daemon.loading.network_files import excess
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.ticks import sleep_about
 
 if TYPE_CHECKING:
     from balancer.daemon.reloading.reload import Reloader
@@ -63,7 +64,7 @@ class NetworkWatch:
                 self._watched = {entry: each for entry, each in self._watched.items() if entry in files}
             for entry in entries:
                 await self._check(entry, files[entry])
-            await asyncio.sleep(max(EVERY, len(entries) / PATHS_PER_SECOND) if entries else IDLE_EVERY)
+            await (asyncio.sleep(max(EVERY, len(entries) / PATHS_PER_SECOND)) if entries else sleep_about(IDLE_EVERY))
 
     async def _check(self, entry: str, in_use: bytes) -> None:
         look = await _look(entry)

@@ -24,6 +24,7 @@ from balancer.daemon.loading.tls_files import TlsFiles, tls_files, watched_files
 from balancer.daemon.loading.worker_files import error_pages, passwords
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.ticks import sleep_about
 
 if TYPE_CHECKING:
     from balancer.daemon.reloading.reload import Reloader
@@ -69,7 +70,9 @@ class ReplacedFiles:
                 paths = [*watched_files(config), *error_pages(config), *passwords(config), *login_files(config)]
             if paths:
                 await self.looked(await look_at(paths))
-            await asyncio.sleep(max(EVERY, len(paths) / PATHS_PER_SECOND))
+            pause = max(EVERY, len(paths) / PATHS_PER_SECOND)
+            rests = all(file.rests for file in self._files.values())  # a changed file must get the whole pause
+            await (sleep_about(pause) if rests else asyncio.sleep(pause))
 
     async def looked(self, found: Mapping[str, Look]) -> None:
         """Process the result of a check. `found` has the present state of each file."""

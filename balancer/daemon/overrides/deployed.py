@@ -79,6 +79,9 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             is_replaced = follows_names and address_of(entry) not in deployed
             heirs = successors.of(entry) if is_replaced else successors.at(address_of(entry))
             written |= {address_of(heir): replace(without_settings(heir), weight=entry.weight) for heir in heirs}
+            spellings = set(addresses_of(successors.at(address_of(entry))))
+            if spellings and spellings.issubset(deployed) and address_of(entry) not in spellings:
+                written.pop(address_of(entry), None)  # it is now written as deployed, so it was kept, not replaced
         replaced = set(addresses_of(self.written)).difference(deployed)
         backends = []
         for entry in self.backends:

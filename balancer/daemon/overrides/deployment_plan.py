@@ -19,7 +19,7 @@ from balancer.daemon.overrides.live_changes import LiveChanges, why_unfit
 
 def planned(live: LiveChanges, pool: Pool, wanted: Sequence[Backend], owner: str) -> Deployment:
     """`pool` is as in the file. Raises RefusedChangeError."""
-    if reason := _why_not(pool):
+    if reason := why_not_deployable(pool):
         raise RefusedChangeError(f"pool {pool.name} cannot be deployed: {reason}")
     waiting = live.deployments.get(pool.name)
     if waiting is not None and waiting.is_final and addresses_of(waiting.new + waiting.kept) == addresses_of(wanted):
@@ -100,7 +100,7 @@ def _former_changes(deployment: Deployment, live: LiveChanges, pool: Pool) -> It
             yield replace(change.at(entry), pool=pool.name, keep_sessions=False)
 
 
-def _why_not(pool: Pool) -> str:
+def why_not_deployable(pool: Pool) -> str:
     if pool.name.endswith(SUFFIX):
         return "its backends come from the labels of containers; start the new containers, then stop the old ones"
     if pool.backends_from is not None and pool.backends_from.kubernetes is not None:

@@ -267,7 +267,10 @@ def _serve(requests: socket.socket, mains: Mains) -> int:
             os.close(descriptor)
     raise_descriptor_limit()
     while True:
-        _, descriptors, _, _ = socket.recv_fds(requests, _MESSAGE_MAX, 1)
+        try:
+            _, descriptors, _, _ = socket.recv_fds(requests, _MESSAGE_MAX, 1)
+        except ConnectionResetError:  # the supervisor has ended with our answer unread
+            return OK
         if not descriptors:
             return OK
         with socket.socket(fileno=descriptors[0]) as channel:

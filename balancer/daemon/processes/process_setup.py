@@ -12,7 +12,7 @@ HELD_BACK = {signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP, signa
 """The signals of terminals and operators. They are for the supervisor, also if they reach all our processes."""
 
 # For each variable of glibc, the number of its option in malloc.h, and our value in bytes.
-_MALLOC_OPTIONS = {"MALLOC_TRIM_THRESHOLD_": (-1, 8 * 1024**2), "MALLOC_MMAP_THRESHOLD_": (-3, 1024**2)}
+_MALLOC_OPTIONS = {"MALLOC_TRIM_THRESHOLD_": (-1, 16 * 1024**2), "MALLOC_MMAP_THRESHOLD_": (-3, 1024**2)}
 
 LARGE = 2
 """A configuration counts as large if building it caused at least this many garbage collections of young objects. This
@@ -116,10 +116,10 @@ def ignore_signals() -> None:
 
 
 def keep_freed_memory() -> None:
-    """Let glibc keep up to 8 MiB of free memory, unless its variables say otherwise.
+    """Let glibc keep up to 16 MiB of free memory, unless its variables say otherwise.
 
     By default, it returns the memory of each large read to the kernel, and requests it again for the next read. That
-    takes a third of the time of large responses.
+    takes a third of the time of large responses. With 8 MiB, it still happens for 64 downloads over HTTP/2.
     """
     import ctypes
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from balancer.config.model import Backend, Config, HealthCheck, Pool, ResolvedBackend
 from balancer.config.renames import Address, address_of
 from balancer.daemon.health.health_checks import HealthChecks
-from balancer.daemon.overrides.deployed import Deployed, addresses_of, regular
+from balancer.daemon.overrides.deployed import addresses_of, regular
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.saved_state.applied_live_changes import Review
 from balancer.daemon.sources.names.backend_names import BackendNames
@@ -44,21 +44,26 @@ class DeployedPools:
         # After a reload or a deployment in between, the answers would be about other servers.
         return lambda now, file: now.reviewed(file, answering) if now is live else now
 
+    async def any_runs(self, pool: Pool, entries: tuple[Backend, ...], file: Config) -> bool:
+        return bool(await self._answering(replace(pool, backends=()), entries, file))
+
     async def _ask_contested(self, live: LiveChanges, file: Config) -> dict[str, set[Address]]:
         records = live.deployed
         contested = [pool for pool in file.pools if pool.name in records and records[pool.name].is_contested(pool)]
-        answers = await asyncio.gather(*(self._answering(pool, records[pool.name], file) for pool in contested))
+        answers = await asyncio.gather(
+            *(self._answering(pool, records[pool.name].backends, file) for pool in contested)
+        )
         return {pool.name: each for pool, each in zip(contested, answers, strict=True)}
 
-    async def _answering(self, pool: Pool, record: Deployed, file: Config) -> set[Address]:
-        servers = enumerate(regular(pool.backends) + record.backends)
+    async def _answering(self, pool: Pool, deployed_entries: tuple[Backend, ...], file: Config) -> set[Address]:
+        servers = enumerate(regular(pool.backends) + deployed_entries)
         entries = {address_of(entry): replace(entry, name=str(number)) for number, entry in servers}
         is_udp = any(each.udp is not None and each.udp.pool == pool.name for each in file.listeners)
         if is_udp and pool.health_check is None:  # nothing shows whether a UDP server runs
             return set(entries)
         pool = replace(pool, backends=tuple(entries.values()))
         resolution = await self.names.resolve(replace(file, pools=(pool,)), keep=False, timeout=_TIMEOUT)
-        deployed = addresses_of(record.backends)
+        deployed = addresses_of(deployed_entries)
         probes = []
         for written, entry in entries.items():
             checks = _checks(pool, entry, is_udp=is_udp, is_deployed=written in deployed)

@@ -16,7 +16,7 @@ from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.functions.functions import Functions
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.loading.loader import Loader
-from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig
+from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Sources
 from balancer.daemon.reloading.deployed_pools import DeployedPools
 from balancer.daemon.reloading.inputs import Cause, Change, Inputs, Proposal
 from balancer.daemon.reloading.plan import (
@@ -50,9 +50,9 @@ class Gatherer:
     certificates: AutomaticCertificates
     session_secret: SessionSecret
 
-    async def read(self) -> GoodConfig:
+    async def read(self, sources: Sources) -> GoodConfig:
         """Raises NotUsableError."""
-        answer = await self.loader.load()
+        answer = await self.loader.load(sources)
         if isinstance(answer, BadConfig):
             raise NotUsableError(*answer.problems)
         return answer
@@ -129,7 +129,7 @@ class Gatherer:
         )
         if cause.reads_file and live.kept.deployed:
             review = await DeployedPools(self.names, self.health, proposal.file.files).review(live.kept, live.file)
-            live = self.live.plan(expanded, review=review, hosts=hosts)
+            live = self.live.plan(expanded, review=review, edit=change.edit, hosts=hosts)
         return live, await self.names.resolve(live.config, again=again, keep=keep, timeout=timeout, fetched=fetched)
 
     async def gather_pools(self, part: Config, edit: Edit | None) -> Inputs:

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 import msgspec
 
 from balancer.config.model import Config, Pool
+from balancer.config.renames import inventory_of
 
 
 class PoolTable:
@@ -16,6 +17,14 @@ class PoolTable:
         self.pools = {pool.name: pool for pool in config.pools}
         self._config = config
         self._is_current = True
+        self._inventory: bytes | None = None
+
+    @property
+    def inventory(self) -> bytes:
+        """The JSON that is saved with each live change. Those leave the pools equal, so it is rarely computed."""
+        if self._inventory is None:
+            self._inventory = msgspec.json.encode(inventory_of(self.config).to_save())
+        return self._inventory
 
     @property
     def config(self) -> Config:
@@ -28,7 +37,10 @@ class PoolTable:
         return msgspec.structs.replace(self._config, listeners=(), routes=(), pools=tuple(pools))
 
     def update(self, pools: Iterable[Pool]) -> None:
-        self.pools.update((pool.name, pool) for pool in pools)
+        for pool in pools:
+            if self._inventory is not None and self.pools.get(pool.name) != pool:
+                self._inventory = None
+            self.pools[pool.name] = pool
         self._is_current = False
 
     def with_other_backends(self, other: Config) -> list[Pool] | None:

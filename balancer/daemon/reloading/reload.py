@@ -14,8 +14,10 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from balancer.admin.changes import STOPPING, ReloadResult, TransientRefusal, UnknownBackendError
 from balancer.clock import monotonic
 from balancer.config.model import Config, Pool
+from balancer.config.model.config import SCHEME
 from balancer.config.reading.files import Texts
-from balancer.daemon.loading.loader_messages import GoodConfig, Included
+from balancer.config.reading.shared_parts import awaited_in
+from balancer.daemon.loading.loader_messages import GoodConfig, Included, Sources
 from balancer.daemon.processes.process_setup import Settling
 from balancer.daemon.reloading import emptied_pools
 from balancer.daemon.reloading.apply import Applier
@@ -42,15 +44,26 @@ log = get_logger()
 # a signal or a file change.
 TRIES = 3
 BEFORE_ANOTHER_TRY = 1.0  # seconds between these tries: a dead worker is replaced in this time
+NO_VERSION = "has no version here, so all traffic would end; first store one with `balancer config push FILE`"
 LOGGED_MAX = 20  # a log event lists at most this number of changes or problems
 
 
 class Reloader:
-    """Call `start` before all other methods. `on_result` gets the result of each reload, except dry runs."""
+    """Call `start` before all other methods. `on_result` gets the result of each reload, except dry runs.
+
+    `texts` are those of the configuration in use. `shared()` returns the shared configurations for the next reload.
+    """
 
     def __init__(
-        self, gatherer: Gatherer, applier: Applier, included: Included, on_result: Callable[[ReloadResult], None]
+        self,
+        gatherer: Gatherer,
+        applier: Applier,
+        included: Included,
+        texts: Texts,
+        on_result: Callable[[ReloadResult], None],
     ) -> None:
+        self.texts = texts
+        self.shared: Callable[[], dict[str, bytes]] = dict
         self._gatherer = gatherer
         self._applier = applier
         self._on_result = on_result
@@ -104,9 +117,22 @@ class Reloader:
 
     # ---- requests
 
-    async def reload(self, *, dry_run: bool = False, discard_live: bool = False) -> ReloadResult:
-        """Read the file and apply it. With `dry_run`, only describe what would change."""
-        return await self._request(Change(Cause.DRY_RUN if dry_run else Cause.RELOAD, discard_live))
+    async def reload(
+        self,
+        *,
+        dry_run: bool = False,
+        discard_live: bool = False,
+        sources: Callable[[], Sources] | None = None,
+        edit: Edit | None = None,
+    ) -> ReloadResult:
+        """Read the file, or else `sources()`, and apply it. With `dry_run`, only describe what would change.
+
+        `sources` is called when all earlier reloads have ended.
+        """
+        change = Change(Cause.DRY_RUN if dry_run else Cause.RELOAD, discard_live, edit)
+        if sources is None:
+            return await self._request(change)
+        return await asyncio.shield(self._start(change, sources))
 
     async def compare(self) -> ReloadResult:
         """Like a dry run that waits for nothing but the file."""
@@ -116,15 +142,19 @@ class Reloader:
         """One reload serves all callers that ask for the same before it begins."""
         task = self._requested.get(change)
         if task is None:
-            task = self._requested[change] = asyncio.ensure_future(self._reload(change))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            task = self._requested[change] = self._start(change, None)
         return await asyncio.shield(task)
+
+    def _start(self, change: Change, sources: Callable[[], Sources] | None) -> asyncio.Task[ReloadResult]:
+        task = asyncio.ensure_future(self._reload(change, sources))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
 
     async def file_on_disk(self) -> Config:
         """Return what a restart would read. If that cannot be used, return the file as it was last loaded."""
         try:
-            return (await self._gatherer.read()).config
+            return (await self._gatherer.read(Sources(self.shared()))).config
         except NotUsableError:
             return self._as_read
 
@@ -207,22 +237,25 @@ class Reloader:
 
     # ---- the steps
 
-    async def _reload(self, change: Change) -> ReloadResult:
+    async def _reload(self, change: Change, sources: Callable[[], Sources] | None) -> ReloadResult:
         async with self._one_reload:
-            # This reload reads the file now, and would miss later edits. So later callers must start their own reload.
-            del self._requested[change]
+            if sources is None:
+                # This reload reads the file now, and would miss later edits. So later callers must start their own.
+                del self._requested[change]
             if self._reloads_ended:
                 return self._stopping()
             try:
-                return await self._read_and_change(change)
+                return await self._read_and_change(change, sources() if sources else Sources(self.shared()))
             except NotUsableError as error:
                 return self._refuse(change.cause, error)
             except Exception as error:  # noqa: BLE001 - it is reported
                 report_failure("reload", error)
                 return self._refuse(change.cause, NotUsableError("an internal error; see `task.failed` in the log"))
 
-    async def _read_and_change(self, change: Change) -> ReloadResult:
-        file = await self._gatherer.read()
+    async def _read_and_change(self, change: Change, sources: Sources) -> ReloadResult:
+        file = await self._gatherer.read(sources)
+        if sources.texts is None and self._as_read.listeners and (awaited := awaited_in(file.texts)):
+            raise NotUsableError(*(f"{SCHEME}{name} {NO_VERSION}" for name in awaited))
         if emptied := file.included.emptied_since(self._included):
             raise NotUsableError(*emptied)
         if change.cause is Cause.COMPARISON:
@@ -264,7 +297,8 @@ class Reloader:
         )
         if change.cause is Cause.RELOAD:
             self._included = inputs.file.included
-            self.on_texts(proposal.file.texts)
+            self.texts = proposal.file.texts
+            self.on_texts(self.texts)
             self._gatherer.certificates.retry()
             self._report_reload(result)
         return result

@@ -28,6 +28,7 @@ from balancer.daemon.overrides import descriptions, inherited_drains
 from balancer.daemon.overrides.carrying import carried_to, carried_to_pools, known_servers, with_copies
 from balancer.daemon.overrides.layers import Everywhere, Layers
 from balancer.daemon.overrides.live_changes import LiveChanges
+from balancer.daemon.overrides.trial import Trial
 from balancer.daemon.reloading.pool_table import PoolTable
 from balancer.daemon.saved_state import saved_changes
 from balancer.daemon.saved_state.saved_file import SavedFile
@@ -127,6 +128,7 @@ class AppliedLiveChanges:
         """The live changes that operators made for this balancer alone."""
         self.registered: set[tuple[str, str]] = set()
         """The pool and name of each registered backend that is in use."""
+        self._trial: Trial | None = None
         self._guessed: LivePlan | None = None  # the plan of the start, if the saved changes had no inventory
         self._file: PoolTable | None = None  # the `file` of the last plan that was used
         self._config: Config | None = None  # the configuration of the generation in use
@@ -178,6 +180,10 @@ class AppliedLiveChanges:
             kept, ended = self._carried(
                 plan.edited(self.changes), plan.file, plan.renames, plan.review, plan.hosts, discard=plan.discard
             )
+        if self._trial is not None and plan.discard:
+            self._trial = Trial()
+        elif self._trial is not None and plan.edit is None:
+            self._trial.record(self.changes, kept)
         self._guessed = plan if self._file is None and plan.before and plan.before.inventory is None else None
         self._file, self.registered = PoolTable(plan.file), set(plan.registered)
         self._switch_to(kept, ended)
@@ -271,6 +277,25 @@ class AppliedLiveChanges:
     def configure(self, config: Config) -> None:
         """Remember the configuration of the generation in use."""
         self._config, self._backends = config, None
+
+    # ---- the trial of a configuration that may be rolled back
+
+    @property
+    def is_on_trial(self) -> bool:
+        return self._trial is not None
+
+    def begin_trial(self) -> None:
+        """Until `end_trial`, what a reload ends is still saved, because a restart returns to the file before."""
+        self._trial = Trial()
+
+    def without_trial(self, changes: LiveChanges, _file: Config | None = None) -> LiveChanges:
+        """The `Edit` of a rollback."""
+        return changes if self._trial is None else self._trial.undone(changes)
+
+    def end_trial(self) -> None:
+        if self._trial is not None:
+            self._trial = None
+            self._keep(self.changes)
 
     # ---- an operator's change of one backend
 
@@ -428,7 +453,8 @@ class AppliedLiveChanges:
         self.changes = changes
         # The file stays after the last change has ended, so that no earlier file can take its place.
         if len(changes) or self._saved.content is not None:
-            self._saved.save(saved_changes.to_bytes(changes, None if self._file is None else self._file.config))
+            lasting = self.without_trial(changes)
+            self._saved.save(saved_changes.to_bytes(lasting, None if self._file is None else self._file.inventory))
 
     def _read(self, pools: Sequence[Pool]) -> LiveChanges:
         if self._saved.content is None:

@@ -21,6 +21,7 @@ from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
 VERSION = 1
+_NO_INVENTORY = msgspec.Raw()
 
 
 class _Added(msgspec.Struct, frozen=True):
@@ -37,6 +38,10 @@ class _Saved(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     addresses: dict[str, tuple[Address, ...]] = {}
     # Entries of the file that serve beside a deployment. `deployed` has them too, because 0.7.0 uses only its backends.
     beside: dict[str, tuple[Address, ...]] = {}
+    inventory: msgspec.Raw = _NO_INVENTORY
+
+
+class _SavedInventory(msgspec.Struct, frozen=True):
     inventory: Inventory | None = None
 
 
@@ -52,8 +57,8 @@ class _Marks(msgspec.Struct, frozen=True):
     added: tuple[_Marked, ...]
 
 
-def to_bytes(live: LiveChanges, file: model.Config | None = None) -> bytes:
-    """The inventory of `file` is saved too, because the file may be edited before the next start."""
+def to_bytes(live: LiveChanges, inventory: bytes | None = None) -> bytes:
+    """The inventory of the file is saved too, because the file may be edited before the next start."""
     beside = {pool: addresses for pool, record in live.deployed.items() if (addresses := record.serving_beside())}
     saved = _Saved(
         version=VERSION,
@@ -63,7 +68,7 @@ def to_bytes(live: LiveChanges, file: model.Config | None = None) -> bytes:
         deployed=tuple(_with(record, beside.get(pool, ())) for pool, record in live.deployed.items()),
         beside=beside,
         addresses={pool: live.addresses[pool] for pool, _ in live.changes if pool in live.addresses},
-        inventory=inventory_of(file).to_save() if live and file is not None else None,
+        inventory=msgspec.Raw(inventory) if live and inventory else _NO_INVENTORY,
     )
     return msgspec.json.encode(saved) + b"\n"
 
@@ -84,7 +89,7 @@ def from_bytes(data: bytes, file: Sequence[model.Pool] = ()) -> LiveChanges:
         changes={(each.pool, each.entry.name): each for each, mark in changes if not (mark.replaced or mark.deployed)},
         deployments={each.pool: each for each in saved.deployments},
         addresses=saved.addresses,
-        inventory=saved.inventory,
+        inventory=decode(data, _SavedInventory, VERSION).inventory,
     )
 
 

@@ -32,7 +32,7 @@ class SavedFile:
         self.was_skipped = False  # the start could not use the folder, so `path` has an unknown content
         self._fallback = fallback
         self._damaged: bytes | None = None
-        self._was_damaged = False
+        self.was_damaged = False
 
     @property
     def places(self) -> list[Path]:
@@ -66,12 +66,12 @@ class SavedFile:
     def set_aside(self) -> Path:
         """Let the next save keep the present content for a repair, or for a newer release. Returns its path."""
         self._damaged = self.content
-        self._was_damaged = True
+        self.was_damaged = True
         return self.path.with_suffix(_UNREADABLE)
 
     def damaged_copy(self) -> Path | None:
         """Return the file that this run has set aside, until an operator removes it."""
-        if not self._was_damaged:
+        if not self.was_damaged:
             return None
         copies = (place.with_suffix(_UNREADABLE) for place in self.places)
         return next((each for each in copies if os.path.exists(each)), None)

@@ -6,7 +6,6 @@ It is created when there is something to keep.
 Invariant: only the daemon in charge writes or deletes, so a failed start or upgrade leaves all as it was.
 """
 
-import asyncio
 import os
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -22,6 +21,7 @@ from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.saved_state.site_mark import SiteMark
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.ticks import sleep_about
 
 log = get_logger()
 
@@ -90,12 +90,14 @@ class StateFolder:
         self._left_behind: Path | None = None
         self.live_changes = self._file(runtime_dir.LIVE_CHANGES)
         self.shared_changes = self._file(runtime_dir.SHARED_CHANGES)
+        self.deployment_marks = self._file(runtime_dir.DEPLOYMENT_MARKS)
         self.session_secret = self._file(runtime_dir.SESSION_SECRET)
         self.session_history = self._file(runtime_dir.SESSION_HISTORY)
         self.member_data_dir = self._file(runtime_dir.EARLIER_MEMBER)
         self._files = [
             self.live_changes,
             self.shared_changes,
+            self.deployment_marks,
             self.session_secret,
             self.member_data_dir,
             self.session_history,
@@ -226,7 +228,7 @@ class StateFolder:
         """Repeat a save that has failed. Otherwise a reboot, even weeks later, would return to stopped servers."""
         try:
             while True:
-                await asyncio.sleep(_SAVE_AGAIN_AFTER)
+                await sleep_about(_SAVE_AGAIN_AFTER)
                 self.own()
         finally:
             self._save_mark()  # the first state may be younger than the last round

@@ -9,6 +9,7 @@ from balancer.config.reading.files import Texts
 from balancer.daemon.cluster.early_member import EarlyMember
 from balancer.daemon.handover.former_defaults import Lines
 from balancer.daemon.loading.loader_messages import Included
+from balancer.daemon.loading.saved_shared import Copies
 from balancer.daemon.privileges.runtime_dir import RuntimeDir
 from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.workers.listening_sockets import ListeningSockets
@@ -27,3 +28,4 @@ class Opened(msgspec.Struct, frozen=True):
     included: Included = Included()
     missing_lines: Lines = {}
     texts: Texts = Texts()
+    shared: Copies = Copies()

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
@@ -19,7 +19,9 @@ from msgspec.structs import replace
 from balancer.admin.tokens import Tokens
 from balancer.config.load import Loaded
 from balancer.config.model import Config
+from balancer.config.model.config import SCHEME
 from balancer.config.reading.files import Texts
+from balancer.config.reading.shared_parts import awaited_in
 from balancer.daemon.admin.servers import as_listeners
 from balancer.daemon.admin.token_files import token_in
 from balancer.daemon.cluster import early_member
@@ -28,6 +30,7 @@ from balancer.daemon.handover.former_defaults import Lines, missing_lines
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.takeover import Inheritance, Predecessor, Replaced, TakeoverError
 from balancer.daemon.handover.vacancy_notice import answer_waiting
+from balancer.daemon.loading import saved_shared
 from balancer.daemon.loading.config_file import UnusableFileError, included_in, load_texts, read_config
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.loader_messages import Included
@@ -37,6 +40,7 @@ from balancer.daemon.privileges.descriptor_limit import raise_descriptor_limit
 from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.privileges.runtime_dir import RuntimeDir, RuntimeDirError
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CANNOT_BIND, CRASHED, UnableError
+from balancer.daemon.reloading.reload import NO_VERSION
 from balancer.daemon.saved_state import state_folder
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
 from balancer.daemon.saved_state.site_mark import SiteMark
@@ -58,6 +62,10 @@ log = get_logger()
 # If an address is in use, the daemon waits at most this many seconds for it to become free. After a `kill -9`, the old
 # workers keep the addresses open until they notice that their supervisor has died.
 PATIENCE_AFTER_CRASH = 6.0
+_WITHOUT_COPY = (
+    "This is the saved version of a shared configuration. To start without it, and to take the cluster's current "
+    f"version, delete {saved_shared.FILE} in the state directory."
+)
 
 
 def supervise(
@@ -125,6 +133,9 @@ def _supervise(
     try:
         if predecessor is not None:
             inheritance = predecessor.offer()
+            if inheritance.addresses and (awaited := awaited_in(texts)):
+                raise UnableError(f"{SCHEME}{awaited[0]} {NO_VERSION}", BAD_CONFIGURATION)
+        shared = saved_shared.load(saved_shared.directories(config_path, config.runtime_dir))
         files = read_files(config, lenient=lenient)
         tokens = Tokens(token_in(config.admin.token_file), token_in(config.admin.read_token_file))
         change_user(config, privileges.find_account(config.user, config.group), lenient=lenient)
@@ -160,7 +171,7 @@ def _supervise(
                 Supervisor,
                 config,
                 config_path,
-                Opened(bindings, admin, runtime, state, files, tokens, source, member, included, lines, texts),
+                Opened(bindings, admin, runtime, state, files, tokens, source, member, included, lines, texts, shared),
                 keeper=keeper,
                 predecessor=predecessor,
                 replaced=inheritance.replaced,
@@ -202,7 +213,9 @@ def _read(
     try:
         loaded = _load(config_path, check, replaced)
     except (UnusableFileError, ConfigError) as error:
-        raise UnableError(error, BAD_CONFIGURATION, verbatim=True) from error
+        is_shared = isinstance(error, ConfigError) and any(each.file.startswith(SCHEME) for each in error.problems)
+        text = f"{error}\n{_WITHOUT_COPY}" if is_shared else str(error)
+        raise UnableError(text, BAD_CONFIGURATION, verbatim=True) from error
     for problem in loaded.warnings:
         sys.stderr.write(f"{problem}\n")
     return loaded.config, included_in(loaded), missing_lines(loaded), loaded.texts
@@ -215,7 +228,14 @@ def _load(config_path: str, check: Callable[[Loaded], list[Problem]], replaced: 
             return load_texts(replaced.texts, config_path, check)
         except ConfigError as error:  # for example, it names a certificate that was deleted
             sys.stderr.write(f"{error}\nbalancer: the configuration in use no longer loads, so the file is read\n")
-    return read_config(config_path, check)
+    return read_config(config_path, check, _saved_texts)
+
+
+def _saved_texts(config_path: str, runtime_dir: str | None) -> Mapping[str, bytes]:
+    copies = saved_shared.load(saved_shared.directories(config_path, runtime_dir))
+    if copies.problem:
+        sys.stderr.write(f"balancer: {copies.problem}; the shared configuration must come from the cluster\n")
+    return copies.texts
 
 
 def _predecessor_folders(inheritance: Inheritance) -> PredecessorFolders | None:

@@ -27,6 +27,7 @@ from balancer.daemon.workers.shared_memory import (
 )
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.registry import FULL_SWEEP_AFTER, Known
+from balancer.transport.scheduling.ticks import sleep_about
 
 EVERY = 1.0  # seconds between two checks for columns that have become free
 # One eighth of the columns is reserved for later changes of the file; optional backends never get these columns.
@@ -37,6 +38,7 @@ CONTAINERS = 4000  # there is room for this many containers; one machine usually
 ADDRESSES_OF_A_NAME = 16
 # The room for all pools with `backends_from` together. Each backend takes 23 KB of address space in each worker.
 FOUND_MAX = 50_000
+SHARED_BACKENDS = 10_000  # the room for the backends of later versions of shared configurations
 
 
 def room_for(config: Config) -> int:
@@ -178,7 +180,7 @@ class SharedMemorySlots:
         any worker still uses.
         """
         while True:
-            await asyncio.sleep(EVERY)
+            await sleep_about(EVERY)
             retired = self._retiring.sweep()
             self._retired += len(retired)
             if not self._series_due and self._backends.settled() and self._listeners.settled():

@@ -85,6 +85,7 @@ from balancer.transport.scheduling.containment import (
     keep_running,
 )
 from balancer.transport.scheduling.repetition import repeat
+from balancer.transport.scheduling.ticks import nearest_tick, sleep_about
 from balancer.transport.sockets.connection_balancing import ConnectionBalancing, Loads
 
 log = get_logger()
@@ -527,7 +528,8 @@ class Worker:
 
     async def _push_counters(self) -> None:
         while True:
-            await asyncio.sleep(PUSH_EVERY)
+            # Busy workers keep their own rhythms, so that they do not all pause at once.
+            await (sleep_about(PUSH_EVERY) if self._is_idle() else asyncio.sleep(PUSH_EVERY))
             if self._server is not None and self._generation:
                 self._server.each_second()
                 await self._tidy(self._server)
@@ -564,9 +566,11 @@ class Worker:
         """Return the seconds until the next measurement."""
         now = self._loop.time()
         self._lag = max(self._lag, now - self._lag_due)
-        pause = IDLE_LAG_EVERY if self._server is not None and self._server.is_idle() else LAG_EVERY
-        self._lag_due = now + pause
-        return pause
+        self._lag_due = nearest_tick(now + IDLE_LAG_EVERY) if self._is_idle() else now + LAG_EVERY
+        return self._lag_due - now
+
+    def _is_idle(self) -> bool:
+        return self._server is not None and self._server.is_idle()
 
     # ---- after the death of the supervisor
 

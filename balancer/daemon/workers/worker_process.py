@@ -32,6 +32,7 @@ from balancer.errors import BalancerError
 from balancer.protocols.logins.messages import LoginMessage
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, RequestTimeoutError, pair
 from balancer.transport.scheduling.containment import contained
+from balancer.transport.scheduling.ticks import sleep_about
 from balancer.transport.sockets.linux import exit_descriptor
 
 ENTRY = "balancer.daemon.worker"
@@ -46,6 +47,9 @@ SILENCE_MAX = 5.0  # seconds; a worker that has not answered for this time is ki
 # A worker that has not answered gets a second ping, with this many seconds to answer. The first timeout may have been
 # caused by a pause of the supervisor. In this case, the worker answers at once.
 _SECOND_TIMEOUT = 0.5
+# A worker counts as frozen if a ping has had no answer for twice this many seconds, and it was idle in the second half.
+# The first half absorbs a pause of the whole machine.
+_FREEZE_STEP = 0.5
 # After the end of the process, the supervisor reads the rest of its channel for at most this many seconds.
 _READ_REST = 1.0
 _LAST_WORDS = 0.2  # seconds in which a worker that has closed its channel can log the reason
@@ -85,6 +89,7 @@ class WorkerProcess:
         self.configured = False
         self.ready = False
         self.asked_to_end = False
+        self.is_frozen = False  # it neither answers nor computes; a worker that is only busy is not frozen
         self.last_pong = Pong(0.0, 0.0, 0)
         self.ended: asyncio.Future[int] = loop.create_future()
         self.channel: Channel[Message]
@@ -182,8 +187,9 @@ class WorkerProcess:
         Returns 0 when the worker ends. If it hangs, returns the seconds of its silence.
         """
         while self.alive:
-            await asyncio.sleep(PING_EVERY)
+            await sleep_about(PING_EVERY)
             asked = monotonic()
+            noticing = asyncio.create_task(self._notice_freeze())
             try:
                 try:
                     await self.ping(SILENCE_MAX)
@@ -193,7 +199,19 @@ class WorkerProcess:
                 return monotonic() - asked
             except ChannelError:
                 await asyncio.wait({self.ended})
+            else:
+                self.is_frozen = False
+            finally:
+                noticing.cancel()
         return 0.0
+
+    async def _notice_freeze(self) -> None:
+        """Keep `is_frozen` up to date while a ping has no answer."""
+        await asyncio.sleep(_FREEZE_STEP)
+        while True:
+            before = _cpu_time_of(self.pid)
+            await asyncio.sleep(_FREEZE_STEP)
+            self.is_frozen = _cpu_time_of(self.pid) - before < IDLE_SHARE * _FREEZE_STEP
 
     def kill(self) -> None:
         """Send SIGKILL. After that, the process is reaped in the usual way."""

@@ -140,6 +140,11 @@ class Workers:
     def _accepting(self) -> list[WorkerProcess]:
         return [child for child in self.ready() if child.slot in self._wanted]
 
+    def all_frozen(self) -> bool:
+        """Whether there are workers that should accept connections, and none of them answers."""
+        accepting = self._accepting()
+        return bool(accepting) and all(child.is_frozen for child in accepting)
+
     def living(self) -> list[WorkerProcess]:
         """Return all worker processes that run, even if they do not serve yet."""
         return [child for child in self._children.values() if not child.ended.done()]

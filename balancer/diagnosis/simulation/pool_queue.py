@@ -66,6 +66,7 @@ class PoolQueue:
             if displaced is None:
                 return False
             self._refuse(displaced.request, full=True)
+        self._patience.joined(len(self), 0, self._timeline.now)
         self._order.add(ticket)
         self._ticker.wake()
         return True
@@ -99,7 +100,7 @@ class PoolQueue:
         now = self._timeline.now
         fresh_first = next(iter(self._order.tickets)).worker.state.limiter.serves_fresh_first
         late = self._patience.late(self._duration, now, fresh_first=fresh_first)
-        firsts = self._order.firsts(late, stale_before=now - self.seconds)
+        firsts = self._order.firsts(late, stale_before=self._patience.stale_before(self.seconds, now))
         blocked: set[object] = set()
         for ticket in sorted(firsts, key=lambda ticket: (-ticket.level, ticket.rank)):
             if ticket.lane in blocked:

@@ -141,15 +141,13 @@ def _order(
         for key in ("hash_by", "hash_balance_factor", *["sticky"] * (settings.get("sticky") == "address")):
             settings.pop(key, None)
         settings["strategy"] = "first"
+        plan.remark("`balancer deploy` refuses a pool with `strategy: first`. To change its servers, reload.")
         for _, each in working:
             each.pop("weight", None)
     elif one_backup:
         settings["ordered_backups"] = True
-    for line, each in backups[:-1] if one_backup else ():
-        if "max_connections" in each:
-            plan.omit(line.place, "while this backup is full, the next one gets the further requests")
     if all("backup" in each for _, each in servers):  # a pool needs a regular backend
-        for _, each in servers:
+        for _, each in backups[:1] if one_backup and backups else servers:
             del each["backup"]
 
 

@@ -111,20 +111,38 @@ static PyObject *stripped(const char *start, const char *end) {
     return PyBytes_FromStringAndSize(start, end - start);
 }
 
-static PyObject *field_values(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t count) {
-    if (count != 2 || !PyBytes_Check(args[0]) || !PyBytes_Check(args[1]))
-        return PyErr_Format(PyExc_TypeError, "both arguments must be bytes");
-    const char *lines = PyBytes_AS_STRING(args[0]), *end = lines + PyBytes_GET_SIZE(args[0]);
-    PyObject *values = PyList_New(0);
-    Py_ssize_t colon = 2 + PyBytes_GET_SIZE(args[1]);
+/* Returns the start of the next value of the field `name`, or NULL. The search begins at `*at`, which then is the end of
+ * that value. */
+static inline const char *find_value(const char **at, const char *end, PyObject *name) {
+    Py_ssize_t colon = 2 + PyBytes_GET_SIZE(name);
 
-    for (const char *line = lines; values != NULL && (line = find_pair(line, end, ':', colon)) != NULL; line++) {
-        if (line[1] != '\n' || !has_name(line, end, args[1], 0))
+    for (const char *line = *at; (line = find_pair(line, end, ':', colon)) != NULL; line++) {
+        if (line[1] != '\n' || !has_name(line, end, name, 0))
             continue;
-        const char *next = next_line(line + 2, end);
-        if (next <= line + colon) /* the name has a CRLF */
-            continue;
-        PyObject *value = stripped(line + colon + 1, next);
+        *at = next_line(line + 2, end);
+        if (*at > line + colon) /* otherwise the name has a CRLF */
+            return line + colon + 1;
+    }
+    return NULL;
+}
+
+/* Raises TypeError and returns 0, unless the arguments are two bytes objects. */
+static int check_lines_and_name(PyObject *const *args, Py_ssize_t count) {
+    int valid = count == 2 && PyBytes_Check(args[0]) && PyBytes_Check(args[1]);
+
+    if (!valid)
+        PyErr_SetString(PyExc_TypeError, "both arguments must be bytes");
+    return valid;
+}
+
+static PyObject *field_values(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t count) {
+    if (!check_lines_and_name(args, count))
+        return NULL;
+    const char *at = PyBytes_AS_STRING(args[0]), *end = at + PyBytes_GET_SIZE(args[0]);
+    PyObject *values = PyList_New(0);
+
+    for (const char *start; values != NULL && (start = find_value(&at, end, args[1])) != NULL;) {
+        PyObject *value = stripped(start, at);
         if (value == NULL || PyList_Append(values, value) < 0)
             Py_CLEAR(values);
         Py_XDECREF(value);
@@ -132,8 +150,27 @@ static PyObject *field_values(PyObject *Py_UNUSED(module), PyObject *const *args
     return values;
 }
 
+static PyObject *joined_values(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (!check_lines_and_name(args, count))
+        return NULL;
+    const char *at = PyBytes_AS_STRING(args[0]), *end = at + PyBytes_GET_SIZE(args[0]);
+    const char *start = find_value(&at, end, args[1]), *stop = at;
+
+    if (start == NULL)
+        return PyBytes_FromStringAndSize("", 0);
+    if (find_value(&at, end, args[1]) == NULL)
+        return stripped(start, stop);
+    PyObject *values = field_values(module, args, count);
+    PyObject *comma = values == NULL ? NULL : PyBytes_FromString(", ");
+    PyObject *joined = comma == NULL ? NULL : PyObject_CallMethod(comma, "join", "(O)", values);
+    Py_XDECREF(values);
+    Py_XDECREF(comma);
+    return joined;
+}
+
 static PyMethodDef functions[] = {
     {"field_values", (PyCFunction)(void (*)(void))field_values, METH_FASTCALL, NULL},
+    {"joined_values", (PyCFunction)(void (*)(void))joined_values, METH_FASTCALL, NULL},
     {"has_field", (PyCFunction)(void (*)(void))has_field, METH_FASTCALL, NULL},
     {"without_fields", (PyCFunction)(void (*)(void))without_fields, METH_FASTCALL, NULL},
     {NULL, NULL, 0, NULL},

@@ -27,6 +27,11 @@ def field_values_twin(lines: bytes, name: bytes) -> list[bytes]:
     return [line[size:].strip(b" \t") for line in lines.split(b"\r\n")[1:] if line[:size].lower() == start]
 
 
+def joined_values_twin(lines: bytes, name: bytes) -> bytes:
+    """Return all values of the field as one (RFC 9110 section 5.3), or b"" if there is none."""
+    return b", ".join(field_values_twin(lines, name))
+
+
 def has_field_twin(lines: bytes, names: Names) -> bool:
     return without_fields_twin(lines, names) != lines
 
@@ -46,7 +51,10 @@ def _pattern(names: Names) -> re.Pattern[bytes]:
 
 
 _Functions = tuple[
-    Callable[[bytes, bytes], list[bytes]], Callable[[bytes, Names], bool], Callable[[bytes, Names], bytes]
+    Callable[[bytes, bytes], list[bytes]],
+    Callable[[bytes, Names], bool],
+    Callable[[bytes, Names], bytes],
+    Callable[[bytes, bytes], bytes],
 ]
 
 
@@ -54,12 +62,13 @@ def _functions() -> _Functions:
     try:
         from balancer.protocols.http1 import _field_lines as compiled
     except ImportError:
-        return field_values_twin, has_field_twin, without_fields_twin
-    return compiled.field_values, compiled.has_field, compiled.without_fields
+        return field_values_twin, has_field_twin, without_fields_twin, joined_values_twin
+    return compiled.field_values, compiled.has_field, compiled.without_fields, compiled.joined_values
 
 
 _FUNCTIONS: Final = _functions()
 field_values: Final = _FUNCTIONS[0]
 has_field: Final = _FUNCTIONS[1]
 without_fields: Final = _FUNCTIONS[2]
+joined_values: Final = _FUNCTIONS[3]
 COMPILED: Final = field_values is not field_values_twin

@@ -10,6 +10,7 @@ Only this folder knows the protocols of clients. All other folders work in the s
   `http2_stream` for each request. The frames are in `balancer/protocols/http2/`.
 - `http3_transport` is a connection of QUIC, and `http3_ports` has the UDP sockets.
 - `tcp_connection` is a connection to a TCP listener, and `tcp_exchange` connects it to a backend.
+- `departed_client` stands in for a client that has left before the backend had its buffered upload.
 - `idle_connections` closes idle connections to make room for new clients.
 - `request_turns` shares the event loop among connections with many requests.
 - `busiest_clients` finds the client that floods a listener with requests.

@@ -16,8 +16,8 @@ from balancer.proxy.upstream.connections.login_connections import LoginConnectio
 from balancer.proxy.upstream.connections.tcp import keep_alive
 from balancer.proxy.upstream.stream import HIGH_WATER
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds
-from balancer.transport.sockets.socket_state import RESET, readable, unsent
-from balancer.transport.sockets.transports import allow_half_close
+from balancer.transport.sockets.socket_state import RESET, unsent
+from balancer.transport.sockets.transports import allow_half_close, has_unread_input
 from balancer.transport.tls.client_certificate import ClientCertificate
 from balancer.transport.tls.contexts import hold_unread
 
@@ -314,5 +314,4 @@ class ClientConnection(ClientSide):
 
     def may_have_unread(self) -> bool:
         """Whether the socket has data that the event loop has not read yet. With QUIC, it may be another client's."""
-        sock = self.transport.get_extra_info("socket")
-        return sock is not None and sock.fileno() >= 0 and readable(sock.fileno())
+        return has_unread_input(self.transport)

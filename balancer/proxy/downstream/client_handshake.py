@@ -19,7 +19,8 @@ from balancer.proxy.exchange.listener_plan import ListenerPlan
 from balancer.transport.scheduling.timers import Watched
 from balancer.transport.sockets.last_answer import LINGER
 from balancer.transport.sockets.loop_transports import Factory
-from balancer.transport.sockets.socket_state import hung_up, readable
+from balancer.transport.sockets.socket_state import hung_up
+from balancer.transport.sockets.transports import has_unread_input
 from balancer.transport.tls.listener_context import HandshakeError, ListenerContext
 
 if TYPE_CHECKING:
@@ -98,7 +99,7 @@ class ClientHandshake(Watched):
         if state == FAILED:
             transport.abort()
             return
-        has_news = readable(transport.fileno())
+        has_news = has_unread_input(transport)
         if has_news and state == SILENT:  # the next read ends this state
             self._watch_until(now)
         elif not self._extended and (has_news or self._owner.hellos.busy):

@@ -33,6 +33,7 @@ from balancer.transport.tls.handshake_queue import TlsHandshakeQueue
 if TYPE_CHECKING:
     from random import Random
 
+    from balancer.proxy.downstream.departed_client import DepartedClient
     from balancer.proxy.downstream.retired_generations import RetiredGenerations
 
 # At most this many refused clients keep their connection until they have read the answer. These connections use
@@ -89,6 +90,7 @@ class ConnectionServer(WorkerContext):
         self.unread_http3 = UnreadResponses()  # its extension has its own count
         self.last_accept = monotonic()
         self.downstreams: set[ClientConnection] = set()
+        self.departed: set[DepartedClient] = set()
         self.spare_streams: list[Any] = []  # of the type `Http2Stream`, each with its exchange
         self.spare_exchanges: list[Exchange] = []  # unused exchange objects for HTTP/1.1
         self.handover: ConnectionBalancing | None = None  # set if there are other workers

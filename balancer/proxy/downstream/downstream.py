@@ -31,6 +31,7 @@ from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.protocols.http1.partial import LINE_SLACK, PartialRequest
 from balancer.protocols.http1.plain_heads import head_end
 from balancer.proxy.downstream.client_connection import NO_BUFFER, ClientConnection, Stall
+from balancer.proxy.downstream.departed_client import try_outlive_client
 from balancer.proxy.downstream.handshake_failures import PROXY_HEADER
 from balancer.proxy.downstream.refused_requests import refuse
 from balancer.proxy.exchange.exchange import Exchange
@@ -182,11 +183,8 @@ class Downstream(ClientConnection):
         return size > 0 and body.spliceable() > 0
 
     def eof_received(self) -> bool:
-        """Handle a FIN of the client. The client then counts as gone, except in a tunnel or with `half_close`.
-
-        Devices may also close right after an upload, which must then still reach the backend.
-        """
-        if self.state == BUSY and self._outlasts_fin() and self.transport.can_write_eof():
+        """Handle a FIN of the client. The client then counts as gone, except in a tunnel or with `half_close`."""
+        if self.state == BUSY and self.listener.half_close and self.transport.can_write_eof():
             self.must_close = self.closes = True
             return True
         tunnel = None if self.exchange is None else self.exchange.tunnel
@@ -194,10 +192,6 @@ class Downstream(ClientConnection):
             return True
         self._client_gone()
         return False
-
-    def _outlasts_fin(self) -> bool:
-        exchange = self.exchange
-        return self.listener.half_close or (exchange is not None and exchange.dispatch.owes_upload())
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.closed = True
@@ -261,7 +255,9 @@ class Downstream(ClientConnection):
         reading is paused.
         """
         fd = descriptor_of(self.transport)
-        if fd >= 0 and hung_up(fd, half_close=self.listener.half_close or self.state == IN_TUNNEL):
+        # The rest of an upload may wait in the kernel only because we buffer it.
+        reads_on = self.state == IN_BODY and self.exchange is not None and self.exchange.dispatch.holds_up_upload()
+        if fd >= 0 and hung_up(fd, half_close=self.listener.half_close or self.state == IN_TUNNEL or reads_on):
             if self.state == IN_TUNNEL:  # the end follows the rest of the data, which the kernel's buffer bounds
                 self.resume_reading()
             else:
@@ -720,7 +716,10 @@ class Downstream(ClientConnection):
     def _client_gone(self) -> None:
         if self.exchange is not None and self._active():
             self.state = LINGERING
-            self.exchange.cancel()
+            if try_outlive_client(self.exchange, self.server):
+                self.exchange = None
+            else:
+                self.exchange.cancel()
 
     def _refuse(self, outcome: Outcome, detail: str = "", begun: bytes | bytearray = b"") -> None:
         """Answer with `outcome`, and close the connection. `begun` is the part of a request that has arrived."""

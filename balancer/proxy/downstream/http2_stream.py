@@ -24,6 +24,7 @@ from balancer.protocols import grpc
 from balancer.protocols.http1.forwarding import Edit, response_head
 from balancer.protocols.http1.message import CHUNKED, RequestHead, ResponseHead
 from balancer.protocols.http2.session import CANCEL, HTTP_1_1_REQUIRED, INTERNAL_ERROR, REFUSED_STREAM, without_body
+from balancer.proxy.downstream.departed_client import try_outlive_client
 from balancer.proxy.exchange.client_side import ClientSide
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.exchange.grpc_adapter import is_stream
@@ -180,9 +181,26 @@ class Http2Stream(ClientSide):
         connection.send_soon()  # this allows the client to send more
 
     def lost(self, outcome: Outcome | None = None) -> None:
+        """End the stream. None means that the client has left."""
+        if outcome is None and self._upload and self.exchange.dispatch.holds_up_upload():
+            self._take_rest()
         self._end()
-        if self.held is None:
+        if self.held is not None:
+            return
+        if outcome is None and try_outlive_client(self.exchange, self.server):
+            self.exchange = Exchange(self, self.server)  # for `free`
+        else:
             self.exchange.cancel(outcome)
+
+    def _take_rest(self) -> None:
+        """The end of a paused upload may wait in the session."""
+        content, last = self._take()
+        if not last:
+            return
+        try:
+            self.exchange.request_data(content, True)
+        except ProtocolError as error:
+            log_refusal(self.server.refusals, self, self.exchange.head, error.outcome, error.detail)
 
     def malformed(self) -> None:
         """Called when the session resets the stream, because the content or the trailer fields are malformed."""

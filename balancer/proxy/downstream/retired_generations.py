@@ -40,6 +40,7 @@ class _Replaced:
     """
 
     generation: int
+    replaced_at: float
     pools: list[PoolPlan]
     busy: list[tuple[ClientConnection, int]] = field(default_factory=list)
     looked_through: bool = False
@@ -135,7 +136,7 @@ class RetiredGenerations:
         continued = {plan.state for plan in new.pools.values()}
         pools = [plan for plan in old.pools.values() if plan.state not in continued]
         if removed or outdated or pools:
-            record = _Replaced(old.generation, pools)
+            record = _Replaced(old.generation, now, pools)
             self._replaced.append(record)
             self._step(self._look_through(record, [state for _, state in removed]))
 
@@ -259,7 +260,9 @@ class RetiredGenerations:
         return sweeps > 0
 
     def _is_unused(self, record: _Replaced) -> bool:
-        return record.looked_through and not record.busy and not self._udp_uses(record.generation)
+        if not record.looked_through or record.busy or self._udp_uses(record.generation):
+            return False
+        return all(client.exchange.started > record.replaced_at for client in self._server.departed)
 
     def _ended(self, downstream: ClientConnection, number: int) -> bool:
         """Whether an exchange has ended. If so, try to move its connection to the newest plan of the listener."""

@@ -10,5 +10,5 @@
 - `visitor_version` keeps a visitor with one version during a deployment.
 - `special_responses` and `redirect_loops` examine redirects, errors, and responses that name a file.
 - `report` counts and logs exchanges that have ended. `recorder` makes their records for `balancer why` and traces, and
-  `tracer` chooses the traced ones.
+  `tracer` chooses the traced ones. `logged_refusal` has the values for the log of a refusal without an exchange.
 """

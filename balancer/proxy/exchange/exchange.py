@@ -220,7 +220,7 @@ class Exchange(Requester):
         if decided is not None and decided.destination is not None:
             return decided.destination
         if route.shares is not None:
-            return route.shares.choose(self.values, self.context.rng)
+            return route.shares.choose(self.head, self.values, self.context.rng)
         return route.destination or route.split(self.head.method)
 
     def _mirror(self, plans: list[MirrorPlan]) -> None:
@@ -682,6 +682,13 @@ class Exchange(Requester):
             outcome = outcome or self._outcome_of_leaving()
             self.stop_waiting()
             self.end(cancel_call(self, outcome))
+
+    def replace_client(self, successor: ClientSide) -> None:
+        """Go on although the client is gone."""
+        self.downstream = successor
+        self.client = successor
+        if self.attempt.slow_since:
+            self.attempt.client_caught_up()
 
     def _outcome_of_leaving(self) -> Outcome:
         if self.state in (RESPONDING, FLUSHING):

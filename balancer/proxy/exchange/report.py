@@ -3,18 +3,21 @@
 from typing import TYPE_CHECKING, Final
 
 from balancer import errors
+from balancer.balancing.backend import BackendState
 from balancer.balancing.overload.long_pages import asks_for_events
 from balancer.clock import wall
 from balancer.errors import Outcome
 from balancer.protocols import grpc
+from balancer.proxy.exchange.logged_refusal import LoggedRefusal
+from balancer.routing.values import RequestValues
 from balancer.telemetry import metrics
 from balancer.telemetry.access_line import ENDINGS, format_line, with_protocol
 from balancer.telemetry.cells import add, count_status, observe
 from balancer.telemetry.chosen_log import ChosenLog
 from balancer.telemetry.failures import error_reason, request_failed
-from balancer.telemetry.logged_request import PROTOCOLS, WORDS, LoggedRequest
+from balancer.telemetry.logged_request import PROTOCOLS, LoggedRequest
 from balancer.telemetry.registry import Registry
-from balancer.telemetry.request_record import SLOW
+from balancer.telemetry.request_record import SLOW, Trace
 from balancer.telemetry.status_codes import code_of
 
 if TYPE_CHECKING:
@@ -66,8 +69,12 @@ def _count_first_response(exchange: "Exchange", status: int) -> None:
         route.keep_counter(status, responses)
 
 
-def _forwarded_client(exchange: "Exchange") -> bytes:
-    return exchange.downstream.view(exchange.head).address.encode("ascii") or b"unix"
+def _client_of(exchange: "Exchange") -> bytes:
+    """Return the client's address for a log. Behind a trusted proxy, it is the address that this proxy names."""
+    downstream = exchange.downstream
+    if not downstream.trusted:
+        return downstream.peer_bytes
+    return downstream.view(exchange.head).address.encode("ascii") or b"unix"
 
 
 def _plan_of(exchange: "Exchange") -> "Destination | RoutePlan | ListenerPlan":
@@ -105,21 +112,25 @@ def report(exchange: "Exchange", seconds: float) -> None:
     access_log = exchange.server.access_log
     if access_log is None:
         return
+    if not status and outcome.status == 499:
+        status = 499
     log_head = _plan_of(exchange).log_head
     if log_head is None:
-        _log_as_chosen(exchange, status, seconds)
+        chosen = (exchange.route or downstream.listener).chosen_log
+        if chosen is not None:  # otherwise this log is off
+            append_chosen(exchange.server, chosen, _LoggedExchange(exchange, chosen, status, seconds))
         return
     head = exchange.head
     line = _format_line(
         wall(),
         exchange.request_id,
-        _forwarded_client(exchange) if downstream.trusted else downstream.peer_bytes,
+        _client_of(exchange),
         log_head,
         attempt.backend.log_name if attempt.number and attempt.backend is not None else b"-",
         attempt.number,
         head.method,
         head.received_target or head.target,
-        status or (499 if outcome.status == 499 else 0),
+        status,
         _COMPLETED_ENDING if outcome is COMPLETED else ENDINGS[outcome.reason],
         downstream.bytes_in,
         downstream.bytes_out,
@@ -210,27 +221,9 @@ def report_refusal(
         return
     if listener.log_head is None:
         chosen = listener.chosen_log
-        if chosen is None:  # this log is off
-            return
-        ended_by, phase, reason = WORDS[outcome.reason]
-        logged = LoggedRequest(
-            now=wall(),
-            request_id=b"-",
-            client=client,
-            listener=chosen.listener,
-            route=chosen.route,
-            method=request[0],
-            target=request[1],
-            protocol=b"-",
-            status=outcome.status,
-            ended_by=ended_by,
-            phase=phase,
-            reason=reason,
-            bytes_out=len(out),
-            body_bytes_out=len(out) - out.find(b"\r\n\r\n") - 4,
-            total=seconds,
-        )
-        append_chosen(server, chosen, logged)
+        if chosen is not None:  # otherwise this log is off
+            logged = LoggedRefusal(chosen, client, outcome, request=request, out=out, seconds=seconds)
+            append_chosen(server, chosen, logged)
         return
     server.access_log.append(
         format_line(
@@ -255,54 +248,80 @@ def report_refusal(
 # ---- logs that differ from the usual one
 
 
-def _log_as_chosen(exchange: "Exchange", status: int, seconds: float) -> None:
-    """Log an exchange of a listener or route with a `chosen_log`."""
-    downstream, attempt, outcome = exchange.downstream, exchange.attempt, exchange.outcome
-    chosen = (exchange.route or downstream.listener).chosen_log
-    if chosen is None:  # this log is off
-        return
-    head, destination, journal = exchange.head, exchange.destination, exchange.journal
-    backend = attempt.backend if attempt.number else None
-    ended_by, phase, reason = WORDS[outcome.reason]
-    # `head_out` is not valid in two cases. The head of a 101 response is not measured, because it counts as tunnel
-    # data. And if a compressed response was never sent, `head_out` is left over from an earlier response.
-    if status == 101:  # TCP connections also have this status, and have no `head_out`
-        head_out = 0
-    else:
-        head_out = min(downstream.bytes_out, downstream.head_out) if status else downstream.bytes_out
-    logged = LoggedRequest(
-        now=wall(),
-        request_id=exchange.request_id,
-        client=_forwarded_client(exchange) if downstream.trusted else downstream.peer_bytes,
-        listener=chosen.listener,
-        route=chosen.route,
-        pool=b"-" if destination is None else destination.pool.name.encode("utf-8"),
-        backend=b"-" if backend is None else backend.log_name,
-        attempts=attempt.number,
-        method=head.method,
-        target=head.received_target or head.target,
-        protocol=PROTOCOLS[head.minor],
-        status=status or (499 if outcome.status == 499 else 0),
-        ended_by=ended_by,
-        phase=phase,
-        reason=reason,
-        bytes_in=downstream.bytes_in,
-        bytes_out=downstream.bytes_out,
-        body_bytes_out=downstream.bytes_out - head_out,
-        connect=attempt.connect_s,
-        first_byte=attempt.first_byte_s,
-        last_attempt=-1.0 if backend is None else attempt.latency,
-        total=seconds,
-        address=None if backend is None else backend.address,
-        head=head,
-        values=exchange.values if chosen.needs_values else None,
-        user=exchange.admission.user,
-        cache=b"-" if exchange.cached is None else exchange.cached.word,
-        queued=0.0 if journal is None else journal.queued,
-        trace=None if journal is None else journal.trace,
-        grpc_status=-1 if exchange.call is None else exchange.call.status,
-    )
-    append_chosen(exchange.server, chosen, logged)
+class _LoggedExchange(LoggedRequest):
+    def __init__(self, exchange: "Exchange", chosen: ChosenLog, status: int, seconds: float) -> None:
+        head = exchange.head
+        call = exchange.call
+        self._exchange = exchange
+        self.now = wall()
+        self.request_id = exchange.request_id
+        self.listener = chosen.listener
+        self.route = chosen.route
+        self.method = head.method
+        self.target = head.received_target or head.target
+        self.protocol = PROTOCOLS[head.minor]
+        self.status = status
+        self.outcome = exchange.outcome
+        self.total = seconds
+        self.head = head
+        self.grpc_status = -1 if call is None else call.status
+
+    def client(self) -> bytes:
+        return _client_of(self._exchange)
+
+    def bytes_in(self) -> int:
+        return self._exchange.downstream.bytes_in
+
+    def bytes_out(self) -> int:
+        return self._exchange.downstream.bytes_out
+
+    def body_bytes_out(self) -> int:
+        downstream = self._exchange.downstream
+        # The head of a 101 response is not measured, because it counts as tunnel data. TCP also has this status.
+        if self.status == 101:
+            return downstream.bytes_out
+        if not self._exchange.status:
+            return 0
+        # If a compressed response was never sent, `head_out` is left over from an earlier response.
+        return max(downstream.bytes_out - downstream.head_out, 0)
+
+    def pool(self) -> bytes:
+        destination = self._exchange.destination
+        return b"-" if destination is None else destination.pool.name.encode("utf-8")
+
+    def backend(self) -> BackendState | None:
+        attempt = self._exchange.attempt
+        return attempt.backend if attempt.number else None
+
+    def attempts(self) -> int:
+        return self._exchange.attempt.number
+
+    def connect(self) -> float:
+        return self._exchange.attempt.connect_s
+
+    def first_byte(self) -> float:
+        return self._exchange.attempt.first_byte_s
+
+    def last_attempt(self) -> float:
+        return -1.0 if self.backend() is None else self._exchange.attempt.latency
+
+    def queued(self) -> float:
+        journal = self._exchange.journal
+        return 0.0 if journal is None else journal.queued
+
+    def cache(self) -> bytes:
+        cached = self._exchange.cached
+        return b"-" if cached is None else cached.word
+
+    def user(self) -> bytes | None:
+        return self._exchange.admission.user
+
+    def trace(self) -> Trace | None:
+        journal = self._exchange.journal
+        return None if journal is None else journal.trace
+
+    def values(self) -> RequestValues | None:
+        return self._exchange.values()
 
 
 def append_chosen(server: "WorkerContext", chosen: ChosenLog, logged: LoggedRequest) -> None:

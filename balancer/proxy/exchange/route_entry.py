@@ -17,6 +17,7 @@ from balancer.proxy.exchange.route_plan import RoutePlan
 from balancer.routing.guards import Guards, follows_reported_host
 from balancer.routing.original_urls import drop_guarded_urls
 from balancer.routing.path_guards import follow_reroutes
+from balancer.routing.values import RequestValues
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
@@ -24,6 +25,7 @@ from balancer.telemetry.request_record import LOGIN, RATE_LIMIT
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.exchange.listener_plan import ListenerPlan
 
 log: Final = get_logger()
 _unlogged: Final = LineLimit(5)  # lines per minute about broken gates; one traceback is enough to find the bug
@@ -63,6 +65,20 @@ def route_for(exchange: "Exchange", reading: RequestHead) -> RoutePlan | None:
     view = exchange.downstream.view(exchange.head)
     table = exchange.downstream.listener.tables[view.scheme]
     return table.find(exchange.values().of_head(reading) if table.needs_values else reading, view.address)
+
+
+def route_at(exchange: "Exchange", listener: "ListenerPlan") -> RoutePlan | None:
+    """Return the route that the request would get from a newer plan of its listener, or None if that is unclear."""
+    head = exchange.head
+    view = exchange.downstream.view(head)
+    table = listener.tables.get(view.scheme)
+    if table is None:
+        return None
+    values = RequestValues(head, view, exchange.request_id, exchange.downstream, tables=listener.lookup_tables)
+    try:
+        return table.find(values if table.needs_values else head, view.address)
+    except ProtocolError:
+        return None
 
 
 def _guards_for(exchange: "Exchange", reading: RequestHead) -> Guards | None:

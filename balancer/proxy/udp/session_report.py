@@ -1,8 +1,8 @@
 """Counts sessions and queries as requests, and writes them to the access log. Like TCP, they have the status 101."""
 
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from balancer.balancing.backend import BackendState
 from balancer.clock import wall
 from balancer.errors import COMPLETED, Outcome
 from balancer.protocols.http1.client_view import ClientView
@@ -16,7 +16,7 @@ from balancer.telemetry.access_line import ENDINGS, format_line
 from balancer.telemetry.cells import count_status, observe
 from balancer.telemetry.chosen_log import ChosenLog
 from balancer.telemetry.failures import error_reason, request_failed
-from balancer.telemetry.logged_request import WORDS, LoggedRequest
+from balancer.telemetry.logged_request import LoggedRequest
 
 if TYPE_CHECKING:
     from balancer.proxy.udp.session import Session
@@ -73,40 +73,55 @@ def ended(session: "Session", outcome: Outcome, now: float) -> None:
         )
         server.access_log.append(line)
     elif chosen is not None:
-        append_chosen(server, chosen, _logged(session, chosen, outcome, status, seconds))
+        append_chosen(server, chosen, LoggedSession(session, chosen, outcome, status, seconds))
 
 
-def _logged(session: "Session", chosen: ChosenLog, outcome: Outcome, status: int, seconds: float) -> LoggedRequest:
-    backend, request_id = session.backend, session.port.server.next_request_id()
-    ended_by, phase, reason = WORDS[outcome.reason]
-    return LoggedRequest(
-        now=wall(),
-        request_id=request_id,
-        client=session.client[0].encode("ascii"),
-        listener=chosen.listener,
-        route=chosen.route,
-        pool=session.plan.pool.name.encode("utf-8"),
-        backend=b"-" if backend is None else backend.log_name,
-        attempts=session.opened,
-        method=METHOD,
-        target=TARGET,
-        protocol=METHOD,
-        status=status,
-        ended_by=ended_by,
-        phase=phase,
-        reason=reason,
-        bytes_in=session.bytes_in,
-        bytes_out=session.bytes_out,
-        body_bytes_out=session.bytes_out,
-        first_byte=session.answered_after,
-        last_attempt=-1.0 if backend is None else seconds,
-        total=seconds,
-        address=None if backend is None else backend.address,
-        head=_HEAD,
-        values=partial(_values, session, request_id),
-    )
+class LoggedSession(LoggedRequest):
+    def __init__(self, session: "Session", chosen: ChosenLog, outcome: Outcome, status: int, seconds: float) -> None:
+        self._session = session
+        self.now = wall()
+        self.request_id = session.port.server.next_request_id()
+        self.listener = chosen.listener
+        self.route = chosen.route
+        self.method = METHOD
+        self.target = TARGET
+        self.protocol = METHOD
+        self.status = status
+        self.outcome = outcome
+        self.total = seconds
+        self.head = _HEAD
+        self.grpc_status = -1
 
+    def client(self) -> bytes:
+        address: str = self._session.client[0]
+        return address.encode("ascii")
 
-def _values(session: "Session", request_id: bytes) -> RequestValues:
-    view = ClientView(session.client[0], b"udp", b"", b"%d" % session.port.address[1])
-    return RequestValues(_HEAD, view, request_id, _NoCertificate(), tables=session.plan.listener.lookup_tables)
+    def bytes_in(self) -> int:
+        return self._session.bytes_in
+
+    def bytes_out(self) -> int:
+        return self._session.bytes_out
+
+    def body_bytes_out(self) -> int:
+        return self._session.bytes_out
+
+    def pool(self) -> bytes:
+        return self._session.plan.pool.name.encode("utf-8")
+
+    def backend(self) -> BackendState | None:
+        return self._session.backend
+
+    def attempts(self) -> int:
+        return self._session.opened
+
+    def first_byte(self) -> float:
+        return self._session.answered_after
+
+    def last_attempt(self) -> float:
+        return -1.0 if self._session.backend is None else self.total
+
+    def values(self) -> RequestValues | None:
+        session = self._session
+        view = ClientView(session.client[0], b"udp", b"", b"%d" % session.port.address[1])
+        tables = session.plan.listener.lookup_tables
+        return RequestValues(_HEAD, view, self.request_id, _NoCertificate(), tables=tables)

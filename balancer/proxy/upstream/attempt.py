@@ -93,6 +93,7 @@ class Attempt(ResponseReceiver):
         "_client_was_away",
         "_connecting",
         "_context",
+        "_has_length",
         "_head",
         "_idle_limit",
         "_interims",
@@ -139,7 +140,8 @@ class Attempt(ResponseReceiver):
         self._unsent = 0  # bytes of the request that the backend had not read when the deadline was set
         self._progress_at = 0.0  # when the backend was last seen reading them
         self._interims = 0
-        self._head: ResponseHead | None = None  # of the response whose body is under way
+        self._head: ResponseHead | None = None  # of the response whose body is under way; None for gRPC
+        self._has_length = True  # of the response
         self._may_buffer = False  # whether buffering this body is still undecided
         self._quiet = 0.0  # seconds without data in an event stream, at its last timeout
         self._idle_limit: float | None = None  # seconds without data, in the body or the tunnel
@@ -339,8 +341,10 @@ class Attempt(ResponseReceiver):
         self.state = IN_BODY
         self._count_head()
         if not last:
-            self._head = head
-            self._may_buffer = True
+            self._has_length = head.length >= 0
+            if self.call is None:  # a call is never buffered, and thousands may stay open
+                self._head = head
+                self._may_buffer = True
             self.limit_idle(self.timeouts.body_idle)
         if self.call is not None:
             self.call.read_head(head, last, trailers)
@@ -461,6 +465,10 @@ class Attempt(ResponseReceiver):
     def _watch_head(self, stream: BackendStream, now: float) -> None:
         """No event says that the backend has read the last bytes of a request, so look for that at intervals."""
         deadline = self._head_deadline(self._progress_at)
+        upload = self._replay.upload
+        if upload is not None and upload.delay:
+            # The backend could have read an unbuffered body during the upload. Its kernel hides how far it has got.
+            deadline = max(deadline, self.started + upload.delay + self.timeouts.head)
         if self._unsent and deadline < math.inf:
             interval = min(UNSENT_CHECK, self.timeouts.first_byte / 10)
             deadline = min(deadline, now + interval)
@@ -525,7 +533,7 @@ class Attempt(ResponseReceiver):
         if self.requester.uploading or (upload is not None and upload.is_sending) or not self.requester.status:
             return
         self._may_buffer = False
-        if stream is None or head is None or backend is None or not self.account.running or self.call is not None:
+        if stream is None or head is None or backend is None or not self.account.running:
             return
         connections: BackendConnections = backend.connections
         limit = response_limit(self._pool.settings, connections.kind())
@@ -586,8 +594,7 @@ class Attempt(ResponseReceiver):
         connection that the backend closed because the client was too slow.
         """
         if outcome is BODY_IDLE_TIMEOUT:
-            has_length = self._head is None or self._head.length >= 0
-            return has_length or is_own_request(self.requester.destination)  # these never ask for streams
+            return self._has_length or is_own_request(self.requester.destination)  # these never ask for streams
         return (outcome is not UPSTREAM_RESET and outcome is not UPSTREAM_TRUNCATED) or not self._client_is_away(now)
 
     def _client_caused(self, outcome: Outcome) -> bool:

@@ -8,11 +8,13 @@ FastCGI. So a slow client does not occupy a backend.
   pool did not buffer. A chunked body for a FastCGI pool is the exception, because PHP needs the length. Such a body is
   always collected completely, and the request fails if the disk is full. Only `max_body` limits the size of this body,
   as for all uploads.
-- With `buffer_requests: auto`, the backend also gets the body as it arrives if `buffer_space` is full, or if its chunks
-  come as slowly as the messages of a live stream. For reloads and drains, see `collecting_uploads`.
+- With `buffer_requests: auto`, the backend also gets the body as it arrives if `buffer_space` is full, if the disk
+  hangs, or if its chunks come as slowly as the messages of a live stream. For reloads and drains, see
+  `collecting_uploads`. For clients that leave after their last byte, see `departed_client`.
 """
 
 import asyncio
+import errno
 import re
 from collections.abc import Callable
 from functools import partial
@@ -35,12 +37,15 @@ if TYPE_CHECKING:
     from balancer.proxy.upstream.pool_plan import PoolPlan
 
 log: Final = get_logger()
-_unlogged: Final = LineLimit(1)
+_unlogged: Final = LineLimit(2)  # one line for each of two events
 EXPECT: Final = re.compile(rb"\r\nExpect:[^\r]*", re.IGNORECASE)
 # Chunks count as a live stream after LIVE_AFTER seconds, unless they earn more time.
 LIVE_AFTER: Final = 0.5
 LIVE_RATE: Final = 4096  # bytes that earn one second; a poor mobile link sends more per second
 LIVE_AFTER_MAX: Final = 3.0  # the longest pause, because a client may wait for an answer to a large message
+TAIL_BYTES: Final = 1024 * 1024  # this much of the end of a body may wait in memory while the disk is busy
+DISK_PATIENCE: Final = 5.0  # seconds for one write; a busy disk needs far less
+LEAVES_WITHIN: Final = 1.0  # seconds after its last byte, for a client that wants no answer
 
 Callback = Callable[[], None]
 OnFailure = Callable[[Outcome, str], None]
@@ -49,14 +54,38 @@ OnFailure = Callable[[Outcome, str], None]
 class BufferedUpload:
     """The body of `request`, which keeps only its head. `source` is paused and resumed.
 
-    `lacks_length` means that the backend gets chunks, because they were not collected completely.
+    - `lacks_length` means that the backend gets chunks, because they were not collected completely.
+    - `is_by_default` means that only `buffer_requests: auto` asks for the buffer.
+    - `delay` is the number of seconds for which `auto` has held the request back.
     """
 
-    __slots__ = ("_buffer", "_chunked", "_drained", "_loop", "_sending", "_source", "_space", "_taken", "lacks_length")
+    __slots__ = (
+        "_began",
+        "_buffer",
+        "_chunked",
+        "_drained",
+        "_length",
+        "_loop",
+        "_sending",
+        "_source",
+        "_space",
+        "_taken",
+        "delay",
+        "is_by_default",
+        "lacks_length",
+    )
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, request: BackendRequest, source: Client, space: BufferSpace
+        self,
+        loop: asyncio.AbstractEventLoop,
+        request: BackendRequest,
+        source: Client,
+        space: BufferSpace,
+        is_by_default: bool,
     ) -> None:
+        self.is_by_default = is_by_default
+        self.delay = 0.0
+        self._began = monotonic()
         self._space = space
         self._taken = 0  # bytes of `space`
         self._buffer = BodyBuffer(loop)
@@ -64,6 +93,7 @@ class BufferedUpload:
         self._source = source
         self._sending: asyncio.Task[None] | None = None
         self._chunked = request.length == CHUNKED
+        self._length = request.length
         self._drained = asyncio.Event()
         self.lacks_length = False
         last = request.ended
@@ -79,12 +109,17 @@ class BufferedUpload:
 
     def add(self, content: bytes, *, last: bool) -> None:
         self._buffer.add(content, last=last)
-        if self._buffer.waiting > MEMORY_BYTES and not last:
+        if self._buffer.waiting > MEMORY_BYTES and not last and not self._is_near_end():
             self._source.pause_reading()
+
+    def _is_near_end(self) -> bool:
+        """A client may reset its connection or stream after its last byte, which would destroy what is unread."""
+        missing = self._length - self._buffer.size
+        return self.is_by_default and not self._chunked and self._buffer.waiting + missing <= TAIL_BYTES
 
     async def collect(self, pool: "PoolPlan") -> None:
         """Wait until a backend of `pool` may get the request. Raises OSError if it never may."""
-        if not pool.stores_bodies:
+        if self.is_by_default:
             await self._collect_by_default(pool.name)
             return
         buffer = self._buffer
@@ -136,12 +171,28 @@ class BufferedUpload:
             return False
         self._taken += size
         try:
-            await self._buffer.save()
+            await self._save_in_time()
         except OSError as error:
-            _log_not_stored(error)
+            _log_not_stored(error, events.UPLOAD_NOT_BUFFERED)
             self._space.count_limit(pool, DISK)
             return False
         return True
+
+    async def _save_in_time(self) -> None:
+        try:
+            async with asyncio.timeout(DISK_PATIENCE):
+                await self._buffer.save()
+        except TimeoutError as error:
+            raise OSError(errno.ETIMEDOUT, f"the disk has not answered for {DISK_PATIENCE:g} s") from error
+
+    def end_collecting(self, now: float) -> None:
+        if self.is_by_default:
+            self.delay = now - self._began
+
+    def is_overdue(self, now: float) -> bool:
+        """Whether the request has waited for a backend so long that it would still wait if it had not been buffered."""
+        waited = now - self._began - self.delay
+        return waited > self.delay + LEAVES_WITHIN
 
     def describe(self, request: BackendRequest) -> None:
         """Adapt the head of `request` to the collected body."""
@@ -194,7 +245,7 @@ class BufferedUpload:
         self._buffer.close(partial(self._space.give_back, self._taken))
 
 
-def _log_not_stored(error: OSError) -> None:
-    unlogged = _unlogged.admit(None, monotonic())
+def _log_not_stored(error: OSError, event: str = events.UPLOAD_NOT_STORED) -> None:
+    unlogged = _unlogged.admit(event, monotonic())
     if unlogged is not None:
-        log.warning(events.UPLOAD_NOT_STORED, folder=folder(), error=str(error), unlogged=unlogged)
+        log.warning(event, folder=folder(), error=str(error), unlogged=unlogged)

@@ -12,27 +12,28 @@ from balancer.health.standing import Standing
 
 if TYPE_CHECKING:
     from balancer.proxy.upstream.pool_plan import Destination
+    from balancer.proxy.upstream.requester import Requester
 
 StartStreaming = Callable[[], None]
 
 
 class CollectingUploads:
     def __init__(self) -> None:
-        self._uploads: dict[StartStreaming, Destination] = {}
+        self._uploads: dict[StartStreaming, tuple[Requester, Destination]] = {}
 
-    def add(self, start_streaming: StartStreaming, destination: "Destination") -> None:
-        self._uploads[start_streaming] = destination
+    def add(self, start_streaming: StartStreaming, requester: "Requester", destination: "Destination") -> None:
+        self._uploads[start_streaming] = requester, destination
 
     def discard(self, start_streaming: StartStreaming) -> None:
         self._uploads.pop(start_streaming, None)
 
-    def before_reload(self, routes: Sequence[model.Route]) -> None:
-        """Stream each upload whose route will no longer lead to its pool."""
+    def before_reload(self, routes: Sequence[model.Route], next_route: Callable[["Requester"], str | None]) -> None:
+        """Stream each upload that would no longer go to its pool. `next_route` names its route among `routes`."""
         if not self._uploads:
             return
         in_use = {(route.name, pool) for route in routes for pool in _pools_with_traffic(route)}
-        for start_streaming, destination in list(self._uploads.items()):
-            if (destination.route, destination.pool.name) not in in_use:
+        for start_streaming, (requester, destination) in list(self._uploads.items()):
+            if (next_route(requester), destination.pool.name) not in in_use:
                 start_streaming()
 
     def before_standings(self, changes: Iterable[Standing]) -> None:
@@ -40,7 +41,7 @@ class CollectingUploads:
         drained = {each.slot for each in changes if each.drained} if self._uploads else None
         if not drained:
             return
-        for start_streaming, destination in list(self._uploads.items()):
+        for start_streaming, (_, destination) in list(self._uploads.items()):
             eligible = destination.pool.state.eligible
             if eligible and all(backend.slot in drained for backend in eligible):
                 start_streaming()

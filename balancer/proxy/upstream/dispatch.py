@@ -267,7 +267,7 @@ class Dispatch:
         attempt = self.attempt
         if outcome is STALE_CONNECTION and attempt.backend is not None:
             attempt.backend.connections.stale[0] += 1
-        elif self.requester.client.closed:
+        elif self.requester.client.closed and not self._is_undelivered(outcome):
             return GiveUp.NO_CLIENT
         failover = self.picker.failover()
         if outcome is STALE_CONNECTION:
@@ -280,6 +280,11 @@ class Dispatch:
             return Next.RESEND
         is_kept = self.replay.request is not None
         return failover.after_failure(outcome, now, kept=is_kept, asked=attempt.asked, status=status)
+
+    def _is_undelivered(self, outcome: Outcome) -> bool:
+        """An upload that outlives its client may try other backends, but only until one of them has seen it."""
+        upload = self.replay.upload
+        return upload is not None and upload.is_by_default and outcome.retryable is Retryable.ALWAYS
 
     def _retry(self, retry: Retry, now: float) -> None:
         self._note(f"repeated: {retry.why}")
@@ -464,7 +469,9 @@ class Dispatch:
                 return POOL_DOWN
             upload.describe(request)
         elif needs_buffer(destination.pool, self.requester.head, request, self.requester.call is not None):
-            upload = BufferedUpload(self._context.loop, request, self.requester.client, self._context.buffer_space)
+            context = self._context
+            is_by_default = not destination.pool.stores_bodies
+            upload = BufferedUpload(context.loop, request, self.requester.client, context.buffer_space, is_by_default)
             self.replay.keep_upload(upload)
             if not upload.is_complete:
                 self.requester.open_journal().begin_wait(UPLOAD, now)
@@ -479,8 +486,8 @@ class Dispatch:
     ) -> None:
         self.requester.invite_body()
         end = partial(self._end_collecting, upload, destination, request, again)
-        if not destination.pool.stores_bodies:
-            self._context.collecting.add(end, destination)
+        if upload.is_by_default:
+            self._context.collecting.add(end, self.requester, destination)
         try:
             await upload.collect(destination.pool)
         except OSError as error:
@@ -501,6 +508,7 @@ class Dispatch:
         self.give_up()
         upload.describe(request)
         now = monotonic()
+        upload.end_collecting(now)
         unavailable = self._pick(destination, request, now, again)
         if unavailable is not None:
             self.got_no_backend(unavailable, now)
@@ -532,13 +540,27 @@ class Dispatch:
             return 0
         return stream.splice_from(source, most)
 
-    def owes_upload(self) -> bool:
-        """Whether a complete body waits here that the backend would have by now without `buffer_requests: auto`."""
+    def is_delivering(self) -> bool:
+        """Whether `buffer_requests: auto` has buffered a complete body, and no backend has all of it yet."""
         upload = self.replay.upload
-        destination = self.requester.destination
-        if upload is None or destination is None or destination.pool.stores_bodies:
+        if upload is None or not upload.is_by_default or not upload.is_complete:
             return False
-        return upload.is_complete and self.will_resume()
+        stream = self.attempt.stream
+        if stream is None:
+            return self._awaits_stream()
+        return not stream.closed and (upload.is_sending or stream.unsent() > 0)
+
+    def owes_upload(self, now: float) -> bool:
+        """Whether the backend could have the whole body by now if we had not buffered it."""
+        upload = self.replay.upload
+        if upload is None or not self.is_delivering():
+            return False
+        return self.state in (COLLECTING, ATTEMPTING) or not upload.is_overdue(now)
+
+    def holds_up_upload(self) -> bool:
+        """Whether a pause of the upload may be due to `buffer_requests: auto`, and not to a lack of backends."""
+        upload = self.replay.upload
+        return upload is not None and upload.is_by_default and (self.state == COLLECTING or upload.is_sending)
 
     def will_resume(self) -> bool:
         """Whether the backend side has paused the upload, and will resume it later."""

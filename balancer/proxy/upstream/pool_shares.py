@@ -7,8 +7,10 @@ follows its chain of fallbacks: the other pools from the heaviest down, and then
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from balancer.balancing.backend import BackendState
 from balancer.config import model
-from balancer.proxy.upstream.pool_plan import Destination
+from balancer.protocols.http1.message import RequestHead
+from balancer.proxy.upstream.pool_plan import Destination, PoolPlan
 from balancer.proxy.upstream.queue_keys import client_of, key_text
 from balancer.routing.shares import at_point, for_key, next_point
 from balancer.routing.values import RequestValues
@@ -33,9 +35,9 @@ class PoolShares:
         self._chains = [_chain(each, self._plain) for each in self._plain]
         self._point = -1.0  # drawn at the first request, so that workers and reloads do not all begin with one pool
 
-    def choose(self, values: Callable[[], RequestValues], rng: "Random") -> Destination:
+    def choose(self, head: RequestHead, values: Callable[[], RequestValues], rng: "Random") -> Destination:
         destinations = self._chains
-        weights = [self._weights[place] if each.pool.state.eligible else 0.0 for place, each in enumerate(destinations)]
+        weights = [self._weights[place] if _serves(each.pool, head) else 0.0 for place, each in enumerate(destinations)]
         if not any(weights):
             weights = self._weights
             destinations = self._plain
@@ -44,6 +46,19 @@ class PoolShares:
             return destinations[for_key(key, self._names, weights)]
         self._point = rng.random() if self._point < 0 else next_point(self._point)
         return destinations[at_point(self._point, weights)]
+
+
+def _serves(pool: PoolPlan, head: RequestHead) -> bool:
+    """A pool whose backends are all drained still serves the sessions that the drain keeps."""
+    if pool.state.eligible:
+        return True
+    codes = None if pool.affinity is None else pool.affinity.codes
+    return codes is not None and any(_keeps_sessions(home) for _, home in codes.find(head))
+
+
+def _keeps_sessions(home: BackendState) -> bool:
+    """A grace ends only when another backend of the pool works. A drained pool has none, so the checks decide."""
+    return home.is_in_grace() or (home.keeps_sessions and not home.fails_checks)
 
 
 def _chain(first: Destination, every: list[Destination]) -> Destination:

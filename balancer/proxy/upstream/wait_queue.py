@@ -179,6 +179,7 @@ class WaitQueue:
             self._displaced[displaced.request] = None  # refusing that request here could call `join` recursively
         if not order.tickets:
             self._began = now
+        self._patience.joined(len(order.tickets), board.waiting_elsewhere(now), now)
         if cell != ANY_CLIENT and not order.line_length(ticket) and not self._is_being_served(cell, now):
             board.note_modest(now)
         self._pool.state.wake()
@@ -316,7 +317,7 @@ class WaitQueue:
     def _firsts(self, now: float) -> "list[Ticket[Dispatch]]":
         fresh_first = self._pool.state.limiter.serves_fresh_first
         late = self._patience.late(self._duration, now, fresh_first=fresh_first)
-        return self._order.firsts(late, stale_before=now - self.seconds)
+        return self._order.firsts(late, stale_before=self._patience.stale_before(self.seconds, now))
 
     def _publish(self, now: float) -> None:
         firsts, declined = self._firsts(now), self._declined

@@ -1,6 +1,6 @@
 """Parts of an HTTP/1.1 client for our own programs: addresses, request heads, answers and error messages.
 
-The client itself is in `balancer/client/http.py`. Requests to backends use other code.
+The clients themselves are `balancer/client/http.py` and `blocking_client`. Requests to backends use other code.
 """
 
 import os
@@ -12,10 +12,35 @@ from balancer.errors import BalancerError
 
 HEAD_MAX = 64 * 1024
 BODY_MAX = 64 * 1024 * 1024  # bytes; the metrics of 10,000 backends need a third of this
+CONNECT_SECONDS = 3.0
+KEPT_FIELDS = (b"retry-after", b"date", b"age", b"location")  # in the order of `Response`
+JSON_HEADERS = (
+    ("content-type", "application/json"),
+    # Without this header field, an etcd would treat a request over TLS as coming from the user in its own certificate.
+    ("accept", "application/json"),
+)
+STAGGER = 0.25
+"""Seconds between two attempts, as RFC 8305 section 5 recommends.
+
+This is longer than most round trips, but short enough to try ten addresses within a usual timeout.
+"""
 
 
 class HttpClientError(BalancerError):
     """The server did not answer, or its answer cannot be used. The message describes the reason."""
+
+
+class ExchangeError(HttpClientError):
+    """The exchange failed. `sent` means that the server may have received the request and applied it.
+
+    If the exchange took too long, the message ends with `timeout` in seconds. `reason` is the message without this
+    time. Callers that try several times use `reason`, and add the total time.
+    """
+
+    def __init__(self, reason: str, *, sent: bool, timeout: float | None = None) -> None:
+        super().__init__(reason if timeout is None else f"{reason} within {timeout:.2g} s")
+        self.reason = reason
+        self.sent = sent
 
 
 @dataclass(slots=True)

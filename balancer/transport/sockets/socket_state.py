@@ -33,7 +33,10 @@ def is_local_failure(error: OSError, host: str) -> bool:
 
 
 def readable(fd: int) -> bool:
-    """Whether `fd` has data, an error or the end of the connection that the event loop has not reported yet."""
+    """Whether `fd` has data, an error or the end of the connection that the event loop has not reported yet.
+
+    For a transport of the data path, use `has_unread_input`, because the socket layer reads ahead.
+    """
     _poll.register(fd, select.POLLIN | select.POLLRDHUP)
     try:
         return bool(_poll.poll(0))

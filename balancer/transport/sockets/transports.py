@@ -8,12 +8,13 @@ import uvloop
 
 from balancer.transport.sockets.layer.extension import MISSING
 from balancer.transport.sockets.loop_transports import LoopTransports
+from balancer.transport.sockets.socket_state import descriptor_of, readable
 
 _layers: WeakValueDictionary[asyncio.AbstractEventLoop, LoopTransports] = WeakValueDictionary()
 
 
 def transports() -> LoopTransports:
-    """Return the transports of the running event loop. The first call takes three descriptors."""
+    """Return the transports of the running event loop. The first call takes four descriptors."""
     loop = asyncio.get_running_loop()
     if MISSING or not isinstance(loop, uvloop.Loop):  # a simulated loop has no sockets
         return LoopTransports(loop)
@@ -41,6 +42,18 @@ def read_single_records(transport: asyncio.Transport, single: bool) -> None:
     switch = getattr(transport, "read_single_records", None)
     if switch is not None:
         switch(single)
+
+
+def has_read_ahead(transport: asyncio.BaseTransport) -> bool:
+    """Whether the transport has taken input from its socket that the protocol has not got. Needs no system call."""
+    ask = getattr(transport, "has_read_ahead", None)
+    return ask is not None and bool(ask())
+
+
+def has_unread_input(transport: asyncio.BaseTransport) -> bool:
+    """Whether data, an error or the end of the connection waits for the protocol. False if the socket is closed."""
+    fd = descriptor_of(transport)
+    return fd >= 0 and (has_read_ahead(transport) or readable(fd))
 
 
 def take_write_delay(transport: asyncio.Transport) -> float:

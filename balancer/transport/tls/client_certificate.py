@@ -83,7 +83,10 @@ class ClientCertificate:
 
     def __init__(self, tls: ssl.SSLObject | None) -> None:
         """`tls` is None for a connection without TLS."""
-        self._der = (None if tls is None else tls.getpeercert(True)) or b""
+        try:
+            self._der = (None if tls is None else tls.getpeercert(True)) or b""
+        except ValueError:  # after a fatal error of TLS, OpenSSL reports the handshake as unfinished
+            self._der = b""
         self._fields: Fields = tls.getpeercert() or {} if tls is not None and self._der else {}
         self._known: dict[str, bytes] = {}
 

@@ -15,12 +15,13 @@ from typing import Any
 from balancer.client import Coordination
 from balancer.client.errors import LockLostError
 from balancer.client.grant import Grant
-from balancer.client.http import ExchangeError, Server
+from balancer.client.http import Server
 from balancer.client.json import decoded, encoded, fields
 from balancer.client.kv import created_at, put, transaction
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.requests import LeaseGrantRequest, LeaseRevokeRequest, LockRequest, RangeRequest
 from balancer.cluster.store.responses import LeaseGrantResponse, LockResponse, RangeResponse, TxnResponse
+from balancer.transport.api.http_client import ExchangeError
 from tests.integration.coordination.real_clients import History
 from tests.simulation.cluster.laws import BrokenLawError
 from tests.simulation.cluster.lock_laws import LockLaws, guarded_key

@@ -15,10 +15,11 @@ from typing import Any, Self
 
 from balancer.client import Coordination
 from balancer.client.errors import CoordinationError
-from balancer.client.http import ExchangeError, Server
+from balancer.client.http import Server
 from balancer.client.json import decoded
 from balancer.client.tls import Tls
 from balancer.cluster.store.responses import StatusResponse
+from balancer.transport.api.http_client import ExchangeError
 
 _WRITERS = 4
 _PATIENCE = 30.0

@@ -53,7 +53,7 @@ def test_an_election_is_a_block_with_asyncio(client: blocking.Coordination, url:
                 async with block as leadership:
                     holder = await election.holder()
                     assert (holder.pid, holder.token) == (os.getpid(), leadership.token)
-                    with pytest.raises(TimeoutError, match="was not acquired within"):
+                    with pytest.raises(NotAcquiredError, match="was not acquired within"):
                         await election.acquire(timeout=0.01)
             assert await election.leader() is None
 
@@ -61,9 +61,11 @@ def test_an_election_is_a_block_with_asyncio(client: blocking.Coordination, url:
 
 
 @pytest.mark.parametrize("timeout", [0, 0.01])
-def test_the_timeout_of_a_lock_is_a_timeout_error(client: blocking.Coordination, timeout: float) -> None:
-    with client.lock("l") as grant, pytest.raises(TimeoutError) as caught:
+def test_a_handler_for_io_errors_does_not_catch_the_timeout_of_a_lock(
+    client: blocking.Coordination, timeout: float
+) -> None:
+    with client.lock("l") as grant, pytest.raises(NotAcquiredError) as caught:
         client.lock("l", timeout=timeout).acquire()
-    assert type(caught.value) is NotAcquiredError
+    assert not isinstance(caught.value, OSError)
     assert caught.value.holder.token == grant.token
     assert str(caught.value) == caught.value.message

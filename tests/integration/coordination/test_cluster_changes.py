@@ -171,7 +171,7 @@ def follows_an_operator(three: Three, origins: Origins) -> None:
 
 def test_a_deployment_changes_one_balancer_or_all(three: Three, origins: Origins) -> None:
     first, second, _ = three.daemons.values()
-    _, b = (f"127.0.0.1:{one.port}" for one in origins.origins.values())
+    a, b = (f"127.0.0.1:{one.port}" for one in origins.origins.values())
     assert "also deploy at n2, n3" in done(first, "deploy", "web", b).splitlines()[-1]
     assert (set(served(first)), set(served(second))) == ({"b"}, {"a", "b"})
     assert "you can stop a" in done(first, "deploy", "web", b, "--cluster", "--drain-timeout", "0")
@@ -181,6 +181,11 @@ def test_a_deployment_changes_one_balancer_or_all(three: Three, origins: Origins
     change(second, "a", weight=3, cluster=True)
     assert everywhere(three, weight=3), three.said()
     assert "in the whole cluster; end that first" in command(first, "deploy", "web", b).stdout
+    change(second, "a", state="drain", cluster=True)
+    assert everywhere(three, weight=3, drained=True), three.said()
+    done(first, "deploy", "web", a, b, "--cluster")  # only stores the result again
+    assert everywhere(three, weight=3, drained=True), three.said()
+    assert set(served(second)) == {"b"}
 
 
 def test_a_change_at_one_balancer_applies_to_all_and_no_request_fails(three: Three, origins: Origins) -> None:

@@ -1,20 +1,23 @@
 """Upgrades of balancers with an embedded member: one member at a time, on the same data, while clients use them."""
 
+import json
 import socket
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 from click.testing import CliRunner
 
 from balancer.cli.main import main
 from balancer.client.tls import Tls
 from tests.integration.coordination.mixed_releases import SECRET, asked, certificates, install_released
 from tests.integration.coordination.steady_use import SteadyUse, longest_gap
+from tests.integration.coordination.test_shared_config import TOKEN, get
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.cluster.engines import chosen_engine
-from tests.support.cluster.three_balancers import PATIENCE, Three, configuration, merged, put, value_at
+from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, configuration, merged, put, value_at
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.releases import LAST_RELEASE, LAST_VERSION
@@ -138,15 +141,47 @@ class Released(Three):
     def __init__(self, folder: Path, origin: int) -> None:
         self.installations: dict[str, Installation] = {}
         pool = {"backends": [f"127.0.0.1:{origin}"], "health_check": "/?size=1"}
-        site = {"workers": 1, "routes": [{"name": "all", "pool": "web"}], "pools": {"web": pool}}
-        super().__init__(folder, extra=lambda _: site)
+        self.ports = dict(zip(NAMES, free_ports(3), strict=True))
+        self.site = {
+            "listeners": {"web": {"bind": "127.0.0.1:${PORT}"}},
+            "routes": [{"name": "all", "pool": "web"}],
+            "pools": {"web": pool},
+        }
+        self.token = folder / "token"
+        self.token.touch(0o600)
+        self.token.write_text(TOKEN)
+        own = {"workers": 1, "admin": {"bind": "127.0.0.1:0", "token_file": str(self.token)}}
+        super().__init__(folder, extra=lambda _: own | self.site)
 
     def start(self, name: str) -> Daemon:
         folder = self.folder / name
         installed = self.installations[name] = Installation(folder / "site")
         installed.put_commit(LAST_RELEASE)
-        self.daemons[name] = Daemon(self.configuration(name), folder, environ=installed.environ, current_folder=folder)
+        environ = installed.environ | {"PORT": str(self.ports[name])}
+        self.daemons[name] = Daemon(self.configuration(name), folder, environ=environ, current_folder=folder)
         return self.daemons[name]
+
+    def command(self, name: str, *words: str) -> str:
+        done = CliRunner().invoke(main, [*words, "--admin", self.daemons[name].admin, "--token-file", str(self.token)])
+        assert done.exit_code == 0, done.output
+        return done.stdout
+
+    def push(self, name: str, *options: str, **more: Any) -> str:
+        """Push as soon as the balancer sees all others."""
+
+        def sees_all() -> bool:
+            _, text = get(f"{self.daemons[name].admin}/api/v1/cluster/balancers", TOKEN)
+            return [row["name"] for row in json.loads(text)["balancers"] if row["state"] != "missing"] == list(NAMES)
+
+        assert wait_until(sees_all, PATIENCE), self.said()
+        file = self.folder / "site.yaml"
+        file.write_text(yaml.safe_dump(self.site | more))
+        return self.command(name, "config", "push", str(file), *options)
+
+    def include_site(self, name: str) -> None:
+        own = {key: value for key, value in self.configuration(name).items() if key not in self.site}
+        self.daemons[name].write(own | {"include": ["cluster:site"]})
+        self.command(name, "reload")
 
     def upgrade(self, name: str) -> str:
         """Follow the manual, and wait until the old processes have ended. Returns what `balancer upgrade` prints."""
@@ -154,13 +189,12 @@ class Released(Three):
         old = daemon.pid
         self._load_grpc(name)
         self.installations[name].put("99.0")
-        upgraded = CliRunner().invoke(main, ["upgrade", "--admin", daemon.admin])
-        assert upgraded.exit_code == 0, upgraded.output
+        printed = self.command(name, "upgrade")
         endpoints = f"--endpoints=127.0.0.1:{self.clients[name]}"
         status = CliRunner().invoke(main, ["cluster", "status", "--wait=60", endpoints])
         assert status.exit_code == 0, status.output
         assert wait_until(lambda: old not in daemon.supervisors(), PATIENCE), daemon.stderr
-        return upgraded.stdout
+        return printed
 
     def _load_grpc(self, name: str) -> None:
         """A member imports gRPC some seconds after its start, and the package must not be half replaced then."""
@@ -172,6 +206,7 @@ class Released(Three):
 @pytest.mark.ci
 @pytest.mark.timeout(900)
 def test_a_rolling_upgrade_from_the_last_release_fails_no_request(tmp_path: Path) -> None:
+    """Nor does the move to a shared configuration, by the steps of docs/how-to/running-a-cluster.md."""
     with running_origins(1) as (origin,), Released(tmp_path, origin) as three, ExitStack() as clients:
         assert three.serving(), three.said()
         urls = [f"http://127.0.0.1:{port}" for port in three.clients.values()]
@@ -186,6 +221,18 @@ def test_a_rolling_upgrade_from_the_last_release_fails_no_request(tmp_path: Path
             assert LAST_VERSION in printed
             for load in loads:
                 load.go_on(5)
+            if name == "n1":
+                lines = three.push(name, "--dry-run").splitlines()
+                too_old = [line.split(":")[0] for line in lines if "too old" in line]
+                assert too_old == (["n2", "n3"] if LAST_VERSION == "0.8.0" else [])
+        assert "version 1 of site is stored" in three.push("n3")
+        for name in three.daemons:
+            three.include_site(name)
+        shared = {"name": "shared", "match": {"path": "/shared"}, "respond": {"status": 200, "body": "by all"}}
+        assert "in use at n1, n2, n3" in three.push("n2", routes=[shared, *three.site["routes"]])
+        assert {get(f"http://127.0.0.1:{port}/shared") for port in three.ports.values()} == {(200, "by all")}
+        for load in loads:
+            load.go_on(5)
         clients.close()
         answered = sum(load.answered for load in loads)
         print(f"{answered} requests, {len(use.acknowledged)} writes, {len(use.tokens)} locks")

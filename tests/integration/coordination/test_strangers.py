@@ -7,7 +7,7 @@ import asyncio
 import json
 import socket
 import sys
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing
 from typing import Any
@@ -89,7 +89,7 @@ class Cluster:
             token=self.root,
         )
         keys, lease, status, *lists = answers.values()
-        found = [(kv["key"], kv["value"]) for kv in keys["kvs"]]
+        found = [(kv["key"], kv["value"]) for kv in keys["kvs"] if not b64decode(kv["key"]).startswith(b"/balancer/")]
         return [found, lease["grantedTTL"], int(status["raftTerm"]) < TERM, *({**each, "header": 0} for each in lists)]
 
     def logged(self, event: str, **fields: str) -> bool:

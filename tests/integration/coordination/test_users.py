@@ -14,11 +14,12 @@ from click.testing import CliRunner, Result
 from balancer.cli.main import main
 from balancer.client import Coordination
 from balancer.client.errors import RefusedError
-from balancer.client.http import ExchangeError, Server
+from balancer.client.http import Server
 from balancer.client.json import refusal
 from balancer.cluster.member.restored_start import prepare
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.store.errors import Code
+from balancer.transport.api.http_client import ExchangeError
 from tests.support.cluster.coordination_own import Own
 from tests.support.etcd.etcd_users import ROOT, ROOT_PASSWORD, enable_users
 

@@ -288,6 +288,17 @@ def test_a_reload_begins_only_after_its_dry_run_was_shown(page: Page, daemon: Da
     page.wait_for("#events li", "Config reloaded")
 
 
+def test_an_event_is_listed_whatever_the_types_of_its_fields(page: Page) -> None:
+    fields = {"name": "site", "version": 7, "problems": [], "address": None}
+    event = {"event": "config.shared_in_use", "level": "info", "meaning": "", "count": 1, "fields": fields}
+    answer = json.dumps({"events": [event | dict.fromkeys(("time", "first_time"), "2027-01-03T12:00:00Z")]})
+    shown = page.run(f"""import("./dashboard/events.js").then((module) => {{
+        module.showEvents(module.eventsOf({answer}), 1);
+        return document.querySelector("#events").textContent;
+    }})""")
+    assert "name site · version 7" in shown
+
+
 def test_the_rows_can_be_filtered_sorted_and_limited(page: Page, daemon: Daemon) -> None:
     file = ConfigFile(daemon)
     content = file.content()
@@ -308,7 +319,12 @@ def test_the_members_the_leader_and_the_locks_are_shown(page: Page, daemon: Daem
     port = int(ConfigFile(daemon).content()["coordination"]["embedded"]["client"].rpartition(":")[2])
     name = base64.b64encode(f"backup{HTML}".encode()).decode()
     page.wait_for("#members", "n1 leader")
-    page.wait_for("#balancers", "n1 this one")
+    [row] = api(daemon, "cluster/balancers")["balancers"]
+    assert "n1 this one" in page.wait_for("#balancers", row["fingerprint"])
+    other = {"key": base64.b64encode(f"/balancer/known/{HTML}".encode()).decode()}
+    assert three_balancers.ask(port, "/v3/kv/put", other, PATIENCE)
+    assert HTML in page.wait_for("#balancers", "missing")
+    assert three_balancers.ask(port, "/v3/kv/deleterange", other, PATIENCE)
     for lease in (1, 2):
         assert three_balancers.ask(port, "/v3/lease/grant", {"ID": lease, "TTL": 600}, PATIENCE)
     assert three_balancers.ask(port, "/v3/lock/lock", {"name": name, "lease": 1}, PATIENCE)

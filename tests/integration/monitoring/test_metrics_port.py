@@ -142,3 +142,16 @@ def test_prometheus_misses_no_scrape_in_a_reload_and_an_upgrade(tmp_path: Path) 
         assert probes.failures == []
         assert values("min_over_time(up[1h])") == [1]
         assert values("sum(resets(balancer_requests_total[1h]))") == [0]
+
+
+def test_no_probe_gets_503_in_an_upgrade(tmp_path: Path) -> None:
+    """Kept connections reach the old supervisor to its end. New ones wait for the first moment of its successor."""
+    with Daemon(configuration(), tmp_path) as daemon:
+        with (
+            SteadyLoad(port_of(daemon), clients=2, target="/readyz") as kept,
+            SteadyLoad(port_of(daemon), clients=2, target="/readyz", new=True, pause=0.005) as new,
+        ):
+            kept.go_on(5)
+            assert upgrade(daemon)[0] == 200, daemon.stderr
+            new.go_on(5)
+        assert [each for each in (*kept.failures, *new.failures) if each.kind == "wrong"] == []

@@ -2,6 +2,8 @@
 
 import os
 import signal
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -58,3 +60,21 @@ def test_the_daemon_works_without_its_fork_server(tmp_path: Path, number: signal
         assert len(daemon.events("daemon.fork_server_lost")) == 1
         assert upgrade(daemon)[0] == 200
         assert title(daemon.workers()[0]) == "balancer: worker 0"
+
+
+ENDS_BEFORE_THE_ANSWER = """
+import select, socket
+from balancer.daemon.processes import fork_server
+
+fork_server.start({})
+requests = fork_server._server.requests
+ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+socket.send_fds(requests, [b"fork"], [theirs.fileno()])
+select.select([requests], [], [])
+"""
+
+
+def test_a_supervisor_that_ends_during_a_fork_causes_no_traceback() -> None:
+    command = [sys.executable, "-c", ENDS_BEFORE_THE_ANSWER]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=True)
+    assert done.stderr == ""

@@ -19,6 +19,9 @@ def application(environ: dict[str, Any], start_response: Callable[..., object]) 
         yield b"data: second\n\n"
     elif name == "refuse":
         start_response("403 Forbidden", [("Content-Length", "0")])
+    elif name == "store":
+        Path(environ["QUERY_STRING"]).write_bytes(environ["wsgi.input"].read())
+        start_response("204 No Content", [])
     elif name in ("known", "unknown"):
         content = Path("export").read_bytes()
         start_response("200 OK", [("Content-Length", str(len(content)))] if name == "known" else [])

@@ -4,6 +4,8 @@ import hashlib
 import os
 import random
 import signal
+import socket
+import ssl
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -15,6 +17,8 @@ from click.testing import CliRunner
 
 from balancer.cli.main import main
 from balancer.protocols.http1.framing import LAST_CHUNK, encode_chunk
+from tests.support.clients.http2_talk import Http2Client
+from tests.support.clients.http3_client import Http3Client
 from tests.support.clients.visitors import MBIT, Visitor, connect_tls, visit
 from tests.support.daemons.daemon import READY_SECONDS, is_alive, wait_until
 from tests.support.daemons.queries import peak_memory, reset_peak_memory
@@ -27,6 +31,7 @@ from tests.support.real_parts.programs import RECIPES_PYTHON, require_program
 MIB = 1024 * 1024
 EXPORT = random.Random(1).randbytes(12 * MIB)  # more than the kernel's buffers of both connections take
 PHOTO = EXPORT[:900_000]
+READING = EXPORT[:2000]
 GUNICORNS = {"sync": ["--workers", "2"], "threads": ["--threads", "2"]}
 CAPACITY = {"sync": 2, "threads": 2, "php": CHILDREN}
 PHP = """
@@ -62,6 +67,10 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         pools: dict[str, Any] = {"php": {"fastcgi": str(php.root), "backends": [php.address]}}
         for name, options in GUNICORNS.items():
             pools[name] = {"backends": [stack.enter_context(gunicorn(php.root, options))]}
+        pools["single"] = {
+            "backends": [{"address": pools["sync"]["backends"][0], "max_connections": 1}],
+            "queue_timeout": "30s",
+        }
         directory = tmp_path_factory.mktemp("scene")
         pair = issued("localhost")
         tls = {"certificates": [{"cert": str(pair.cert_path), "key": str(pair.key_path)}]}
@@ -127,6 +136,49 @@ def test_other_pages_are_served_beside_unfinished_uploads(scene: Scene, pool: st
         assert scene.ask("web", f"/{pool}/page").status == 200
         for client in clients:
             assert client.send(body[-100:]).response().body.decode() == hashlib.md5(PHOTO).hexdigest()
+
+
+def is_stored(path: Path) -> bool:
+    return eventually(lambda: path.exists() and path.read_bytes() == READING)
+
+
+@pytest.mark.parametrize("notifies", [False, True])
+def test_an_upload_arrives_although_its_tls_client_closes_at_once(scene: Scene, tmp_path: Path, notifies: bool) -> None:
+    fields = f"Content-Length: {len(READING)}", "Expect: 100-continue"
+    with connect_tls(scene.daemon.address("secure")[1], "localhost", "http/1.1") as sock:
+        assert Talk(sock).send(request(f"/sync/store?{tmp_path}/body", *fields, method="POST")).head().status == 100
+        sock.sendall(READING)
+        if notifies:
+            sock.setblocking(False)
+            with suppress(ssl.SSLError):  # after its close_notify, it finds either nothing or the response
+                sock.unwrap()
+    assert is_stored(tmp_path / "body")
+
+
+def test_an_upload_arrives_although_its_http2_client_closes_at_once(scene: Scene, tmp_path: Path) -> None:
+    sock = connect_tls(scene.daemon.address("secure")[1], "localhost", "h2")
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    with Http2Client(sock) as client:
+        length = "content-length", str(len(READING))
+        stream = client.begin(f"/sync/store?{tmp_path}/body", length, method="POST", host="localhost", end=False)
+        assert client.ask("/threads/page", host="localhost").status == 200  # so the upload has begun
+        client.send(stream, READING, end=True)
+    assert is_stored(tmp_path / "body")
+
+
+def test_a_queued_upload_arrives_although_its_http3_client_has_closed(scene: Scene, tmp_path: Path) -> None:
+    with scene.connect("web") as other:
+        other.send(request(f"/single/events?{tmp_path}/go")).until(b"data: first")
+        with Http3Client(scene.daemon.address("secure")[1]) as client:
+            length = b"content-length", b"%d" % len(READING)
+            stream = client.begin(f"/single/store?{tmp_path}/body", "POST", [length], last=False)
+            assert client.request("/threads/page").status == 200  # so the upload has begun
+            client.send(stream, READING)
+            sender = client.quic._streams[stream].sender
+            client.wait(lambda: sender.is_finished)  # the close of QUIC drops what is not acknowledged
+        (tmp_path / "go").touch()
+        other.until(b"data: second")
+    assert is_stored(tmp_path / "body")
 
 
 @pytest.mark.parametrize("pool", GUNICORNS)

@@ -8,13 +8,13 @@ from contextlib import contextmanager
 from typing import Any
 
 from balancer.admin.changes import LiveWeight, NewBackend, ReloadResult
-from balancer.admin.http3_listeners import Http3Status
+from balancer.admin.listener_status import Http3Status, UdpStatus
 from balancer.admin.overrides import Override
+from balancer.admin.pool_statuses import PoolFacts, pool_statuses
 from balancer.admin.problems.current import current
 from balancer.admin.problems.kinds import Problem
 from balancer.admin.refusal_status import RefusalStatus
-from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolFacts, PoolStatus, pool_statuses
-from balancer.admin.udp_listeners import UdpStatus
+from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.config import model
 from balancer.daemon.overrides import descriptions
 from balancer.daemon.overrides.layers import Layers

@@ -6,7 +6,8 @@ from collections import deque
 from contextlib import suppress
 from random import SystemRandom
 
-FIRST, LAST = 20_000, 32_000  # Linux gives clients 32,768 and up (ip_local_port_range)
+# Linux gives clients 32,768 and up (ip_local_port_range). Runs of pytest at the same time need different ranges.
+FIRST, LAST = map(int, os.environ.get("BALANCER_TEST_PORTS", "20000-32000").split("-"))
 # A port is unbound until its program starts, and while it is down. So each process of pytest has ports of its own, and
 # does not give one out again soon.
 _PROCESS = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))

@@ -97,6 +97,7 @@ class VirtualDaemon:
 
     def __init__(self, folder: Path, stack: ExitStack, seed: int) -> None:
         self.names: dict[str, list[str]] = {}  # the addresses of each host name that exists
+        self.admin_headers = {"host": "localhost", "content-type": "application/json"}
         self.loop = NetworkLoop(self._dial)
         self.processes = Processes(self.loop, self.names)
         self._path = folder / "balancer.yaml"
@@ -122,7 +123,7 @@ class VirtualDaemon:
         loaded = loader_main.read(str(self._path))
         assert isinstance(loaded, GoodConfig), loaded
         config = loaded.config
-        assert config.coordination is None, "a virtual daemon has no cluster"
+        assert config.coordination is None or config.coordination.etcd, "a virtual daemon has no member"
         logs.configure(config.log.level, "json", self._events)
         default = self._path.with_name("run")
         runtime = RuntimeDir.take(Path(config.runtime_dir or default))
@@ -156,6 +157,8 @@ class VirtualDaemon:
             return
         opened.state.own()
         is_sole.set()
+        if parts.stored_deployments is not None:
+            await parts.stored_deployments.begin()
         await parts.workers.start()
         parts.view.ready = True
 
@@ -318,8 +321,7 @@ class VirtualDaemon:
         return json.loads(text)
 
     async def _admin(self, method: str, path: str, body: bytes, error: int = 0) -> str:
-        headers = {"host": "localhost", "content-type": "application/json"}
-        response = await self.components.admin_api(Request(method, path, "1.1", headers, body))
+        response = await self.components.admin_api(Request(method, path, "1.1", self.admin_headers, body))
         content = response.body
         if not isinstance(content, bytes):
             content = b"".join(content if isinstance(content, tuple) else [piece async for piece in content])
@@ -355,7 +357,9 @@ class VirtualDaemon:
         for backend in self._backends.values():
             backend.crash()
         servers = [worker.server for worker in self.processes.workers.values()]
-        self.until(lambda: not any(server.in_flight() or server.downstreams for server in servers), 120.0)
+        self.until(
+            lambda: not any(server.in_flight() or server.downstreams or server.departed for server in servers), 120.0
+        )
 
 
 def _having(lines: Iterator[dict[str, Any]], expected: dict[str, object]) -> list[dict[str, Any]]:

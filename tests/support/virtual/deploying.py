@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Callable
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -31,11 +30,12 @@ class Terminal:
         self.events: list[dict[str, Any]] = []
         self.meanwhile: Callable[[], object] = bool
         patch.setattr(deploy_run, "sleep", self._sleep)
-        patch.setattr(running_daemon, "asyncio", SimpleNamespace(run=virtual.run))
-        patch.setattr(running_daemon.RunningDaemon, "_exchange", self.exchange)
+        patch.setattr(
+            running_daemon.RunningDaemon, "_exchange", lambda _, *request: virtual.run(self.exchange(*request))
+        )
 
     async def exchange(self, method: str, path: str, body: bytes, timeout: float = 0) -> Any:
-        headers = {"host": "localhost", "content-type": "application/json"}
+        headers = self.virtual.admin_headers
         return await self.virtual.components.admin_api(Request(method, path, "1.1", headers, body))
 
     def _sleep(self, seconds: float) -> None:

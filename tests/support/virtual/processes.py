@@ -94,7 +94,11 @@ class _LocalLoader(Loader):
         self._path = path
 
     async def _answer(self, question: bytes) -> Answer:
-        return read_replaced(loader_main._WANTED.decode(question)) if question else loader_main.read(self._path)
+        if not question:
+            return loader_main.read(self._path)
+        wanted = loader_main._WANTED.decode(question)
+        assert isinstance(wanted, list), "a virtual daemon has no shared configuration"
+        return read_replaced(wanted)
 
 
 class _MemoryLog:

@@ -10,13 +10,12 @@ from balancer import __version__
 from balancer.admin.api import AdminApi
 from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
-from balancer.admin.http3_listeners import Http3Status
+from balancer.admin.listener_status import Http3Status, UdpStatus
 from balancer.admin.problems.current import current
 from balancer.admin.problems.kinds import MEMBER_DOWN, Problem
 from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import Tokens
-from balancer.admin.udp_listeners import UdpStatus
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.api.http_server import Request, Response

@@ -2,7 +2,8 @@
 
 from bisect import bisect_left
 
-from balancer.admin.status import MEDIAN_OF, NO_FAULTS, Faults, confirmed
+from balancer.admin.pool_statuses import MEDIAN_OF, confirmed
+from balancer.admin.status import NO_FAULTS, Faults
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.last_minute import LastMinute
 from balancer.telemetry.metrics import BACKEND_DURATION, BACKEND_REQUESTS, BOUNDS

@@ -4,7 +4,8 @@ import bisect
 import msgspec
 import pytest
 
-from balancer.admin.status import BackendStatus, Condition, PoolStatus, pool_statuses
+from balancer.admin.pool_statuses import pool_statuses
+from balancer.admin.status import BackendStatus, Condition, PoolStatus
 from balancer.config import model
 from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.overrides.live_changes import LiveChanges

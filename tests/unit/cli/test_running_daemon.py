@@ -186,7 +186,7 @@ def test_names_are_sent_percent_encoded(admin: str) -> None:
 
 
 def test_an_interrupted_command_warns_that_the_change_may_still_be_made(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def interrupted(*_: object) -> None:
+    def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
 
     monkeypatch.setattr(RunningDaemon, "_exchange", interrupted)

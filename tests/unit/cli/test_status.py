@@ -9,13 +9,13 @@ from click.testing import CliRunner, Result
 
 from balancer import __version__
 from balancer.admin.api import AdminApi
-from balancer.admin.http3_listeners import Http3Status
+from balancer.admin.latency import Latency
+from balancer.admin.listener_status import Http3Status, UdpStatus
 from balancer.admin.problems.current import current
 from balancer.admin.problems.kinds import FILE_NEEDS_CARE, Problem
 from balancer.admin.refusal_status import RefusalStatus
-from balancer.admin.status import BackendStatus, CertificateStatus, Connections, Lately, Latency, PoolStatus
+from balancer.admin.status import BackendStatus, CertificateStatus, Connections, Lately, PoolStatus
 from balancer.admin.tokens import Tokens
-from balancer.admin.udp_listeners import UdpStatus
 from balancer.cli.status import command
 from balancer.cli.status_tables import show_pools
 from balancer.telemetry.aggregate import Aggregate

@@ -11,8 +11,9 @@ import pytest
 
 from balancer.client import Coordination
 from balancer.client.errors import NotReachedError
-from balancer.client.http import ExchangeError, Server
+from balancer.client.http import Server
 from balancer.client.tls import Tls
+from balancer.transport.api.http_client import ExchangeError
 from tests.support.cluster.coordination_fake import SILENCE, FakeGateway, ok
 from tests.support.network.certificates import authority, issued
 from tests.unit.client.unhurried import run_unhurried

@@ -7,8 +7,8 @@ import pytest
 
 from balancer.client.endpoints import LEARNED_MAX, Endpoints
 from balancer.client.errors import NotReachedError, OutcomeUnknownError, RefusedError
-from balancer.client.http import ExchangeError
 from balancer.cluster.store.errors import Code
+from balancer.transport.api.http_client import ExchangeError
 from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, Reply, ok, refused, stream
 from tests.support.running.virtual_loop import loop_time, run_without_stalls
 

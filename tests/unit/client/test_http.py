@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from balancer.client import http as client_http
-from balancer.client.http import ExchangeError, Server
-from balancer.transport.api.http_client import HttpClientError
+from balancer.client.http import Server
+from balancer.transport.api.http_client import ExchangeError, HttpClientError
 from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, Reply, ok, stream
 from tests.support.running.polling import until
 from tests.support.running.virtual_loop import run_without_stalls

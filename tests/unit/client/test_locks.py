@@ -26,7 +26,10 @@ from balancer.client.admission import WAITERS_MAX
 from balancer.client.background import cancel_all
 from balancer.client.claim import LONG_QUEUE
 from balancer.client.deletions import WATCHES_MAX
+from balancer.client.errors import RefusedError
 from balancer.client.holder import own_identity
+from balancer.client.key_checks import BATCH_MAX
+from balancer.cluster.store.errors import Code
 from balancer.transport.api.http_client import Response
 from tests.support.running.virtual_loop import loop_time
 from tests.unit.daemon.cluster.virtual_store import Store, Wire, run, until
@@ -217,6 +220,43 @@ def test_many_held_locks_take_few_watches_and_still_notice_a_deletion() -> None:
             assert len(wire._streams) == WATCHES_MAX
             await client.delete_prefix("")
             await until(lambda: not any(grant.held for grant in grants), 5)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("refuses_batches", [False, True], ids=["usual", "low max-txn-ops"])
+def test_holders_without_a_watch_share_their_reads_and_lose_only_their_own_keys(
+    refuses_batches: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(store: Store) -> None:
+        client, _ = store.client()
+        read = client._context.calls.read
+        checked: list[int] = []
+
+        async def counted(path: str, request: Any, *rest: Any, **options: Any) -> Any:
+            checked.append(len(getattr(request, "compare", ())))
+            if refuses_batches and checked[-1] > 1:
+                raise RefusedError(Code.INVALID_ARGUMENT, "too many operations in txn request")
+            return await read(path, request, *rest, **options)
+
+        async with client:
+            grants = [await client.lock(number, ttl=900).acquire() for number in range(WATCHES_MAX + BATCH_MAX + 10)]
+            monkeypatch.setattr(client._context.calls, "read", counted)
+            await asyncio.sleep(1)
+            await grants.pop().release()
+            await asyncio.sleep(4)
+            batches = [keys for keys in checked if keys > 1]
+            assert (len(batches), sum(batches)) == (2, BATCH_MAX + 9)
+            assert checked.count(1) == (BATCH_MAX + 9 if refuses_batches else 0)
+
+            deleted, revoked, replaced = grants[-1], grants[30], grants[40]
+            await client.delete(deleted.key)
+            await revoked._lease.send_revocation()
+            await client.delete(replaced.key)
+            await client.put(replaced.key, "another")
+            await asyncio.sleep(4.9)
+            assert [grant for grant in grants if not grant.held] == [revoked, replaced, deleted]
+            assert refuses_batches or 1 not in checked
 
     run(scenario)
 

@@ -51,7 +51,7 @@ def test_only_an_answer_after_the_first_timeout_shows_a_backlog(answers_at: int,
     assert sessions_move_at(in_an_overload(after_a_healthy_past()), range(10, 100, 2), answers_at) == moves_at
 
 
-@pytest.mark.parametrize(("count", "seconds", "moves_at"), [(7, 5.0, 18), (50, 0.1, 18), (8, 5.0, 42)])
+@pytest.mark.parametrize(("count", "seconds", "moves_at"), [(7, 5.0, 18), (50, 0.1, 18), (8, 5.0, 72)])
 def test_only_many_slow_answers_show_a_backlog_at_one_backend(count: int, seconds: float, moves_at: int) -> None:
     standings = after_a_healthy_past()
     assert sessions_move_at(standings, range(10, 12, 2)) is None
@@ -62,6 +62,13 @@ def test_only_many_slow_answers_show_a_backlog_at_one_backend(count: int, second
 def test_a_new_process_assumes_a_backlog_only_in_an_overload() -> None:
     assert sessions_move_at(new_process(), range(10, 100, 2)) == 12
     assert sessions_move_at(in_an_overload(new_process()), range(10, 100, 2)) == 70
+
+
+def test_a_new_process_assumes_a_backlog_at_two_backends_although_a_third_passes() -> None:
+    standings = standings_of(pool_of("abc", health_check=HealthCheck(), sticky=Sticky(by="cookie")))
+    standings.checked(WELL, True, "200", 9.0)
+    standings.checked(ord("c"), False, "no answer", 10.0, unanswered=True)
+    assert sessions_move_at(standings, range(10, 100, 2)) == 70
 
 
 @pytest.mark.parametrize(("answers_at", "moves_at"), [(0, 30), (14, 90)], ids=["frozen", "busy"])

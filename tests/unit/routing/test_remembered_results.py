@@ -1,5 +1,6 @@
 """Results that functions remember have a limited number, so that requests and reloads cannot use up the memory."""
 
+import random
 from typing import Any
 
 import pytest
@@ -62,3 +63,24 @@ def test_a_remembered_edit_belongs_to_its_client_and_its_editor() -> None:
         for name in "AABA":
             assert editors[name].request_edit(values)(b"", b"")[0].decode() == f"\r\n{name}: {client}"
     assert len(header_editor._LATEST) <= 1024
+
+
+@pytest.mark.parametrize(
+    "text", ["{host}", "{client} {host}", "{scheme}://{host}:{port}", "{client}:{port}", "{host} {method}"]
+)
+def test_a_remembered_edit_has_the_values_of_each_request(text: str) -> None:
+    rng = random.Random(1)
+    editor = header_editor.HeaderEditor(HeaderEdits(set={"A": text}))
+    choices = {
+        "client": ["10.0.0.1", "10.0.0.2"],
+        "scheme": ["http", "https"],
+        "host": ["a.example", "b.example"],
+        "port": ["80", "8443"],
+        "method": ["GET", "PUT"],
+    }
+    for _ in range(300):
+        facts = {name: rng.choice(some) for name, some in choices.items()}
+        view = ClientView(facts["client"], *[facts[name].encode() for name in ("scheme", "host", "port")])
+        head = RequestHead(b"GET / HTTP/1.1\r\n\r\n", 14, facts["method"].encode(), b"/", 1)
+        edit = editor.request_edit(RequestValues(head, view, b"", NoCertificate()))
+        assert edit(b"", b"")[0].decode() == "\r\nA: " + text.format(**facts)

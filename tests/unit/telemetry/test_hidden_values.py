@@ -45,5 +45,5 @@ def test_only_the_secrets_are_hidden(name: str, tokens: tuple[str, ...], logged:
     values = RequestValues(head, forwarder.view(head), b"id", NoCertificate(), tables=tables)
     log = ChosenLog.of(listener)
     assert log is not None
-    line = log.line(logged_request(head=head, values=lambda: values))
+    line = log.line(logged_request(head=head, values=values))
     assert line.decode() == f'"{logged}"\n'

@@ -36,7 +36,7 @@ def logged(
     head = RequestHead(raw, 14, b"GET", target, 1, host_field=b"a.example", host=b"a.example")
     values = RequestValues(head, ClientView("192.0.2.1", b"http", b"a.example"), b"id-1", NoCertificate())
     durations = dict(zip(("connect", "first_byte", "last_attempt", "total"), times, strict=True))
-    return logged_request(target=target, head=head, values=lambda: values, **durations)
+    return logged_request(target=target, head=head, values=values, **durations)
 
 
 def fields_of(**texts: str) -> tuple[tuple[str, str], ...]:

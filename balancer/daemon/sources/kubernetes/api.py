@@ -13,14 +13,14 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from balancer import __version__
-from balancer.client.http import ExchangeError, Headers, Server
+from balancer.client.http import Headers, Server
 from balancer.client.tls import Tls
 from balancer.clock import wall
 from balancer.daemon.sources.kubernetes import credentials
 from balancer.daemon.sources.kubernetes.credentials import CA, CERT, KEY, Credentials
 from balancer.daemon.sources.kubernetes.slices import SERVICE_LABEL, Slice
 from balancer.protocols.http1.dates import retry_after_seconds
-from balancer.transport.api.http_client import HttpClientError
+from balancer.transport.api.http_client import ExchangeError, HttpClientError
 
 TIMEOUT = 10.0  # seconds for a page of a list, or for the head of a watch
 LATE = 10.0  # a watch is silent if the server has not ended it this many seconds after its time

@@ -20,6 +20,7 @@ from balancer.daemon.sources.source import Source, SourceContext
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.ticks import sleep_about
 
 log = get_logger()
 
@@ -147,14 +148,14 @@ class NameRefresh(Source):
         while True:
             if context.owns_files:
                 self._names.save()
-            await asyncio.sleep(SAVE_EVERY)
+            await sleep_about(SAVE_EVERY)
 
     # ---- servers with several groups of addresses
 
     async def _try_servers(self) -> None:
         turn = 0
         while True:
-            await asyncio.sleep(TRY_EVERY)
+            await sleep_about(TRY_EVERY)
             names, turn = self._names, turn + 1
             servers = list(names.servers)
             self._connects_failed = {each: self._connects_failed.get(each, 0.0) for each in servers}

@@ -24,7 +24,7 @@ from balancer.proxy.upstream.connections.upstream import certificate_refusal
 from balancer.proxy.upstream.stream import HIGH_WATER, NO_OWNER
 from balancer.transport.scheduling.timers import Watched
 from balancer.transport.sockets.salvage import deliver_rest
-from balancer.transport.sockets.socket_state import descriptor_of, readable
+from balancer.transport.sockets.transports import has_unread_input
 
 if TYPE_CHECKING:
     from balancer.proxy.upstream.connections.http2_pool import Http2Connections
@@ -290,8 +290,7 @@ class Http2Upstream(Watched):
         self.flush_soon()
 
     def has_unread(self) -> bool:
-        fd = -1 if self.closed else descriptor_of(self.transport)
-        return fd >= 0 and readable(fd)
+        return not self.closed and has_unread_input(self.transport)
 
     def close(self) -> None:
         """Close a connection without streams."""

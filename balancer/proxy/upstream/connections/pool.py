@@ -157,7 +157,7 @@ class BackendConnections:
             upstream = idle.pop()
             if upstream.closed:
                 continue
-            if (poll or now - upstream.idle_since > POLL_AFTER) and upstream.is_broken():
+            if upstream.is_broken(poll or now - upstream.idle_since > POLL_AFTER):
                 upstream.close()
                 self.stale[0] += 1
                 continue

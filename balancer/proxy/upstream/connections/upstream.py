@@ -34,10 +34,11 @@ from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseRe
 from balancer.transport.scheduling.timers import LATE
 from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.salvage import Salvage, deliver_rest, salvage_for
-from balancer.transport.sockets.socket_state import RESET, descriptor_of, readable, unsent
+from balancer.transport.sockets.socket_state import RESET, descriptor_of, unsent
 from balancer.transport.sockets.splicing import ALL, splice
 from balancer.transport.sockets.transports import (
     allow_half_close,
+    has_unread_input,
     read_single_records,
     take_write_delay,
     yield_to_others,
@@ -84,6 +85,7 @@ class Upstream(BackendStream):
 
     __slots__ = (
         "_got_fin",
+        "_has_read_ahead",
         "_is_spoiled",
         "_may_be_stale",
         "_on_flushed",
@@ -134,6 +136,8 @@ class Upstream(BackendStream):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)  # uvloop's transports do not inherit from it
+        # Each reuse asks, so the method is looked up once. uvloop's transports lack it, and `bool()` is False.
+        self._has_read_ahead: Callable[[], bool] = getattr(transport, "has_read_ahead", bool)
         self.transport.set_write_buffer_limits(HIGH_WATER)
         self.opened = monotonic()
         if self.connections.tls is not None:
@@ -351,8 +355,7 @@ class Upstream(BackendStream):
             read_single_records(self.transport, False)
 
     def has_unread(self) -> bool:
-        fd = descriptor_of(self.transport)
-        return fd >= 0 and readable(fd)
+        return has_unread_input(self.transport)
 
     def release(self, now: float) -> None:
         if self.receiver is None:
@@ -439,10 +442,11 @@ class Upstream(BackendStream):
         if deadline < self.slot_at:
             self._wheel.watch(self)
 
-    def is_broken(self) -> bool:
-        """Whether the kernel has an event for an idle connection: an end, an error or unexpected data."""
-        fd = descriptor_of(self.transport)
-        return fd < 0 or readable(fd)
+    def is_broken(self, poll: bool = True) -> bool:
+        """Whether an idle connection has an end, an error or unexpected data. Only `poll` asks the kernel."""
+        if not poll:
+            return self._has_read_ahead()
+        return descriptor_of(self.transport) < 0 or has_unread_input(self.transport)
 
     def reserve_for(self, logins: "LoginConnections") -> None:
         self.logins = logins

@@ -139,6 +139,9 @@ def test_the_status_of_a_large_pool_is_built_in_steps_and_shared_by_callers() ->
 
 
 class OneWorker(NoWorkers):
+    def all_frozen(self) -> bool:
+        return False
+
     def ready(self) -> list[object]:
         return [self]
 

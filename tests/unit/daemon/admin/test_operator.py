@@ -118,7 +118,7 @@ class Balancer:
     async def compare(self) -> ReloadResult:
         return await self.reload(dry_run=True)
 
-    async def reload(self, *, dry_run: bool = False, discard_live: bool = False) -> ReloadResult:
+    async def reload(self, **_options: object) -> ReloadResult:
         return ReloadResult(True, 1)
 
     def pool(self, name: str) -> model.Pool | None:

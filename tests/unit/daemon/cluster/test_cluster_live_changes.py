@@ -10,14 +10,14 @@ import pytest
 from structlog.testing import capture_logs
 
 from balancer.admin.changes import OutOfReachError, RefusedChangeError, UncertainChangeError
-from balancer.client.http import ExchangeError, Headers
+from balancer.client.http import Headers
 from balancer.client.kv import RANGE, TXN
 from balancer.daemon.cluster import live_change_keys as changes
 from balancer.daemon.cluster.cluster_live_changes import ANSWER_WITHIN, ClusterLiveChanges
 from balancer.daemon.cluster.live_change_keys import Change, Place, change_of, key_of
 from balancer.daemon.privileges.runtime_dir import SHARED_CHANGES
 from balancer.telemetry import events
-from balancer.transport.api.http_client import Response
+from balancer.transport.api.http_client import ExchangeError, Response
 from tests.support.daemons.saved_files import loaded
 from tests.support.etcd import etcd_memory_service
 from tests.support.running.virtual_loop import loop_time

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
+from balancer import __version__
 from balancer.client import Coordination
 from balancer.daemon.cluster.link import START_WITHIN
 from balancer.daemon.cluster.nodes import NAME_PATIENCE, NODES_MAX, PREFIX, TTL, Nodes
@@ -135,7 +136,7 @@ def test_the_value_of_a_key_can_be_read_by_released_versions() -> None:
             kv = await client.get(PREFIX + "n1")
             assert kv is not None
             assert (kv.lease, kv.version) == (lease.id, 1)
-            assert msgspec.json.decode(kv.value) == {"version": 1, "pools": {}}
+            assert msgspec.json.decode(kv.value) == {"version": 1, "pools": {}, "release": __version__}
 
     run(scenario)
 

@@ -12,11 +12,12 @@ from contextlib import asynccontextmanager
 from typing import cast
 
 from balancer.client import Coordination as Client
-from balancer.client.http import ExchangeError, Headers, Lines, Server
+from balancer.client.http import Headers, Lines, Server
 from balancer.cluster.api.json.gateway import Gateway
 from balancer.config.model import Bind, Coordination, EmbeddedCluster, Etcd
 from balancer.daemon.cluster.link import ClusterLink
 from balancer.daemon.cluster.member_connections import MemberConnections
+from balancer.transport.api.http_client import ExchangeError
 from balancer.transport.api.http_client import Response as Answer
 from balancer.transport.api.http_server import Request
 from tests.support.etcd.etcd_memory_service import MemoryService

@@ -205,6 +205,17 @@ def test_the_first_check_result_is_sent_at_once_and_later_results_in_batches() -
     assert fleet.eligible() == "abcdef", "a quiet time again"
 
 
+def test_the_loss_of_a_role_is_sent_at_once_also_right_after_another_change() -> None:
+    check = HealthCheck(role="primary", healthy_after=1, unhealthy_after=1)
+    fleet = Fleet(config_of(p={"backends": "ab", "health_check": check}), workers=1)
+    fleet.check("a", True)
+    fleet.check("b", False)
+    fleet.tick()
+    fleet.check("b", True)
+    fleet.check("a", False)
+    assert fleet.eligible() == "b"
+
+
 def test_the_failure_and_return_of_a_pool_are_sent_at_once() -> None:
     fleet = Fleet(config_of(p={"backends": "ab", "health_check": CHECK}), workers=1)
     fleet.check("a", False)

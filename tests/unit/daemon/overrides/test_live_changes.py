@@ -12,6 +12,7 @@ from balancer.daemon.overrides.carrying import carried_to, with_copies
 from balancer.daemon.overrides.descriptions import words
 from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.overrides.live_changes import LiveChanges
+from balancer.daemon.reloading.pool_table import PoolTable
 from balancer.daemon.saved_state.saved_changes import VERSION, from_bytes, renames_since, to_bytes
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from tests.support.daemons.admin_address import backend, file_of
@@ -377,7 +378,7 @@ def test_a_drain_follows_its_server(new: list[str], drained: str, without_invent
     live = LiveChanges().with_change(old, "p", "a", weight=None, drained=True)
     for renames, wanted in (
         (renames_in_file(old, file), drained),
-        (renames_since(from_bytes(to_bytes(live, old)), file, file, {}), drained),
+        (renames_since(from_bytes(to_bytes(live, PoolTable(old).inventory)), file, file, {}), drained),
         (renames_since(from_bytes(to_bytes(live)), file, file, {}), without_inventory),
     ):
         kept, ended = carried_to(live, file, renames)
@@ -391,7 +392,9 @@ def test_after_a_restart_the_health_checks_tell_apart_two_pools_at_one_address()
         for name, role in (("p", "primary"), ("r", "replica"), ("q", "replica"))
     )
     old, file = file_of(primary, replica), file_of(renamed)
-    saved = from_bytes(to_bytes(LiveChanges().with_change(old, "r", "a", weight=None, drained=True), old))
+    saved = from_bytes(
+        to_bytes(LiveChanges().with_change(old, "r", "a", weight=None, drained=True), PoolTable(old).inventory)
+    )
     kept, _ = carried_to(saved, file, renames_since(saved, file, file, {}))
     assert kept.drained("q", "a")
 
@@ -403,7 +406,7 @@ def test_a_backend_that_a_source_brings_during_a_restart_inherits_no_drain() -> 
         for text in ("p", "p a1 b2", "p c1 b2")
     )
     live = LiveChanges().with_change(old, "p", "a", weight=None, drained=True, registered=True)
-    saved = from_bytes(to_bytes(live, old))
+    saved = from_bytes(to_bytes(live, PoolTable(old).inventory))
     kept, _ = carried_to(saved, new, renames_since(saved, file, new, {}))
     assert list(kept.changes) == [("p", "a")]
     assert kept.is_absent("p", "a")
@@ -415,3 +418,13 @@ def test_a_drain_of_all_balancers_becomes_a_drain_of_this_balancer_after_a_renam
     live, (text,) = with_copies(LiveChanges(), everywhere, file, renames_in_file(old, file))
     assert list(words(live, {})) == ["pool p: backend c: live weight 4 instead of 1, drained"]
     assert "now a setting of this balancer" in text
+
+
+def test_the_saved_inventory_is_computed_again_only_if_a_pool_has_changed() -> None:
+    table = PoolTable(FILE)
+    first, pool = table.inventory, FILE.pools[0]
+    table.update([msgspec.structs.replace(pool)])
+    assert table.inventory is first
+    table.update([msgspec.structs.replace(pool, backends=pool.backends[:1])])
+    before, after = (msgspec.json.decode(each)["servers"] for each in (first, table.inventory))
+    assert len(after) == len(before) - len(pool.backends) + 1

@@ -27,6 +27,7 @@ from balancer.config.model import (
     Pool,
 )
 from balancer.config.model.sticky import SHARED_SECRET
+from balancer.config.reading.files import Texts
 from balancer.config.renames import NO_RENAMES
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.functions.functions import Functions
@@ -80,7 +81,7 @@ class FakeLoader:
         self.go.set()
         self.closed = False
 
-    async def load(self) -> GoodConfig | BadConfig:
+    async def load(self, sources=None) -> GoodConfig | BadConfig:
         self.loads += 1
         await self.go.wait()
         if isinstance(self.answer, BadConfig):
@@ -248,7 +249,7 @@ class Scene:
             configure=self.configure,
             configure_pools=lambda old, new: self.configure(new),
         )
-        self.reloader = Reloader(gatherer, applier, Included(), self.results.append)
+        self.reloader = Reloader(gatherer, applier, Included(), Texts(), self.results.append)
 
     async def nothing(self) -> None:
         pass

@@ -176,7 +176,7 @@ def roles(pool: dict[str, Any]) -> list[str]:
     ("mode", "line", "words", "keys", "expected"),
     [
         ("http", "", ["", "backup", "backup"], {"ordered_backups": "true"}, ["serves", "backup", "backup"]),
-        ("http", "", ["backup", "backup"], {"strategy": "first"}, ["serves", "serves"]),
+        ("http", "", ["backup", "backup"], {"strategy": "first"}, ["serves", "backup"]),
         (
             "tcp",
             "balance source",
@@ -193,7 +193,7 @@ def roles(pool: dict[str, Any]) -> list[str]:
         ),
         ("tcp", "option allbackups", ["", "backup", "backup"], {}, ["serves", "backup", "backup"]),
         ("tcp", "", ["", "backup"], {}, ["serves", "backup"]),
-        ("tcp", "", ["backup", "backup"], {"strategy": "first"}, ["serves", "serves"]),
+        ("tcp", "", ["backup", "backup"], {"strategy": "first"}, ["serves", "backup"]),
         ("tcp", "balance first", ["maxconn 5", ""], {"strategy": "first"}, ["serves", "serves"]),
     ],
 )
@@ -219,7 +219,6 @@ def test_a_fallback_pool_gets_the_host_of_its_route(site: Sites) -> None:
     ("front", "back", "note"),
     [
         ("", f"balance uri depth 2; {ONE}", "`depth 2` is left out"),
-        ("", f"{ONE}; server t b:80 backup maxconn 5; server u c:80 backup", "the next one gets the further"),
         ("", "cookie S insert maxidle 5m; server s app:80", "`maxidle 5m` is left out"),
         ("", f"{ONE} check; server t b:80 check inter 9s", "`inter 9s` is left out"),
         ("", f"{ONE} check; server t b:80", "also this one"),

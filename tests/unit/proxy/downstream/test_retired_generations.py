@@ -914,11 +914,13 @@ def test_an_idle_connection_of_a_trusted_proxy_keeps_no_large_head() -> None:
 def test_a_finished_exchange_is_freed_without_the_garbage_collector(target: str, fields: str) -> None:
     async def work(it: Scene) -> None:
         def alive() -> int:
-            return sum(isinstance(one, Exchange | Attempt) for one in gc.get_objects())
+            return sum(isinstance(one, Exchange | Attempt) and id(one) not in known for one in gc.get_objects())
 
         it.use(it.config())
         await it.listen()
         gc.collect()
+        earlier = [one for one in gc.get_objects() if isinstance(one, Exchange | Attempt)]  # left by other tests
+        known = set(map(id, earlier))
         gc.disable()
         try:
             client = await it.client()

@@ -79,9 +79,7 @@ def test_quiet_streams_and_absent_clients_do_not_count_against_a_backend(
 ) -> None:
     requester = SimpleNamespace(destination=SimpleNamespace(route="site"))
     attempt = SimpleNamespace(
-        _head=None if length is None else SimpleNamespace(length=length),
-        requester=requester,
-        _client_is_away=lambda _: away,
+        _has_length=length is None or length >= 0, requester=requester, _client_is_away=lambda _: away
     )
     assert Attempt.shows_fault(cast("Attempt", attempt), outcome, 0.0) == judged
 

@@ -68,3 +68,9 @@ def test_without_a_certificate_all_values_except_verify_are_empty() -> None:
         values = {name: certificate.value(name.removeprefix("tls.")) for name in VALUES if name.startswith("tls.")}
         assert {name for name, value in values.items() if value} == {"tls.verify"}
         assert values["tls.verify"] == b"NONE"
+
+
+def test_a_connection_without_a_finished_handshake_has_no_certificate() -> None:
+    """OpenSSL returns to this state after a fatal error."""
+    tls = ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="a")
+    assert ClientCertificate(tls).value("verify") == b"NONE"

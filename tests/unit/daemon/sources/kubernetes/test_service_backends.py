@@ -34,7 +34,7 @@ def _short_pauses_and_long_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slice_watch, "BACKOFF_MAX", 0.01)
     monkeypatch.setattr(slice_watch, "WATCH_MIN", 0)
     monkeypatch.setattr(service_backends, "FIRST_LIST", PATIENCE)
-    monkeypatch.setattr("balancer.client.http._CONNECT_SECONDS", PATIENCE)
+    monkeypatch.setattr("balancer.client.http.CONNECT_SECONDS", PATIENCE)
     for name in ("TIMEOUT", "LATE"):
         monkeypatch.setattr(api_module, name, PATIENCE)
 

@@ -1,0 +1,36 @@
+"""The balancers of a cluster in the form that PATH returns. `daemon.cluster.roster` computes it."""
+
+from typing import Final, Literal
+
+import msgspec
+
+PATH: Final = "/api/v1/cluster/balancers"
+
+
+class BalancerStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """One balancer. `reason` explains each state but `ready`. The state `unknown` is that of a running balancer
+    without a report. The fields after `reason` are those of `daemon.cluster.report`, and are empty without a report.
+    """
+
+    name: str
+    state: Literal["ready", "not_ready", "unknown", "missing"]
+    reason: str = ""
+    version: str | None = None
+    has_listeners: bool | None = None
+    fingerprint: str | None = None
+    shared: dict[str, int] = {}
+    per_second: float | None = None
+    errors_per_second: float | None = None
+    problems: tuple[str, ...] = ()
+    problems_total: int | None = None
+
+
+class Balancers(msgspec.Struct, frozen=True, kw_only=True):
+    """`name` is that of the balancer that answers. If it does not reach its cluster, `error` has the reason, and the
+    other balancers are shown as they were last known.
+    """
+
+    enabled: bool = True
+    name: str = ""
+    error: str = ""
+    balancers: tuple[BalancerStatus, ...] = ()

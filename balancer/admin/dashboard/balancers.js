@@ -1,0 +1,54 @@
+// The table of all balancers of the cluster, as in `balancer status --cluster`.
+
+import { element } from "./elements.js";
+import { badge, number, shortVersion } from "./texts.js";
+
+const TONES = { ready: "good", not_ready: "warning", unknown: "unknown", missing: "bad" };
+const NONE = "–";
+
+const figure = (value) => (value === null ? NONE : number(value));
+const lines = (texts) => texts.map((text) => element("small", {}, text));
+const sharedOf = (row) => Object.entries(row.shared).map(([name, n]) => (n ? `${name} v${n}` : `${name} none`));
+
+const COLUMNS = {
+  Version: (row) => (row.version ? shortVersion(row.version) : row.state === "unknown" && "older than 0.9.0"),
+  State: (row) => [badge(row.state.replace("_", " "), TONES[row.state]), row.reason && lines([row.reason])],
+  Fingerprint: (row) => (row.has_listeners === false ? "no listeners" : row.fingerprint),
+  Shared: (row) => sharedOf(row).join(", "),
+  "Requests/s": (row) => figure(row.per_second),
+  "Errors/s": (row) => figure(row.errors_per_second),
+  Problems: (row) => [figure(row.problems_total), lines(row.problems)],
+};
+
+/** `name` and `balancers` are from the last answer of /api/v1/cluster/balancers. */
+export function balancersTable({ name, balancers = [] }) {
+  const hasShared = balancers.some((row) => sharedOf(row).length > 0);
+  const titles = Object.keys(COLUMNS).filter((title) => title !== "Shared" || hasShared);
+  const headings = ["Name", ...titles].map((title) => element("th", { scope: "col", role: "columnheader" }, title));
+  const rows = balancers.map((row) => tableRow(row, titles, row.name === name));
+  const differ = new Set(balancers.map((row) => row.fingerprint).filter(Boolean)).size > 1;
+  return element(
+    "div",
+    { key: "balancers", id: "balancers" },
+    element("h3", { id: "balancers-title" }, "Balancers"),
+    element(
+      "table",
+      { role: "table", "aria-labelledby": "balancers-title" },
+      element("thead", { role: "rowgroup" }, element("tr", { role: "row" }, headings)),
+      element("tbody", { role: "rowgroup" }, rows),
+    ),
+    differ && element("p", { class: "quiet" }, "These balancers do not all have the same routes and pools."),
+  );
+}
+
+function tableRow(row, titles, isThisOne) {
+  const remark = isThisOne && element("span", { class: "quiet" }, " this one");
+  const cell = (title) =>
+    element("td", { class: "fact", role: "cell", "data-label": title }, COLUMNS[title](row) || NONE);
+  return element(
+    "tr",
+    { key: row.name, role: "row" },
+    element("th", { scope: "row", role: "rowheader" }, row.name, remark),
+    titles.map(cell),
+  );
+}

@@ -1,0 +1,276 @@
+"""`balancer config`: push, show, compare and roll back the configurations that the balancers of a cluster share."""
+
+import difflib
+import getpass
+import os
+import re
+import signal
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.parse import urlencode
+
+import click
+import msgspec
+
+from balancer.admin.shared_config import PATH, PUSH_PATH, TEXT_MAX, Push, PushRequest, Shared
+from balancer.cli.cluster.guesses import HintingGroup
+from balancer.cli.local_daemons import NoDaemonError
+from balancer.cli.running_daemon import (
+    REFUSED,
+    RefusedError,
+    RunningDaemon,
+    print_notes,
+    with_daemon,
+    with_daemon_to_read,
+)
+from balancer.cli.terminal import printable
+from balancer.config.model.config import SCHEME
+from balancer.config.reading.include import form_problems
+from balancer.config.reading.shared_parts import NAME, NAME_RULE
+from balancer.text_encoding import EncodingError, decoded
+
+_LOOK_EVERY = 0.1  # seconds
+_ANSWER_WITHIN = 60.0  # seconds; the daemon answers slowly while it reloads a large configuration
+_STDIN = "-"
+_NO_CLUSTER = (
+    "this daemon has no shared configurations, because it has no `coordination`, or is older than 0.9.0. For its own "
+    "file, use `balancer check`, or `balancer reload --dry-run`"
+)
+
+_words = click.argument("words", nargs=-1, metavar="[NAME] [VERSION]")
+_dry_run = click.option("--dry-run", is_flag=True, help="Only let each balancer check it, and show what would change.")
+_force = click.option("--force", is_flag=True, help="Continue even if a pool loses its last usable backend.")
+
+
+@click.group("config", cls=HintingGroup)
+def command() -> None:
+    """Change the configuration that the balancers of a cluster share.
+
+    Each machine's file includes it with `include: [cluster:NAME]`. NAME can be left out if there is only one.
+    For a machine's own file, use `balancer check` and `balancer reload`.
+    """
+
+
+@command.command("push")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path))
+@click.option("--name", help="The name in `cluster:NAME`. Default: the file's name without its ending.")
+@_dry_run
+@_force
+@with_daemon
+def push(daemon: RunningDaemon, file: Path, name: str | None, dry_run: bool, force: bool) -> None:
+    """Store FILE in the cluster, and reload all balancers with it. With --name, FILE can be - for standard input.
+
+    First each balancer checks it. Then they reload one at a time. If one fails, all roll back. Ctrl-C rolls back too.
+    Exit status: 0 done; 1 refused, rolled back, or stored but not seen in use everywhere; 2 no daemon reached.
+    """
+    chosen = _name_for(file, name)
+    text = _text_of(file)
+    if problems := form_problems(text.encode(), str(file)):
+        raise click.ClickException("\n".join(map(str, problems)))
+    request = PushRequest(name=chosen, text=text, dry_run=dry_run, force=force, may_be_unused=name is not None)
+    _push(daemon, request, str(file))
+
+
+@command.command("rollback")
+@_words
+@_dry_run
+@_force
+@with_daemon
+def rollback(daemon: RunningDaemon, words: tuple[str, ...], dry_run: bool, force: bool) -> None:
+    """Push an earlier version again, as a new version. The default is the one before the current one.
+
+    Exit status: 0 done; 1 refused, rolled back, or stored but not seen in use everywhere; 2 no daemon reached.
+    """
+    name, (number,) = _parsed(words, 1)
+    current = _fetch(daemon, name)
+    number = number or _previous(current)
+    request = PushRequest(name=current.name, restores=number, dry_run=dry_run, force=force, may_be_unused=True)
+    _push(daemon, request, f"version {number}")
+
+
+@command.command("show")
+@_words
+@with_daemon_to_read
+def show(daemon: RunningDaemon, words: tuple[str, ...]) -> None:
+    """Print a version as it was pushed. The default is the current one."""
+    name, (number,) = _parsed(words, 1)
+    sys.stdout.write(_fetch(daemon, name, number).text)
+
+
+@command.command("history")
+@click.argument("name", required=False, default="")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON list instead of lines.")
+@with_daemon_to_read
+def history(daemon: RunningDaemon, name: str, as_json: bool) -> None:
+    """List the last 20 versions. The last one is current."""
+    shared = _fetch(daemon, name and _valid(name))
+    if as_json:
+        click.echo(msgspec.json.encode(shared.history))
+        return
+    width = len(str(shared.number))
+    for version in shared.history:
+        remarks = [f"rollback to {version.restores}"] if version.restores else []
+        remarks += ["current"] if version.number == shared.number else []
+        cells = (f"{version.number:>{width}}", version.time, version.digest[:12], version.author, ", ".join(remarks))
+        click.echo(printable("  ".join(cells).rstrip()))
+
+
+@command.command("diff")
+@click.argument("words", nargs=-1, metavar="[FILE | NAME] [VERSION [VERSION]]")
+@click.option("--name", help="With FILE: the name in `cluster:NAME`. Default: the file's name without its ending.")
+@with_daemon_to_read
+def diff(daemon: RunningDaemon, words: tuple[str, ...], name: str | None) -> None:
+    """Show how FILE differs from the current version, or from VERSION.
+
+    Without FILE, compare two versions. The default is the last change. Exit status: 0 also if they differ.
+    """
+    if words and _is_file(words[0]):
+        file = Path(words[0])
+        name, (number,) = _parsed((_name_for(file, name), *words[1:]), 1)
+        new_title, new_text = str(file), _text_of(file)
+        old = _fetch(daemon, name, number) if number else _current_or_empty(daemon, name)
+    else:
+        name, (first, second) = _parsed((name, *words) if name else words, 2)
+        new = _fetch(daemon, name, second)
+        new_title, new_text = _title(new), new.text
+        old = _fetch(daemon, new.name, first or _previous(new))
+    lines = difflib.unified_diff(old.text.splitlines(), new_text.splitlines(), _title(old), new_title, lineterm="")
+    for line in lines:
+        click.echo("\t".join(map(printable, line.split("\t"))))
+
+
+def _current_or_empty(daemon: RunningDaemon, name: str) -> Shared:
+    """Before the first push, the whole file is new."""
+    try:
+        return _fetch(daemon, name)
+    except RefusedError as error:
+        if error.code != "not_found":
+            raise
+        print_notes([printable(str(error))])
+        return Shared(name=name, number=0, text="", history=[])
+
+
+def _is_file(word: str) -> bool:
+    return word == _STDIN or os.path.isfile(word) or word.endswith((".yaml", ".yml")) or "/" in word
+
+
+def _name_for(file: Path, name: str | None) -> str:
+    if not name and str(file) == _STDIN:
+        raise click.UsageError("standard input has no name; add --name NAME")
+    return _valid(name or file.stem)
+
+
+def _title(shared: Shared) -> str:
+    return f"{SCHEME}{shared.name} version {shared.number}"
+
+
+def _valid(name: str) -> str:
+    name = name.removeprefix(SCHEME)
+    if not NAME.fullmatch(name):
+        raise click.UsageError(f"{name!r} is no name of a shared configuration; {NAME_RULE}")
+    return name
+
+
+def _parsed(words: tuple[str, ...], count: int) -> tuple[str, list[int]]:
+    """Return the name or "", and `count` numbers of versions, with 0 for each that is left out."""
+    is_number = [bool(re.fullmatch(r"[1-9][0-9]{0,17}", word)) for word in words]
+    names = 1 if words and not is_number[0] else 0
+    if len(words) - names > count or not all(is_number[names:]):
+        raise click.UsageError("a version is a number from `balancer config history`, and follows the name")
+    numbers = [int(word) for word in words[names:]]
+    return _valid(words[0]) if names else "", numbers + [0] * (count - len(numbers))
+
+
+def _previous(shared: Shared) -> int:
+    earlier = [version.number for version in shared.history if version.number < shared.number]
+    if not earlier:
+        raise click.ClickException(f"{shared.name} has no version before {shared.number}")
+    return earlier[-1]
+
+
+def _text_of(file: Path) -> str:
+    try:
+        with click.open_file(file, "rb") as opened:
+            data = opened.read(TEXT_MAX + 1)
+        if len(data) > TEXT_MAX:
+            raise click.ClickException(f"{file}: is larger than {TEXT_MAX // 1024} KiB; divide it into several names")
+        return decoded(data)
+    except OSError as error:
+        raise click.ClickException(f"{file}: {error.strerror}") from None
+    except EncodingError as error:
+        raise click.ClickException(f"{file}:{error.line}:{error.column}: {error}") from None
+
+
+def _ask(daemon: RunningDaemon, path: str, method: str = "GET", change: object = None) -> bytes:
+    try:
+        return daemon.ask(path, method, change, timeout=_ANSWER_WITHIN).body
+    except RefusedError as error:
+        if str(error).startswith("unknown path"):
+            raise RefusedError(_NO_CLUSTER) from None
+        raise
+
+
+def _fetch(daemon: RunningDaemon, name: str, number: int = 0) -> Shared:
+    shared = msgspec.json.decode(_ask(daemon, f"{PATH}?{urlencode({'name': name, 'version': number})}"), type=Shared)
+    print_notes([printable(shared.note)] if shared.note else [])
+    return shared
+
+
+def _author() -> str:
+    try:
+        return printable(os.environ.get("SUDO_USER") or getpass.getuser())[:100]
+    except (KeyError, OSError):  # a container's uid need not have a name
+        return ""
+
+
+@contextmanager
+def _deferred_ctrl_c() -> Iterator[list[int]]:
+    """Collect the first Ctrl-C, which could otherwise end the command while its push goes on. The second ends it."""
+    received: list[int] = []
+    before = signal.getsignal(signal.SIGINT)
+
+    def collect(number: int, _frame: object) -> None:
+        received.append(number)
+        signal.signal(signal.SIGINT, before)
+
+    if before is signal.default_int_handler:  # a shell's background job ignores Ctrl-C
+        signal.signal(signal.SIGINT, collect)
+    try:
+        yield received
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
+def _push(daemon: RunningDaemon, request: PushRequest, source: str) -> None:
+    """Print the progress until the push has ended. `source` replaces `cluster:NAME` in the places of problems."""
+    request = msgspec.structs.replace(request, author=_author())
+    place = re.compile(rf"{SCHEME}{re.escape(request.name)}(?=:\d)")
+    printed = 0
+    with _deferred_ctrl_c() as interrupts:
+        push = msgspec.json.decode(_ask(daemon, PUSH_PATH, "POST", request), type=Push)
+        while push.result == "running":
+            time.sleep(_LOOK_EVERY)
+            if interrupts:
+                interrupts.clear()
+                _progress(daemon, push, cancel=True)
+                click.echo("interrupted; rolling back", err=True)
+            push = _progress(daemon, push)
+            for line in push.lines[printed:]:
+                click.echo(printable(place.sub(lambda _: source, line)))
+            printed = len(push.lines)
+    click.echo(printable(push.summary), err=push.result != "done")
+    if push.result != "done":
+        sys.exit(REFUSED)
+
+
+def _progress(daemon: RunningDaemon, push: Push, *, cancel: bool = False) -> Push:
+    path = f"{PUSH_PATH}?id={push.id}"
+    try:
+        answer = _ask(daemon, path, "DELETE", {}) if cancel else _ask(daemon, path)
+    except NoDaemonError as error:
+        outcome = "Unless the version was stored, all balancers roll back; see `balancer config history`"
+        raise NoDaemonError(f"{error}\n{outcome}.") from None
+    return msgspec.json.decode(answer, type=Push)

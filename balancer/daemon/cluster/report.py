@@ -1,0 +1,51 @@
+"""What a balancer tells the other balancers of its cluster about itself. `reports` publishes and reads it.
+
+Invariant: a report is small, and quotes no value of the configuration.
+"""
+
+from typing import Annotated, Final
+
+import msgspec
+
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
+
+VERSION: Final = 1
+BYTES_MAX: Final = 16 * 1024  # a real report has a few hundred bytes
+TEXT_MAX: Final = 200
+PROBLEMS_MAX: Final = 5
+
+_Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
+_Count = Annotated[int, msgspec.Meta(ge=0, le=2**53)]
+_Rate = Annotated[float, msgspec.Meta(ge=0, le=1e9)]
+
+
+class Report(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of one balancer.
+
+    - `release`: the version of its program. `version` is that of this format.
+    - `ready`, `reason`: whether `/readyz` succeeds, and the reason if it does not.
+    - `has_listeners`: false for a machine that is only a member of the cluster.
+    - `fingerprint`: that of the routes and pools in use (`config.fingerprint`).
+    - `shared`: for each shared configuration that it includes, the version in use, or 0 for none.
+    - `per_second`, `errors_per_second`: all requests of the last minute, and the failed ones.
+    - `problems`: the place and kind of its first problems. `problems_total` counts all of them.
+    """
+
+    version: int = VERSION
+    release: _Text
+    ready: bool = False
+    reason: _Text = ""
+    has_listeners: bool = True
+    fingerprint: _Text = ""
+    shared: dict[_Text, _Count] = {}
+    per_second: _Rate = 0.0
+    errors_per_second: _Rate = 0.0
+    problems: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=PROBLEMS_MAX)] = ()
+    problems_total: _Count = 0
+
+
+def read_report(_name: str, value: bytes) -> Report:
+    """Raises UnreadableJsonError if `value` is no report, or exceeds a limit."""
+    if len(value) > BYTES_MAX:
+        raise UnreadableJsonError(f"it has {len(value):,} bytes, and a report has at most {BYTES_MAX:,}")
+    return decode(value, Report, VERSION)

@@ -1,0 +1,87 @@
+"""The last good version of each shared configuration, in the state directory. A start needs no cluster with it.
+
+    shared-config.json  {"version": 1, "copies": {"site": {"history": [...], "text": "..."}}}
+
+Invariant: a daemon that root has started writes this file as root, and loads it only if root owns it. Root reads the
+files that a configuration names, so the daemon's user must not be able to choose them.
+"""
+
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Annotated, Final
+
+import msgspec
+
+from balancer.admin.shared_config import Version
+from balancer.atomic_file import replacing
+from balancer.daemon.privileges import runtime_dir
+from balancer.daemon.privileges.privileges import as_starter
+from balancer.daemon.saved_state import state_folder
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
+
+FILE: Final = "shared-config.json"
+VERSION: Final = 1
+
+History = Annotated[tuple[Version, ...], msgspec.Meta(min_length=1)]
+
+
+class Copy(msgspec.Struct, frozen=True):
+    """`text` is that of the last version in `history`."""
+
+    history: History
+    text: str
+
+    @property
+    def number(self) -> int:
+        return self.history[-1].number
+
+
+class _Saved(msgspec.Struct, frozen=True):
+    copies: dict[str, Copy]
+    version: int = VERSION
+
+
+class Copies(msgspec.Struct, frozen=True):
+    """What `load` has found. `problem` says why a file was not used."""
+
+    by_name: dict[str, Copy] = {}
+    problem: str = ""
+
+    @property
+    def texts(self) -> dict[str, bytes]:
+        return {name: copy.text.encode() for name, copy in self.by_name.items()}
+
+
+def directories(config_path: str, configured: str | None, *, likely: bool = False) -> Iterator[Path]:
+    """Yield the state directory, and then the default one, in case `runtime_dir` is new. `likely` adds guesses."""
+    default = state_folder.default_path(config_path, os.environ, os.geteuid())
+    if configured is not None:
+        yield Path(configured)
+    yield default
+    if likely:
+        yield from filter(os.path.isdir, state_folder.likely_places(default, os.environ, os.geteuid()))
+
+
+def load(directories: Iterable[Path], *, of_any_user: bool = False) -> Copies:
+    """Read the file in the first directory that has one. `of_any_user` is for commands that only show or check it."""
+    for path in (directory / FILE for directory in directories):
+        try:
+            with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
+                if not of_any_user and os.fstat(file.fileno()).st_uid != os.geteuid():
+                    return Copies(problem=f"{path} is not used, because it belongs to another user")
+                return Copies(decode(file.read() or b"", _Saved, VERSION).copies)
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except OSError as error:
+            return Copies(problem=f"{path} cannot be read: {error.strerror}")
+        except UnreadableJsonError as error:
+            return Copies(problem=f"{path} cannot be read: {error}")
+    return Copies()
+
+
+def save(directory: Path, copies: Mapping[str, Copy]) -> None:
+    """Waits for the disk. Raises OSError."""
+    runtime_dir.claim(directory)
+    with as_starter(), replacing(directory / FILE, durable=True) as file:
+        file.write(msgspec.json.encode(_Saved(dict(copies))))

@@ -1,0 +1,107 @@
+"""The current version of each shared configuration, as this balancer has last verified it.
+
+Invariant: a key that is missing, unsigned or damaged changes no version in use. It only becomes a complaint.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import Final
+
+from balancer.admin.tokens import Tokens
+from balancer.clock import monotonic
+from balancer.cluster.store.responses import KeyValue
+from balancer.daemon.cluster.link import ClusterLink, Reached
+from balancer.daemon.loading.saved_shared import Copy
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError
+from balancer.daemon.shared_config.stored_versions import NAMES_MAX, PREFIX, Snapshot, StoredVersions, history_in
+
+PART: Final = "shared configurations"
+NO_VERSION: Final = "the cluster has no version of it"
+
+
+class CurrentVersions:
+    """`copies` also has the names that this balancer does not include, so that a reload can begin to include them.
+
+    `complaints` says why a key was not accepted. `seen` is the last reading, from the time `seen_at`.
+    """
+
+    def __init__(
+        self,
+        link: ClusterLink,
+        saved: Mapping[str, Copy],
+        *,
+        tokens: Callable[[], Awaitable[Tokens]],
+        included: Callable[[], Collection[str]],
+        changed: Callable[[], None],
+    ) -> None:
+        self.copies = dict(saved)
+        self.complaints: dict[str, str] = {}
+        self.seen = Snapshot(0, {}, 0)
+        self.seen_at = 0.0
+        self._link = link
+        self._stored = StoredVersions(link.client)
+        self._tokens = tokens
+        self._token: str | None = None  # that of the last reading
+        self._included = included
+        self._changed = changed
+        self._outdated = asyncio.Event()
+
+    def read_again(self) -> None:
+        self._outdated.set()
+
+    async def notice_new_token(self) -> None:
+        if (await self._tokens()).full != self._token:
+            self.read_again()
+
+    def complaint(self, name: str) -> str:
+        """Return why the cluster's version of `name` is not known, or "". Before the first reading, that is ""."""
+        if self.seen.revision and name not in self.copies:
+            return self.complaints.get(name, NO_VERSION)
+        return self.complaints.get(name, "")
+
+    async def run(self) -> None:
+        def outdate(_: object) -> None:
+            self.read_again()
+
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._link.keep_following(f"changes of {PART}", PREFIX, read=outdate, apply=outdate))
+            await self._outdated.wait()
+            tasks.create_task(self._link.keep(PART, self._keep_reading))
+
+    async def _keep_reading(self, reached: Reached) -> None:
+        while True:
+            self._outdated.clear()
+            await self._read()
+            reached()
+            self._changed()
+            await self._outdated.wait()
+
+    async def _read(self) -> None:
+        began = monotonic()
+        snapshot = await self._stored.snapshot()
+        self._token = (await self._tokens()).full
+        copies: dict[str, Copy] = {}
+        complaints: dict[str, str] = {}
+        others = sorted(snapshot.histories.keys() - self._included())
+        for name in (*self._included(), *others):
+            try:
+                copy = await self._verified(name, snapshot.histories.get(name))
+                complaint = "" if copy else NO_VERSION
+            except UnreadableJsonError as error:
+                copy, complaint = None, f"the cluster's version is ignored, because {error}"
+            if known := copy or self.copies.get(name):
+                copies[name] = known
+            if complaint and (known or name in self._included()):
+                complaints[name] = complaint
+            if len(copies) == NAMES_MAX:
+                break
+        self.copies, self.complaints, self.seen, self.seen_at = copies, complaints, snapshot, began
+
+    async def _verified(self, name: str, stored: KeyValue | None) -> Copy | None:
+        history = history_in(stored, self._token)
+        if history is None:
+            return None
+        known = self.copies.get(name)
+        if known is not None and known.history[-1].digest == history[-1].digest:
+            return Copy(history, known.text)
+        return Copy(history, await self._stored.text(name, history[-1]))

@@ -1,0 +1,67 @@
+"""What the balancer that runs a push asks of each balancer. `OrderRelay` carries orders and verdicts.
+
+Invariant: a verdict is encrypted, because it quotes the configuration after its variables are resolved, and passes
+through keys of the cluster.
+"""
+
+import base64
+import hashlib
+import hmac
+import os
+from collections.abc import Sequence
+from typing import Final, Literal
+
+import msgspec
+
+_LINES_MAX: Final = 20
+_LINE_MAX: Final = 1000
+_NONCE: Final = 16  # bytes
+
+
+class Order(msgspec.Struct, frozen=True):
+    """`check` is a dry run, and `try` a reload that lasts as long as the push. `settle` waits for the current version.
+
+    `revision` identifies the push. For `settle`, it is a revision after the end of the push.
+    """
+
+    action: Literal["check", "try", "settle"]
+    name: str
+    revision: int
+    digest: str = ""
+    force: bool = False
+
+
+class Verdict(msgspec.Struct, frozen=True, kw_only=True):
+    """While `is_pending`, the sender repeats its order. Any of `problems` means that the order has failed."""
+
+    is_pending: bool = False
+    includes: bool = True
+    problems: Sequence[str] = ()
+    warnings: Sequence[str] = ()
+    changes: Sequence[str] = ()
+
+
+def shortened(lines: Sequence[str]) -> list[str]:
+    first = [line[:_LINE_MAX] for line in lines[:_LINES_MAX]]
+    return first if len(lines) <= _LINES_MAX else [*first, f"and {len(lines) - _LINES_MAX:,} more"]
+
+
+def seal(verdict: Verdict, token: str) -> str:
+    nonce = os.urandom(_NONCE)
+    return base64.b64encode(nonce + _with_key_stream(msgspec.json.encode(verdict), token, nonce)).decode()
+
+
+def unseal(sealed: str, token: str) -> Verdict:
+    """The relay has verified the signature of `sealed`."""
+    data = base64.b64decode(sealed)
+    try:
+        return msgspec.json.decode(_with_key_stream(data[_NONCE:], token, data[:_NONCE]), type=Verdict)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return Verdict(problems=["the admin token has changed during the push"])
+
+
+def _with_key_stream(data: bytes, token: str, nonce: bytes) -> bytes:
+    """Encrypt or decrypt with SHAKE-256 as the stream cipher. AES would cost the supervisor a library of 18 MB."""
+    key = hmac.digest(token.encode(), b"verdict " + nonce, "sha256")
+    stream = hashlib.shake_256(key).digest(len(data))
+    return (int.from_bytes(data) ^ int.from_bytes(stream)).to_bytes(len(data))

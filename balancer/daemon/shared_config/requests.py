@@ -1,0 +1,212 @@
+"""The paths of the admin API for `balancer config`. They show versions, and start and follow pushes."""
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+from urllib.parse import parse_qsl
+
+import msgspec
+from msgspec.structs import replace
+
+from balancer.admin.api import Paths, json_response, reading
+from balancer.admin.change_requests import BadRequestError, decoded_body
+from balancer.admin.changes import OutOfReachError, RefusedChangeError
+from balancer.admin.shared_config import PATH, PUSH_PATH, TEXT_MAX, Push, PushRequest, Shared
+from balancer.admin.tokens import Tokens
+from balancer.clock import monotonic
+from balancer.cluster.store.errors import CoordinationError
+from balancer.config.reading.shared_parts import NAME, NAME_RULE
+from balancer.config.schema.scalars import shown
+from balancer.daemon.cluster.order_relay import SHARED_CONFIG
+from balancer.daemon.cluster.parts import ClusterParts
+from balancer.daemon.cluster.reports import NOT_REPORTED
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError
+from balancer.daemon.shared_config.follower import Follower
+from balancer.daemon.shared_config.orders import Order, Verdict, unseal
+from balancer.daemon.shared_config.participant import Participant
+from balancer.daemon.shared_config.rollout import Balancers, Rollout
+from balancer.daemon.shared_config.stored_versions import StoredVersions
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
+from balancer.transport.api.http_server import Request, Response
+from balancer.transport.scheduling.containment import contained, keep_all_running
+
+log = get_logger()
+
+_READ_WITHIN: Final = 3.0  # seconds; then the saved version is shown
+_VERDICT_WITHIN: Final = 900.0  # as long as `balancer reload` waits
+_LOOK_EVERY: Final = 0.05
+_PUSHES_KEPT: Final = 8  # finished ones, whose commands may not have read the result yet
+
+
+class SharedConfigRequests:
+    """Answers `balancer config`, and the orders of pushes at other balancers. `run` also runs the `follower`."""
+
+    def __init__(self, cluster: ClusterParts, follower: Follower, tokens: Callable[[], Awaitable[Tokens]]) -> None:
+        self.follower = follower
+        self._link = cluster.link
+        self._relay = cluster.orders
+        self._reports = cluster.reports
+        self._tokens = tokens
+        self._stored = StoredVersions(cluster.link.client)
+        self._participant = Participant(follower, self._stored, tokens)
+        self._relay.obey_pushes = self._participant.obey
+        self._balancers = Balancers(live=cluster.reports.of_live, missing=cluster.roster.missing, ask=self._ask)
+        self._rollouts: dict[str, Rollout] = {}
+        self._task: asyncio.Task[None] | None = None
+        self.paths: Paths = {
+            PATH: reading(self._show),
+            PUSH_PATH: {**reading(self._progress), "POST": self._begin, "DELETE": self._cancel},
+        }
+
+    async def run(self) -> None:
+        works = {"shared configurations": self.follower.run, "shared versions": self.follower.current.run}
+        try:
+            await keep_all_running(works)
+        finally:
+            self._participant.close()
+            if self._task is not None:
+                self._task.cancel()
+
+    # ---- versions
+
+    async def _show(self, request: Request) -> Response:
+        query = dict(parse_qsl(request.query))
+        number = query.get("version", "0")
+        if not (number.isascii() and number.isdigit() and len(number) < 20):
+            raise BadRequestError(400, "bad_query", f"version {shown(number)} is no number")
+        return json_response(await self._version(query.get("name", ""), int(number)))
+
+    async def _version(self, name: str, number: int) -> Shared:
+        """The defaults are the only name, and its current version."""
+        is_fresh = await self._refresh()
+        current = self.follower.current
+        name = name or self._only_name()
+        copy = current.copies.get(name)
+        if copy is None:
+            reason = current.complaints.get(name) or f"the names are: {', '.join(current.copies) or 'none'}"
+            reason = reason if is_fresh else "the cluster does not answer"
+            raise BadRequestError(404, "not_found", f"no version of {shown(name)} is known; {reason}")
+        complaint = current.complaint(name) if is_fresh else "the cluster does not answer"
+        note = complaint and f"this is what {self._link.name} has seen last; {complaint}"
+        shared = Shared(name=name, number=copy.number, text=copy.text, history=list(copy.history), note=note)
+        if number in (0, copy.number):
+            return shared
+        version = next((each for each in copy.history if each.number == number), None)
+        if version is None:
+            kept = f"{copy.history[0].number} to {copy.number}"
+            raise BadRequestError(404, "not_found", f"{name} has no version {number}; its versions are {kept}")
+        try:
+            return replace(shared, number=number, text=await self._stored.text(name, version))
+        except CoordinationError as error:
+            raise OutOfReachError(str(error)) from None
+        except UnreadableJsonError as error:
+            raise RefusedChangeError(str(error)) from None
+
+    async def _refresh(self) -> bool:
+        current = self.follower.current
+        asked_at = monotonic()
+        current.read_again()
+        while current.seen_at < asked_at and monotonic() < asked_at + _READ_WITHIN:
+            await asyncio.sleep(_LOOK_EVERY)
+        return current.seen_at >= asked_at
+
+    def _only_name(self) -> str:
+        names = list(self.follower.in_use or self.follower.current.copies)
+        if not names:
+            raise BadRequestError(404, "not_found", "there is no shared configuration; `balancer config push` adds one")
+        if len(names) > 1:
+            raise BadRequestError(400, "bad_query", f"name one of the shared configurations: {', '.join(names)}")
+        return names[0]
+
+    # ---- pushes
+
+    async def _begin(self, request: Request) -> Response:
+        wanted = decoded_body(request, PushRequest, '{"name": "site", "text": "routes: ..."}')
+        _validate(wanted)
+        token = (await self._tokens()).full
+        if not token:
+            raise RefusedChangeError("versions are signed; set `admin.token_file`, with one token at all balancers")
+        if wanted.restores:
+            wanted = replace(wanted, text=(await self._version(wanted.name, wanted.restores)).text)
+        if self._link.name not in self._reports.of_live():
+            raise OutOfReachError("this balancer does not reach its cluster; see `balancer cluster status`")
+        if self._task is not None and not self._task.done():
+            raise RefusedChangeError("another push is running; try again when it has ended")
+        wanted = replace(wanted, author=f"{wanted.author}@{self._link.name}".removeprefix("@"))
+        known = self.follower.current.copies.get(wanted.name)
+        rollout = Rollout(Push(id=secrets.token_hex(8)), wanted, self._link.client, self._balancers, known)
+        self._rollouts = dict([*self._rollouts.items(), (rollout.push.id, rollout)][-_PUSHES_KEPT:])
+        self._task = asyncio.create_task(_run(rollout, wanted, token))
+        return json_response(rollout.push)
+
+    async def _progress(self, request: Request) -> Response:
+        return json_response(self._rollout_in(request).push)
+
+    async def _cancel(self, request: Request) -> Response:
+        rollout = self._rollout_in(request)
+        rollout.is_cancelled = True
+        return json_response(rollout.push)
+
+    def _rollout_in(self, request: Request) -> Rollout:
+        rollout = self._rollouts.get(dict(parse_qsl(request.query)).get("id", ""))
+        if rollout is None:
+            message = "this daemon does not know the push; `balancer config history` shows whether it was stored"
+            raise BadRequestError(404, "not_found", message)
+        return rollout
+
+    async def _ask(self, balancer: str, order: Order) -> Verdict | None:
+        """The relay would wait long for a balancer that has died."""
+        asking = asyncio.create_task(self._final_verdict(balancer, order))
+        try:
+            while not asking.done() and balancer in self._reports.of_live():
+                await asyncio.wait([asking], timeout=_LOOK_EVERY)
+            return asking.result() if asking.done() else None
+        finally:
+            asking.cancel()
+
+    async def _final_verdict(self, balancer: str, order: Order) -> Verdict:
+        ask = self._participant.verdict if balancer == self._link.name else partial(self._relayed, balancer)
+        try:
+            async with asyncio.timeout(_VERDICT_WITHIN):
+                while (verdict := await ask(order)).is_pending:
+                    pass  # the balancer has waited before it answered
+        except TimeoutError:
+            return Verdict(problems=[f"it has not finished within {_VERDICT_WITHIN:g} s"])
+        return verdict
+
+    async def _relayed(self, balancer: str, order: Order) -> Verdict:
+        try:
+            answer = await self._relay.send(balancer, SHARED_CONFIG, msgspec.json.encode(order).decode())
+        except OutOfReachError as error:
+            return Verdict(problems=[str(error)])
+        if answer.status == 200:
+            return unseal(answer.body, (await self._tokens()).full or "")
+        report = self._reports.of_live().get(balancer)
+        if report is not None and report.reason != NOT_REPORTED and not report.shared:
+            return Verdict(includes=False)  # a machine that is only a member needs no token
+        return Verdict(problems=[answer.body])
+
+
+def _validate(wanted: PushRequest) -> None:
+    if not NAME.fullmatch(wanted.name):
+        raise BadRequestError(400, "bad_body", f"{shown(wanted.name)} is no name; {NAME_RULE}")
+    if bool(wanted.text.strip()) == bool(wanted.restores):
+        raise BadRequestError(400, "bad_body", "a push has either a `text` that is not empty, or `restores`")
+    if len(wanted.text.encode()) > TEXT_MAX:
+        raise BadRequestError(413, "body_too_large", f"a text has at most {TEXT_MAX:,} bytes; use several names")
+
+
+async def _run(rollout: Rollout, wanted: PushRequest, token: str) -> None:
+    push = rollout.push
+    try:
+        with contained("shared configurations"):
+            await rollout.run(token)
+    finally:
+        if push.result == "running":
+            push.result = "incomplete"
+            push.summary = "the daemon has broken off the push; `balancer config history` shows whether it was stored"
+        if not wanted.dry_run:
+            log.info(events.SHARED_CONFIG_PUSHED, name=wanted.name, result=push.result, summary=push.summary)

@@ -1,0 +1,206 @@
+"""One push: all balancers check the text, then they try it one at a time, and then it becomes the current version.
+
+The daemon runs it, so a killed command interrupts nothing. If the daemon dies, the lease of the push ends, and each
+balancer rolls back by itself (see `follower`).
+
+Invariant: a text becomes current only after each running balancer that includes it has used it.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from balancer.admin.shared_config import Push, PushRequest, Result, Version
+from balancer.admin.status import time_text
+from balancer.client.coordination import Coordination
+from balancer.clock import wall
+from balancer.cluster.store.errors import CoordinationError
+from balancer.config.model.config import SCHEME
+from balancer.daemon.cluster.report import Report
+from balancer.daemon.loading.saved_shared import Copy
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError
+from balancer.daemon.shared_config.orders import Order, Verdict
+from balancer.daemon.shared_config.stored_versions import NAMES_MAX, StoredVersions, digest_of, history_in
+from balancer.errors import BalancerError
+
+TTL: Final = 10.0  # seconds after the death of this daemon until the others roll back
+_CLUSTER_WITHIN: Final = 10.0
+_SETTLED_WITHIN: Final = 60.0
+
+
+@dataclass(frozen=True, kw_only=True)
+class Balancers:
+    """`live()` has None for those that are too old. `ask` returns a final verdict, or None if the balancer has left."""
+
+    live: Callable[[], Mapping[str, Report | None]]
+    missing: Callable[[], Awaitable[Sequence[str]]]
+    ask: Callable[[str, Order], Awaitable[Verdict | None]]
+
+
+class _StoppedError(BalancerError):
+    """The push ends without a new version."""
+
+
+class Rollout:
+    """`known` is the last version that this balancer has verified. It continues a history whose signature is lost."""
+
+    def __init__(
+        self, push: Push, request: PushRequest, client: Coordination, balancers: Balancers, known: Copy | None
+    ) -> None:
+        self.push = push
+        self.is_cancelled = False
+        self._request = request
+        self._client = client
+        self._stored = StoredVersions(client)
+        self._balancers = balancers
+        self._known = known
+        self._title = f"{SCHEME}{request.name}"
+        self._tried: list[str] = []
+        self._is_committing = False
+
+    async def run(self, token: str) -> None:
+        try:
+            outcome = await self._under_lease(token)
+        except (_StoppedError, CoordinationError) as error:
+            await self._end_without_version(str(error))
+            return
+        unsettled = await self._unsettled()
+        if unsettled:
+            self._end("incomplete", f"{outcome}, but it was not seen in use at {', '.join(unsettled)}")
+        else:
+            self._end("done", f"{outcome}, and in use at {', '.join(sorted(self._tried))}" if self._tried else outcome)
+
+    async def _under_lease(self, token: str) -> str:
+        lease = await self._client.lease(TTL).start(timeout=_CLUSTER_WITHIN)
+        try:
+            async with lease.while_held():
+                revision = await self._stored.begin_push(self._request.text, lease.id)
+                if not revision:
+                    raise _StoppedError("another push is running; try again when it has ended")
+                return await self._roll_out(revision, token)
+        finally:
+            await lease.give_up()
+
+    async def _roll_out(self, revision: int, token: str) -> str:
+        request = self._request
+        digest = digest_of(request.text)
+        users = await self._check(Order("check", request.name, revision, digest))
+        if request.dry_run:
+            return "dry run: nothing was changed"
+        for balancer in users:
+            self._stop_if_cancelled()
+            await self._try_at(balancer, Order("try", request.name, revision, digest, request.force))
+        self._stop_if_cancelled()
+        return await self._commit(digest, token)
+
+    async def _check(self, order: Order) -> list[str]:
+        """Return the balancers that include the name. The one with the least traffic comes first, such as a standby."""
+        live = self._balancers.live()
+        reports = {name: report for name, report in live.items() if report is not None}
+        for name in sorted(live.keys() - reports.keys()):
+            self._say(
+                name, "too old for a shared configuration, so it keeps its own file; upgrade it to 0.9.0 or later"
+            )
+        verdicts = await asyncio.gather(*(self._balancers.ask(name, order) for name in reports))
+        absent = set(await self._balancers.missing())
+        users, refusing = [], []
+        described: Sequence[str] = ()
+        for name, verdict in zip(reports, verdicts, strict=True):
+            if verdict is None:
+                absent.add(name)
+            elif not verdict.includes:
+                self._say(name, f"does not include {self._title}")
+            elif verdict.problems:
+                refusing.append(name)
+                self._say(name, *verdict.problems)
+            else:
+                users.append(name)
+                if verdict.changes != described:  # most balancers have the same changes
+                    described = verdict.changes
+                    self._say(name, *verdict.changes)
+                self._say(name, *verdict.warnings, "check passed")
+        for name in sorted(absent):
+            self._say(name, "is not running; it takes the current version when it returns")
+        if refusing:
+            raise _StoppedError(f"refused by {', '.join(refusing)}")
+        if not users:
+            self._allow_unused({name for report in reports.values() for name in report.shared})
+        return sorted(users, key=lambda name: (reports[name].per_second, name))
+
+    def _allow_unused(self, others: set[str]) -> None:
+        """A file such as site-new.yaml must not silently become a second name."""
+        others.discard(self._request.name)
+        if others and not self._request.may_be_unused:
+            raise _StoppedError(
+                f"the balancers include {', '.join(sorted(others))}, and none includes {self._request.name}; "
+                "choose the name with --name"
+            )
+        self.push.lines.append(f"no running balancer includes {self._title}, so only its syntax was checked")
+
+    async def _try_at(self, balancer: str, order: Order) -> None:
+        self._tried.append(balancer)
+        verdict = await self._balancers.ask(balancer, order) or Verdict(problems=["it has left the cluster"])
+        self._say(balancer, *verdict.problems, *verdict.warnings)
+        if verdict.problems:
+            raise _StoppedError(f"failed at {balancer}")
+        self._say(balancer, "reloaded")
+
+    async def _commit(self, digest: str, token: str) -> str:
+        request = self._request
+        histories = (await self._stored.snapshot()).histories
+        previous = histories.get(request.name)
+        if previous is None and len(histories) >= NAMES_MAX:
+            raise _StoppedError(f"the cluster has {NAMES_MAX} shared configurations, which is the limit")
+        history = () if self._known is None else self._known.history
+        with suppress(UnreadableJsonError):  # after a new token, this push signs the known history again
+            history = history_in(previous, token) or history
+        is_new = not history or history[-1].digest != digest
+        if is_new:
+            number = history[-1].number + 1 if history else 1
+            time = time_text(wall())
+            history += (
+                Version(number=number, digest=digest, time=time, author=request.author, restores=request.restores),
+            )
+        self._is_committing = True
+        if not await self._stored.commit(request.name, history, request.text, token, previous):
+            self._is_committing = False
+            raise _StoppedError("another client has written its key meanwhile")
+        return f"version {history[-1].number} of {request.name} is {'stored' if is_new else 'unchanged'}"
+
+    async def _end_without_version(self, reason: str) -> None:
+        if self._is_committing:
+            self._end("incomplete", f"{reason}; `balancer config history` shows whether the version was stored")
+        elif not self._tried:
+            self._end("refused", f"{reason}; nothing was changed")
+        elif unsettled := await self._unsettled():
+            self._end("incomplete", f"{reason}; no version was stored. Not seen to roll back: {', '.join(unsettled)}")
+        else:
+            self._end("rolled_back", f"{reason}; rolled back at {', '.join(sorted(self._tried))}")
+
+    async def _unsettled(self) -> list[str]:
+        """Wait until the balancers that have tried the text use the current version. Return those that do not."""
+        unsettled = set(self._tried)
+
+        async def settle(balancer: str, order: Order) -> None:
+            if verdict := await self._balancers.ask(balancer, order):
+                self._say(balancer, *verdict.problems, *verdict.warnings)
+                if not verdict.problems:
+                    unsettled.remove(balancer)
+
+        with suppress(TimeoutError, CoordinationError):  # the result names those that were not seen
+            async with asyncio.timeout(_SETTLED_WITHIN):
+                order = Order("settle", self._request.name, (await self._stored.snapshot()).revision)
+                await asyncio.gather(*(settle(balancer, order) for balancer in self._tried))
+        return sorted(unsettled)
+
+    def _stop_if_cancelled(self) -> None:
+        if self.is_cancelled:
+            raise _StoppedError("interrupted")
+
+    def _say(self, balancer: str, *lines: str) -> None:
+        self.push.lines += (f"{balancer}: {line}" for line in lines)
+
+    def _end(self, result: Result, summary: str) -> None:
+        self.push.result, self.push.summary = result, summary

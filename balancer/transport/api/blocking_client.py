@@ -1,0 +1,200 @@
+"""One HTTP/1.1 request without an event loop, for commands: they would spend longer on the import of asyncio.
+
+Errors are those of `balancer/client/http.py`, with the same texts and the same meaning of `sent`.
+"""
+
+import errno
+import os
+import selectors
+import socket
+import threading
+from collections.abc import Iterable, Sequence
+from queue import Empty, SimpleQueue
+from typing import Any
+
+import httptools
+
+from balancer.clock import monotonic
+from balancer.transport.api.http_client import (
+    BODY_MAX,
+    CONNECT_SECONDS,
+    HEAD_MAX,
+    JSON_HEADERS,
+    KEPT_FIELDS,
+    STAGGER,
+    ExchangeError,
+    Response,
+    address_of,
+    host_field,
+    reason_of,
+    request_head,
+)
+
+_READ_MAX = 64 * 1024
+
+_Place = tuple[int, Any]  # a family and an address, in the form of the socket module
+
+
+def exchange(
+    url: str, path: str, body: bytes, *, timeout: float, method: str, headers: Iterable[tuple[str, str]] = ()
+) -> Response:
+    """Send a request and return the whole answer, within `timeout` seconds. Raises HttpClientError."""
+    until = monotonic() + timeout
+    host, port, socket_path = address_of(url)
+    request = request_head(method, path, host_field(host, port), (*JSON_HEADERS, *headers), len(body)) + body
+    patience = min(timeout, CONNECT_SECONDS)
+    connected_by = monotonic() + patience
+    try:
+        places = [(socket.AF_UNIX, socket_path)] if socket_path else _resolve(host, port, connected_by)
+        connection = _connect(places, connected_by)
+    except TimeoutError:
+        raise ExchangeError(f"no connection to {url}", sent=False, timeout=patience) from None
+    except OSError as error:
+        raise ExchangeError(f"cannot talk to {url}: {reason_of(error)}", sent=False) from None
+    except ValueError as error:  # the host name is not valid
+        raise ExchangeError(f"cannot talk to {url}: {error}", sent=False) from None
+    try:
+        with connection:
+            return _ask(connection, request, until)
+    except TimeoutError:
+        raise ExchangeError(f"no complete answer from {url}", sent=True, timeout=timeout) from None
+    except ExchangeError as error:
+        raise ExchangeError(f"{url}: {error}", sent=True) from None
+
+
+def _time_left(until: float) -> float:
+    left = until - monotonic()
+    if left <= 0:
+        raise TimeoutError
+    return left
+
+
+def _resolve(host: str, port: int, until: float) -> list[_Place]:
+    """The lookup runs in a thread, because neither a timeout nor Ctrl-C can interrupt it."""
+    results: SimpleQueue[list[_Place] | Exception] = SimpleQueue()
+
+    def look_up() -> None:
+        try:
+            records = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+            results.put([(family, address) for family, _, _, _, address in records])
+        except (OSError, ValueError) as error:
+            results.put(error)
+
+    threading.Thread(target=look_up, daemon=True).start()
+    try:
+        result = results.get(timeout=_time_left(until))
+    except Empty:
+        raise TimeoutError from None
+    if isinstance(result, Exception):
+        raise result
+    return result
+
+
+def _connect(places: Sequence[_Place], until: float) -> socket.socket:
+    """Return the first socket that connects. The next address is tried after a failure, or after STAGGER."""
+    waiting = list(reversed(places))
+    failure = OSError("the name has no address")
+    with selectors.DefaultSelector() as attempts:
+        try:
+            while waiting or attempts.get_map():
+                try:
+                    if waiting:
+                        attempt = _begin_connecting(*waiting.pop())
+                        attempts.register(attempt, selectors.EVENT_WRITE, attempt)
+                except OSError as error:
+                    failure = error
+                    continue
+                left = _time_left(until)
+                for key, _ in attempts.select(min(left, STAGGER) if waiting else left):
+                    ended: socket.socket = attempts.unregister(key.fileobj).data
+                    code = ended.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+                    if not code:
+                        return ended
+                    ended.close()
+                    failure = OSError(code, os.strerror(code))
+        finally:
+            for key in attempts.get_map().values():
+                key.data.close()
+    raise failure
+
+
+def _begin_connecting(family: int, address: Any) -> socket.socket:
+    made = socket.socket(family, socket.SOCK_STREAM)
+    made.setblocking(False)
+    try:
+        made.connect(address)
+    except OSError as error:
+        if error.errno != errno.EINPROGRESS:
+            made.close()
+            raise
+    return made
+
+
+def _ask(connection: socket.socket, request: bytes, until: float) -> Response:
+    answer = _Answer()
+    try:
+        connection.settimeout(_time_left(until))
+        connection.sendall(request)
+        while not answer.is_complete:
+            connection.settimeout(_time_left(until))
+            answer.feed(connection.recv(_READ_MAX))
+    except TimeoutError:
+        raise
+    except OSError:
+        raise answer.cut_off() from None
+    return answer.response()
+
+
+class _Answer:
+    """Parses one answer. Interim responses, and all that follows the answer, are dropped."""
+
+    def __init__(self) -> None:
+        self.is_complete = False
+        self._parser = httptools.HttpResponseParser(self)
+        self._status = 0
+        self._head_size = 0
+        self._fields: dict[bytes, bytes] = {}
+        self._body = bytearray()
+
+    def feed(self, data: bytes) -> None:
+        """b"" is the end of the connection. Raises ExchangeError."""
+        if not data:
+            if not self._status or self._fields.keys() & {b"content-length", b"transfer-encoding"}:
+                raise self.cut_off()
+            self.is_complete = True
+            return
+        if not self._status:
+            self._head_size += len(data)
+        try:
+            self._parser.feed_data(data)
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            raise ExchangeError(f"the answer is not valid HTTP: {error}", sent=True) from None
+        if not self._status and self._head_size > HEAD_MAX:
+            raise ExchangeError(f"the answer's head has more than {HEAD_MAX} bytes", sent=True)
+        if len(self._body) > BODY_MAX:
+            raise ExchangeError(f"the answer has more than {BODY_MAX} bytes", sent=True)
+
+    def cut_off(self) -> ExchangeError:
+        where = "inside its answer" if self._status else "without an answer"
+        return ExchangeError(f"the connection ended {where}", sent=True)
+
+    def response(self) -> Response:
+        return Response(self._status, bytes(self._body), *(self._fields.get(name, b"") for name in KEPT_FIELDS))
+
+    # ---- called by llhttp
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if not self._status:
+            self._fields[name.lower()] = value
+
+    def on_headers_complete(self) -> None:
+        status = self._parser.get_status_code()
+        if not self._status and status >= 200:
+            self._status = status
+
+    def on_body(self, body: bytes) -> None:
+        if not self.is_complete:
+            self._body += body
+
+    def on_message_complete(self) -> None:
+        self.is_complete = bool(self._status)

@@ -1,0 +1,113 @@
+"""`include: [cluster:NAME]` without a daemon: the loader, the saved copy, and `balancer check`."""
+
+import os
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from balancer.admin.shared_config import Version
+from balancer.cli.main import main
+from balancer.config.reading.include import form_problems
+from balancer.daemon.loading import loader_main, saved_shared
+from balancer.daemon.loading.config_file import load_texts, read_config
+from balancer.daemon.loading.loader_messages import KNOWS_SHARED, BadConfig, GoodConfig, Sources
+from balancer.errors import ConfigError
+
+MACHINE = """\
+include: [cluster:site, cluster:site]
+runtime_dir: run
+admin: {token_file: token}
+coordination: {etcd: {endpoints: ["http://127.0.0.1:1"]}}
+listeners:
+  own: {bind: "127.0.0.1:0", pool: app}
+"""
+SITE = 'pools:\n  app: {backends: ["127.0.0.1:9001"]}\n'
+COPY = saved_shared.Copy((Version(number=3, digest="", time="", author=""),), SITE)
+
+
+@pytest.fixture
+def machine(tmp_path: Path, monkeypatch) -> str:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("STATE_DIRECTORY", str(tmp_path / "state"))
+    (tmp_path / "token").touch(0o600)
+    (tmp_path / "token").write_text("0123456789abcdef" * 2)
+    (tmp_path / "machine.yaml").write_text(MACHINE)
+    return "machine.yaml"
+
+
+def check(*words: str):
+    return CliRunner().invoke(main, ["check", *words])
+
+
+def test_without_a_version_even_the_own_listeners_are_left_out(machine):
+    loaded = read_config(machine)
+    assert (loaded.config.listeners, loaded.config.workers) == ((), 0)
+    assert "no version of cluster:site is saved" in str(loaded.warnings[0])
+
+
+def test_the_saved_version_is_used_and_survives_the_loss_of_the_supervisor(machine):
+    saved_shared.save(Path("run").absolute(), {"site": COPY})
+    loaded = read_config(machine)
+    assert [pool.name for pool in loaded.config.pools] == ["app"]
+    assert loaded.config.include == ()  # no file is watched or hidden for it
+    assert load_texts(loaded.texts, machine, lambda _: []).config == loaded.config
+
+
+def test_check_takes_a_given_file_and_names_it_in_problems(machine):
+    saved_shared.save(Path("run").absolute(), {"site": COPY})
+    assert check(machine).exit_code == 0
+    Path("new.yaml").write_text(SITE.replace("backends", "nonsense"))
+    wrong = check(machine, "--shared", "site=new.yaml")
+    assert wrong.exit_code == 1
+    assert "new.yaml:2:" in wrong.output
+    misnamed = check(machine, "--shared", "new.yaml")
+    assert misnamed.exit_code == 2
+    assert "does not include cluster:new" in misnamed.output
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        ("admin: {token_file: token}\n", "", "add `admin.token_file`"),
+        ("coordination", "x-coordination", "add `coordination`"),
+        ("cluster:site,", "cluster:../site,", "is no name of a shared configuration"),
+    ],
+)
+def test_a_file_that_cannot_use_a_shared_configuration_is_refused(machine, old, new, message):
+    Path(machine).write_text(MACHINE.replace(old, new))
+    with pytest.raises(ConfigError, match=message):
+        read_config(machine)
+
+
+def test_an_older_supervisor_gets_no_configuration_without_its_shared_part(machine, monkeypatch):
+    answer = loader_main.read(machine)
+    assert isinstance(answer, BadConfig)
+    assert "too old" in answer.problems[0]
+    monkeypatch.setenv(KNOWS_SHARED, "1")
+    assert isinstance(loader_main.read(machine, Sources({"site": SITE.encode()})), GoodConfig)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
+def test_a_daemon_does_not_start_with_a_copy_that_another_user_has_written(tmp_path):
+    saved_shared.save(tmp_path / "state", {"site": COPY})
+    os.chown(tmp_path / "state" / saved_shared.FILE, 65534, 65534)
+    refused = saved_shared.load([tmp_path / "state"])
+    assert (refused.by_name, "another user" in refused.problem) == ({}, True)
+    assert saved_shared.load([tmp_path / "state"], of_any_user=True).by_name == {"site": COPY}
+
+
+@pytest.mark.parametrize("content", [b"", b"{", b'{"version": 2}', b'{"version": 1, "copies": {"a": {"history": []}}}'])
+def test_a_damaged_copy_counts_as_none(tmp_path, content):
+    (tmp_path / saved_shared.FILE).write_bytes(content)
+    copies = saved_shared.load([tmp_path])
+    assert (copies.by_name, "cannot be read" in copies.problem) == ({}, True)
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [("# nothing\n", "has no settings"), ("workers: 2\n", "belongs to the main file"), ("routes: [\n", "site.yaml:")],
+)
+def test_a_text_that_no_file_can_include_is_refused_before_a_push(text, message):
+    assert message in str(form_problems(text.encode(), "site.yaml")[0])
+    assert form_problems(SITE.encode(), "site.yaml") == []

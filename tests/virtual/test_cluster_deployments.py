@@ -1,0 +1,330 @@
+"""What the cluster stores of a deployment, and what balancers make of it."""
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from balancer.cli.deploy.run import Run
+from balancer.cli.deploy.target import Target
+from balancer.cluster.store.errors import Code, CoordinationError
+from balancer.daemon.cluster.deployment_keys import PREFIX, key_of
+from balancer.daemon.cluster.nodes import PREFIX as NODES
+from tests.support.virtual.backends import Reply
+from tests.support.virtual.deploying import BLUE, GREEN, RED, SPARE, file
+from tests.support.virtual.fleet import Fleet, Machine
+
+KEY = key_of("app")
+NOT_STORED = ["deployment_not_stored"]
+
+
+@pytest.fixture
+def fleet(tmp_path: Path) -> Fleet:
+    """The files name BLUE. n1 has deployed GREEN in the cluster."""
+    fleet = Fleet(tmp_path)
+    with fleet.machine("n1") as first:
+        assert first.deploy(GREEN, "--cluster") == 0
+        assert not first.said("stored")
+        assert first.problems() == []
+    return fleet
+
+
+def at_new_machine(fleet: Fleet, backends: str = BLUE, name: str = "new", **options: object) -> list[str]:
+    with fleet.machine(name, file(backends), **options) as machine:
+        return sorted(machine.addresses())
+
+
+def discard(machine: Machine) -> None:
+    assert machine.virtual.run(machine.virtual.components.reloader.reload(discard_live=True)).ok
+
+
+def test_a_new_machine_never_asks_the_old_release_and_can_go_back(fleet: Fleet) -> None:
+    with fleet.machine("new") as new:
+        assert new.virtual.events("live.deployment_taken")[0]["in_use"]
+        assert new.virtual.ask().status == 200
+        assert (new.virtual.backend(BLUE).targets, new.virtual.backend(GREEN).targets) == ([], ["/"])
+        new.reload(BLUE)
+        assert new.addresses() == [GREEN]
+        assert new.deploy("--back", "--cluster") == 0
+    assert at_new_machine(fleet, name="n1") == [BLUE]
+    assert at_new_machine(fleet, name="newer") == [BLUE]
+
+
+def test_machines_catch_up_with_two_deployments_and_an_edit_between_them(fleet: Fleet) -> None:
+    assert at_new_machine(fleet, name="n2") == [GREEN]
+    with fleet.machine("n1") as first:
+        assert first.deploy(RED, "--cluster") == 0
+        first.reload(RED)
+        assert first.deploy(SPARE, "--cluster") == 0
+    assert at_new_machine(fleet, name="n2") == [SPARE]
+    assert at_new_machine(fleet) == [SPARE]
+    assert at_new_machine(fleet, name="new") == [SPARE], "a restart"
+
+
+def test_without_the_cluster_a_machine_gets_ready_with_its_saved_state_and_catches_up_later(fleet: Fleet) -> None:
+    with fleet.machine("n2") as second:
+        assert second.deploy(RED, "--cluster") == 0
+    with fleet.machine("n1", is_cut_off=True) as first:
+        readiness = first.virtual.components.view.readiness
+        assert "not read yet" in readiness()
+        assert first.virtual.ask().status == 200
+        assert first.virtual.until(lambda: readiness() is None) < 6
+        assert first.addresses() == [GREEN]
+        first.wire.mend()
+        first.virtual.advance(10)
+        assert first.addresses() == [RED]
+
+
+def test_a_rollback_and_a_killed_command_store_nothing(fleet: Fleet) -> None:
+    with fleet.machine("n1") as first:
+        first.virtual.backend(RED).reply = Reply(status=500)
+        assert first.deploy(RED, "--cluster", "--steps", "50") == 1
+        path = "/api/v1/pools/app/deployment?cluster=true"
+        first.virtual.admin(path, "POST", {"action": "begin", "owner": "killed", "addresses": [SPARE]})
+        first.virtual.admin(path, "POST", {"action": "shift", "owner": "killed", "percent": 25})
+    with fleet.machine("new") as new:
+        assert new.addresses() == [GREEN]
+        assert new.deploy(RED, "--cluster") == 0
+    with fleet.machine("n1") as first:
+        assert (first.addresses(), first.pool()["deployment"]) == ([RED], "")
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_a_later_local_deployment_lasts_until_the_next_one_of_the_cluster(fleet: Fleet, is_cut_off: bool) -> None:
+    with fleet.machine("n2", is_cut_off=is_cut_off) as second:
+        assert second.deploy(RED) == 0
+        assert is_cut_off or second.said(f"the cluster's deployment of pool app is still {GREEN}")
+        second.wire.snap()
+        second.wire.mend()
+        second.virtual.advance(10)
+        assert (second.addresses(), second.problems()) == ([RED], [])
+    assert at_new_machine(fleet, name="n2") == [RED]
+    with fleet.machine("new") as new:
+        assert new.addresses() == [GREEN]
+        assert new.deploy(GREEN, "--cluster") == 0
+    assert at_new_machine(fleet, name="n2") == [GREEN]
+
+
+@pytest.mark.parametrize(
+    ("written", "stopped", "serving"),
+    [
+        (RED, (), [RED]),
+        (RED, (RED,), [GREEN]),
+        (RED, (RED, GREEN), [RED]),
+        (GREEN, (), [GREEN]),
+        (f"{BLUE}, {RED}", (), [GREEN, RED]),
+        (BLUE, (BLUE, GREEN), [GREEN]),
+    ],
+)
+def test_the_file_of_a_new_machine_wins_as_in_a_reload(fleet: Fleet, written, stopped, serving) -> None:
+    assert at_new_machine(fleet, written, stopped=stopped) == serving
+
+
+def test_an_old_file_may_spell_its_server_differently(fleet: Fleet) -> None:
+    with fleet.machine("new", file(SPARE).replace("app:", "other:") + "\nroutes: [{pool: other}]") as new:
+        new.virtual.names["blue.example"] = ["10.0.0.1"]
+        new.reload("blue.example:80")
+        assert new.addresses() == [GREEN]
+        assert (new.problems(), new.addresses()) == ([], [GREEN])
+
+
+def test_a_pool_that_a_reload_adds_begins_with_the_deployment(fleet: Fleet) -> None:
+    with fleet.machine("new", "routes: [{respond: {status: 200}}]") as new:
+        assert new.problems() == []
+        new.reload(BLUE)
+        assert new.addresses() == [GREEN]
+
+
+def test_a_deployment_that_is_written_into_the_files_still_reaches_an_old_file(fleet: Fleet) -> None:
+    with fleet.machine("n1") as first:
+        first.reload(GREEN)
+    assert at_new_machine(fleet) == [GREEN]
+
+
+@pytest.mark.parametrize("way", ["edits", "discard"])
+def test_a_deployment_ends_when_all_balancers_are_back_at_their_files(fleet: Fleet, way: str) -> None:
+    with fleet.machine("n1") as first:
+        if way == "edits":
+            first.reload(GREEN)
+            first.reload(BLUE)
+        else:
+            discard(first)
+        assert (first.problems(), first.addresses()) == ([], [BLUE])
+    assert at_new_machine(fleet) == [BLUE]
+    assert at_new_machine(fleet, name="n1") == [BLUE]
+
+
+def test_one_balancer_that_returns_to_its_file_does_not_decide_for_the_others(fleet: Fleet) -> None:
+    with fleet.machine("n1") as first:
+        first.virtual.run(first.client.put(NODES + "n2", '{"version": 1}'))
+        first.virtual.advance(1)
+        discard(first)
+        first.virtual.advance(3)
+        first.virtual.run(first.client.delete(NODES + "n2"))
+    assert at_new_machine(fleet, name="n1") == [BLUE]
+    assert at_new_machine(fleet) == [GREEN]
+
+
+def test_traffic_does_not_move_to_stopped_servers(fleet: Fleet) -> None:
+    with fleet.machine("new", stopped=[GREEN]) as new:
+        assert (new.problems(), new.addresses()) == (["deployment_not_applied"], [BLUE])
+        new.virtual.backend(GREEN).connects = "accept"
+        assert (new.problems(), new.addresses()) == ([], [GREEN])
+
+
+@pytest.mark.parametrize("damage", ["replayed", "forged", "deleted", "not JSON", "rotated"])
+def test_an_invalid_result_is_a_problem_until_the_command_is_repeated(fleet: Fleet, damage: str) -> None:
+    token = {"token": "fedcba9876543210" * 2} if damage == "rotated" else {}
+    with fleet.machine("n1") as first:
+        run, client = first.virtual.run, first.client
+        earlier = run(client.get(KEY)).value
+        assert first.deploy(RED, "--cluster") == 0
+        values = {"replayed": earlier, "forged": earlier.replace(b"10.0.0.2", b"10.0.0.4"), "not JSON": b"\xff"}
+        if token:
+            first.use_token(**token)
+        else:
+            run(client.put(KEY, values[damage]) if damage in values else client.delete(KEY))
+        assert (first.problems(), first.addresses()) == (NOT_STORED, [RED])
+    assert at_new_machine(fleet, **token) == [BLUE]
+    with fleet.machine("n1", **token) as first:
+        assert first.problems() == NOT_STORED
+        assert first.deploy(RED, "--cluster") == 0
+        assert first.problems() == []
+    assert at_new_machine(fleet, **token) == [RED]
+
+
+def test_a_restored_backup_does_not_bring_an_older_deployment_back(fleet: Fleet) -> None:
+    with fleet.machine("n1") as first:
+        backup = first.virtual.run(first.client.get_prefix(PREFIX))
+        assert first.deploy(RED, "--cluster") == 0
+        first.virtual.components.coordination.deployments._read(backup)
+        assert (first.problems(), first.addresses()) == (NOT_STORED, [RED])
+
+
+def test_a_deployment_during_a_downgrade_stays_and_must_be_stored(fleet: Fleet) -> None:
+    marks = fleet.folder / "n1/state/cluster-deployments.json"
+    before = marks.read_bytes()
+    with fleet.machine("n1") as first:
+        assert first.deploy(RED) == 0
+    marks.write_bytes(before)  # 0.8.0 does not know this file
+    with fleet.machine("n1") as first:
+        assert (first.problems(), first.addresses()) == (NOT_STORED, [RED])
+
+
+def deploy_as_old_release(fleet: Fleet, name: str, address: str) -> None:
+    with fleet.machine(name, is_cut_off=True) as machine:
+        assert machine.deploy(address) == 0
+    (fleet.folder / name / "state/cluster-deployments.json").unlink()  # 0.8.0 does not write this file
+
+
+@pytest.mark.parametrize(("address", "problems"), [(RED, NOT_STORED), (GREEN, [])])
+def test_an_upgrade_does_not_return_to_a_deployment_that_was_stored_before(fleet: Fleet, address, problems) -> None:
+    deploy_as_old_release(fleet, "n2", address)
+    for _ in range(2):
+        with fleet.machine("n2") as second:
+            assert (second.problems(), second.addresses()) == (problems, [address])
+
+
+def test_an_upgraded_machine_takes_the_deployments_after_its_upgrade(fleet: Fleet) -> None:
+    deploy_as_old_release(fleet, "n2", RED)
+    assert at_new_machine(fleet, name="n2") == [RED]
+    with fleet.machine("n1") as first:
+        assert first.deploy(SPARE, "--cluster") == 0
+    with fleet.machine("n2") as second:
+        assert (second.problems(), second.addresses()) == ([], [SPARE])
+
+
+def test_a_result_is_stored_again_while_a_drained_server_is_off(fleet: Fleet) -> None:
+    with fleet.machine("n1") as first:
+        assert first.deploy(GREEN, RED, "--cluster") == 0
+        first.virtual.admin(f"/api/v1/pools/app/backends/{RED}", "PATCH", {"state": "drain", "cluster": True})
+        first.virtual.backend(RED).crash()
+        first.virtual.run(first.client.delete(KEY))
+        assert first.problems() == NOT_STORED
+        assert first.deploy(GREEN, RED, "--cluster") == 0
+        assert first.said("the cluster has stored them")
+        assert first.problems() == []
+
+
+def test_a_renamed_pool_must_be_stored_again(fleet: Fleet) -> None:
+    with fleet.machine("n1") as first:
+        first.virtual.reload(first.whole(file().replace("app:", "www:") + "\nroutes: [{name: all, pool: www}]"))
+        assert (first.problems(), first.addresses()) == (NOT_STORED, [GREEN])
+        assert first.deploy(GREEN, "--cluster", pools="www") == 0
+        assert first.problems() == []
+
+
+def test_without_a_token_nothing_is_applied_or_stored(fleet: Fleet) -> None:
+    with fleet.machine("new", token="") as new:
+        assert (new.problems(), new.addresses()) == (NOT_STORED, [BLUE])
+        assert new.deploy(RED, "--cluster") == 0
+        assert new.said("this needs `admin.token_file`")
+    assert at_new_machine(fleet, name="newer") == [GREEN]
+
+
+def test_a_role_without_the_prefix_does_not_fail_the_deployment(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    with fleet.machine("n1") as first:
+        apply = first.store.service.apply
+
+        async def without_the_prefix(request, *caller):
+            if PREFIX in repr(request):
+                raise CoordinationError(Code.PERMISSION_DENIED, "etcdserver: permission denied")
+            return await apply(request, *caller)
+
+        monkeypatch.setattr(first.store.service, "apply", without_the_prefix)
+        assert first.deploy(RED, "--cluster") == 0
+        assert first.said("permission denied")
+        assert (first.problems(), first.addresses()) == (NOT_STORED, [RED])
+
+
+def test_all_balancers_can_be_required(fleet: Fleet) -> None:
+    with fleet.machine("n1") as first:
+        assert first.deploy(RED, "--require-all") == 2
+        assert first.deploy(RED, "--cluster", "--require-all") == 0
+        assert first.addresses() == [RED]
+
+
+@pytest.mark.parametrize(("stores", "status"), [(True, 0), (False, 4)])
+def test_an_absent_member_may_be_as_old_as_a_running_one(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, stores: bool, status: int
+) -> None:
+    order = Run._order
+
+    def find_two_others(run: Run) -> None:
+        run._absent = ["n3"]
+        run._targets.append(Target("app", (RED,), (), "n2"))
+
+    def answer_for_n2(run: Run, target: Target, action, **details) -> None:
+        if target.balancer:
+            target.seen = msgspec.structs.replace(run._targets[0].seen, is_stored=stores)
+        else:
+            order(run, target, action, **details)
+
+    monkeypatch.setattr(Run, "_find_balancers", find_two_others)
+    monkeypatch.setattr(Run, "_order", answer_for_n2)
+    with fleet.machine("n1") as first:
+        assert first.deploy(RED, "--cluster") == status
+        assert first.addresses() == [RED]
+
+
+@pytest.mark.parametrize(
+    ("words", "status", "serving"), [([RED], 1, GREEN), ([RED, "--move-sessions"], 0, RED), ([GREEN], 0, GREEN)]
+)
+def test_new_servers_of_a_sticky_pool_need_all_members(fleet: Fleet, monkeypatch, words, status, serving) -> None:
+    monkeypatch.setattr(Run, "_find_balancers", lambda run: setattr(run, "_absent", ["n3"]))
+    with fleet.machine("n1", file(BLUE, "sticky: cookie")) as first:
+        assert first.deploy(*words, "--cluster") == status
+        assert first.addresses() == [serving]
+
+
+def test_a_machine_whose_saved_deployment_is_damaged_takes_the_stored_one(fleet: Fleet) -> None:
+    (fleet.folder / "n1/state/live-changes.json").write_text("{")
+    assert at_new_machine(fleet, name="n1") == [GREEN]
+
+
+def test_an_idle_cluster_writes_nothing(fleet: Fleet) -> None:
+    with fleet.machine("new") as new:
+        before = new.virtual.run(new.client.get(KEY))
+        new.virtual.advance(30)
+        assert new.virtual.run(new.client.get(KEY)) == before
+        assert before.version == 2
