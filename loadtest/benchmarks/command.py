@@ -20,7 +20,7 @@ from pathlib import Path
 import click
 import msgspec
 
-from loadtest.benchmarks.limits import records_at, rulings
+from loadtest.benchmarks.limits import GATED, rulings
 from loadtest.benchmarks.page import PROJECT, RESULTS, published_files, read_records
 from loadtest.benchmarks.parts import PARTS, Order
 from loadtest.benchmarks.records import Record, Samples, write_record
@@ -29,7 +29,7 @@ from loadtest.harness import report
 from loadtest.harness.builds import command_words
 from loadtest.harness.processes import RunError, core_busy_seconds, environment
 from loadtest.harness.sites import build_at, running_site
-from tests.support.daemons.releases import LAST_RELEASE
+from tests.support.daemons.releases import LAST_VERSION
 
 _INSTALL_SECONDS = 150
 _LOOK_SECONDS = 2.0  # at the load of the machine
@@ -129,6 +129,8 @@ def _measure(name: str, order: Order, common: Record, results: Path) -> None:
     except KeyboardInterrupt:
         sys.exit(1)
     record = replace(common, time=began, peers=peers, rounds=order.rounds, other_load=load, samples=samples)
+    if order.earlier:
+        record = replace(record, earlier=report.first_line(*order.earlier, "--version").partition("version ")[2])
     write_record(record, results / f"{name}.json")
 
 
@@ -165,7 +167,11 @@ def _measure_parts(
         command = command_words(balancer) if balancer else _install(Path(folder))
         common = _circumstances(command, quick)
         other = command_words(newer["other_python"]) if newer["other_python"] else ()
-        orders = {name: Order(command, programs[name], count, quick, other) for name, count in rounds.items()}
+        earlier = command_words(newer["earlier"]) if newer["earlier"] else ()
+        orders = {
+            name: Order(command, programs[name], count, quick, other, earlier if name in GATED else ())
+            for name, count in rounds.items()
+        }
         return [name for name, order in orders.items() if not _succeeds(name, order, common, results)]
 
 
@@ -176,6 +182,7 @@ def _measure_parts(
 @click.option("--quick", is_flag=True, help="Show that all works: one round of few rows, into a temporary folder.")
 @click.option("--gates", is_flag=True, help="Exit with 1 if a figure is worse than in the last release.")
 @click.option("--balancer", metavar="COMMAND", help="Measure VENV/bin/balancer, and not a new installation.")
+@click.option("--earlier", default="", metavar="COMMAND", help="For the gates: VENV/bin/balancer of the last release.")
 @click.option("--other-python", default="", metavar="COMMAND", help="For usual: VENV/bin/balancer of another Python.")
 @click.option(
     "--nginx",
@@ -212,12 +219,13 @@ def main(
     """Measure all published figures. Write docs/benchmarks.md, its plots, and the headlines of README.md."""
     if stored and (names or rounds or quick):
         raise click.UsageError("--stored measures nothing; leave out --part, --rounds and --quick")
+    if gates and not stored and not newer["earlier"]:
+        raise click.UsageError(f"the gates compare two versions in one run; name release {LAST_VERSION} with --earlier")
     target, results, failed = PROJECT, RESULTS, []
     if quick:
         target = Path(tempfile.mkdtemp(prefix="benchmarks-quick-"))
         results = shutil.copytree(RESULTS, target / RESULTS.relative_to(PROJECT))
     try:
-        released = records_at(LAST_RELEASE) if gates else {}
         if not stored:
             counts = {name: rounds or (1 if quick else PARTS[name].rounds) for name in names or PARTS}
             failed = _measure_parts(counts, balancer, newer, results, quick=quick)
@@ -233,6 +241,7 @@ def main(
         again = " ".join(f"--part {name}" for name in failed)
         raise click.ClickException(f"the page has the earlier results of the parts that failed; repeat with {again}")
     if gates:
-        found = list(rulings(read_records(results), released))
+        found = list(rulings(read_records(results), LAST_VERSION))
+        click.echo(f"Ratios to {LAST_VERSION}, with their 95 % intervals:")
         click.echo("\n".join(line for _, line in found))
         sys.exit(0 if all(met for met, _ in found) else 1)

@@ -14,14 +14,14 @@ from loadtest.daemon.large_site import AS_RATIOS
 
 VERDICTS = (BETTER, EQUAL, WORSE, UNDECIDED)
 _RATES = (
-    ("usual", rows.USUAL, "http1", "Requests per second and core: a usual site, HTTP/1.1, competitors tuned"),
-    ("cpu", rows.CPU, "get64", "Requests per second and core: one bare route, 64 B, keep-alive"),
+    ("usual", rows.USUAL, "http1", "Requests per second on one core: a usual site, HTTP/1.1, competitors tuned"),
+    ("cpu", rows.CPU, "get64", "Requests per second on one core: one bare route, 64 B responses, keep-alive"),
 )
 _HANGS = [key for key in rows.SETTINGS if key.startswith("hangs ")]  # from the defaults to the most tuned
 _COSTS = (
     ("large", rows.LARGE, "one pool memory", "Memory with one pool and one worker"),
     *(("settings", rows.SETTINGS, key, rows.SETTINGS[key].title) for key in _HANGS[:2]),
-    ("cluster", rows.CLUSTER, "fail-over", "Pause of writes if the leader's process is killed: default timeouts"),
+    ("cluster", rows.CLUSTER, "fail-over", "Key-value store: pause if the Raft leader is killed: default timeouts"),
 )
 _MEMORY = ("memory", "reload memory", "one pool memory")
 _TALLIED = {

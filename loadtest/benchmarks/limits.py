@@ -1,90 +1,66 @@
 """The gates of the benchmarks: no figure is worse than in the last release.
 
-Most figures are ratios to a peer in the same run, so the speed of the machine cancels out. A limit is the worse end of
-the release's interval, with a margin for what differs between two days.
+Both versions take turns in one run, so the machine cancels out, and no stored figure sets a limit. Each gate judges the
+ratio of the two. It is unmet if its whole 95 % interval is more than MARGIN on the worse side.
 """
 
 import math
-import subprocess
 from collections.abc import Iterator, Mapping
-from typing import NamedTuple
-
-import msgspec
 
 from loadtest.benchmarks import rows
-from loadtest.benchmarks.comparisons import Measure
-from loadtest.benchmarks.page import RESULTS, doubts
-from loadtest.benchmarks.records import Record
-from loadtest.daemon.large_site import AS_SHARES
-from loadtest.harness.processes import RunError
-from loadtest.harness.proxies import OURS
+from loadtest.benchmarks.comparisons import RATIO_MARGIN, Measure
+from loadtest.benchmarks.page import doubts
+from loadtest.benchmarks.records import Record, Row
+from loadtest.harness.proxies import EARLIER, OURS
 from loadtest.harness.report import shown
-from loadtest.harness.statistics import Estimate, mean, ratio
+from loadtest.harness.statistics import ratio
 
-MARGIN = 1.05
+MARGIN = 1 + RATIO_MARGIN
 GROWTH_MARGIN = 1.0  # MB; Python takes memory in steps of this size
-_BESIDE_PEERS = {"usual": rows.USUAL, "cpu": rows.CPU, "udp": rows.UDP, "large": rows.LARGE, "cluster": rows.CLUSTER}
-_PARTS = (*_BESIDE_PEERS, "http3", "changes")
+GATED: dict[str, dict[str, Measure]] = {
+    "usual": {key: measure for key, measure in rows.USUAL.items() if key != "other python"},
+    "cpu": rows.CPU | rows.IDLE | rows.BURST,
+    "http3": rows.HTTP3,
+    "udp": rows.UDP,
+    "cluster": rows.CLUSTER,
+    "changes": {"change": Measure("A change with many pools, beside one with few", "")},
+    "large": rows.LARGE,
+}
 
-Records = Mapping[str, Record]
-
-
-class _Figure(NamedTuple):
-    measure: Measure
-    estimate: Estimate
-
-
-def records_at(commit: str) -> Records:
-    """Return the results that a commit has stored. Raises RunError."""
-    records = {}
-    for part in _PARTS:
-        done = subprocess.run(["git", "show", f"{commit}:./{part}.json"], cwd=RESULTS, capture_output=True, check=False)
-        if done.returncode:
-            raise RunError(f"the gates need a clone with the commit {commit}: {done.stderr.decode().strip()}")
-        records[part] = msgspec.json.decode(done.stdout, type=Record)
-    return records
+Ruling = tuple[bool, str]
 
 
-def rulings(records: Records, released: Records) -> Iterator[tuple[bool, str]]:
+def rulings(records: Mapping[str, Record], release: str) -> Iterator[Ruling]:
     """Whether each gate is met, and a line about it. A missing or unreliable row meets none."""
-    for part in _PARTS:
-        figures = {} if doubts(part, records[part]) else _figures(part, records[part])
-        for key, (measure, before) in _figures(part, released[part]).items():
-            if key not in figures:
-                yield False, f"{measure.title}: not measured reliably"
-                continue
-            now = figures[key].estimate
-            limit = _limit(measure, before)
-            met = now.value >= limit if measure.more_is_better else now.value <= limit
-            yield _ruling(met, f"{measure.title}: {shown(now, 2)}, limit {limit:.2f}")
-    facts = records["changes"].samples.facts
-    met = not facts["failed"] and facts["growth"] <= released["changes"].samples.facts["growth"] + GROWTH_MARGIN
-    yield _ruling(met, f"Changes: {facts['failed']:g} failed requests, {facts['growth']:g} MB more")
+    for part, measures in GATED.items():
+        record = records[part]
+        if record.earlier.removesuffix(" (compiled)") != release:
+            yield False, f"{part}: not measured beside {release}; repeat it with --earlier"
+        elif reasons := doubts(part, record):
+            yield False, f"{part}: not measured reliably: {', '.join(reasons)}"
+        else:
+            for key, measure in measures.items():
+                yield _judge(f"{part}: {measure.title}", measure, record.samples.beside_earlier.get(key))
+            if part == "changes":
+                yield _judge_changes(record.samples.facts)
 
 
-def _limit(measure: Measure, released: Estimate) -> float:
-    worst = released.low if measure.more_is_better else released.high
-    if math.isnan(worst):  # a single round has no interval
-        worst = released.value
-    return worst / MARGIN if measure.more_is_better else worst * MARGIN
+def _judge(title: str, measure: Measure, row: Row | None) -> Ruling:
+    if row is None:
+        return False, f"{title}: not measured"
+    found = ratio(row[OURS], row[EARLIER])
+    best = found.high if measure.more_is_better else found.low
+    if math.isnan(best):  # a single round has no interval
+        best = found.value
+    met = best >= 1 / MARGIN if measure.more_is_better else best <= MARGIN
+    return _ruling(met, f"{title}: {shown(found, 2)}")
 
 
-def _ruling(met: bool, text: str) -> tuple[bool, str]:
+def _judge_changes(facts: Mapping[str, float]) -> Ruling:
+    limit = facts["earlier growth"] + GROWTH_MARGIN
+    met = not facts["failed"] and facts["growth"] <= limit
+    return _ruling(met, f"changes: {facts['failed']:g} failed requests, {facts['growth']:g} MB more, limit {limit:g}")
+
+
+def _ruling(met: bool, text: str) -> Ruling:
     return met, f"{text}: {'met' if met else 'UNMET'}"
-
-
-def _figures(part: str, record: Record) -> dict[str, _Figure]:
-    if part == "changes":
-        costs = record.samples.rows["change"]
-        return {"change": _Figure(Measure("A change with many pools", ""), ratio(costs["many"], costs["few"]))}
-    if part == "http3":
-        return {
-            key: _Figure(Measure(f"HTTP/3 beside Caddy: {rows.HTTP3[key].title}", ""), estimate)
-            for key, estimate in rows.beside_caddy(record).items()
-        }
-    measures = _BESIDE_PEERS[part]
-    figures = {}
-    for key, compared in rows.compared(record, measures).items():
-        is_share = part == "large" and key in AS_SHARES
-        figures[key] = _Figure(measures[key], mean(record.samples.rows[key][OURS]) if is_share else compared.ratio())
-    return figures

@@ -25,10 +25,10 @@ from loadtest.balancing.uneven.workloads import WORKLOADS as UNEVEN_WORKLOADS
 from loadtest.balancing.uneven.workloads import load_of
 from loadtest.benchmarks.records import Samples
 from loadtest.cluster import coordination, engines, grpc_puts, zookeeper
-from loadtest.cluster.trio import GET, PUT, etcd, load
+from loadtest.cluster.trio import GET, PUT, etcd, load, ours
 from loadtest.daemon import changes, large_site
 from loadtest.harness.processes import RunError, come_first
-from loadtest.harness.proxies import NAMES, OURS, PEERS, Site
+from loadtest.harness.proxies import EARLIER, NAMES, OURS, PEERS, Site
 from loadtest.harness.sites import build_at, running_site
 from loadtest.harness.statistics import in_turn
 from loadtest.proxy import cache, files, http3, latency, udp, workers
@@ -61,6 +61,18 @@ class Order:
     rounds: int
     quick: bool
     other_python: tuple[str, ...] = ()  # the command of the same balancer in another Python
+    earlier: tuple[str, ...] = ()  # the command of the last release, for the parts that have gates
+
+    @property
+    def versions(self) -> dict[str, tuple[str, ...]]:
+        """The command of OURS, and that of EARLIER if there is one."""
+        return {OURS: self.balancer, EARLIER: self.earlier} if self.earlier else {OURS: self.balancer}
+
+    @property
+    def others(self) -> dict[str, tuple[str, ...]]:
+        """The commands of all contestants except OURS."""
+        peers: dict[str, tuple[str, ...]] = {peer: (path,) for peer, path in self.programs.items()}
+        return peers | {EARLIER: self.earlier} if self.earlier else peers
 
     def some(self, rows: Sequence[T]) -> Sequence[T]:
         """All rows, or only the first one in a quick run."""
@@ -73,15 +85,15 @@ _USUAL_RUNS = 3  # in a round; each gives one value
 def _usual(order: Order) -> Samples:
     requests = usual_site.Load(passes=1) if order.quick else usual_site.Load()
     runs = order.rounds * (1 if order.quick else _USUAL_RUNS)
-    peers = {peer: (path,) for peer, path in order.programs.items()}
     other = {usual_site.OTHER_PYTHON: order.other_python} if order.other_python else {}
     with running_site(order.balancer) as started:
-        site = replace(started, others=peers)
-        with_other = replace(site, others={**peers, **other})
+        site = replace(started, others=order.others)
+        with_other = replace(site, others=order.others | other)
         plain = usual_site.measure(requests, runs, with_other, click.echo, compresses=False)
         with_gzip = usual_site.measure(requests, runs, site, click.echo, compresses=True)
         low = usual_site.measure(usual_site.Load(passes=1, is_low=True), runs, site, click.echo, compresses=False)
         samples = Samples(plain.rows | with_gzip.rows | low.rows, with_gzip.facts, in_slices=True)
+        samples.set_earlier_aside()
         if other:
             costs = {key: row.pop(usual_site.OTHER_PYTHON) for key, row in plain.rows.items()}
             samples.rows["other python"] = plain.rows["http1"] | {OURS: costs["http1"]}
@@ -109,21 +121,22 @@ _CPU_WORKLOADS = (
 def _cpu(order: Order) -> Samples:
     samples = Samples(facts={"seconds": _CPU_SECONDS}, in_slices=True)
     with running_site(order.balancer) as started:
-        site = replace(started, others={peer: (path,) for peer, path in order.programs.items()})
+        site = replace(started, others=order.others)
         for name in order.some(_CPU_WORKLOADS):
             workload = replace(WORKLOADS[name], modes=WORKLOADS[name].modes[-1:])
             add_rows(samples, workload, _valid_rows(workload, order.rounds * (2 if name in HEADLINES else 1), site))
         for name in order.some(IDLE_WORKLOADS):
             rounds = min(order.rounds, 2)  # memory hardly varies
             add_rows(samples, WORKLOADS[name], _valid_rows(WORKLOADS[name], rounds, site))
-        for proxy, waits in measure_waits(NAMES, order.rounds, site).items():
+        for proxy, waits in measure_waits((OURS, *site.others), order.rounds, site).items():
             samples.add("burst", proxy, *waits)
-    servers = {name: site.command(name) for name in (OURS, "nginx")}
+    servers = order.versions | {"nginx": site.command("nginx")}
     costs = files.measured(servers, order.some(files.PUBLISHED), order.rounds, _CPU_SECONDS)
     costs["hit"] = cache.measured(servers, order.rounds, _CPU_SECONDS)
     for name, by_server in costs.items():
         for server, values in by_server.items():
             samples.add(name, server, *values)
+    samples.set_earlier_aside()
     return samples
 
 
@@ -140,26 +153,28 @@ def add_rows(samples: Samples, workload: Workload, rows: Sequence[Row]) -> None:
 
 def _valid_rows(workload: Workload, rounds: int, site: Site) -> list[Row]:
     click.echo(f"  {workload.name}")
-    return valid_rows(workload, Plan(NAMES, rounds, _CPU_SECONDS), site, click.echo)
+    return valid_rows(workload, Plan((OURS, *site.others), rounds, _CPU_SECONDS), site, click.echo)
 
 
 def _http3(order: Order) -> Samples:
     samples = Samples(in_slices=True)
     with running_site(order.balancer) as started:
-        site = replace(started, others={peer: (path,) for peer, path in order.programs.items()})
+        site = replace(started, others=order.others)
         for name in order.some(list(http3.WORKLOADS)):
             click.echo(f"  {name}")
             for proxy, costs in http3.measure(http3.WORKLOADS[name], (OURS, *site.others), order.rounds, site).items():
                 samples.add(name, proxy, *costs)
+    samples.set_earlier_aside()
     return samples
 
 
 def _udp(order: Order) -> Samples:
     come_first()  # a proxy that waits for its core finds several datagrams at once, which costs less
     samples = Samples(facts={"rate": udp.RATE, "seconds": udp.SECONDS}, in_slices=True)
-    for mode, costs in udp.measure(order.balancer, order.programs["nginx"], order.rounds, click.echo).items():
+    for mode, costs in udp.measure(order.versions, order.programs["nginx"], order.rounds, click.echo).items():
         for proxy, values in costs.items():
             samples.add(mode, proxy, *values)
+    samples.set_earlier_aside()
     return samples
 
 
@@ -368,10 +383,12 @@ def _cluster(order: Order) -> Samples:
     samples = Samples(facts={"seconds": _CLUSTER_SECONDS})
     with ExitStack() as stack:
         trios = engines.start(stack, None, order.balancer)
-        trios.append(etcd(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="etcd-")))))
-        stack.callback(trios[-1].stop)
-        trios[-1].start()
-        load(trios[-1].leader().port, "/v3/kv/put", PUT, 16, 1)  # the others had theirs
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cluster-")))
+        trios.append(engines.warmed_up(stack, etcd(folder)))
+        if order.earlier:
+            earlier = ours(folder, command=order.earlier)
+            earlier.name = EARLIER
+            trios.append(engines.warmed_up(stack, earlier))
         for trio in trios:
             grpc_puts.grpc_puts(trio, 1, _CLUSTER_SECONDS)  # the first connection loads protobuf
         for number in range(order.rounds):
@@ -389,6 +406,7 @@ def _cluster(order: Order) -> Samples:
                 samples.add("locks", trio.name, rate)
         for name, times in engines.measure_fail_overs(trios, order.rounds).items():
             samples.add("fail-over", name, *(1000 * seconds for seconds in times))
+    samples.set_earlier_aside("raft")
     warm_up = 1 if order.quick else zookeeper.WARM_UP_SECONDS
     rates = zookeeper.measure(order.balancer, 2 * order.rounds, _CLUSTER_SECONDS, warm_up)
     for row, client in (("kazoo locks", OURS), ("blocking locks", zookeeper.BLOCKING)):
@@ -398,7 +416,22 @@ def _cluster(order: Order) -> Samples:
 
 
 def _changes(order: Order) -> Samples:
-    results = changes.measure(order.balancer, order.rounds)
+    """The versions run one after the other. Each has its own control, the daemon with few pools."""
+    samples = _changes_of(order.balancer, order.rounds)
+    if order.earlier:
+        earlier = _changes_of(order.earlier, order.rounds)
+        samples.facts["earlier growth"] = earlier.facts["growth"]
+        samples.beside_earlier["change"] = {OURS: _many_to_few(samples), EARLIER: _many_to_few(earlier)}
+    return samples
+
+
+def _many_to_few(samples: Samples) -> list[float]:
+    costs = samples.rows["change"]
+    return [many / few for many, few in zip(costs["many"], costs["few"], strict=True)]
+
+
+def _changes_of(balancer: Sequence[str], rounds: int) -> Samples:
+    results = changes.measure(balancer, rounds)
     few, many = results[changes.FEW], results[changes.MANY]
     if min(*few.costs, *many.costs) <= 0:
         raise RunError("the daemon needed no more CPU time with changes than without; other load disturbs it")
@@ -406,17 +439,25 @@ def _changes(order: Order) -> Samples:
         raise RunError(f"the run did not reach {changes.RATE} changes per second; use a quiet machine")
     samples = Samples(facts={"few": changes.FEW, "many": changes.MANY, "rate": changes.RATE})
     samples.facts |= {"requests": few.requests + many.requests, "failed": few.failed + many.failed}
-    samples.facts |= {"seconds": order.rounds * changes.SECONDS, "growth": round(max(0, few.growth, many.growth), 2)}
+    samples.facts |= {"seconds": rounds * changes.SECONDS, "growth": round(max(0, few.growth, many.growth), 2)}
     samples.add("change", "few", *few.costs)
     samples.add("change", "many", *many.costs)
     return samples
 
 
 def _large(order: Order) -> Samples:
+    """The last release has its own run with the balancer, because two Pythons share pages, which lowers their PSS."""
+    samples = _large_with({OURS: order.balancer, "haproxy": order.others["haproxy"]}, order)
+    if order.earlier:
+        samples.beside_earlier = _large_with(order.versions, order).rows
+    return samples
+
+
+def _large_with(commands: Mapping[str, Sequence[str]], order: Order) -> Samples:
     pools = 10 if order.quick else large_site.POOLS
     period = 1.0 if order.quick else large_site.PERIOD
     samples = Samples(facts={"pools": pools})
-    for name, row in large_site.measure(order.balancer, order.programs["haproxy"], pools, order.rounds, period).items():
+    for name, row in large_site.measure(commands, pools, order.rounds, period).items():
         for proxy, values in row.items():
             samples.add(name, proxy, *values)
     return samples
@@ -424,7 +465,9 @@ def _large(order: Order) -> Samples:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """`rounds` is the default, and the fewest that the page calls reliable. The seconds are for two quiet cores."""
+    """`rounds` is the default, and the fewest that the page calls reliable. The seconds are for two quiet cores,
+    without the last release.
+    """
 
     measure: Callable[[Order], Samples]
     peers: tuple[str, ...]

@@ -5,6 +5,8 @@ from pathlib import Path
 
 import msgspec
 
+from loadtest.harness.proxies import EARLIER, OURS
+
 Row = dict[str, list[float]]
 """Contestant -> one value for each round. Values with the same index belong to the same round."""
 
@@ -17,10 +19,18 @@ class Samples:
     facts: dict[str, float] = field(default_factory=dict)
     other_python: str = ""  # describes the Python of the row "other python"
     in_slices: bool = False  # whether its CPU times come from harness/slices.py
+    beside_earlier: dict[str, Row] = field(default_factory=dict)  # for the gates; each has OURS and EARLIER
 
     def add(self, row: str, contestant: str, *values: float) -> None:
         """Append the values of further rounds. Six digits are more than any measurement has, and keep files small."""
         self.rows.setdefault(row, {}).setdefault(contestant, []).extend(float(f"{value:.6g}") for value in values)
+
+    def set_earlier_aside(self, ours: str = OURS) -> None:
+        """Move the values of EARLIER to `beside_earlier`, so that the page does not take it for a competitor."""
+        self.facts.pop(EARLIER, None)
+        for key, row in self.rows.items():
+            if EARLIER in row:
+                self.beside_earlier[key] = {OURS: list(row[ours]), EARLIER: row.pop(EARLIER)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,6 +41,7 @@ class Record:
     commit: str
     machine: str
     balancer: str
+    earlier: str = ""  # the version that `Samples.beside_earlier` has
     python: str
     peers: dict[str, str]
     rounds: int

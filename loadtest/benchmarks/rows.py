@@ -9,7 +9,6 @@ from loadtest.daemon import large_site
 from loadtest.harness.bursts import BUSY_CLIENTS, NEW_CLIENTS
 from loadtest.harness.http2_load import KEY_EXCHANGE
 from loadtest.harness.proxies import OURS
-from loadtest.harness.statistics import Estimate, ratio
 from loadtest.harness.udp_load import CLIENTS, DATAGRAM, QUERY, SESSION
 from loadtest.resilience.capacity.conditions import CONDITIONS, Figure
 from loadtest.resilience.capacity.settings import BY_SETTINGS
@@ -205,11 +204,6 @@ def _peers_behind(record: Record, key: str) -> set[str]:
     latencies = record.samples.rows.get(f"{workload} p50", {})
     limit = _BEHIND_FACTOR * min(map(min, latencies.values()), default=0)
     return {name for name, values in latencies.items() if product_of(name) != OURS and max(values) > limit}
-
-
-def beside_caddy(record: Record) -> dict[str, Estimate]:
-    """The ratios of the part `http3` to Caddy, which need not be the best peer."""
-    return {key: ratio(row[OURS], row["caddy"]) for key, row in record.samples.rows.items()}
 
 
 def compared_workloads(records: Mapping[str, Record]) -> dict[str, Comparison]:

@@ -57,11 +57,16 @@ def start(stack: ExitStack, earlier: str | None, command: Sequence[str] = CHECKO
         (folder / name).mkdir()
         trio = ours(folder / name, engine=engine, package=package, command=command)
         trio.name = name
-        stack.callback(trio.stop)
-        trio.start()
-        load(trio.leader().port, "/v3/kv/put", PUT, 16, 1)  # the first second is slower
-        trios.append(trio)
+        trios.append(warmed_up(stack, trio))
     return trios
+
+
+def warmed_up(stack: ExitStack, trio: Trio) -> Trio:
+    """Start a cluster that ends with `stack`."""
+    stack.callback(trio.stop)
+    trio.start()
+    load(trio.leader().port, "/v3/kv/put", PUT, 16, 1)  # the first second is slower
+    return trio
 
 
 def measure_puts(trios: Sequence[Trio], connections: int, rounds: int, seconds: int) -> Samples:

@@ -13,7 +13,6 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
 from loadtest.harness.processes import RunError, reserved_port, running, said, tree, wait_listening
-from loadtest.harness.proxies import OURS
 from loadtest.harness.templates import fill
 
 BACKENDS = 3  # of each pool
@@ -38,12 +37,14 @@ def running_backends() -> Iterator[list[int]]:
 class LargeProxy(ABC):
     """A proxy with one worker, which ends with `stack`. All methods raise RunError."""
 
-    name: str
     _template: str
     _arguments: tuple[str, ...]
     _reload_signal: int
 
-    def __init__(self, stack: ExitStack, program: Sequence[str], ports: list[int], pools: int, *, checks: bool) -> None:
+    def __init__(
+        self, stack: ExitStack, name: str, program: Sequence[str], ports: list[int], *, pools: int, checks: bool
+    ) -> None:
+        self.name = name
         self._program = program
         self._pools = pools
         self._checks = checks
@@ -141,7 +142,6 @@ class LargeProxy(ABC):
 
 
 class Balancer(LargeProxy):
-    name = OURS
     _template = "large_balancer.yaml"
     _arguments = ("run",)
     _reload_signal = signal.SIGHUP
@@ -159,7 +159,6 @@ class Balancer(LargeProxy):
 
 
 class HAProxy(LargeProxy):
-    name = "haproxy"
     _template = "large_haproxy.conf"
     _arguments = ("-W", "-db", "-f")
     _reload_signal = signal.SIGUSR2

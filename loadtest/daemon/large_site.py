@@ -18,6 +18,7 @@ from balancer.telemetry import last_minute
 from loadtest.daemon.large_proxies import Balancer, HAProxy, LargeProxy, running_backends
 from loadtest.harness.builds import CHECKOUT, command_words
 from loadtest.harness.processes import cpu_seconds, resident_bytes
+from loadtest.harness.proxies import OURS
 from loadtest.harness.statistics import in_turn
 
 POOLS = 1000
@@ -76,12 +77,12 @@ def _operations(proxy: LargeProxy, settle: float) -> _Values:
     yield "reload memory", proxy, _megabytes(proxy)
 
 
-def _values(balancer: Sequence[str], haproxy: str, pools: int, rounds: int, period: float) -> _Values:
+def _values(commands: Mapping[str, Sequence[str]], pools: int, rounds: int, period: float) -> _Values:
     def start(stack: ExitStack, size: int, *, checks: bool = False) -> list[LargeProxy]:
-        proxies = [
-            Balancer(stack, balancer, ports, size, checks=checks),
-            HAProxy(stack, [haproxy], ports, size, checks=checks),
-        ]
+        proxies: list[LargeProxy] = []
+        for name, command in commands.items():
+            kind = HAProxy if name == "haproxy" else Balancer
+            proxies.append(kind(stack, name, command, ports, pools=size, checks=checks))
         if checks:
             return proxies
         for proxy in proxies:
@@ -105,13 +106,16 @@ def _values(balancer: Sequence[str], haproxy: str, pools: int, rounds: int, peri
 
 
 def measure(
-    balancer: Sequence[str], haproxy: str, pools: int, rounds: int, period: float = PERIOD
+    commands: Mapping[str, Sequence[str]], pools: int, rounds: int, period: float = PERIOD
 ) -> dict[str, dict[str, list[float]]]:
-    """Return the values by row and proxy. An idle round lasts `period` seconds. Raises RunError."""
+    """Return the values by row and proxy. An idle round lasts `period` seconds. Raises RunError.
+
+    `commands` has the proxies: "haproxy", and versions of the balancer under any other name.
+    """
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # the backends inherit it
     rows: dict[str, dict[str, list[float]]] = {row: defaultdict(list) for row in ROWS}
-    for row, proxy, value in _values(balancer, haproxy, pools, rounds, period):
+    for row, proxy, value in _values(commands, pools, rounds, period):
         rows[row][proxy.name].append(value)
     return rows
 
@@ -121,7 +125,8 @@ def measure(
 @click.option("--rounds", default=3, type=click.IntRange(1), show_default=True, help="Rounds of about 50 s.")
 @click.option("--balancer", metavar="COMMAND", help="Measure VENV/bin/balancer, and not the checkout.")
 def main(pools: int, rounds: int, balancer: str | None) -> None:
-    rows = measure(command_words(balancer) if balancer else CHECKOUT, "haproxy", pools, rounds)
+    command = command_words(balancer) if balancer else CHECKOUT
+    rows = measure({OURS: command, "haproxy": ["haproxy"]}, pools, rounds)
     print(f"{'':44}{'balancer':>10}{'HAProxy':>10}")
     for key, row in rows.items():
-        print(f"{ROWS[key]:44}{median(row[Balancer.name]):10.2f}{median(row[HAProxy.name]):10.2f}")
+        print(f"{ROWS[key]:44}{median(row[OURS]):10.2f}{median(row['haproxy']):10.2f}")

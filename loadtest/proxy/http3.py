@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from loadtest.harness.load import CONNECTIONS, LOAD_CORE, expect_fields
 from loadtest.harness.origin import FILES, Tally
 from loadtest.harness.processes import RunError, environment, free_port, on_core, running, said
-from loadtest.harness.proxies import NGINX_BUFFERS, OURS, Site, announced_ports
+from loadtest.harness.proxies import EARLIER, NGINX_BUFFERS, OURS, Site, announced_ports
 from loadtest.harness.slices import Contestant, take_turns
 from loadtest.harness.templates import fill
 
@@ -53,13 +53,14 @@ def running_proxy(name: str, site: Site, *, large: bool = False) -> Iterator[Pro
     values = site.values() | {"TLS": port, "RUNTIME": folder / "runtime", "BUFFERS": buffers}
     file, arguments = {
         OURS: ("balancer.yaml", ["run"]),
+        EARLIER: ("balancer.yaml", ["run"]),
         "caddy": ("caddy.conf", ["run", "--adapter", "caddyfile", "--config"]),
         "nginx": ("nginx.conf", ["-p", str(folder), "-e", "stderr", "-c"]),
     }[name]
     argv = [*site.command(name), *arguments, str(fill(f"peers/http3_{file}", folder / file, values))]
     environ = environment() | dict.fromkeys(("XDG_DATA_HOME", "XDG_CONFIG_HOME"), str(folder))  # Caddy writes there
     with running(argv, core=site.core, folder=folder, stdout=subprocess.PIPE, env=environ) as process:
-        if name == OURS:
+        if name in (OURS, EARLIER):
             port = announced_ports(process, folder, listeners=1)["secure"]
         else:
             _wait_bound(port, process, folder)

@@ -15,7 +15,7 @@ from loadtest.harness.load import LOAD_CORE, PROXY_CORE
 from loadtest.harness.open_loop import planned_times
 from loadtest.harness.origin import nginx_user
 from loadtest.harness.processes import RunError, free_port, on_core, running, wait_listening
-from loadtest.harness.proxies import OURS, announced_ports
+from loadtest.harness.proxies import announced_ports
 from loadtest.harness.slices import Contestant, take_turns
 from loadtest.harness.templates import fill
 from loadtest.harness.udp_load import MODES
@@ -61,10 +61,11 @@ def _nginx(program: str, folder: Path, backends: dict[str, object]) -> Iterator[
 
 
 @contextmanager
-def _balancer(command: Sequence[str], folder: Path, backends: dict[str, object]) -> Iterator[_Proxy]:
+def _balancer(name: str, command: Sequence[str], folder: Path, backends: dict[str, object]) -> Iterator[_Proxy]:
+    folder.mkdir()
     config = fill("peers/udp_balancer.yaml", folder / "balancer.yaml", backends | {"RUNTIME": folder / "runtime"})
     with running([*command, "run", str(config)], core=PROXY_CORE, folder=folder, stdout=subprocess.PIPE) as process:
-        yield _Proxy(OURS, process.pid, announced_ports(process, folder, listeners=len(MODES)))
+        yield _Proxy(name, process.pid, announced_ports(process, folder, listeners=len(MODES)))
 
 
 def _costs(
@@ -95,15 +96,17 @@ def _costs(
     }
 
 
-def measure(balancer: Sequence[str], nginx: str, rounds: int, say: Callable[[str], None]) -> dict[str, Costs]:
-    """Mode -> the costs. A round with a lost datagram is left out for both proxies. Raises RunError."""
+def measure(
+    versions: Mapping[str, Sequence[str]], nginx: str, rounds: int, say: Callable[[str], None]
+) -> dict[str, Costs]:
+    """Mode -> the costs. A round with a lost datagram is left out for all proxies. Raises RunError."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="udp-")))
         backends = stack.enter_context(udp_load.open_backends())
         ports: dict[str, object] = {f"PORT{number}": each.getsockname()[1] for number, each in enumerate(backends, 1)}
         proxies = [
-            stack.enter_context(_balancer(balancer, folder, ports)),
-            stack.enter_context(_nginx(nginx, folder, ports)),
+            stack.enter_context(_balancer(name, command, folder / name, ports)) for name, command in versions.items()
         ]
+        proxies.append(stack.enter_context(_nginx(nginx, folder, ports)))
         stack.enter_context(on_core(LOAD_CORE))
         return {mode: _costs(mode, proxies, backends, rounds, say) for mode in MODES}

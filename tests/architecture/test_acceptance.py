@@ -37,6 +37,7 @@ def test_a_failed_check_stops_no_other_and_is_the_only_one_to_be_repeated(tmp_pa
         ".venv/bin/python",
         ".venv/bin/pytest",
         ".venv/installed/bin/pip",
+        ".venv/installed-last/bin/pip",
     ):
         program = tmp_path / name
         program.parent.mkdir(parents=True, exist_ok=True)

@@ -12,7 +12,6 @@ from balancer.telemetry.exposition import Selection, pieces
 from balancer.telemetry.metrics import FAMILIES
 from loadtest.benchmarks import command, rows
 from loadtest.benchmarks.comparisons import Comparison, Measure, number
-from loadtest.benchmarks.limits import records_at, rulings
 from loadtest.benchmarks.page import PAGE, PROJECT, RESULTS, doubts, page, published_files, with_headlines
 from loadtest.benchmarks.parts import PARTS, Order
 from loadtest.benchmarks.records import Record, Samples, read_record
@@ -23,8 +22,6 @@ from loadtest.resilience.busy_site import slow_visitors
 from loadtest.resilience.capacity import side_by_side
 from loadtest.resilience.capacity.run import Run
 from tests.integration.faults.scenarios import SCENARIOS
-from tests.support.daemons.installation import require_commit
-from tests.support.daemons.releases import LAST_RELEASE
 
 TIME, RATE, FAILED = Measure("", "ms"), Measure("", "per s", more_is_better=True), Measure("", "%", margin=0.5)
 INVENTED = {
@@ -229,7 +226,7 @@ def test_the_usual_site_comes_first_and_features_stand_beside_the_bare_route() -
     assert text.index("a usual site, HTTP/1.1") < text.index("one bare route")
     assert "| HTTP/2 and gzip | 90 | 100 | 120 | 0.90" in text
     assert "| CORS | 50 | 1.25 |" in text
-    assert "--:|\n| Requests per second and core: a usual site" in readme
+    assert "--:|\n| Requests per second on one core: a usual site" in readme
     assert "competitors tuned | 11,100 | 10,000 (nginx) |" in readme
 
 
@@ -250,56 +247,23 @@ def test_the_page_marks_unreliable_parts() -> None:
     assert "2 of 10 runs disturbed. **Unreliable: many disturbed runs.**" in page(records)
 
 
-def test_the_last_release_meets_its_own_gates() -> None:
-    require_commit(LAST_RELEASE)
-    released = records_at(LAST_RELEASE)
-    assert {met for met, _ in rulings(released, released)} == {True}
-
-
-def test_a_gate_fails_for_higher_costs_and_lower_rates_than_in_the_last_release() -> None:
-    released = {name: reliable(name) for name in PARTS}
-    released["cpu"].samples.rows["get64"] = {"balancer": [50] * 3, "nginx": [100] * 3}
-    released["cpu"].samples.rows["tls"] = {"balancer": [200] * 3, "nginx": [100] * 3}
-    released["cluster"].samples.rows["grpc puts 1"] = {"raft": [210] * 3, "etcd": [100] * 3}
-    records = deepcopy(released)
-    records["udp"] = replace(records["udp"], other_load=0.9)
-    records["cpu"].samples.rows["get64"]["balancer"] = [55] * 3
-    records["cluster"].samples.rows["grpc puts 1"]["raft"] = [190] * 3
-    assert set(rulings(records, released)) >= {
-        (False, "GET, 64 B: 0.55 [0.55 - 0.55], limit 0.53: UNMET"),
-        (True, "GET, 64 B, TLS 1.3: 2.00 [2.00 - 2.00], limit 2.10: met"),
-        (False, "Writes over gRPC, 1 connection: 1.90 [1.90 - 1.90], limit 2.00: UNMET"),
-        (False, "20 sessions, echo: not measured reliably"),
-    }
-
-
-def test_http3_is_judged_beside_the_best_peer_but_limited_by_caddy() -> None:
+def test_http3_is_judged_beside_the_best_peer() -> None:
     records = {name: reliable(name) for name in PARTS}
     records["http3"].samples.rows["get64"] = {"balancer": [50] * 3, "caddy": [100] * 3, "nginx": [1] * 3}
     assert "| GET, 64 B | 50 | 100 | 1 | 50.00 [50.00 - 50.00] | **worse** |" in page(records)
     assert "GET, 64 B (HTTP/3) | 50 µs | 1 µs (nginx) | 50 |" in page(records)
-    assert (True, "HTTP/3 beside Caddy: GET, 64 B: 0.50 [0.50 - 0.50], limit 0.53: met") in rulings(records, records)
 
 
-def test_changes_are_limited_in_their_cost_and_may_fail_no_request() -> None:
+def test_the_page_compares_the_costs_of_a_change() -> None:
     records = {name: reliable(name) for name in PARTS}
     records["changes"].samples.rows["change"] = {"few": [2] * 3, "many": [8] * 3}
-    records["changes"].samples.facts.update(failed=1, growth=0)
     assert "2 ms of CPU time with 10 pools, and 8 ms with 1,000 pools: 4.00 [" in page(records)
-    assert set(rulings(records, records)) >= {
-        (True, "A change with many pools: 4.00 [4.00 - 4.00], limit 4.20: met"),
-        (False, "Changes: 1 failed requests, 0 MB more: UNMET"),
-    }
 
 
-def test_a_large_site_has_limits_for_its_ratios_and_for_its_idle_share() -> None:
+def test_an_idle_share_of_a_large_site_has_no_ratio() -> None:
     records = {name: reliable(name) for name in PARTS}
     assert "| A scrape (ms) | 1 | 0.25 | 4 |" in page(records)
     assert "| Idle (% of a core) | 1 | 0.25 | - |" in page(records)
-    assert set(rulings(records, records)) >= {
-        (True, "A scrape (ms): 4.00 [4.00 - 4.00], limit 4.20: met"),
-        (True, "Idle (% of a core): 1.00 [1.00 - 1.00], limit 1.05: met"),
-    }
 
 
 def test_a_failed_part_loses_no_other_part_and_a_quick_run_publishes_nothing(
