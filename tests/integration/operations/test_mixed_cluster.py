@@ -1,4 +1,4 @@
-"""The mixed run with three balancers at the usual site: an upgrade, and then edits, deployments, overloads and kills.
+"""The mixed run with three balancers at the usual site: an upgrade, then edits, pushes, deployments and kills.
 
 docs/internals/testing.md has its verdicts, variables and files.
 """
@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from tests.integration.operations.mixed_cluster import kills, operations, planted_faults, troubles
+from tests.integration.operations.mixed_cluster import downloads, kills, operations, planted_faults, pushes, troubles
 from tests.integration.operations.mixed_cluster.cluster_site import Size
 from tests.integration.operations.mixed_cluster.run import Lane, Plan, Run
 from tests.support.daemons.usual_site import HOSTS
@@ -56,8 +56,21 @@ TROUBLES = [
     troubles.crash_shop_server,
     troubles.crash_search_server,
 ]
+PUSHES = [
+    *[pushes.push, pushes.kill_push_command] * 2,
+    pushes.roll_back,
+    pushes.push_what_one_refuses,
+    pushes.push_wrong_health_check,
+]
 # The kills are so far apart that no keeper gives up, as it does after six lost supervisors in ten minutes.
-ALL_LANES = [Lane(SHOP, pause=30), Lane(SEARCH, pause=20), Lane(KILLS, pause=25), Lane(TROUBLES, pause=60)]
+ALL_LANES = [
+    Lane(SHOP, pause=30),
+    Lane(SEARCH, pause=20),
+    Lane(KILLS, pause=25),
+    Lane(TROUBLES, pause=60),
+    Lane(PUSHES, pause=12),
+    Lane([downloads.download_everywhere], pause=3),
+]
 # Each start of a supervisor costs seconds of CPU time, so this plan has few.
 SMALL = Plan(
     seed=1,
@@ -65,10 +78,13 @@ SMALL = Plan(
         Lane([kills.kill_worker, operations.deploy_search, kills.kill_member]),
         Lane([operations.edit_shop]),
         Lane([troubles.burst_at_shop]),
+        Lane([pushes.push]),
+        Lane([downloads.download_once]),
     ],
     size=Size(hosts=HOSTS[-1:], workers=1, old_balancers=1),
     users=6,
     client_pause=1.5,
+    scrape_interval=5,  # the last planted fault waits for a scrape
 )
 
 
@@ -86,6 +102,8 @@ def test_mishaps_in_a_cluster_harm_no_bystander(tmp_path: Path) -> None:
         run = Run(stack, SMALL, tmp_path)
         run.play(planted_faults.DORMANT_BUGS)
         assert_no_violation(run)
+        assert run.journal.counts["downloads: served"]
+        assert run.journal.counts["downloads: seen with a temporary file"]
         planted_faults.assert_each_verdict_can_fail(run)  # here, because a second site would double the cost
 
 

@@ -49,7 +49,10 @@ class Balancer:
         self.folder.mkdir()
         self.folder.chmod(0o755)
         self.installation = Installation(self.folder / "installed")  # while it is empty, the tests' package runs
+        self.temporary_folder = self.folder / "tmp"
+        self.temporary_folder.mkdir()
         self.has_old_keeper = False
+        self.includes_shared = False
         self.port, self.admin_port, self.peer_port, self.client_port = free_ports(4)
         admin_url = f"http://127.0.0.1:{self.admin_port}"
         fields = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json", "Connection": "close"}
@@ -64,6 +67,7 @@ class Balancer:
             "BALANCER_ADMIN": admin_url,
             "BALANCER_ADMIN_TOKEN_FILE": str(folder / "token"),
             "BALANCER_ENDPOINTS": f"127.0.0.1:{self.client_port}",
+            "TMPDIR": str(self.temporary_folder),
         }
 
     def start(self, text: str) -> None:
@@ -76,14 +80,25 @@ class Balancer:
         self.daemon.kill()
 
     def write(self, content: bytes) -> None:
+        self.put_file(self.daemon.config_path.name, content)
+
+    def put_file(self, name: str, content: bytes) -> None:
         """Replace the file in one step, because a new supervisor may read it at any time."""
-        staged = self.daemon.config_path.with_suffix(".new")
+        staged = self.folder / f"{name}.new"
         staged.write_bytes(content)
         staged.chmod(0o644)
-        staged.replace(self.daemon.config_path)
+        staged.replace(self.folder / name)
 
     def run(self, *words: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
+        with self.spawn(*words) as command:
+            try:
+                output, _ = command.communicate(timeout=5 * PATIENCE)
+            finally:
+                command.kill()
+        return subprocess.CompletedProcess(words, command.returncode, output)
+
+    def spawn(self, *words: str) -> subprocess.Popen[str]:
+        return subprocess.Popen(
             [*self._program, *words],
             cwd=self.folder,
             env=os.environ | self._environ,
@@ -91,7 +106,6 @@ class Balancer:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            timeout=5 * PATIENCE,
         )
 
     def pool(self, name: str) -> dict[str, Any]:

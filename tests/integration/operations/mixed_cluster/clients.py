@@ -37,14 +37,17 @@ class Browser:
         self.port = 0
         self.opened = 0.0
 
-    def ask(self, balancer: Balancer, method: str, target: str, **fields: str) -> httpx.Response:
-        return self.client.request(
+    def ask(
+        self, balancer: Balancer, method: str, target: str, *, stream: bool = False, **fields: str
+    ) -> httpx.Response:
+        request = self.client.build_request(
             method,
             f"https://127.0.0.1:{balancer.port}{target}",
             headers={"Host": SHOP, **fields},
             content=b"item=7" if method == "POST" else None,
             extensions={"trace": self._trace},
         )
+        return self.client.send(request, stream=stream)
 
     def _trace(self, event: str, details: dict[str, Any]) -> None:
         if event == "connection.connect_tcp.started":
@@ -59,6 +62,8 @@ class Browser:
 
 class Witness(Browser):
     """Visits the untouched pool at one balancer. Only the kill of its worker or keeper may cost it a request."""
+
+    name = "witness"
 
     def __init__(self, site: Site, balancer: Balancer, rng: Random, *, http2: bool) -> None:
         super().__init__(http2=http2)
@@ -88,9 +93,9 @@ class Witness(Browser):
 
     def _judge_loss(self, text: str, sent: float) -> None:
         if self._balancer.was_down_since(sent):
-            self._journal.count("witness: lost with a killed keeper")
+            self._journal.count(f"{self.name}: lost with a killed keeper")
         elif role := self._balancer.killed_with(self.port, self.opened):
-            self._journal.count(f"witness: lost with a killed {role}")
+            self._journal.count(f"{self.name}: lost with a killed {role}")
         else:
             self._journal.report(Violation.LOST_REQUEST, f"{text} after {time.monotonic() - sent:.1f} s")
 

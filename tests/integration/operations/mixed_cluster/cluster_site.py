@@ -1,8 +1,10 @@
 """Three balancers in a cluster, with their backends and their file."""
 
+import itertools
 import os
 import shutil
 import socket
+import subprocess
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -27,6 +29,7 @@ from tests.support.daemons.daemon import wait_until
 from tests.support.daemons.releases import LAST_RELEASE
 
 PHOTO = Random(0).randbytes(100_000)
+PANORAMA = Random(1).randbytes(12_000_000)  # more than the buffers of the sockets hold
 T = TypeVar("T")
 
 
@@ -51,6 +54,7 @@ class Site:
         self.workers = dict.fromkeys(three_balancers.NAMES, size.workers)
         self.hosts = size.hosts
         self.automatic_host = ""  # its certificate is ordered from an authority that is down
+        self.edition_numbers = itertools.count(1)  # of the shared configuration
         self.renaming = threading.Lock()  # held while the balancers have different names for the shop
         self.writing = threading.Lock()  # held while a file is written, is wrong, or is needed for a start
         self._stack = stack
@@ -74,10 +78,12 @@ class Site:
         self._write("token", TOKEN.encode(), 0o600)
         self._write("rules.py", site_file.RULES.encode(), 0o644)
         self._write("public/files/photo.jpg", PHOTO, 0o644)
+        self._write("public/files/panorama.jpg", PANORAMA, 0o644)
         self.shop_fleet.start()
         self.search_fleet.start()
         for balancer in self.balancers:
             self._hand_over(balancer.folder)
+            self._hand_over(balancer.temporary_folder)
             balancer.start(self.text(balancer))
             self._stack.callback(self._keep_logs, balancer)
             self._stack.callback(balancer.close)
@@ -116,6 +122,8 @@ class Site:
             "admin": {"bind": f"127.0.0.1:{balancer.admin_port}", "token_file": str(self.folder / "token")},
             "coordination": self._coordination(balancer),
         }
+        if balancer.includes_shared:
+            settings = {"include": ["cluster:site"], **settings}  # its routes come first
         return yaml.dump(settings, Dumper=yaml.CSafeDumper, sort_keys=False)
 
     def _coordination(self, balancer: Balancer) -> dict[str, Any]:
@@ -157,13 +165,24 @@ class Site:
 
     def command(self, balancer: Balancer, *words: str) -> int:
         """Run `balancer WORDS`, and return its exit status."""
+        return self.run(balancer, *words).returncode
+
+    def run(self, balancer: Balancer, *words: str) -> subprocess.CompletedProcess[str]:
         done = balancer.run(*words)
-        line = f"{balancer.name}: balancer {' '.join(words)}: exit status {done.returncode}"
+        self.record(balancer, done)
+        return done
+
+    def record(self, balancer: Balancer, done: subprocess.CompletedProcess[str], *, was_killed: bool = False) -> None:
+        line = f"{balancer.name}: balancer {' '.join(done.args)}: exit status {done.returncode}"
         self.journal.note(f"  {line}")
         self.journal.append("commands.log", f"{line}\n{done.stdout}")
-        if "Traceback" in done.stdout or done.returncode < 0:
+        if "Traceback" in done.stdout or (done.returncode < 0 and not was_killed):
             self.journal.report(Violation.CRASH, f"{line}\n{done.stdout}")
-        return done.returncode
+
+    def shared_version(self, number: int = 0) -> dict[str, Any]:
+        """A version of the shared configuration, by default the current one, with the history."""
+        path = f"/api/v1/shared-config?name=site&version={number}"
+        return self.insist(lambda: self.spared.admin.get(path).raise_for_status()).json()
 
     def wait_for_cluster(self) -> None:
         ports = [balancer.client_port for balancer in self.balancers]

@@ -16,6 +16,8 @@ class Violation(StrEnum):
     NEGATIVE_FIGURE = "negative figure"
     TWO_HOLDERS = "two holders"
     LOGOUT = "logout"
+    DIFFERENT_CONFIGURATION = "different configuration"
+    LEFTOVER_FILE = "leftover file"
     UNFINISHED_STEP = "unfinished step"  # the run could not do something, and so has tested less than it claims
 
 

@@ -26,6 +26,11 @@ def upgrade(site: Site, balancer: Balancer) -> None:
     site.journal.count("upgrades")
 
 
+def include_shared(site: Site, balancer: Balancer) -> None:
+    balancer.includes_shared = True
+    site.reload(balancer)
+
+
 def edit_shop(site: Site, rng: Random) -> None:
     with site.renaming:
         site.shop = site.shop.edited(rng)
@@ -75,7 +80,7 @@ def rotate_log(site: Site, rng: Random) -> None:
 
 def look_around(site: Site, rng: Random) -> None:
     balancer = rng.choice(site.balancers)
-    for command in ("status", "why", "cluster status"):
+    for command in ("status", "why", "cluster status", "status --cluster", "config show"):
         site.command(balancer, *command.split())
 
 

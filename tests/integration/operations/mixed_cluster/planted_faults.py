@@ -2,12 +2,16 @@
 
 import os
 import signal
+import time
+from contextlib import closing
+from random import Random
 from urllib.parse import quote
 
+from tests.integration.operations.mixed_cluster import agreement, temporary_files
 from tests.integration.operations.mixed_cluster.balancers import PATIENCE
+from tests.integration.operations.mixed_cluster.downloads import Downloader
 from tests.integration.operations.mixed_cluster.journal import Violation
 from tests.integration.operations.mixed_cluster.run import Run
-from tests.support.daemons.daemon import wait_until
 
 DORMANT_BUGS = """
 def _plant_bugs():
@@ -42,6 +46,12 @@ def assert_each_verdict_can_fail(run: Run) -> None:
     for port in run.site.witness_ports:
         _drain(run, "app", f"127.0.0.1:{port}")
     os.kill(run.site.victims[0].pids("worker")[0], signal.SIGKILL)
+    _drop_include(run)
+    _leave_file(run)
+    _corrupt_download(run)
+    _expect(run, Violation.DIFFERENT_CONFIGURATION, "n3: /edition")
+    _expect(run, Violation.LEFTOVER_FILE, "planted")
+    _expect(run, Violation.LOST_REQUEST, "wrong bytes")
     _expect(run, Violation.LOST_REQUEST, ": 503 ")
     _expect(run, Violation.LOGOUT, "sent a session")
     _expect(run, Violation.TWO_HOLDERS, "is still held")
@@ -49,6 +59,25 @@ def assert_each_verdict_can_fail(run: Run) -> None:
     _expect(run, Violation.CRASH, "task.failed")
     _expect(run, Violation.NEGATIVE_FIGURE, "pools")
     _expect(run, Violation.NEGATIVE_FIGURE, "Prometheus")
+
+
+def _drop_include(run: Run) -> None:
+    balancer = run.site.victims[1]
+    balancer.includes_shared = False
+    run.site.reload(balancer)
+    agreement.check(run.site, agreement.stored_edition(run.site), patience=0)
+
+
+def _leave_file(run: Run) -> None:
+    (run.site.victims[1].temporary_folder / "planted").touch()
+    temporary_files.check(run.site, patience=0)
+
+
+def _corrupt_download(run: Run) -> None:
+    with (run.site.folder / "public/files/panorama.jpg").open("r+b") as file:
+        file.write(b"planted")
+    with closing(Downloader(run.site, run.site.spared, Random(0), http2=False)) as client:
+        client.download(seconds=0, wanted=1)
 
 
 def _move_sessions(run: Run) -> None:
@@ -63,7 +92,8 @@ def _drain(run: Run, pool: str, backend: str) -> None:
 
 
 def _expect(run: Run, expected: Violation, words: str) -> None:
-    def is_reported() -> bool:
-        return any(violation is expected and words in text for violation, text in run.journal.violations)
-
-    assert wait_until(is_reported, PATIENCE), f"no {expected} with {words!r} is reported"
+    deadline = time.monotonic() + PATIENCE
+    while not any(violation is expected and words in text for violation, text in run.journal.violations):
+        assert time.monotonic() < deadline, f"no {expected} with {words!r} is reported"
+        time.sleep(2)
+        run.monitor.step()  # its own thread would come later

@@ -1,5 +1,6 @@
 """A run: the clients begin, the balancers are upgraded one by one, and then several lanes of actions play at once.
 
+Each balancer includes the shared configuration after its upgrade, because the last release refuses that.
 The seed determines the actions of each lane, but not how the lanes meet.
 """
 
@@ -13,8 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
-from tests.integration.operations.mixed_cluster import operations
-from tests.integration.operations.mixed_cluster.balancers import PATIENCE
+from tests.integration.operations.mixed_cluster import agreement, operations, pushes, temporary_files
+from tests.integration.operations.mixed_cluster.balancers import PATIENCE, Balancer
 from tests.integration.operations.mixed_cluster.clients import Locker, Resource, Searcher, User, Witness
 from tests.integration.operations.mixed_cluster.cluster_site import Site, Size
 from tests.integration.operations.mixed_cluster.journal import Journal
@@ -41,6 +42,7 @@ class Plan:
     size: Size
     users: int
     client_pause: float
+    scrape_interval: int = 15
     released: Path | None = None
 
 
@@ -60,7 +62,8 @@ class Run:
         self._threads: list[threading.Thread] = []
         self.site.start(plan.released)
         targets = ",".join(f"127.0.0.1:{balancer.admin_port}" for balancer in self.site.balancers)
-        prometheus = stack.enter_context(Prometheus(self.site.folder, targets, self.site.folder / "token", 15))
+        token_file = self.site.folder / "token"
+        prometheus = stack.enter_context(Prometheus(self.site.folder, targets, token_file, plan.scrape_interval))
         self.monitor = Monitor(self.site, prometheus)
 
     def play(self, planted: str = "") -> None:
@@ -68,7 +71,12 @@ class Run:
         self._start_clients()
         self._wait_for_clients()
         time.sleep(self._plan.seconds / 30)  # the old version gets a past
-        self._upgrade(planted)
+        for balancer in self.site.balancers:
+            if balancer in self.site.old_balancers:
+                self._upgrade(balancer, planted)
+            if balancer is self.site.spared:
+                pushes.push_first_version(self.site)
+            operations.include_shared(self.site, balancer)
         with ThreadPoolExecutor(len(self._plan.lanes)) as threads:
             lanes = [threads.submit(self._play_lane, lane, self._new_rng()) for lane in self._plan.lanes]
             try:
@@ -77,6 +85,9 @@ class Run:
             finally:
                 self._deadline = 0.0  # after Ctrl-C, no further action begins
         self._wait_for_clients()
+        with self.journal.step():
+            agreement.check(self.site, agreement.stored_edition(self.site))
+            temporary_files.check(self.site)
         self.monitor.step()
 
     def _new_rng(self) -> Random:
@@ -120,15 +131,14 @@ class Run:
         goals = {what: counts[what] + number for what, number in more.items()}
         assert wait_until(lambda: all(counts[what] >= goals[what] for what in goals), PATIENCE), self.journal.summary()
 
-    def _upgrade(self, planted: str) -> None:
-        for balancer in self.site.old_balancers:
-            # A member imports gRPC some seconds after its start, and the package must not be half replaced then.
-            with socket.create_connection(("127.0.0.1", balancer.client_port), PATIENCE) as connection:
-                connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-                assert connection.recv(1)
-            balancer.installation.put("99.0", broken=planted)
-            self.journal.note(f"upgrade of {balancer.name}")
-            operations.upgrade(self.site, balancer)
+    def _upgrade(self, balancer: Balancer, planted: str) -> None:
+        # A member imports gRPC some seconds after its start, and the package must not be half replaced then.
+        with socket.create_connection(("127.0.0.1", balancer.client_port), PATIENCE) as connection:
+            connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+            assert connection.recv(1)
+        balancer.installation.put("99.0", broken=planted)
+        self.journal.note(f"upgrade of {balancer.name}")
+        operations.upgrade(self.site, balancer)
 
     def _play_lane(self, lane: Lane, rng: Random) -> None:
         for action in self._draw(lane, rng) if self._plan.seconds else lane.actions:

@@ -3,6 +3,7 @@
 The shop has sticky sessions, and gets only edits that must keep them. The search has none, and also loses backends.
 """
 
+import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -14,6 +15,7 @@ from tests.integration.operations.mixed_cluster.servers import Server
 from tests.support.daemons.usual_site import SHOP
 
 SESSION_SECONDS = 90  # without a request; longer than a user's wait in an overload
+FINGERPRINT_PATH = "/fingerprint"
 RULES = "def admit(request):\n    return None\n"
 
 
@@ -68,11 +70,17 @@ class Pool:
         return backend
 
 
+def fingerprint(shop: Pool, search: Pool) -> str:
+    """It tells a client which edits a worker has."""
+    return str(zlib.crc32(f"{shop} {search}".encode()))
+
+
 def routes(shop: Pool, search: Pool, rules: Path) -> list[dict[str, Any]]:
-    def route(name: str, prefix: str, **action: str) -> dict[str, Any]:
+    def route(name: str, prefix: str, **action: object) -> dict[str, Any]:
         return {"name": name, "match": {"hosts": [SHOP], "path_prefix": prefix}, **action}
 
     return [
+        route("fingerprint", FINGERPRINT_PATH, respond={"body": fingerprint(shop, search)}),
         route("shop", "/shop", pool=shop.name),
         route("partners", "/search/partners", pool=search.name, python=f"{rules}:admit"),
         route("search", "/search", pool=search.name),
