@@ -41,7 +41,7 @@ def test_all_steps_run_and_the_workflow_has_them(project: Path, tmp_path: Path) 
     assert (code, set(table.values())) == (0, {"passed"})
     jobs = yaml.safe_load((project / ".github/workflows/ci.yml").read_text())["jobs"]
     hosted = {job["with"]["step"] for job in jobs.values()} | set(jobs["checkout"]["strategy"]["matrix"]["step"])
-    assert set(table) - hosted == {"programs", "venv", "peers", "all"}
+    assert set(table) - hosted == {"headers", "programs", "venv", "peers", "all"}
 
 
 @pytest.mark.ci
@@ -62,6 +62,13 @@ def test_a_step_ends_at_its_first_failure_and_later_steps_run(
     assert {step for step, result in table.items() if result == "FAILED"} == {*steps, "all"}
     assert not any(call.startswith(skipped) for call in calls)
     assert any(call.startswith("python -m tests.installed") for call in calls)
+
+
+@pytest.mark.ci
+def test_the_last_step_in_the_background_can_fail_the_run(project: Path, tmp_path: Path) -> None:
+    code, table, _ = run(project, tmp_path, "python -m pytest --durations=10 --cpu-times=25 -m ci")
+    assert code == 1
+    assert {step for step, result in table.items() if result == "FAILED"} == {"computing", "units", "all"}
 
 
 @pytest.mark.ci
