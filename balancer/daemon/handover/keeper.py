@@ -155,6 +155,7 @@ class _Supervisor:
         self.code: int | None = None
         self.why = ""  # the reason for the end of the supervisor, if the supervisor has sent one
         self.is_lost = False  # it has died or frozen while it served
+        self.is_killed = False  # its last messages may still arrive
         self.watchdog = Watchdog()
         self.lifeline: socket.socket | None = None
         self.held: list[int] = []  # a supervisor without these is not replaced
@@ -302,6 +303,8 @@ class Keeper:
             number = self._signals.pop(0)
             if number == signal.SIGCHLD:
                 continue
+            if self._successor is not None:
+                self._receive_all(self._successor)  # it may be in charge already
             supervisors = [self._in_charge, *self._retired]
             for supervisor in supervisors if number in (*_STOPS, signal.SIGUSR1) else [self._in_charge]:
                 if supervisor.code is not None:
@@ -387,7 +390,7 @@ class Keeper:
             supervisor.lifeline = socket.socket(fileno=descriptors.pop())
         elif kind == HOLD and supervisor not in self._retired:
             supervisor.hold(descriptors, message.get("first"), message.get("total"))
-        elif kind == IN_CHARGE and supervisor is self._successor and self._in_charge.code is None:
+        elif kind == IN_CHARGE and self._may_take_charge(supervisor):
             self._in_charge.release_sockets()
             self._retired.append(self._in_charge)
             self._in_charge, self._successor = supervisor, None
@@ -414,6 +417,9 @@ class Keeper:
         elif kind == LEAVE:
             self._service.wait_processed(_PROCESSED_WITHIN)
             self._left = True
+
+    def _may_take_charge(self, supervisor: _Supervisor) -> bool:
+        return supervisor is self._successor and not supervisor.is_killed and self._in_charge.code is None
 
     def _start_successor(self, predecessor: int) -> None:
         try:
@@ -444,6 +450,7 @@ class Keeper:
 
     def _kill(self, supervisor: _Supervisor) -> None:
         if supervisor.code is None:
+            supervisor.is_killed = True
             os.kill(supervisor.pid, signal.SIGKILL)
 
     def _send_to(self, supervisor: _Supervisor, kind: str, **values: object) -> None:

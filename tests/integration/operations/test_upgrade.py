@@ -9,6 +9,7 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
@@ -21,7 +22,7 @@ from tests.support.clients.long_load import Clients, Entry, LongLoad
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.daemons.daemon import Daemon, children_of, is_alive, wait_until
 from tests.support.daemons.installation import Installation
-from tests.support.daemons.pausing import pause
+from tests.support.daemons.pausing import pause, resume
 from tests.support.daemons.queries import PATIENCE, get, in_flight, metric
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.systemd import Systemd
@@ -408,6 +409,25 @@ def test_a_restart_after_an_upgrade_cuts_no_request_of_the_old_processes(tmp_pat
             assert daemon.stop(signal.SIGPWR) == 0
             assert not wait_until(lambda: not is_alive(earlier), 1.0)
         assert wait_until(lambda: not is_alive(earlier), PATIENCE)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("number", [signal.SIGPWR, signal.SIGTERM], ids=["restart", "stop"])
+def test_a_keeper_that_lags_behind_an_upgrade_does_not_kill_the_new_version(
+    tmp_path: Path, origins: list[int], number: signal.Signals
+) -> None:
+    with Systemd(tmp_path) as systemd, systemd.start(configuration(origins), tmp_path) as daemon:
+        keeper = daemon.process.pid
+        with ThreadPoolExecutor(1) as threads:
+            upgrading = threads.submit(upgrade, daemon)
+            assert wait_until(lambda: len(daemon.supervisors()) == 2, PATIENCE)
+            pause(keeper)
+            assert upgrading.result()[0] == 200
+        assert wait_until(lambda: len(daemon.events("daemon.started")) == 2, PATIENCE)
+        daemon.process.send_signal(number)
+        resume(keeper)
+        assert daemon.process.wait(PATIENCE) == 0
+        assert wait_until(lambda: len(daemon.events("daemon.stopped")) == 2, PATIENCE)
 
 
 @pytest.mark.ci
