@@ -65,6 +65,7 @@ HOLD = "hold"  # carries descriptors for the sender's replacement: those from th
 # Messages of the keeper.
 SUCCESSOR_ENDED = "successor_ended"  # a successor ended before it was in charge; `how` describes the end
 STOP_ASKED = "stop_asked"  # the keeper has got a stop signal, and passes it on next
+KEEPER_LEAVES = "keeper_leaves"  # the keeper ends for a restart, and the receiver finishes its work without it
 
 MESSAGE_MAX = 64 * 1024
 DESCRIPTORS_MAX = 253  # SCM_MAX_FD of Linux
@@ -93,8 +94,8 @@ def receive(sock: socket.socket) -> tuple[dict[str, object], list[int]] | None:
     """
     try:
         data, descriptors, _, _ = socket.recv_fds(sock, MESSAGE_MAX, DESCRIPTORS_MAX, socket.MSG_CMSG_CLOEXEC)
-    except ConnectionResetError:
-        return None
+    except ConnectionResetError:  # the sender has left our messages unread; Linux says so once, before its last ones
+        data, descriptors, _, _ = socket.recv_fds(sock, MESSAGE_MAX, DESCRIPTORS_MAX, socket.MSG_CMSG_CLOEXEC)
     if not data:
         return None
     for descriptor in descriptors:
@@ -415,6 +416,8 @@ class Keeper:
         elif kind == OWN_SOCKETS:
             self._service.remove(_STORED_AS)
         elif kind == LEAVE:
+            for retired in self._retired:
+                self._send_to(retired, KEEPER_LEAVES)
             self._service.wait_processed(_PROCESSED_WITHIN)
             self._left = True
 

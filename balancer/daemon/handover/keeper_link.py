@@ -144,6 +144,8 @@ class KeeperLink:
             self._successor_ended(str(message.get("how", "")))
         elif message.get("kind") == keeper.STOP_ASKED:
             self._expects_stop = True
+        elif message.get("kind") == keeper.KEEPER_LEAVES:
+            self._close()
         return True
 
     def _close(self) -> None:

@@ -412,6 +412,25 @@ def test_a_restart_after_an_upgrade_cuts_no_request_of_the_old_processes(tmp_pat
 
 
 @pytest.mark.ci
+def test_an_old_supervisor_that_lags_behind_a_restart_finishes_its_requests(tmp_path: Path, origins: list[int]) -> None:
+    with Systemd(tmp_path) as systemd, systemd.start(configuration(origins), tmp_path) as daemon:
+        earlier = daemon.pid
+        with socket.create_connection(daemon.address("plain"), timeout=PATIENCE) as client:
+            client.sendall(b"GET /?size=1&wait=60 HTTP/1.1\r\nHost: x\r\n\r\n")
+            assert wait_until(lambda: in_flight(daemon) == 1, PATIENCE)
+            assert upgrade(daemon)[0] == 200
+            assert wait_until(lambda: len(daemon.events("daemon.started")) == 2, PATIENCE)
+            pause(earlier)
+            daemon.process.send_signal(signal.SIGPWR)
+            code = daemon.process.wait(PATIENCE)
+            resume(earlier)
+            assert code == 0
+            assert not wait_until(lambda: not is_alive(earlier), 1.0)
+        assert wait_until(lambda: len(daemon.events("daemon.stopped")) == 2, PATIENCE)
+        assert daemon.events("keeper.failed") == []
+
+
+@pytest.mark.ci
 @pytest.mark.parametrize("number", [signal.SIGPWR, signal.SIGTERM], ids=["restart", "stop"])
 def test_a_keeper_that_lags_behind_an_upgrade_does_not_kill_the_new_version(
     tmp_path: Path, origins: list[int], number: signal.Signals
