@@ -44,6 +44,8 @@ from balancer.transport.api.http_server import Request, Response, error_response
 READ = ("GET", "HEAD")
 _BACKENDS = "/api/v1/pools/{pool}/backends"
 _BACKEND = "/api/v1/pools/{pool}/backends/{name}"
+# The starts of the paths that have no answer before the first configuration is in use.
+_AFTER_START = ("/api/v1/config", "/api/v1/explain", "/api/v1/pools/", "/api/v1/reload", "/api/v1/shared-config/")
 
 _POOLS_PER_TURN = 500  # after this many pools (about 5 ms), the event loop gets time for other work
 
@@ -108,7 +110,7 @@ class SupervisorView(Protocol):
         """Return what an upgrade could not bring. These are no problems, because nothing is worse than before."""
 
     def generation(self) -> int:
-        """Return the number of the configuration in use."""
+        """Return the number of the configuration in use, or 0 early in the start."""
 
 
 class AdminApi:
@@ -179,6 +181,8 @@ class AdminApi:
         if handler is None:
             allow = (("allow", ", ".join(methods)),)
             return error_response(405, "method_not_allowed", f"use {' or '.join(methods)}", allow)
+        if not self._view.generation() and address.startswith(_AFTER_START):
+            return error_response(503, "not_ready", "the daemon is still starting; try again in a moment")
         try:
             if request.method not in READ:
                 check_change(request, with_token=tokens.full is not None)

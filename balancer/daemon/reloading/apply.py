@@ -66,6 +66,10 @@ class Applier:
         self._pool_commits = two_phase_commit.PoolCommits()
 
     @property
+    def has_started(self) -> bool:
+        return self._generation is not None
+
+    @property
     def in_use(self) -> Generation:
         assert self._generation is not None, "start comes first"
         return self._generation

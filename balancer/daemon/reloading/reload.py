@@ -92,7 +92,8 @@ class Reloader:
         return self.in_use.whole
 
     def pool(self, name: str) -> Pool | None:
-        return self.in_use.table.pools.get(name)
+        """The admin address answers before the first generation exists. Until then, there are no pools."""
+        return self.in_use.table.pools.get(name) if self._applier.has_started else None
 
     async def start(
         self, config: Config, files: dict[str, bytes], worker_slots: Sequence[int], *, is_upgrade: bool = False

@@ -1,9 +1,11 @@
 """How a daemon starts, which errors it prints if it cannot start, and which signals do not stop it."""
 
+import json
 import os
 import re
 import signal
 import socket
+import subprocess
 import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -15,6 +17,8 @@ from balancer import __version__
 from balancer.admin.compiled_parts import COMPILED_PARTS
 from tests.support.daemons.daemon import Daemon, DaemonFailedError, wait_until
 from tests.support.daemons.queries import HELLO, PATIENCE, configuration, get, metric
+from tests.support.network.ports import free_ports, is_listening
+from tests.support.origins.echo_origin import running_origins
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
@@ -150,3 +154,49 @@ def test_a_stop_logs_the_end_of_every_worker(tmp_path: Path) -> None:
         ended = daemon.events("worker.ended")
     assert sorted(event["worker"] for event in ended) == [0, 1, 2]
     assert all(event["asked"] for event in ended)
+
+
+WAITS_FOR_A_FILE = """
+import asyncio, os
+from balancer.cli.main import main
+from balancer.daemon.reloading.gather import Gatherer
+
+async def late(*arguments, propose=Gatherer.propose_first, **options):
+    while not os.path.exists("go"):
+        await asyncio.sleep(0.02)
+    return await propose(*arguments, **options)
+
+Gatherer.propose_first = late
+main()
+"""
+
+
+@pytest.mark.ci
+def test_commands_get_clear_answers_before_the_first_configuration_is_in_use(tmp_path: Path) -> None:
+    """DNS, Kubernetes and functions can delay the start for seconds, while the admin address answers already."""
+    (port,) = free_ports(1)
+    admin = ("127.0.0.1", port)
+
+    def command(*words: str) -> subprocess.CompletedProcess[str]:
+        line = [sys.executable, "-m", "balancer", *words, "--admin", f"127.0.0.1:{port}"]
+        return subprocess.run(line, capture_output=True, text=True, timeout=PATIENCE, check=False)
+
+    with running_origins(2) as (written, deployed):
+        content = configuration(workers=1, ports=[written], admin={"bind": f"127.0.0.1:{port}"})
+        with Daemon(content, tmp_path) as daemon:
+            assert command("deploy", "origins", f"127.0.0.1:{deployed}").returncode == 0
+            assert daemon.stop() == 0
+        program = [sys.executable, "-c", WAITS_FOR_A_FILE]
+        with Daemon(content, tmp_path, program=program, current_folder=tmp_path, ready_within=0) as daemon:
+            assert wait_until(lambda: is_listening(port), PATIENCE)
+            for path in ("/metrics", "/api/v1/status", "/api/v1/pools", "/api/v1/overview", "/api/v1/process"):
+                assert get(admin, path)[0] == 200, path
+            status, body = get(admin, "/api/v1/config")
+            assert (status, json.loads(body)["error"]["code"]) == (503, "not_ready")
+            for words in (["reload"], ["explain", "GET", "http://shop.test/"], ["drain", "origins", "127.0.0.1:9"]):
+                refused = command(*words)
+                assert refused.returncode != 0
+                assert "still starting" in refused.stderr, refused
+            (tmp_path / "go").touch()
+            assert wait_until(daemon.is_ready, PATIENCE)
+            assert command("reload").returncode == 0
