@@ -130,10 +130,12 @@ def test_a_new_machine_at_an_etcd_never_uses_the_old_release(tmp_path: Path) -> 
         assert "--cluster" in command(site.daemons["n2"], "status", "--problems").stdout
         site.deploy("b")
         assert wait_until(lambda: not is_not_stored(site.daemons["n2"]), PATIENCE)
+        site.daemons["n2"].stop()  # a kill would leave its key, which expires later and makes it absent for a moment
         assert releases(site.restart("n2", as_new=True)) == "b"
 
         site.daemons["n3"].stop()
-        assert wait_until(lambda: "n3" not in shown(site.daemons["n1"], "/api/v1/cluster")["balancers"], PATIENCE)
+        first = site.daemons["n1"]
+        assert wait_until(lambda: sorted(shown(first, "/api/v1/cluster")["balancers"]) == ["n1", "n2"], PATIENCE)
         refused = command(site.daemons["n1"], "deploy", "web", site.address("c"), "--cluster", "--require-all")
         assert refused.returncode == 1
         assert "not reached through the cluster: n3" in refused.stdout + refused.stderr
