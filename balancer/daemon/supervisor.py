@@ -432,7 +432,7 @@ class Supervisor:
         await first_of(finishing, self._stop.in_order)
         if not finishing.done():
             if self._stop.is_restart():
-                self._keeper.leave()
+                self._keeper.leave()  # keepers up to 0.8.0 do not send KEEPER_LEAVES
             for child in self._workers.ready():
                 child.send(Drain("finish", self._config.shutdown_grace, self._config.tunnel_grace))
         await finishing
