@@ -110,7 +110,8 @@ def test_clients_that_read_nothing_take_bounded_memory_and_harm_no_visitor(
 
     with silent_clients(factories) as waiting:
         losses = visit(site.port, SHOP, visitors)
-        eventually(lambda: not waiting, 2 * PATIENCE)
+        # When the first clients are ended, so is the throttling. Held requests then begin, with a timeout of their own.
+        eventually(lambda: not waiting, 5 * PATIENCE)
         not_ended = Counter(type(client).__name__ for client in waiting.copy())
     assert eventually(lambda: metric(site.daemon, "balancer_backend_in_flight") == 0)
     growth = peak_memory(worker) - before
