@@ -34,7 +34,7 @@ from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseRe
 from balancer.transport.scheduling.timers import LATE
 from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.salvage import Salvage, deliver_rest, salvage_for
-from balancer.transport.sockets.socket_state import RESET, descriptor_of, unsent
+from balancer.transport.sockets.socket_state import RESET, descriptor_of, readable, unsent
 from balancer.transport.sockets.splicing import ALL, splice
 from balancer.transport.sockets.transports import (
     allow_half_close,
@@ -444,9 +444,12 @@ class Upstream(BackendStream):
 
     def is_broken(self, poll: bool = True) -> bool:
         """Whether an idle connection has an end, an error or unexpected data. Only `poll` asks the kernel."""
+        if self._has_read_ahead():
+            return True
         if not poll:
-            return self._has_read_ahead()
-        return descriptor_of(self.transport) < 0 or has_unread_input(self.transport)
+            return False
+        fd = descriptor_of(self.transport)  # each POST comes here, and `has_unread_input` would look it up again
+        return fd < 0 or readable(fd)
 
     def reserve_for(self, logins: "LoginConnections") -> None:
         self.logins = logins
