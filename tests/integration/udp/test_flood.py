@@ -20,7 +20,7 @@ FLOOD = bytes(100)
 FIRST_CLIENT = IPv4Address("127.1.0.0")
 BURST = 100  # datagrams; they fit into the smallest usual receive buffer
 FEW_DESCRIPTORS = 400
-SLACK = 2 * 1024 * 1024  # bytes for the allocator and the queue of the access log; 2,000 sessions need more
+SLACK = 2 * 1024 * 1024  # bytes for the allocator; 2,000 sessions need more
 
 
 @pytest.fixture
@@ -38,6 +38,7 @@ def flooded_site(open_site, web: Origin, mode: str, max_sessions: int) -> UdpSit
     patience = {"idle": "1h"} | ({"retry_after": "30m"} if mode == "query" else {})
     site = open_site(
         udp={"mode": mode, "max_sessions": max_sessions, **patience},
+        listener={"access_log": "off"},  # its queue has a bound of its own, and grows with the speed of the machine
         top={
             "workers": 1,
             "listeners": {"http": {"bind": "127.0.0.1:0"}},
