@@ -1,5 +1,6 @@
 """A flood of new clients fills the table of sessions. The worker then stops growing, and goes on serving."""
 
+import os
 import resource
 import socket
 import sys
@@ -19,8 +20,10 @@ ci, full = pytest.mark.ci, pytest.mark.full
 FLOOD = bytes(100)
 FIRST_CLIENT = IPv4Address("127.1.0.0")
 BURST = 100  # datagrams; they fit into the smallest usual receive buffer
+BURSTS_PER_WAIT = 3
+LOG_TAIL = 256 * 1024  # bytes; more than the log lines of a burst
 FEW_DESCRIPTORS = 400
-SLACK = 2 * 1024 * 1024  # bytes for the allocator; 2,000 sessions need more
+SLACK = 2 * 1024 * 1024  # bytes for the allocator and the queue of the access log; 2,000 sessions need more
 
 
 @pytest.fixture
@@ -38,7 +41,6 @@ def flooded_site(open_site, web: Origin, mode: str, max_sessions: int) -> UdpSit
     patience = {"idle": "1h"} | ({"retry_after": "30m"} if mode == "query" else {})
     site = open_site(
         udp={"mode": mode, "max_sessions": max_sessions, **patience},
-        listener={"access_log": "off"},  # its queue has a bound of its own, and grows with the speed of the machine
         top={
             "workers": 1,
             "listeners": {"http": {"bind": "127.0.0.1:0"}},
@@ -51,20 +53,35 @@ def flooded_site(open_site, web: Origin, mode: str, max_sessions: int) -> UdpSit
     return site
 
 
+def wait_for_log(site: UdpSite, target: str) -> None:
+    """Otherwise, a fast machine fills the log's queue with megabytes, which would hide or mimic a leak."""
+
+    def is_logged() -> bool:
+        with site.scene.log_path.open("rb") as log:
+            size = log.seek(0, os.SEEK_END)
+            log.seek(max(0, size - LOG_TAIL))
+            return target.encode() in log.read()
+
+    assert eventually(is_logged)
+
+
 def flood(site: UdpSite, clients: range) -> None:
     """Send a datagram from each client. Each burst surrounds an HTTP request, and is followed by a real UDP client."""
     real = site.client()
     with socket.socket(type=socket.SOCK_DGRAM) as sender:
         sender.bind(("127.0.0.1", 0))
         for first in clients[::BURST]:
+            target = f"/burst/{first}/"
             with site.scene.connect("http") as http:
                 for number in range(first, first + BURST):
                     sender.sendmsg([FLOOD], sent_from((FIRST_CLIENT + number).packed), 0, site.address)
                     if number == first + BURST // 2:
-                        http.send(request("/", "Connection: close"))
+                        http.send(request(target, "Connection: close"))
                 assert http.response().status == 200
                 assert http.rest() == (b"", "fin")
             assert real.send(b"real").receive() == b"real"  # so the worker has read the whole burst
+            if first % (BURSTS_PER_WAIT * BURST) == 0:
+                wait_for_log(site, target)
 
 
 def assert_bounded(site: UdpSite, clients: int, sockets: int) -> None:
