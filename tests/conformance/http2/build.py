@@ -117,6 +117,10 @@ def malformed(
     """Return a case in which the proxy refuses a request with 400, or with RST_STREAM and one of the `codes` (by
     default PROTOCOL_ERROR). The proxy forwards nothing, and the connection continues.
     """
+    begun = options.get("begun")
+    if begun is not None and begun.whole:
+        # The origin may get a complete request, and its response could reach the client before the client's error.
+        options["script"] = (Reply((), then="hold"),)
     return case(name, rows, frames, (), StreamError(codes or (PROTOCOL_ERROR,), stream, (400,)), **options)
 
 
