@@ -60,6 +60,12 @@ static int check_frame(FrameOrder *order, uint8_t type, uint8_t flags, int32_t i
     return 0;
 }
 
+/* Whether the bytes so far end in the middle of a head. */
+static int is_within_head(const FrameOrder *order) {
+    uint8_t type = order->header[3];
+    return order->in_head || (order->skipped && (type == FRAME_HEADERS || type == FRAME_CONTINUATION));
+}
+
 /* Returns how many of the received bytes libnghttp2 may read: all bytes before the first frame that the client may not
  * send, but at most those of `most` frames. `code` becomes the error code for that frame, or 0 if there is none. */
 static size_t before_fault(FrameOrder *order, const uint8_t *bytes, size_t size, int most, int *code) {

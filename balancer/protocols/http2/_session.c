@@ -212,9 +212,10 @@ static PyObject *read_frames(Session *self, PyObject *data) {
     int code;
     size_t allowed = before_fault(&self->order, (const uint8_t *)bytes, (size_t)size, FRAMES, &code);
     ssize_t result = nghttp2.session_mem_recv(engine(self), (const uint8_t *)bytes, allowed);
-    /* Only a part of a frame has arrived, or only frames that are ignored, such as the rest of a refused upload. */
+    /* Only a part of a frame has arrived, or only frames that are ignored, such as the rest of a refused upload.
+     * A head may arrive in any number of parts, because its size has a limit. */
     if (!self->noticed)
-        self->idle += 1 + (int)(allowed / IGNORED);
+        self->idle += !is_within_head(&self->order) + (int)(allowed / IGNORED);
     PyObject *events = self->events;
     self->events = NULL;
     if (result >= 0 && code)

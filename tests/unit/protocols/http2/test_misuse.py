@@ -17,6 +17,7 @@ from balancer.protocols.http2.misuse import (
     Misuse,
 )
 from balancer.protocols.http2.session import CANCEL, CONNECTION_CREDIT, STREAM_CREDIT
+from tests.support.clients.frames import frame
 from tests.support.clients.session_client import MORE_CREDIT, POST, Client
 from tests.support.running.tiers import others_in_ci
 
@@ -144,3 +145,26 @@ def test_the_cancellations_of_three_seconds_may_arrive_at_once() -> None:
 
 def test_resets_that_overtake_their_requests_are_no_flood_of_frames() -> None:
     assert Misuse(0.0).judge(NOTHING._replace(idle=RESETS.burst, resets=RESETS.burst), 0.0) is None
+
+
+def idle_after_single_bytes(client: Client, data: bytes) -> int:
+    """Give the session `data` byte by byte, and return how many useless frames it has counted."""
+    client.session.counts()
+    for at in range(len(data)):
+        client.session.feed(data[at : at + 1])
+    return Counts(*client.session.counts()).idle
+
+
+@pytest.mark.parametrize("size", [2000, 60_000], ids=["one frame", "several frames"])
+def test_a_head_that_arrives_byte_by_byte_is_no_flood(size: int) -> None:
+    client = Client()
+    number = client.request([*POST, (b"cookie", b"x" * size)])
+    assert idle_after_single_bytes(client, client.h2.data_to_send()) < CHECK_EVERY
+    assert client.session.last == number
+
+
+def test_an_unknown_frame_that_arrives_byte_by_byte_is_a_flood() -> None:
+    client = Client()
+    client.request(POST)
+    client.talk()
+    assert idle_after_single_bytes(client, frame(99, payload=bytes(2000))) > FRAMES.burst
