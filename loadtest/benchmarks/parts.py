@@ -116,6 +116,13 @@ _CPU_WORKLOADS = (
     *("get64", "tls", "connect", "handshake", "get10k", "get64_log"),
     *("http2_tls", "http2_single", "grpc", "get1m", "put1m"),
 )
+# With large bodies, two starts of one program differ by up to 10 %. So each round has new processes.
+_LARGE_BODIES = ("get1m", "put1m", "large, 2 MB")
+
+
+def _rounds_by_start(row: str, rounds: int) -> list[int]:
+    """How many rounds each start of the proxies plays."""
+    return [1] * rounds if row in _LARGE_BODIES else [rounds]
 
 
 def _cpu(order: Order) -> Samples:
@@ -124,18 +131,20 @@ def _cpu(order: Order) -> Samples:
         site = replace(started, others=order.others)
         for name in order.some(_CPU_WORKLOADS):
             workload = replace(WORKLOADS[name], modes=WORKLOADS[name].modes[-1:])
-            add_rows(samples, workload, _valid_rows(workload, order.rounds * (2 if name in HEADLINES else 1), site))
+            for rounds in _rounds_by_start(name, order.rounds * (2 if name in HEADLINES else 1)):
+                add_rows(samples, workload, _valid_rows(workload, rounds, site))
         for name in order.some(IDLE_WORKLOADS):
             rounds = min(order.rounds, 2)  # memory hardly varies
             add_rows(samples, WORKLOADS[name], _valid_rows(WORKLOADS[name], rounds, site))
         for proxy, waits in measure_waits((OURS, *site.others), order.rounds, site).items():
             samples.add("burst", proxy, *waits)
     servers = order.versions | {"nginx": site.command("nginx")}
-    costs = files.measured(servers, order.some(files.PUBLISHED), order.rounds, _CPU_SECONDS)
-    costs["hit"] = cache.measured(servers, order.rounds, _CPU_SECONDS)
-    for name, by_server in costs.items():
-        for server, values in by_server.items():
-            samples.add(name, server, *values)
+    for name in order.some(files.PUBLISHED):
+        for rounds in _rounds_by_start(name, order.rounds):
+            for server, values in files.measured(servers, [name], rounds, _CPU_SECONDS)[name].items():
+                samples.add(name, server, *values)
+    for server, values in cache.measured(servers, order.rounds, _CPU_SECONDS).items():
+        samples.add("hit", server, *values)
     samples.set_earlier_aside()
     return samples
 
@@ -479,7 +488,7 @@ class Part:
 PARTS = {
     "usual": Part(_usual, PEERS, 6, 40, 40),
     "features": Part(_features, (), 1, 5, 130),
-    "cpu": Part(_cpu, PEERS, 6, 165, 68),
+    "cpu": Part(_cpu, PEERS, 6, 165, 110),
     "http3": Part(_http3, ("caddy", "nginx"), 6, 30, 15),
     "udp": Part(_udp, ("nginx",), 10, 10, 9),
     "latency": Part(_latency, PEERS, 7, 5, 9),
