@@ -190,8 +190,10 @@ static PyObject *decrypt(Transport *self, size_t size, const char **reason) {
         break;
     }
     incoming.at = incoming.size = 0;
-    if (self->unsent > 0 && (self->answers += (uint32_t)outgoing.size) > ANSWERS)
+    if (self->unsent > 0 && self->answers + outgoing.size > ANSWERS)
         *reason = "too many unread alerts";
+    else if (self->unsent > 0)
+        self->answers += outgoing.size;
     PyObject *data = PyBytes_FromStringAndSize(content, (Py_ssize_t)total);
     if (data == NULL)
         outgoing.size = 0;
