@@ -111,7 +111,8 @@ def test_all_addresses_of_an_ipv6_network_count_as_one_client(scene: Scene) -> N
 def test_requests_over_the_limit_can_wait_until_the_rate_allows_them(scene: Scene, origin: Origin) -> None:
     began = time.monotonic()
     assert statuses(scene, "/waiting", "192.0.2.4", 6, method="POST") == [200] * 6
-    assert time.monotonic() - began >= 0.25, "the first one passes at once, and then 20 per second"
+    # Five waits of 50 ms. The daemon's timers count whole milliseconds, so they can end a little early.
+    assert time.monotonic() - began >= 0.24, "the first one passes at once, and then 20 per second"
     assert scene.metric("balancer_rate_limited_total", rate_limit="waiting", result="delayed") >= 4
     with scene.connect("proxied") as client:
         body = b"b" * 300_000
