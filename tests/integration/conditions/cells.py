@@ -106,7 +106,12 @@ async def _run(cells: Sequence[Cell], workers: int, folder: Path) -> list[Outcom
             async with turns:
                 our_load = Load(our_port, site.host, site.condition)
                 added = any(server.added for server in site.condition.servers.values())
-                await our_load.run(cell.at_once, partial(asyncio.to_thread, ours.add, site) if added else None)
+                posts = site.condition.method == "POST"
+                await our_load.run(
+                    cell.at_once,
+                    after_a_third=partial(asyncio.to_thread, ours.add, site) if added else None,
+                    after_a_drop=partial(asyncio.to_thread, ours.await_verdict) if posts else None,
+                )
                 nginx_load = Load(nginx_port, twin.host, twin.condition)
                 await nginx_load.run(cell.at_once)
                 return Outcome(cell, _side(our_load, site), _side(nginx_load, twin))

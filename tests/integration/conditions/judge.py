@@ -6,7 +6,8 @@ What "no more" means depends on the condition. So a test fails because of the pr
 - Otherwise, the first requests can fail before a proxy knows the faulty backends. How many of the requests under way
   reach them is chance. So as many errors are allowed as requests are sent at a time, which is one in half of the cells.
 - A request that two backends have dropped is not repeated, so such errors can come in two rounds.
-- POST requests can fail until the backend is ejected.
+- POST requests can fail until the backend is ejected. After a dropped one, the client waits for the supervisor, so
+  that the count does not depend on which process the machine runs first.
 - With `sticky: address`, a backend that is ejected for error statuses keeps its clients for longer than a load lasts.
   Their requests fail, unless they can be repeated.
 - If only one page is broken, nginx never avoids the backend. The number of errors is then drawn by chance in both

@@ -16,6 +16,8 @@ _SECONDS = 40.0  # for all requests, on a busy machine
 _SECONDS_IF_WRONG = 5.0  # a load with more errors than requests at a time ends earlier: errors may take long
 _POST_BODY = b"x=1"
 
+Step = Callable[[], Awaitable[None]]
+
 
 class Load:
     """`run` sends the requests and counts the results: a status, or what happened to the connection."""
@@ -27,8 +29,10 @@ class Load:
         self.results: Counter[str] = Counter()
         self._cookies: dict[int, str] = {}
 
-    async def run(self, at_once: int, after_a_third: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Send all requests. `after_a_third` is called while they are sent."""
+    async def run(self, at_once: int, after_a_third: Step | None = None, after_a_drop: Step | None = None) -> None:
+        """Send all requests. `after_a_third` is called while they are sent. A client waits for `after_a_drop` after
+        each 502, which is the answer to a request that a backend has dropped.
+        """
         rng = Random(7)  # the same pages and clients for every proxy
         todo = iter([(rng.choice(self.condition.pages), rng.randrange(_CLIENTS)) for _ in range(REQUESTS)])
         began = time.monotonic()
@@ -46,7 +50,10 @@ class Load:
                     if connection is not None:
                         connection.transport.close()
                     connection = await self._connect()
-                self.results[await connection.ask(self._request(page, client))] += 1
+                result = await connection.ask(self._request(page, client))
+                self.results[result] += 1
+                if result == "502" and after_a_drop is not None:
+                    await after_a_drop()
                 if connection.cookie:
                     self._cookies[client] = connection.cookie
             if connection is not None:

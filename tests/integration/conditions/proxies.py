@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
@@ -11,6 +12,7 @@ from typing import Any
 
 import yaml
 
+from balancer.proxy.upstream import outcome_reports
 from loadtest.harness.origin import nginx_user
 from loadtest.harness.processes import running, wait_listening
 from tests.integration.conditions.backends import Backend
@@ -82,6 +84,14 @@ class Ours:
             for name, server in site.condition.servers.items()
         }
         assert wait_until(lambda: due.items() <= self._states().items(), PATIENCE), self._states()
+
+    def await_verdict(self) -> None:
+        """Give the supervisor its turn to judge the failures so far.
+
+        Workers report failures in batches, and on a busy machine several requests fit in before the verdict.
+        """
+        time.sleep(2 * outcome_reports.EVERY)
+        self._states()
 
     def _states(self) -> dict[tuple[str, str], str]:
         """The state of each backend, by the name of its pool and its own name."""
