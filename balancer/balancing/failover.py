@@ -731,9 +731,9 @@ class Failover:
 
     # A restart of all backends, or of the session's.
 
-    def join_outage(self, reason: Outcome, now: float) -> bool:
+    def join_outage(self, reason: Outcome, now: float, held_back: float = 0.0) -> bool:
         """Decide when no backend is left. If the request waits, ask `may_start_over` every `outage.POLL` seconds, and
-        call `restart.outage.leave` at the end.
+        call `restart.outage.leave` at the end. `held_back` is as in `RestartWait`.
         """
         if self._attempts > self._unsent:  # a backend has received the request
             return False
@@ -742,6 +742,8 @@ class Failover:
         home = self._failed_home() or self._awaited_absent_home()
         if home is not None:
             return restart.may_wait_out(home.outage, limit, now) and restart.try_join(home.outage, now)
+        if self._fallback is None:  # a fallback pool takes over after the usual time
+            restart.held_back = held_back
         if not restart.may_await_pool(self._state, reason, limit, now):
             return False
         # Only a refusal suggests a restart, which should not show a maintenance page.

@@ -299,6 +299,67 @@ def test_the_drain_of_the_last_backend_waits_for_an_upload(virtual: VirtualDaemo
     assert client.response().status == 200
 
 
+def upload_while_stopping(virtual: VirtualDaemon, backend: Backend, *fields: str, seconds: float = 2) -> Peer:
+    """The backend stops during an upload of `seconds`, which it would have finished if it had seen it."""
+    client = virtual.connect(worker=0).send(request("/photo", "Content-Length: 2", *fields, method="POST") + b"a")
+    virtual.advance(seconds / 2)
+    backend.crash()
+    virtual.advance(seconds / 2)
+    return client.send("b")
+
+
+@pytest.mark.parametrize("restart", [7, 50])
+@pytest.mark.parametrize("pool", ["", "health_check: {path: /health, interval: 1s}", "sticky: cookie"])
+def test_an_upload_outlasts_a_slow_restart_that_began_while_it_was_held_back(
+    virtual: VirtualDaemon, pool: str, restart: int
+) -> None:
+    backend = start(virtual, pool)
+    backend.reply = backend.check_reply = Reply(fields=SYNC)
+    cookie = virtual.ask("/first", worker=0).field("set-cookie")
+    client = upload_while_stopping(virtual, backend, *([f"Cookie: {cookie.partition(';')[0]}"] if cookie else []))
+    virtual.advance(restart)
+    backend.connects = "accept"
+    backend.reply = HOLD
+    served = backend.take()
+    assert served.body() == b"ab"
+    served.answer()
+    assert client.response().status == 200
+
+
+@pytest.mark.parametrize(
+    ("pool", "seconds", "wait"),
+    [("", 2, 60), ("", 0.1, 3), ("buffer_requests: on", 2, 3), ("retry: {wait: off}", 2, 0)],
+)
+def test_an_upload_waits_only_so_long_for_a_restart(
+    virtual: VirtualDaemon, pool: str, seconds: float, wait: int
+) -> None:
+    backend = start(virtual, pool)
+    introduce(virtual, backend, SYNC)
+    client = upload_while_stopping(virtual, backend, seconds=seconds)
+    assert client.response().status == 502
+    assert virtual.logged(target="/photo")["total_ms"] == pytest.approx(1000 * (seconds + wait), abs=500)
+
+
+def test_an_upload_that_begins_in_an_outage_waits_no_longer_than_others(virtual: VirtualDaemon) -> None:
+    backend = start(virtual)
+    introduce(virtual, backend, SYNC)
+    backend.crash()
+    assert virtual.ask("/", worker=0).status == 502
+    assert upload_while_stopping(virtual, backend).response().status == 502
+    assert virtual.logged(target="/photo")["total_ms"] < 6000
+
+
+def test_a_fallback_pool_gets_an_upload_after_the_usual_wait(virtual: VirtualDaemon) -> None:
+    virtual.start("""
+        routes: [{name: all, pool: app, fallback: spare}]
+        pools: {app: {backends: [10.0.0.1:80]}, spare: {backends: [10.0.0.2:80]}}
+    """)
+    backend = virtual.backend("10.0.0.1:80")
+    introduce(virtual, backend, SYNC)
+    assert upload_while_stopping(virtual, backend).response().status == 200
+    assert virtual.logged(target="/photo")["total_ms"] < 6000
+
+
 def test_a_reload_keeps_buffering_for_the_pool_of_a_listener(virtual: VirtualDaemon) -> None:
     text = """
         listeners: {web: {bind: "127.0.0.1:8080", pool: app}}

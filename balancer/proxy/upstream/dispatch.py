@@ -432,7 +432,9 @@ class Dispatch:
         requester = self.requester
         if requester.destination is None or self.replay.request is None or not requester.may_wait():
             return False
-        if requester.destination.can_pass_on() or not self.picker.failover().join_outage(reason, now):
+        upload = self.replay.upload
+        held_back = 0.0 if upload is None else upload.delay
+        if requester.destination.can_pass_on() or not self.picker.failover().join_outage(reason, now, held_back):
             return False
         self._note("repeated after a pause: the backends may be restarting")
         requester.open_journal().begin_wait(RESTART, now)
