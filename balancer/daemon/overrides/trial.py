@@ -2,6 +2,8 @@
 
 A file can end a drain or a deployment, and a return to the earlier file does not bring it back.
 
+A rollback keeps the local edits that an operator has reloaded meanwhile. So what it restores must follow their renames.
+
 Invariant: an entry that an operator has changed since the reload keeps its new value.
 """
 
@@ -10,6 +12,8 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from balancer.config.model import Config
+from balancer.config.renames import Hosts, Renames, renames_in_file
 from balancer.daemon.overrides.live_changes import LiveChanges
 
 Key = TypeVar("Key")
@@ -17,12 +21,39 @@ Value = TypeVar("Value")
 
 
 class Trial:
+    """`files` are those to which the restored entries refer, the oldest first."""
+
     def __init__(self) -> None:
+        self.files: list[Config] = []
         self._reloads: list[tuple[LiveChanges, LiveChanges]] = []
 
-    def record(self, before: LiveChanges, after: LiveChanges) -> None:
-        if before != after:
-            self._reloads.append((before, after))
+    def record(self, before: LiveChanges, after: LiveChanges, file: Config | None = None) -> None:
+        """`file` was in use before the reload."""
+        if before == after:
+            return
+        self._reloads.append((before, after))
+        if file is not None:
+            self.files.append(file)
+
+    def renames(self, in_use: Config, new: Config, hosts: Hosts) -> Renames:
+        """Return the renames that lead the result of `undone` to `new`. In a conflict, the later file decides."""
+        pools = {pool.name for pool in in_use.pools}
+
+        def counts(was: str, now: str) -> bool:
+            return was == now or was not in pools
+
+        found = renames_in_file(in_use, new, hosts)
+        for file in reversed(self.files):
+            earlier = renames_in_file(file, new, hosts)
+            heirs = {was: now for was, now in earlier.heirs.items() if counts(was[0], now[0])}
+            backends = {was: now for was, now in earlier.backends.items() if counts(was[0], now[0])}
+            found = replace(
+                found,
+                heirs={**heirs, **found.heirs},
+                backends={**backends, **found.backends},
+                added=found.added | earlier.added,
+            )
+        return found
 
     def undone(self, live: LiveChanges) -> LiveChanges:
         for before, after in reversed(self._reloads):

@@ -144,7 +144,10 @@ class AppliedLiveChanges:
         if not self.changes and self.everywhere is None:
             return set()
         written = [] if self._file is None else servers_of(self._file.config)
-        return hosts_to_compare(written + known_servers(self.changes), servers_of(file))
+        hosts = hosts_to_compare(written + known_servers(self.changes), servers_of(file))
+        for earlier in () if self._trial is None else self._trial.files:
+            hosts |= hosts_to_compare(servers_of(earlier), servers_of(file))
+        return hosts
 
     def plan(
         self,
@@ -163,6 +166,8 @@ class AppliedLiveChanges:
         extended = file if self._registrations is None else self._registrations.extend(file)
         if self._file is None:
             renames = saved_changes.renames_since(self.changes, file, extended, hosts)
+        elif self._trial is not None and edit == self.without_trial:
+            renames = self._trial.renames(self._file.config, extended, hosts)
         else:
             renames = renames_in_file(self._file.config, extended, hosts) if finds_renames else NO_RENAMES
         edited = self.changes if edit is None else edit(self.changes, extended)
@@ -183,7 +188,7 @@ class AppliedLiveChanges:
         if self._trial is not None and plan.discard:
             self._trial = Trial()
         elif self._trial is not None and plan.edit is None:
-            self._trial.record(self.changes, kept)
+            self._trial.record(self.changes, kept, None if self._file is None else self._file.config)
         self._guessed = plan if self._file is None and plan.before and plan.before.inventory is None else None
         self._file, self.registered = PoolTable(plan.file), set(plan.registered)
         self._switch_to(kept, ended)

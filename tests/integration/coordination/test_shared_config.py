@@ -8,7 +8,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -212,8 +212,9 @@ def test_a_failed_reload_at_the_last_balancer_rolls_back_the_others(three):
     assert not any("file_refused" in three.kinds(name) for name in NAMES)
 
 
-def test_a_rollback_keeps_an_edit_that_was_reloaded_during_the_push(three):
-    """The trial has read the edit too, so the reload finds the same texts. A later, broken edit does no harm."""
+@contextmanager
+def failing_push(three: Sharing) -> Iterator[str]:
+    """Hold a push at its first balancer, whose name this yields. It is rolled back after the block."""
     probed, released = threading.Event(), threading.Event()
 
     def fail_late(talk, _) -> bool:
@@ -222,21 +223,62 @@ def test_a_rollback_keeps_an_edit_that_was_reloaded_during_the_push(three):
         return bool(talk.send(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"))
 
     three.origin.on("/held", fail_late)
+    with ThreadPoolExecutor(1) as thread:
+        push = thread.submit(three.push, "never", check="{path: /held, interval: 100s, timeout: 90s}")
+        try:
+            assert probed.wait(PATIENCE)
+            (first,) = (name for name in NAMES if three.words([name]) == {"never"})
+            yield first
+        finally:
+            released.set()
+        assert f"rolled back at {first}" in push.result().stderr
+
+
+def test_a_rollback_keeps_an_edit_that_was_reloaded_during_the_push(three):
+    """The trial has read the edit too, so the reload finds the same texts. A later, broken edit does no harm."""
     own_route = {"name": "own", "match": {"path": "/own"}, "respond": {"body": "edited"}}
-    with ThreadPoolExecutor(1) as thread, ExitStack() as stack:
-        stack.callback(released.set)
+    with ExitStack() as stack:
         for name, daemon in three.daemons.items():
             daemon.write({"routes": [own_route]} | three.configuration(name))
             stack.callback(daemon.write, three.configuration(name))
-        push = thread.submit(three.push, "never", check="{path: /held, interval: 100s, timeout: 90s}")
-        assert probed.wait(PATIENCE)
-        (first,) = (name for name in NAMES if three.words([name]) == {"never"})
-        assert three.command("reload", at=first).returncode == 0
-        three.daemons[first].write({"unfinished": "edit"} | three.configuration(first))
-        released.set()
-        assert f"rolled back at {first}" in push.result().stderr
+        with failing_push(three) as first:
+            assert three.command("reload", at=first).returncode == 0
+            three.daemons[first].write({"unfinished": "edit"} | three.configuration(first))
     assert three.words() == {three.word}
     assert get(f"http://127.0.0.1:{three.ports[first]}/own") == (200, "edited")
+
+
+def test_a_rollback_keeps_the_live_changes_of_a_pool_that_was_renamed_during_the_push(three, origin):
+    stopped, drained = free_ports(2)
+
+    def write(name: str, pool: str, host: str) -> None:
+        backends = [{"name": f"{pool}{port}", "address": f"{host}:{port}"} for port in (stopped, drained)]
+        pools = {f"{pool}-deployed": {"backends": backends[:1]}, f"{pool}-drained": {"backends": backends[1:]}}
+        three.daemons[name].write({"pools": pools} | three.configuration(name))
+
+    def run(name: str, *words: str) -> None:
+        done = three.command(*words, at=name)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+    def states(name: str, pool: str) -> dict[str, str]:
+        (found,) = (each for each in json.loads(three.admin(name, "/api/v1/pools")[1])["pools"] if each["name"] == pool)
+        return {each["address"]: each["state"] for each in found["backends"]}
+
+    with ExitStack() as stack:
+        for name, daemon in three.daemons.items():
+            stack.callback(run, name, "reload", "--discard-live")
+            stack.callback(daemon.write, three.configuration(name))
+            write(name, "old", "127.0.0.1")
+            run(name, "reload")
+            run(name, "deploy", "old-deployed", f"127.0.0.1:{origin.port}")
+            run(name, "drain", "old-drained", f"old{drained}")
+        with failing_push(three) as first:
+            write(first, "new", "localhost")
+            run(first, "reload")
+            before = states(first, "new-deployed"), states(first, "new-drained")
+        assert list(before[0]) == [f"127.0.0.1:{origin.port}"]
+        assert set(before[1].values()) == {"drained"}
+        assert (states(first, "new-deployed"), states(first, "new-drained")) == before
 
 
 def test_a_misnamed_file_does_not_become_a_second_name(three):
