@@ -90,8 +90,8 @@ class Ours:
 
         Workers report failures in batches, and on a busy machine several requests fit in before the verdict.
         """
-        time.sleep(2 * outcome_reports.EVERY)
-        self._states()
+        time.sleep(2 * outcome_reports.EVERY)  # nothing shows from outside that a worker has sent its batch
+        self._states()  # the supervisor asks each worker for this, and so reads its earlier reports first
 
     def _states(self) -> dict[tuple[str, str], str]:
         """The state of each backend, by the name of its pool and its own name."""
