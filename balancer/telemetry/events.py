@@ -639,7 +639,7 @@ UPLOAD_NOT_STORED = _event(
 )
 UPLOAD_NOT_BUFFERED = _event(
     "upload.not_buffered",
-    "An upload that is buffered only by default could not be stored on the disk, so it is streamed. Give "
+    "With `buffer_requests: auto`, an upload could not be stored on the disk, so it is streamed. Give "
     "`TMPDIR` a writable directory, or write `buffer_requests: off`.",
     *("folder", "error", "unlogged"),
 )

@@ -98,7 +98,6 @@ def _config(number: int) -> Config:
             queue_timeout=0.0,  # a request waits only until the next look at the queue
             queue_max=20,
             buffer_requests=20_000 if name == "buffering" else None,
-            buffer_requests_is_auto=False,
             backends=(Backend(name="b", host="127.0.0.1", port=9001, max_connections=2),),
         )
         for name in ("plain", "buffering")

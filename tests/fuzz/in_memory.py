@@ -274,7 +274,6 @@ def _config() -> Config:
         ),
         pools=(
             Pool(
-                buffer_requests_is_auto=False,  # the judges expect that uploads are streamed, whatever came before
                 name="p",
                 retry=None,  # a fault is judged by what it does to its own exchange
                 keepalive=Keepalive(idle=3600.0, max_requests=UNBOUNDED),

@@ -28,6 +28,7 @@ CLOSE = "Connection: close"
 THREADS = ("Server: gunicorn",)
 SYNC = ("Server: gunicorn", CLOSE)
 ON = "buffer_responses: on"
+AUTO = "buffer_requests: auto"
 USED = "balancer_buffer_space_used_bytes"
 LIMITS = "balancer_buffer_limits_reached_total"
 
@@ -40,6 +41,8 @@ def directory(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.Monk
 
 
 def start(virtual: VirtualDaemon, pool: str = "", *, top: str = "", route: str = "", each: str = "") -> Backend:
+    if "buffer_requests" not in pool:
+        pool = f"{AUTO}, {pool}"
     virtual.start(f"""
         {top}
         routes: [{{name: all, pool: app, {route}}}]
@@ -81,6 +84,22 @@ def reasons(virtual: VirtualDaemon) -> tuple[str, str]:
 
 
 # Where it applies.
+
+
+@pytest.mark.parametrize("fields", [SYNC, THREADS, (CLOSE,)])
+def test_without_a_setting_a_backend_can_refuse_an_upload_early(
+    virtual: VirtualDaemon, fields: tuple[str, ...]
+) -> None:
+    virtual.start("pools: {app: {backends: [10.0.0.1:80]}}")
+    [backend] = virtual.backends()
+    introduce(virtual, backend, fields)
+    requests, responses = reasons(virtual)
+    assert not requests
+    assert responses
+    backend.reply = HOLD
+    client = virtual.connect().send(request("/photo", LENGTH, method="POST") + BODY[:20_000])
+    backend.take().answer(Reply(401))
+    assert client.response().status == 401
 
 
 @pytest.mark.parametrize(
@@ -147,19 +166,19 @@ def test_another_server_at_the_address_ends_the_buffering(virtual: VirtualDaemon
 def test_a_new_backend_does_not_inherit_the_kind_with_the_slot(virtual: VirtualDaemon) -> None:
     introduce(virtual, start(virtual), SYNC)
     for number in (2, 3):
-        virtual.reload(f"pools: {{app: {{backends: [10.0.0.{number}:80]}}}}")
+        virtual.reload(f"pools: {{app: {{backends: [10.0.0.{number}:80], {AUTO}}}}}")
         virtual.advance(10)
         assert reasons(virtual) == ("", "")
 
 
 def test_one_other_backend_in_the_pool_keeps_uploads_streaming(virtual: VirtualDaemon) -> None:
-    virtual.start("pools: {app: {backends: [10.0.0.1:80, 10.0.0.2:80]}}")
+    virtual.start("pools: {app: {backends: [10.0.0.1:80, 10.0.0.2:80], buffer_requests: auto}}")
     virtual.backends()[0].reply = Reply(fields=SYNC)
     assert [virtual.ask().status for _ in range(2)] == [200, 200]
     assert reasons(virtual) == ("", "backends run gunicorn")
 
 
-def test_written_values_win(virtual: VirtualDaemon) -> None:
+def test_off_wins_over_the_kind_of_the_backend(virtual: VirtualDaemon) -> None:
     backend = start(virtual, "buffer_requests: off, buffer_responses: off")
     introduce(virtual, backend, SYNC)
     assert is_streamed(virtual, backend)
@@ -245,7 +264,7 @@ def two_pools(target: str, before: str = "") -> str:
     first = f"{{name: first, pool: green, {before}}}, " if before else ""
     return f"""
         routes: [{first}{{name: all, {target}}}]
-        pools: {{blue: {{backends: [10.0.0.1:80]}}, green: {{backends: [10.0.0.2:80]}}}}
+        pools: {{blue: {{backends: [10.0.0.1:80], {AUTO}}}, green: {{backends: [10.0.0.2:80]}}}}
     """
 
 
@@ -352,7 +371,7 @@ def test_an_upload_that_begins_in_an_outage_waits_no_longer_than_others(virtual:
 def test_a_fallback_pool_gets_an_upload_after_the_usual_wait(virtual: VirtualDaemon) -> None:
     virtual.start("""
         routes: [{name: all, pool: app, fallback: spare}]
-        pools: {app: {backends: [10.0.0.1:80]}, spare: {backends: [10.0.0.2:80]}}
+        pools: {app: {backends: [10.0.0.1:80], buffer_requests: auto}, spare: {backends: [10.0.0.2:80]}}
     """)
     backend = virtual.backend("10.0.0.1:80")
     introduce(virtual, backend, SYNC)
@@ -363,7 +382,7 @@ def test_a_fallback_pool_gets_an_upload_after_the_usual_wait(virtual: VirtualDae
 def test_a_reload_keeps_buffering_for_the_pool_of_a_listener(virtual: VirtualDaemon) -> None:
     text = """
         listeners: {web: {bind: "127.0.0.1:8080", pool: app}}
-        pools: {app: {backends: [10.0.0.1:80], tunnel_idle: %s}}
+        pools: {app: {backends: [10.0.0.1:80], buffer_requests: auto, tunnel_idle: %s}}
     """
     virtual.start(text % "1h")
     [backend] = virtual.backends()
@@ -551,7 +570,7 @@ def test_a_backend_that_reads_nothing_does_not_keep_the_upload(
 def test_the_upload_of_a_departed_client_is_repeated_only_if_no_backend_has_seen_it(
     virtual: VirtualDaemon, failure: str
 ) -> None:
-    virtual.start("pools: {app: {strategy: first, backends: [10.0.0.1:80, 10.0.0.2:80]}}")
+    virtual.start("pools: {app: {strategy: first, buffer_requests: auto, backends: [10.0.0.1:80, 10.0.0.2:80]}}")
     first, second = virtual.backends()
     introduce(virtual, first, SYNC)
     first.reply = second.reply = HOLD

@@ -165,7 +165,7 @@ class Pool(Struct, frozen=True, kw_only=True):
     # A request body of at most this size is collected before a backend gets it; None means that no body is collected.
     buffer_requests: int | None = None
     # Without a size, the kind of the backends decides. Processes of older releases read that field as a number.
-    buffer_requests_is_auto: bool = True
+    buffer_requests_is_auto: bool = False
     buffer_responses: Literal["auto"] | int | None = "auto"  # bytes of one response on the disk; None means off
     # Only deployments set these two. `version` identifies the last one in the keys of the cache.
     version: str = ""

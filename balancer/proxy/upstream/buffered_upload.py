@@ -55,7 +55,7 @@ class BufferedUpload:
     """The body of `request`, which keeps only its head. `source` is paused and resumed.
 
     - `lacks_length` means that the backend gets chunks, because they were not collected completely.
-    - `is_by_default` means that only `buffer_requests: auto` asks for the buffer.
+    - `is_auto` means that only `buffer_requests: auto` asks for the buffer.
     - `delay` is the number of seconds for which `auto` has held the request back.
     """
 
@@ -71,7 +71,7 @@ class BufferedUpload:
         "_space",
         "_taken",
         "delay",
-        "is_by_default",
+        "is_auto",
         "lacks_length",
     )
 
@@ -81,9 +81,9 @@ class BufferedUpload:
         request: BackendRequest,
         source: Client,
         space: BufferSpace,
-        is_by_default: bool,
+        is_auto: bool,
     ) -> None:
-        self.is_by_default = is_by_default
+        self.is_auto = is_auto
         self.delay = 0.0
         self._began = monotonic()
         self._space = space
@@ -115,12 +115,12 @@ class BufferedUpload:
     def _is_near_end(self) -> bool:
         """A client may reset its connection or stream after its last byte, which would destroy what is unread."""
         missing = self._length - self._buffer.size
-        return self.is_by_default and not self._chunked and self._buffer.waiting + missing <= TAIL_BYTES
+        return self.is_auto and not self._chunked and self._buffer.waiting + missing <= TAIL_BYTES
 
     async def collect(self, pool: "PoolPlan") -> None:
         """Wait until a backend of `pool` may get the request. Raises OSError if it never may."""
-        if self.is_by_default:
-            await self._collect_by_default(pool.name)
+        if self.is_auto:
+            await self._collect_for_auto(pool.name)
             return
         buffer = self._buffer
         needs_all = self._chunked and pool.is_fastcgi
@@ -138,7 +138,7 @@ class BufferedUpload:
                     return
             self._source.resume_reading()
 
-    async def _collect_by_default(self, pool: str) -> None:
+    async def _collect_for_auto(self, pool: str) -> None:
         buffer = self._buffer
         patience = min(LIVE_AFTER + buffer.size / LIVE_RATE, LIVE_AFTER_MAX)
         while not buffer.complete:
@@ -186,7 +186,7 @@ class BufferedUpload:
             raise OSError(errno.ETIMEDOUT, f"the disk has not answered for {DISK_PATIENCE:g} s") from error
 
     def end_collecting(self, now: float) -> None:
-        if self.is_by_default:
+        if self.is_auto:
             self.delay = now - self._began
 
     def is_overdue(self, now: float) -> bool:

@@ -1,6 +1,6 @@
 """Decides which uploads and responses are buffered. No I/O.
 
-Invariant: `auto` leaves alone each upload that may depend on being streamed. A written value has no such exceptions.
+Invariant: `auto` leaves alone each upload that may depend on being streamed. A size has no such exceptions.
 """
 
 import re
@@ -43,7 +43,7 @@ def suits_buffer(head: ResponseHead, limit: int) -> bool:
     return head.length <= limit and not is_open_ended(head) and not is_broadcast and _OPTS_OUT(head.raw) is None
 
 
-def is_collected_by_default(head: RequestHead, backends: Iterable[BackendState]) -> bool:
+def is_collected_by_auto(head: RequestHead, backends: Iterable[BackendState]) -> bool:
     """Whether `buffer_requests: auto` collects the incomplete body of `head` for a pool with these backends."""
     kind = kind_of_pool(_kinds(backends))
     if kind < Kind.CLOSING or head.length > REQUEST_BUFFER or _NEEDS_STREAMING(head.raw) is not None:

@@ -284,7 +284,7 @@ class Dispatch:
     def _is_undelivered(self, outcome: Outcome) -> bool:
         """An upload that outlives its client may try other backends, but only until one of them has seen it."""
         upload = self.replay.upload
-        return upload is not None and upload.is_by_default and outcome.retryable is Retryable.ALWAYS
+        return upload is not None and upload.is_auto and outcome.retryable is Retryable.ALWAYS
 
     def _retry(self, retry: Retry, now: float) -> None:
         self._note(f"repeated: {retry.why}")
@@ -472,8 +472,8 @@ class Dispatch:
             upload.describe(request)
         elif needs_buffer(destination.pool, self.requester.head, request, self.requester.call is not None):
             context = self._context
-            is_by_default = not destination.pool.stores_bodies
-            upload = BufferedUpload(context.loop, request, self.requester.client, context.buffer_space, is_by_default)
+            is_auto = not destination.pool.stores_bodies
+            upload = BufferedUpload(context.loop, request, self.requester.client, context.buffer_space, is_auto)
             self.replay.keep_upload(upload)
             if not upload.is_complete:
                 self.requester.open_journal().begin_wait(UPLOAD, now)
@@ -488,7 +488,7 @@ class Dispatch:
     ) -> None:
         self.requester.invite_body()
         end = partial(self._end_collecting, upload, destination, request, again)
-        if upload.is_by_default:
+        if upload.is_auto:
             self._context.collecting.add(end, self.requester, destination)
         try:
             await upload.collect(destination.pool)
@@ -545,7 +545,7 @@ class Dispatch:
     def is_delivering(self) -> bool:
         """Whether `buffer_requests: auto` has buffered a complete body, and no backend has all of it yet."""
         upload = self.replay.upload
-        if upload is None or not upload.is_by_default or not upload.is_complete:
+        if upload is None or not upload.is_auto or not upload.is_complete:
             return False
         stream = self.attempt.stream
         if stream is None:
@@ -562,7 +562,7 @@ class Dispatch:
     def holds_up_upload(self) -> bool:
         """Whether a pause of the upload may be due to `buffer_requests: auto`, and not to a lack of backends."""
         upload = self.replay.upload
-        return upload is not None and upload.is_by_default and (self.state == COLLECTING or upload.is_sending)
+        return upload is not None and upload.is_auto and (self.state == COLLECTING or upload.is_sending)
 
     def will_resume(self) -> bool:
         """Whether the backend side has paused the upload, and will resume it later."""

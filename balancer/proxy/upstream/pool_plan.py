@@ -19,7 +19,7 @@ from balancer.health.retry_budget import RetryBudget
 from balancer.protocols.http1.forwarding import OF_BACKEND
 from balancer.protocols.http1.message import CHUNKED, RequestHead
 from balancer.proxy.upstream.affinity import Affinity
-from balancer.proxy.upstream.buffering import is_collected_by_default
+from balancer.proxy.upstream.buffering import is_collected_by_auto
 from balancer.proxy.upstream.queue_keys import key_text
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.versions import Side, Versions
@@ -276,7 +276,7 @@ def needs_buffer(pool: PoolPlan, head: RequestHead, request: BackendRequest, is_
     """Whether the body must be complete before a backend of `pool` gets it. A call of gRPC may never complete it."""
     if not pool.stores_bodies:
         may_collect = pool.may_store_bodies and not request.ended and not is_call
-        return may_collect and is_collected_by_default(head, pool.state.backends)
+        return may_collect and is_collected_by_auto(head, pool.state.backends)
     if is_call and pool.is_http2:
         return False
     if request.length == CHUNKED:

@@ -1,6 +1,7 @@
 """Two visitors on slow links use a gunicorn with two workers, while others ask for a quick page.
 
-Invariant: no proxy has a setting for buffering. All times are a fifth of the usual ones, also gunicorn's timeout.
+The balancer has `buffer_requests: auto`, and the other proxies have their defaults. All times are a fifth of the usual
+ones, also gunicorn's timeout.
 """
 
 import asyncio
@@ -74,7 +75,9 @@ def _measure_site(
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="slow-visitors-")))
         folder.chmod(0o755)  # the workers of nginx write their temporary files below it
         backend = start_gunicorn(stack, programs["gunicorn"], folder, "--timeout", str(WORKER_TIMEOUT))
-        port = start_proxy(stack, contestant, balancer, programs, folder=folder, backends=[backend])
+        port = start_proxy(
+            stack, contestant, balancer, programs, folder=folder, backends=[backend], buffer_requests="auto"
+        )
         return uvloop.run(_visit(port, transfer, seconds))
 
 

@@ -1,4 +1,4 @@
-"""Slow clients occupy no worker of a real gunicorn or php-fpm. No pool has a setting for that."""
+"""Slow clients occupy no worker of a real gunicorn or php-fpm. Only gunicorn's uploads need a setting."""
 
 import hashlib
 import os
@@ -66,10 +66,11 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         (php.root / "export").write_bytes(EXPORT)
         pools: dict[str, Any] = {"php": {"fastcgi": str(php.root), "backends": [php.address]}}
         for name, options in GUNICORNS.items():
-            pools[name] = {"backends": [stack.enter_context(gunicorn(php.root, options))]}
+            pools[name] = {"backends": [stack.enter_context(gunicorn(php.root, options))], "buffer_requests": "auto"}
         pools["single"] = {
             "backends": [{"address": pools["sync"]["backends"][0], "max_connections": 1}],
             "queue_timeout": "30s",
+            "buffer_requests": "auto",
         }
         directory = tmp_path_factory.mktemp("scene")
         pair = issued("localhost")

@@ -192,10 +192,10 @@ TOLD: list[tuple[str, model.Config, model.Config, list[str]]] = [
         ["pool api: adaptive_concurrency stays true"],
     ),
     (
-        "no buffering of uploads",
+        "buffering of uploads",
         BASE,
-        with_pool(buffer_requests_is_auto=False),
-        ["pool api: buffer_requests auto becomes off"],
+        with_pool(buffer_requests_is_auto=True),
+        ["pool api: buffer_requests off becomes auto"],
     ),
     (
         "no buffering of responses",
