@@ -63,9 +63,10 @@ static int on_begin_frame(nghttp2_session *Py_UNUSED(session), const nghttp2_fra
     self->noticed = 1;
     self->in_head = frame->type == FRAME_HEADERS || frame->type == FRAME_CONTINUATION;
     self->wire = frame->type == FRAME_CONTINUATION ? self->wire + frame->length : frame->length;
-    if (frame->type == FRAME_HEADERS)
+    if (frame->type == FRAME_HEADERS) {
+        self->heads++;
         self->continuations = 0;
-    else if (frame->type == FRAME_CONTINUATION && ++self->continuations > CONTINUATIONS)
+    } else if (frame->type == FRAME_CONTINUATION && ++self->continuations > CONTINUATIONS)
         return fault(self, CODE_ENHANCE_YOUR_CALM);
     else if (frame->type == FRAME_PRIORITY_UPDATE)
         self->priorities.size = 0;

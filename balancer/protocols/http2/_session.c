@@ -213,9 +213,11 @@ static PyObject *read_frames(Session *self, PyObject *data) {
     size_t allowed = before_fault(&self->order, (const uint8_t *)bytes, (size_t)size, FRAMES, &code);
     ssize_t result = nghttp2.session_mem_recv(engine(self), (const uint8_t *)bytes, allowed);
     /* Only a part of a frame has arrived, or only frames that are ignored, such as the rest of a refused upload.
-     * A head may arrive in any number of parts, because its size has a limit. */
-    if (!self->noticed)
-        self->idle += !is_within_head(&self->order) + (int)(allowed / IGNORED);
+     * Parts of a head are also counted apart, because `Misuse` tolerates them for some time. */
+    if (!self->noticed) {
+        self->idle += 1 + (int)(allowed / IGNORED);
+        self->head_parts += is_within_head(&self->order);
+    }
     PyObject *events = self->events;
     self->events = NULL;
     if (result >= 0 && code)
@@ -459,9 +461,9 @@ static PyObject *Session_waiting(Session *self, PyObject *Py_UNUSED(none)) {
 }
 
 static PyObject *Session_counts(Session *self, PyObject *Py_UNUSED(none)) {
-    PyObject *counts = Py_BuildValue("(iiiiii)", self->idle, self->resets, self->provoked, self->requests,
-                                     self->responses, self->parts);
-    self->idle = self->resets = self->provoked = self->requests = self->responses = self->parts = 0;
+    PyObject *counts = Py_BuildValue("(iiiiiii)", self->idle, self->resets, self->provoked, self->requests,
+                                     self->responses, self->parts, self->head_parts);
+    self->idle = self->resets = self->provoked = self->requests = self->responses = self->parts = self->head_parts = 0;
     return counts;
 }
 
@@ -619,6 +621,7 @@ static PyMemberDef members[] = {
     {"completed", T_PYSSIZET, offsetof(Session, completed), READONLY, NULL},
     {"unsent", T_PYSSIZET, offsetof(Session, queued), READONLY, NULL},
     {"idle", T_INT, offsetof(Session, idle), READONLY, NULL},
+    {"heads", T_UINT, offsetof(Session, heads), READONLY, NULL},
     {"in_head", T_BOOL, offsetof(Session, in_head), READONLY, NULL},
     {NULL, 0, 0, 0, NULL},
 };

@@ -61,6 +61,7 @@ typedef struct {
     char noticed;       /* `feed` has received something that libnghttp2 does not ignore */
     char padding;       /* no content arrived in this DATA frame yet */
     char in_head;       /* a head has begun, and is not complete */
+    unsigned int heads; /* the number of heads that have begun */
     Head *head;         /* the head that is arriving now, or NULL */
     size_t wire;        /* bytes of the frames with the latest head */
     int continuations;  /* the number of these frames after the first */
@@ -79,6 +80,7 @@ typedef struct {
     int provoked;  /* streams that libnghttp2 reset because of an error of the client */
     int responses; /* complete responses */
     int parts;     /* DATA frames that were large, or had all waiting data */
+    int head_parts; /* reads among `idle` that only continued a head */
     /* Writing. */
     size_t queued; /* bytes of all responses that wait */
     char moved;    /* the client took content since the last call of `stalled` */

@@ -53,6 +53,7 @@ protocols.
     session.waiting()           returns a tuple for each stream with waiting content: whether the client gives credit,
                                 when it last took content (a number that grows), and the number of the stream
     session.in_head             whether the client has begun a head, and not completed it
+    session.heads               the number of heads that the client has begun, including trailers
     session.idle                frames without content, and fields over a limit, since the last call of `counts`
     session.counts()            returns `idle` and other numbers (see `misuse.Counts`), which then begin at 0 again
     Session.compact_idle(age, most)

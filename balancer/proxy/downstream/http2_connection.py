@@ -166,8 +166,11 @@ class Http2Connection(MultiplexedConnection):
             events = self.streams.take_turn(events)
         if events:
             self.streams.serve(events)
-        elif session.in_head and not self.streams.running:
-            self._watch_until(min(self.deadline, monotonic() + self.listener.timeouts.head))
+        elif session.in_head:
+            if self.streams.stop_if_dripping(session.heads):
+                return
+            if not self.streams.running:
+                self._watch_until(min(self.deadline, monotonic() + self.listener.timeouts.head))
         if (session.pending or self.streams.waiting) and not self._flushing:
             self._flush()
         if session.behind:

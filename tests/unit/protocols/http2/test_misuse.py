@@ -148,11 +148,12 @@ def test_resets_that_overtake_their_requests_are_no_flood_of_frames() -> None:
 
 
 def idle_after_single_bytes(client: Client, data: bytes) -> int:
-    """Give the session `data` byte by byte, and return how many useless frames it has counted."""
+    """Give the session `data` byte by byte, and return how many useless frames it has counted outside of heads."""
     client.session.counts()
     for at in range(len(data)):
         client.session.feed(data[at : at + 1])
-    return Counts(*client.session.counts()).idle
+    counts = Counts(*client.session.counts())
+    return counts.idle - counts.head_parts
 
 
 @pytest.mark.parametrize("size", [2000, 60_000], ids=["one frame", "several frames"])
