@@ -35,6 +35,13 @@ def test_the_gate_finds_what_a_release_does_worse_than_the_other(released, versi
     assert {each.seed: draw(each.seed).trouble for each in found} == sites
 
 
+@pytest.mark.timeout(300)
+def test_repeats_draw_other_requests_for_a_release_too(released):
+    seed = 382
+    assert scores_at(RELEASES["0.8.0"], [seed], repeats=2)[seed] != released["0.8.0"][seed]
+    assert score_of(seed, repeats=2) != score_of(seed)
+
+
 def test_only_a_listed_site_may_be_worse_and_a_listed_site_must_be():
     found = [Regression(seed, 90.0, {"1.0": 95.0}) for seed in (1, 2)]
     assert objections(found, [1, 2, 3], ["site 2", "site 3", "site 4", "script other, 1.0"]) == [

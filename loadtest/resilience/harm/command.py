@@ -20,7 +20,7 @@ import click
 from loadtest.harness.processes import RunError
 from loadtest.resilience.harm.campaign import HARM, Comparison, compare, run_all
 from loadtest.resilience.harm.draws import described, draw
-from loadtest.resilience.harm.releases import objections, regressions, scores_at
+from loadtest.resilience.harm.releases import objections, regressions, score_of, scores_at
 from loadtest.resilience.harm.rules import Gain, gains
 from loadtest.resilience.harm.site import START
 from tests.support.daemons.intended_differences import INTENDED
@@ -94,6 +94,16 @@ def report_site(seed: int) -> None:
             print(f"  {kind:12}{''.join(f'{counts[second]:6}' for second in columns)}")
 
 
+def report_means(seed: int, repeats: int) -> None:
+    """One draw of requests can miss the gate by chance. The means show whether the site is really worse."""
+    try:
+        released = {version: scores_at(commit, [seed], repeats=repeats) for version, commit in PREDECESSORS.items()}
+    except RunError as error:
+        raise click.ClickException(str(error)) from error
+    figures = ", ".join(f"{version} {points[seed]:.1f}" for version, points in released.items())
+    print(f"mean of {repeats} other draws of requests: {score_of(seed, repeats):.1f} points, {figures}")
+
+
 def report_rules(results: Sequence[dict[str, Gain]]) -> None:
     """A rule wins or loses a scenario by more than one point."""
     print("| rule | in time: wins | losses | mean | fast: wins | losses | mean |\n|---|---|---|---|---|---|---|")
@@ -113,17 +123,30 @@ def report_rules(results: Sequence[dict[str, Gain]]) -> None:
     help="The range of seeds. Each seed gives one site.",
 )
 @click.option("--seed", type=int, help="Show the site of this seed in detail.")
+@click.option("--repeats", type=click.IntRange(1), help="With --seed: compare with the releases over so many draws.")
 @click.option("--trouble", default="", metavar="TEXT", help="Only the sites whose trouble has this text in its name.")
 @click.option("--backends", type=int, default=sys.maxsize, help="Only sites with at most so many, which are quicker.")
 @click.option("--processes", type=click.IntRange(1), default=1, show_default=True, help="Simulations at once.")
 @click.option("--rules", is_flag=True, help="Switch each rule off in turn.")
 @click.option("--commit", help="Judge the code of this commit, and only by the releases.")
 def main(
-    *, seeds: tuple[int, int], seed: int | None, trouble: str, backends: int, processes: int, rules: bool, commit: str
+    *,
+    seeds: tuple[int, int],
+    seed: int | None,
+    repeats: int | None,
+    trouble: str,
+    backends: int,
+    processes: int,
+    rules: bool,
+    commit: str,
 ) -> None:
     if seed is not None:
         report_site(seed)
+        if repeats:
+            report_means(seed, repeats)
         return
+    if repeats:
+        raise click.UsageError("--repeats needs --seed")
     sites = {each: draw(each) for each in range(*seeds)}
     chosen = [each for each, site in sites.items() if trouble in site.trouble and len(site.pool.backends) <= backends]
     if not chosen:

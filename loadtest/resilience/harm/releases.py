@@ -12,6 +12,7 @@ from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from statistics import fmean
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
@@ -39,22 +40,23 @@ def site_name(seed: int) -> str:
     return f"site {seed}"
 
 
-def score_of(seed: int) -> float:
+def score_of(seed: int, repeats: int = 0) -> float:
+    """With `repeats`, return the mean over so many other draws of the site's requests."""
     site = draw(seed)
-    return score(site.run(site.pool, site.visits(seed)))
+    return fmean(score(site.run(site.pool, site.visits(each))) for each in range(repeats) or [seed])
 
 
-def scores_at(commit: str, seeds: Sequence[int], processes: int = 1) -> dict[int, float]:
-    """Return the scores of a commit's code, by seed. Raises RunError."""
+def scores_at(commit: str, seeds: Sequence[int], processes: int = 1, repeats: int = 0) -> dict[int, float]:
+    """Return the `score_of` each seed with a commit's code. Raises RunError."""
     parts = [seeds[first::processes] for first in range(processes)]
     with TemporaryDirectory() as name, ThreadPoolExecutor(processes) as threads:
         unpack_commit(commit, Path(name), "balancer")
-        results = list(threads.map(partial(_scores_in, Path(name)), parts))
+        results = list(threads.map(partial(_scores_in, Path(name), repeats), parts))
     return {seed: points for result in results for seed, points in result.items()}
 
 
-def _scores_in(directory: Path, seeds: Sequence[int]) -> dict[int, float]:
-    command = [sys.executable, "-c", f"from {__name__} import print_scores; print_scores()", *map(str, seeds)]
+def _scores_in(directory: Path, repeats: int, seeds: Sequence[int]) -> dict[int, float]:
+    command = [sys.executable, "-c", f"from {__name__} import print_scores; print_scores({repeats})", *map(str, seeds)]
     variables = {**environment(), "PYTHONPATH": f"{directory}:{CHECKOUT}"}
     done = subprocess.run(command, cwd=directory, env=variables, capture_output=True, text=True)
     if done.returncode:
@@ -84,7 +86,8 @@ def objections(found: Sequence[Regression], seeds: Collection[int], intended: Co
     return unlisted + outdated
 
 
-def print_scores() -> None:
+def print_scores(repeats: int) -> None:
     """Print the scores of the seeds on the command line, and which package has run."""
     package = Path(balancer.__file__).resolve()
-    print(json.dumps({"package": str(package), "scores": [score_of(int(seed)) for seed in sys.argv[1:]]}))
+    scores = [score_of(int(seed), repeats) for seed in sys.argv[1:]]
+    print(json.dumps({"package": str(package), "scores": scores}))
