@@ -1,6 +1,8 @@
 """What the cluster stores of a deployment, and what balancers make of it."""
 
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -10,6 +12,7 @@ from balancer.cli.deploy.target import Target
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.daemon.cluster.deployment_keys import PREFIX, key_of
 from balancer.daemon.cluster.nodes import PREFIX as NODES
+from balancer.daemon.cluster.order_relay import ANSWER_WITHIN
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.deploying import BLUE, GREEN, RED, SPARE, file
 from tests.support.virtual.fleet import Fleet, Machine
@@ -277,11 +280,45 @@ def test_a_role_without_the_prefix_does_not_fail_the_deployment(fleet: Fleet, mo
         assert (first.problems(), first.addresses()) == (NOT_STORED, [RED])
 
 
-def test_all_balancers_can_be_required(fleet: Fleet) -> None:
+@pytest.mark.parametrize("option", ["--allow-absent", "--require-all"])
+def test_an_option_for_absent_balancers_needs_the_cluster_and_excludes_the_other(fleet: Fleet, option: str) -> None:
     with fleet.machine("n1") as first:
-        assert first.deploy(RED, "--require-all") == 2
-        assert first.deploy(RED, "--cluster", "--require-all") == 0
+        assert first.deploy(RED, option) == 2
+        assert first.deploy(RED, "--cluster", "--allow-absent", "--require-all") == 2
+        assert first.deploy(RED, "--cluster", option) == 0
         assert first.addresses() == [RED]
+
+
+@pytest.mark.parametrize(("words", "status", "serving"), [([], 1, GREEN), (["--allow-absent"], 0, RED)])
+def test_a_balancer_that_leaves_during_the_plan_is_left_out_only_on_request(fleet: Fleet, words, status, serving):
+    with fleet.machine("n1") as first:
+        loop = first.virtual.loop
+        first.virtual.run(first.client.put(NODES + "n2", '{"version": 1}'))
+        first.virtual.advance(1)
+        loop.call_later(3, lambda: loop.create_task(first.client.delete(NODES + "n2")))
+        began = loop.time()
+        assert first.deploy(RED, "--cluster", *words) == status
+        assert first.addresses() == [serving]
+        if status:
+            assert first.said("--allow-absent")
+            assert loop.time() - began >= ANSWER_WITHIN, "it may be in an upgrade, and answer afterwards"
+
+
+@pytest.mark.parametrize("way", ["--finish", "--undo"])
+def test_an_open_deployment_ends_without_an_absent_member_only_on_request(fleet: Fleet, monkeypatch, way: str) -> None:
+    with fleet.machine("n1") as first:
+        view = first.virtual.components.view
+        status = first.virtual.run(view.coordination())
+        members = [SimpleNamespace(name="n3")]
+        with_member = msgspec.structs.replace(status, embedded=True, members=members)
+        path = "/api/v1/pools/app/deployment?cluster=true"
+        first.virtual.admin(path, "POST", {"action": "begin", "owner": "killed", "addresses": [RED]})
+        with monkeypatch.context() as patch:
+            patch.setattr(view, "coordination", AsyncMock(return_value=with_member))
+            assert first.deploy(way, "--cluster") == 4
+            assert first.said("--allow-absent")
+            assert first.deploy(way, "--cluster", "--allow-absent") == 0
+        assert first.addresses() == [RED if way == "--finish" else GREEN]
 
 
 @pytest.mark.parametrize(("stores", "status"), [(True, 0), (False, 4)])
@@ -303,7 +340,7 @@ def test_an_absent_member_may_be_as_old_as_a_running_one(
     monkeypatch.setattr(Run, "_find_balancers", find_two_others)
     monkeypatch.setattr(Run, "_order", answer_for_n2)
     with fleet.machine("n1") as first:
-        assert first.deploy(RED, "--cluster") == status
+        assert first.deploy(RED, "--cluster", "--allow-absent") == status
         assert first.addresses() == [RED]
 
 
@@ -313,7 +350,7 @@ def test_an_absent_member_may_be_as_old_as_a_running_one(
 def test_new_servers_of_a_sticky_pool_need_all_members(fleet: Fleet, monkeypatch, words, status, serving) -> None:
     monkeypatch.setattr(Run, "_find_balancers", lambda run: setattr(run, "_absent", ["n3"]))
     with fleet.machine("n1", file(BLUE, "sticky: cookie")) as first:
-        assert first.deploy(*words, "--cluster") == status
+        assert first.deploy(*words, "--cluster", "--allow-absent") == status
         assert first.addresses() == [serving]
 
 

@@ -76,7 +76,8 @@ def _percentages(_context: click.Context, _option: click.Parameter, text: str | 
 @click.option("--end-tunnels", is_flag=True, help="Close WebSockets and streams at the end. Implies --move-sessions.")
 @click.option("--check", "urls", metavar="URL", multiple=True, help="A page that each new backend must serve first.")
 @click.option("--cluster", "everywhere", is_flag=True, help="Deploy at all balancers of the cluster.")
-@click.option("--require-all", is_flag=True, help="With --cluster: refuse if a balancer is off or cut off.")
+@click.option("--allow-absent", is_flag=True, help="With --cluster: go ahead without members that are off or cut off.")
+@click.option("--require-all", is_flag=True, help="With --cluster at an etcd: refuse if a balancer is off or cut off.")
 @click.option("--back", is_flag=True, help="Return to the addresses before the last deployment. Sticky sessions move.")
 @click.option("--finish", is_flag=True, help="Take over the deployment that is under way, and complete it.")
 @click.option("--undo", is_flag=True, help="Take over the deployment that is under way, and roll back.")
@@ -100,7 +101,7 @@ def command(
 
     POOL can be a list, such as web,api. An ADDRESS or URL for only one of them has the form api=ADDRESS.
 
-    --cluster leaves out members that are off or cut off. They use the old servers until they return.
+    --cluster needs all members. With --allow-absent, absent ones use the old servers until they return.
 
     Exit status: 0 the old servers can be stopped (or --undo or --dry-run worked), 1 refused or rolled back, 2 no daemon
     reached, 3 the traffic has moved but the old servers are still in use, 4 taken over or left unfinished.
@@ -116,8 +117,10 @@ def command(
         raise click.UsageError("--dry-run needs addresses; `balancer status` shows a deployment that is under way")
     if options.require_verdict and not options.steps:
         raise click.UsageError("--require-verdict needs --steps")
-    if options.require_all and not options.everywhere:
-        raise click.UsageError("--require-all needs --cluster")
+    if (options.allow_absent or options.require_all) and not options.everywhere:
+        raise click.UsageError("--allow-absent and --require-all need --cluster")
+    if options.allow_absent and options.require_all:
+        raise click.UsageError("give either --allow-absent or --require-all")
     pools = pool.split(",")
     checks = _by_pool(pools, urls)
     targets = [Target(name, own, checks[name]) for name, own in _by_pool(pools, addresses).items()]

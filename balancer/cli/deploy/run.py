@@ -37,6 +37,7 @@ _DAEMON_PATIENCE = 60.0  # enough for a restart or an upgrade
 _CLUSTER_PATIENCE = 10.0  # enough for an election, and for the lease of a dead balancer to end
 _LAST_CHECK_PATIENCE = 6.0  # one failed probe must not stop a deployment
 _TOO_OLD = "the running daemon is too old for this command; run `balancer upgrade`"
+_ALLOW_ABSENT = "If that balancer has no clients and the cluster has a majority, --allow-absent goes ahead without it"
 EXIT_STATUS = {
     **dict.fromkeys(("deployed", "unchanged", "planned", "undone"), 0),
     **dict.fromkeys(("refused", "rolled_back"), 1),
@@ -56,6 +57,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     move_sessions: bool
     end_tunnels: bool
     everywhere: bool
+    allow_absent: bool
     require_all: bool
     back: bool
     finish: bool
@@ -75,9 +77,11 @@ class Run:
         self._output = output
         self._owner = secrets.token_hex(8)
         scope = ["--cluster"] if options.everywhere else []
+        if options.allow_absent:
+            scope.append("--allow-absent")
         self._ways_to_end = ways_to_end(",".join(each.pool for each in targets), [*scope, *daemon_options()])
         self._not_covered: list[str] = []
-        self._absent: list[str] = []  # the members whose balancers are off, or cut off from the network
+        self._absent: list[str] = []  # the members that --allow-absent leaves out
         self._has_begun = False
         self._signals = 0
 
@@ -109,6 +113,18 @@ class Run:
     # ---- the plan
 
     def _reach_targets(self, action: Action) -> None:
+        if self._options.allow_absent:
+            self._reach_running_targets(action)
+            return
+        self._find_balancers()
+        try:
+            self._ask_targets(action)
+        except RefusedError as error:
+            if error.code != "out_of_reach":
+                raise
+            raise RefusedError(f"{error}. {_ALLOW_ABSENT}", error.code) from None
+
+    def _reach_running_targets(self, action: Action) -> None:
         """Begin again if a balancer has just failed, because the cluster needs a moment to notice that."""
         own = list(self._targets)
         deadline = monotonic() + _CLUSTER_PATIENCE
@@ -143,18 +159,17 @@ class Run:
         if not self._options.everywhere:
             self._not_covered = others
             return
-        running = self._daemon.decoded(self._daemon.ask(f"{_path(self._targets[0])}?{RUNNING}"), list[str])
-        self._absent = [name for name in others if name not in running]
-        if self._options.require_all:  # an etcd has no members that are balancers, so ask who has run lately
-            self._absent = sorted({*self._absent, *missing_balancers(self._daemon)})
-        if self._absent and self._options.require_all:
+        # A cluster forgets a stopped balancer that is no member, as at an etcd. So ask who has run lately.
+        if self._options.require_all and (missing := missing_balancers(self._daemon)):
             raise RefusedError(
-                f"not reached through the cluster: {_joined(self._absent)}. "
-                "If no client reaches them either, leave out --require-all"
+                f"not reached through the cluster: {_joined(missing)}. "
+                "If no client reaches them either, replace --require-all with --allow-absent"
             )
-        self._targets += [
-            Target(one.pool, one.addresses, one.checks, name) for name in running for one in self._targets
-        ]
+        if self._options.allow_absent:
+            running = self._daemon.decoded(self._daemon.ask(f"{_path(self._targets[0])}?{RUNNING}"), list[str])
+            self._absent = [name for name in others if name not in running]
+            others = running
+        self._targets += [Target(one.pool, one.addresses, one.checks, name) for name in others for one in self._targets]
 
     def _ask_targets(self, action: Action) -> None:
         """Leave out other balancers without the pool, and the targets that an interrupted run has not left open."""
@@ -418,7 +433,11 @@ class Run:
     def _order(self, target: Target, action: Action, **details: Any) -> None:
         """Once the deployment has begun, wait out a restart or an upgrade. A second signal ends this wait."""
         order = Order(action, self._owner, balancer=target.balancer, **details)
-        path = f"{_path(target)}?{IN_CLUSTER}" if self._options.everywhere else _path(target)
+        path = _path(target)
+        if self._options.allow_absent and action == "plan":
+            path += f"?{RUNNING}"
+        elif self._options.everywhere:
+            path += f"?{IN_CLUSTER}"
         deadline = monotonic() + _DAEMON_PATIENCE
         while True:
             try:

@@ -202,7 +202,7 @@ class Deployments:
         if self._relay is None:
             raise RefusedChangeError(ON_ITS_OWN)
         text = msgspec.json.encode(order).decode()
-        answer = await self._relay.send(order.balancer, pool, text, is_patient=order.action != "plan")
+        answer = await self._relay.send(order.balancer, pool, text, is_patient=request.query != RUNNING)
         if answer.code:
             raise BadRequestError(answer.status, answer.code, f"balancer {order.balancer}: {answer.body}")
         return json_response(msgspec.Raw(answer.body))

@@ -51,8 +51,9 @@ class Site:
     def address(self, release: str) -> str:
         return f"127.0.0.1:{self.origins[release].port}"
 
-    def deploy(self, release: str) -> str:
-        return done(self.daemons["n1"], "deploy", "web", self.address(release), "--cluster", "--drain-timeout", "0")
+    def deploy(self, release: str, *options: str) -> str:
+        words = (self.address(release), "--cluster", "--drain-timeout", "0", *options)
+        return done(self.daemons["n1"], "deploy", "web", *words)
 
     def restart(self, name: str, *, as_new: bool = False) -> Daemon:
         self.daemons[name].kill()
@@ -82,10 +83,13 @@ def test_a_member_that_was_off_catches_up_and_one_that_still_serves_is_not_left_
     with ExitStack() as stack:
         site = Site(stack, tmp_path)
         site.daemons["n3"].kill()
-        assert "deployed, but not yet at n3; you can stop" in site.deploy("b").splitlines()[-1]
-        refused = command(site.daemons["n1"], "deploy", "web", site.address("a"), "--cluster", "--require-all")
-        assert refused.returncode == 1
-        assert "not reached through the cluster: n3" in refused.stdout + refused.stderr
+        first = site.daemons["n1"]
+        assert "deployed, but not yet at n3; you can stop" in site.deploy("b", "--allow-absent").splitlines()[-1]
+        for words in ([site.address("c")], [site.address("c"), "--dry-run"], ["--back"], ["--back", "--require-all"]):
+            refused = command(first, "deploy", "web", *words, "--cluster")
+            assert refused.returncode == 1
+            assert all(word in refused.stdout for word in ("n3", "not reached through the cluster", "--allow-absent"))
+        assert releases(first) == "b"
         third = site.restart("n3")
         assert third.events("live.deployment_taken"), "it was ready before it had applied the deployment"
         assert releases(third) == "b"
@@ -94,9 +98,8 @@ def test_a_member_that_was_off_catches_up_and_one_that_still_serves_is_not_left_
         with SteadyLoad(third.address("web"), clients=2) as load:
             pause(member)
             try:
-                first = site.daemons["n1"]
                 assert wait_until(lambda: "n3" not in shown(first, "/api/v1/cluster")["balancers"], PATIENCE)
-                refused = command(first, "deploy", "web", site.address("c"), "--cluster")
+                refused = command(first, "deploy", "web", site.address("c"), "--cluster", "--allow-absent")
                 assert refused.returncode == 1
                 assert "running, but not reached through the cluster: n3" in refused.stdout + refused.stderr
                 assert (releases(first), releases(third)) == ("b", "b")
@@ -120,8 +123,10 @@ def test_a_new_machine_at_an_etcd_never_uses_the_old_release(tmp_path: Path) -> 
     with ExitStack() as stack:
         site = Site(stack, tmp_path, stack.enter_context(Etcd(tmp_path / "etcd")))
         site.deploy("b")
+        site.daemons["n3"].stop()  # a kill would leave its key, which expires later and makes it absent for a moment
         assert releases(site.restart("n3", as_new=True)) == "b"
         done(site.daemons["n3"], "deploy", "web", site.address("c"), "--drain-timeout", "0")
+        site.daemons["n3"].stop()
         assert releases(site.restart("n3")) == "c", "a later local deployment stays"
 
         port = site.three.clients["n1"]
@@ -130,7 +135,7 @@ def test_a_new_machine_at_an_etcd_never_uses_the_old_release(tmp_path: Path) -> 
         assert "--cluster" in command(site.daemons["n2"], "status", "--problems").stdout
         site.deploy("b")
         assert wait_until(lambda: not is_not_stored(site.daemons["n2"]), PATIENCE)
-        site.daemons["n2"].stop()  # a kill would leave its key, which expires later and makes it absent for a moment
+        site.daemons["n2"].stop()
         assert releases(site.restart("n2", as_new=True)) == "b"
 
         site.daemons["n3"].stop()
@@ -139,3 +144,5 @@ def test_a_new_machine_at_an_etcd_never_uses_the_old_release(tmp_path: Path) -> 
         refused = command(site.daemons["n1"], "deploy", "web", site.address("c"), "--cluster", "--require-all")
         assert refused.returncode == 1
         assert "not reached through the cluster: n3" in refused.stdout + refused.stderr
+        site.deploy("c")  # as in 0.8.0, the default does not count a balancer that the etcd has forgotten
+        assert releases(first) == "c"
