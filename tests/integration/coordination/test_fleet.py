@@ -19,6 +19,7 @@ from balancer.daemon.shared_config.stored_versions import PUSH
 from tests.integration.coordination.fleet import Fleet
 from tests.integration.coordination.real_network import Namespaces, NoNamespacesError
 from tests.support.cluster.three_balancers import NAMES
+from tests.support.daemons.pausing import pause, resume
 
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(600)]
 
@@ -152,9 +153,14 @@ def test_a_supervisor_that_is_replaced_during_a_trial_rolls_back_with_its_deploy
     command, gate = fleet.held_push("crash", "n2", backend=fleet.address(fleet.new))
     gate.wait()
     fleet.end_visits("n2")
-    os.kill(fleet.daemons["n2"].pid, signal.SIGKILL)
-    gate.opened.set()
-    assert "failed at n2" in fleet.finish(command, 1)
+    keeper = fleet.daemons["n2"].process.pid
+    pause(keeper)  # a quick replacement would get the order again, and complete the push
+    try:
+        os.kill(fleet.daemons["n2"].pid, signal.SIGKILL)
+        gate.opened.set()
+        assert "failed at n2" in fleet.finish(command, 1)
+    finally:
+        resume(keeper)
     fleet.until_all_use(word)
     fleet.begin_visits("n2")
 
