@@ -11,6 +11,7 @@ from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_o
 from balancer.diagnosis.simulation.engine import simulate
 from loadtest.balancing.ablation import WORKLOADS
 from loadtest.resilience.harm.campaign import HARM, compare, score
+from loadtest.resilience.harm.command import report_site
 from loadtest.resilience.harm.draws import described, draw, ordinary_site
 from loadtest.resilience.harm.rules import RULES, guessing
 from loadtest.resilience.harm.site import Site
@@ -125,3 +126,9 @@ def test_each_rule_can_be_switched_off(rule: str) -> None:
     pool, switch = guessing(draw(1).pool), RULES[rule]
     with switch.patch() as patched:
         assert patched is not None or switch.settings(pool) != pool
+
+
+def test_the_timeline_has_a_column_for_the_last_fraction_of_a_second(capsys: pytest.CaptureFixture[str]) -> None:
+    report_site(500341)  # it ends at 85.2 s, and the model of HAProxy fails until then
+    lines = capsys.readouterr().out.splitlines()
+    assert {line.split()[-1] for line in lines if "from second" in line} == {"85"}

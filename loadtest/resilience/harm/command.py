@@ -82,7 +82,7 @@ def report_site(seed: int) -> None:
     for name, faults in list(site.faults.items())[:8]:
         print(f"  {name}: {', '.join(f'{each.does} from {each.start:.1f} to {each.end:.1f} s' for each in faults)}")
     step = math.ceil((site.end - START) / _COLUMNS)
-    columns = range(int(START), int(site.end), step)
+    columns = range(int(START), math.ceil(site.end), step)
     for name, result in run_all(seed, site).items():
         print(f"{name}: {result.in_time:.1%} of {result.requests} in time, {result.attempts} attempts")
         print(f"  lost logins: {result.logouts}")
