@@ -6,6 +6,8 @@ for a long time. Two things show such a backlog:
 - The checks of the whole pool time out. A pause of all backends looks alike, but one that has frozen in it has answered
   nothing since.
 - The backend has given many slow answers while its checks timed out. A freeze leaves only a few.
+
+A new process has seen neither, so it waits for such evidence.
 """
 
 from collections.abc import Set
@@ -16,6 +18,7 @@ from balancer.health.known_backend import KnownBackend
 
 LONGEST_SILENCE = 60.0  # seconds; by default, a request waits no longer for its response
 SLOW_ANSWERS_MIN = 8
+_EVIDENCE_WITHIN = 5.0  # seconds after the first timeout; a healthy backend takes about as long to turn unhealthy
 _REPORT_DELAY = 2.0  # seconds; workers report their successes only once per second
 
 
@@ -27,12 +30,17 @@ class Backlogs:
         self._timed_out_at: dict[int, float] = {}
         self._slow_answers: dict[int, int] = {}  # since the first of the present timeouts
         self._calm: set[int] = set()  # regular backends that pass their checks, without a recent timeout
+        self._inherited: set[int] = set()  # an earlier process kept their sessions, and no check was answered since
 
     def keep_only(self, slots: Set[int]) -> None:
         self._timing_out_since = {slot: time for slot, time in self._timing_out_since.items() if slot in slots}
         self._timed_out_at = {slot: time for slot, time in self._timed_out_at.items() if slot in slots}
         self._slow_answers = {slot: count for slot, count in self._slow_answers.items() if slot in slots}
         self._calm &= slots
+        self._inherited &= slots
+
+    def inherit(self, slot: int) -> None:
+        self._inherited.add(slot)
 
     def answered_slowly(self, slot: int, count: int) -> None:
         if slot in self._timing_out_since:
@@ -46,6 +54,7 @@ class Backlogs:
         else:
             self._timing_out_since.pop(slot, None)
             self._slow_answers.pop(slot, None)
+            self._inherited.discard(slot)
         gets_traffic = not known.backup and known.use is not Use.BARRED
         if passed and gets_traffic and not self._has_timed_out_lately(slot, now):
             self._calm.add(slot)
@@ -57,6 +66,9 @@ class Backlogs:
         if since is None:
             return False
         has_unknown_past = not known.proven and not known.added  # this process may have started during an overload
+        evidence_within = LONGEST_SILENCE if known.slot in self._inherited else _EVIDENCE_WITHIN
+        if has_unknown_past and now < since + evidence_within:
+            return True
         # Such a process cannot know whether a backend that passes now has just timed out too.
         is_shared = self._has_another_timed_out(known.slot, now) and (has_unknown_past or not self._calm)
         if not is_shared:

@@ -411,8 +411,8 @@ class PoolStandings:
         known = self._known[slot]
         if known.tracker is not None and history.healthy is not None:
             known.tracker.resume(healthy=history.healthy)
-        if self._sessions is not None and known.health is Health.UNHEALTHY and not history.in_grace:
-            self._sessions.resume_unhealthy(slot)
+        if self._sessions is not None and known.health is Health.UNHEALTHY:
+            self._sessions.resume_unhealthy(slot, in_grace=history.in_grace)
         if self._detector is not None and history.ejected_until is not None:
             self._detector.resume(slot, history.ejected_until, history.ejections)
         self._judge(known, now)

@@ -60,15 +60,25 @@ def test_only_many_slow_answers_show_a_backlog_at_one_backend(count: int, second
 
 
 def test_a_new_process_assumes_a_backlog_only_in_an_overload() -> None:
-    assert sessions_move_at(new_process(), range(10, 100, 2)) == 12
+    assert sessions_move_at(new_process(), range(10, 100, 2)) == 16
     assert sessions_move_at(in_an_overload(new_process()), range(10, 100, 2)) == 70
 
 
-def test_a_new_process_assumes_a_backlog_at_two_backends_although_a_third_passes() -> None:
+@pytest.mark.parametrize("other_times_out_at", [10, 12, 16])
+def test_a_new_process_assumes_a_backlog_at_two_backends_although_a_third_passes(other_times_out_at: int) -> None:
     standings = standings_of(pool_of("abc", health_check=HealthCheck(), sticky=Sticky(by="cookie")))
     standings.checked(WELL, True, "200", 9.0)
-    standings.checked(ord("c"), False, "no answer", 10.0, unanswered=True)
-    assert sessions_move_at(standings, range(10, 100, 2)) == 70
+    assert sessions_move_at(standings, range(10, other_times_out_at, 2)) is None
+    standings.checked(ord("c"), False, "no answer", other_times_out_at, unanswered=True)
+    assert sessions_move_at(standings, range(other_times_out_at, 100, 2)) == 70
+
+
+def test_a_new_process_lets_a_backend_show_that_it_is_busy() -> None:
+    standings = new_process()
+    standings.checked(WELL, True, "200", 9.0)
+    for now in range(14, 100, 4):
+        assert sessions_move_at(standings, range(now - 4, now, 2)) is None
+        standings.succeeded(SILENT, 1, AnswerTimes.alike(1, 4.0), now)
 
 
 @pytest.mark.parametrize(("answers_at", "moves_at"), [(0, 30), (14, 90)], ids=["frozen", "busy"])
@@ -79,3 +89,24 @@ def test_an_upgrade_neither_moves_sessions_nor_brings_them_back(answers_at: int,
     for history in before.histories():
         after.resume(ord(history.name), history, 29.0)
     assert sessions_move_at(in_an_overload(after, 29.5), range(30, 100, 2)) == moves_at
+
+
+def upgraded_during_a_backlog() -> PoolStandings:
+    before = after_a_healthy_past()
+    sessions_move_at(before, range(10, 12, 2))
+    before.succeeded(SILENT, 8, AnswerTimes.alike(8, 40.0), 11.5)
+    assert sessions_move_at(before, range(12, 30, 2)) is None
+    after = new_process()
+    for history in before.histories():
+        after.resume(ord(history.name), history, 29.0)
+    return after
+
+
+def test_an_upgrade_keeps_the_sessions_of_the_only_backend_with_a_backlog() -> None:
+    assert sessions_move_at(upgraded_during_a_backlog(), range(30, 100, 2)) == 90
+
+
+def test_a_backlog_from_before_an_upgrade_ends_with_an_answered_check() -> None:
+    standings = upgraded_during_a_backlog()
+    standings.checked(SILENT, True, "200", 29.5)
+    assert sessions_move_at(standings, range(30, 100, 2)) == 36
