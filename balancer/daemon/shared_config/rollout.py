@@ -3,7 +3,7 @@
 The daemon runs it, so a killed command interrupts nothing. If the daemon dies, the lease of the push ends, and each
 balancer rolls back by itself (see `follower`).
 
-Invariant: a text becomes current only after each running balancer that includes it has used it.
+Invariant: a text becomes current only after each balancer that includes it has used it, or was named as not running.
 """
 
 import asyncio
@@ -97,17 +97,15 @@ class Rollout:
 
     async def _check(self, order: Order) -> list[str]:
         """Return the balancers that include the name. The one with the least traffic comes first, such as a standby."""
-        live = self._balancers.live()
+        live, verdicts, absent = await self._ask_all(order)
         reports = {name: report for name, report in live.items() if report is not None}
         for name in sorted(live.keys() - reports.keys()):
             self._say(
                 name, "too old for a shared configuration, so it keeps its own file; upgrade it to 0.9.0 or later"
             )
-        verdicts = await asyncio.gather(*(self._balancers.ask(name, order) for name in reports))
-        absent = set(await self._balancers.missing())
         users, refusing = [], []
         described: Sequence[str] = ()
-        for name, verdict in zip(reports, verdicts, strict=True):
+        for name, verdict in verdicts.items():
             if verdict is None:
                 absent.add(name)
             elif not verdict.includes:
@@ -128,6 +126,22 @@ class Rollout:
         if not users:
             self._allow_unused({name for report in reports.values() for name in report.shared})
         return sorted(users, key=lambda name: (reports[name].per_second, name))
+
+    async def _ask_all(self, order: Order) -> tuple[dict[str, Report | None], dict[str, Verdict | None], set[str]]:
+        """Return the reports, the verdicts, and the missing balancers. One that joins meanwhile is asked too, because
+        it would otherwise be in none of these.
+        """
+        live: dict[str, Report | None] = {}
+        verdicts: dict[str, Verdict | None] = {}
+        while True:
+            missing = await self._balancers.missing()
+            new = {name: report for name, report in self._balancers.live().items() if name not in live}
+            if not new:
+                return live, verdicts, set(missing)
+            live |= new
+            names = [name for name, report in new.items() if report is not None]
+            answers = await asyncio.gather(*(self._balancers.ask(name, order) for name in names))
+            verdicts.update(zip(names, answers, strict=True))
 
     def _allow_unused(self, others: set[str]) -> None:
         """A file such as site-new.yaml must not silently become a second name."""

@@ -1,5 +1,6 @@
 """`balancer config` with three real balancers, in an embedded cluster and with an etcd."""
 
+import asyncio
 import json
 import subprocess
 import sys
@@ -14,8 +15,13 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from balancer.admin.shared_config import Push, PushRequest
 from balancer.cli import shared_config
+from balancer.client import coordination
 from balancer.client.blocking import Coordination
+from balancer.daemon.cluster.report import Report
+from balancer.daemon.shared_config.orders import Verdict
+from balancer.daemon.shared_config.rollout import Balancers, Rollout
 from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, merged
 from tests.support.daemons.daemon import wait_until
@@ -359,6 +365,28 @@ def test_a_balancer_that_returns_and_refuses_the_version_is_a_problem_until_it_i
     assert three.command("reload", at="n3").returncode == 0
     assert three.words() == {"later"}
     assert wait_until(lambda: "shared_config_behind" not in three.kinds("n3"), PATIENCE)
+
+
+def test_a_balancer_that_returns_during_the_dry_runs_is_asked_too(three):
+    """An upgrade takes a balancer out of the cluster for a second. Scripted balancers hit that moment."""
+    live = {"steady": Report(release="1.0")}
+
+    async def missing():
+        return [] if "upgraded" in live else ["upgraded"]
+
+    async def ask(name, _order):
+        live["upgraded"] = Report(release="1.0")
+        return Verdict(problems=["a file is missing"] if name == "upgraded" else [])
+
+    async def push():
+        balancers = Balancers(live=live.copy, missing=missing, ask=ask)
+        request = PushRequest(name="other", text="routes: []", dry_run=True)
+        async with coordination.Coordination(f"http://127.0.0.1:{three.clients['n1']}") as client:
+            rollout = Rollout(Push(id="1"), request, client, balancers, None)
+            await rollout.run(TOKEN)
+        return rollout.push
+
+    assert asyncio.run(push()).summary == "refused by upgraded; nothing was changed"
 
 
 def test_the_version_survives_an_upgrade_and_a_reload_cannot_lose_it(three):
