@@ -547,6 +547,8 @@ class Components:
         if worker == TOTALS:
             self.view.counted_earlier(samples)
             self._slots.check_series()
+        else:
+            self.standings.counted_by_predecessor(samples)
 
     @contained("statistics")
     def _inherit_past(self, past: Past) -> None:

@@ -214,6 +214,7 @@ class Supervisor:
         await self._reloader.start(self._config, self._files, self._workers.slots, is_upgrade=is_upgrade)
         self._watching = asyncio.create_task(self._components.run(self._is_sole_daemon))
         if self._lost_supervisor is not None:
+            self._components.standings.expect_orphans()
             self._start_member()
             await self._components.health.until_all_checked(_FIRST_CHECKS_WITHIN)
             await self._workers.start()

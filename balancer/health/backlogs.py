@@ -30,7 +30,7 @@ class Backlogs:
         self._timed_out_at: dict[int, float] = {}
         self._slow_answers: dict[int, int] = {}  # since the first of the present timeouts
         self._calm: set[int] = set()  # regular backends that pass their checks, without a recent timeout
-        self._inherited: set[int] = set()  # an earlier process kept their sessions, and no check was answered since
+        self._inherited: set[int] = set()  # they may have a backlog of an earlier process, until they answer a check
 
     def keep_only(self, slots: Set[int]) -> None:
         self._timing_out_since = {slot: time for slot, time in self._timing_out_since.items() if slot in slots}

@@ -62,11 +62,11 @@ class PoolSessions:
             works = busy or (self._has_codes and self._backlogs.is_likely_at(known, now))
             self._grace.check_failed(known.slot, now, is_unhealthy=not is_healthy and not works, unanswered=unanswered)
 
-    def resume_unhealthy(self, slot: int, *, in_grace: bool) -> None:
-        if in_grace:
-            self._backlogs.inherit(slot)
-        else:
-            self._grace.resume_unhealthy(slot)
+    def resume_unhealthy(self, slot: int) -> None:
+        self._grace.resume_unhealthy(slot)
+
+    def inherit_backlog(self, slot: int) -> None:
+        self._backlogs.inherit(slot)
 
     def take_changes(self, now: float) -> set[int]:
         """Return the slots for which a decision may have changed since the last call."""

@@ -412,12 +412,26 @@ class PoolStandings:
         if known.tracker is not None and history.healthy is not None:
             known.tracker.resume(healthy=history.healthy)
         if self._sessions is not None and known.health is Health.UNHEALTHY:
-            self._sessions.resume_unhealthy(slot, in_grace=history.in_grace)
+            if history.in_grace:
+                self._sessions.inherit_backlog(slot)
+            else:
+                self._sessions.resume_unhealthy(slot)
         if self._detector is not None and history.ejected_until is not None:
             self._detector.resume(slot, history.ejected_until, history.ejections)
         self._judge(known, now)
         known.evidence, known.since = history.evidence, history.since
         return self._settle(now)
+
+    def inherit_backlogs(self) -> None:
+        if self._sessions is not None:
+            for slot in self._known:
+                self._sessions.inherit_backlog(slot)
+
+    def answered_predecessor(self, name: str, now: float) -> None:
+        """Only a name is known, and that does not tell which of several addresses has answered."""
+        slots = self._wanted[name].slots
+        if self._sessions is not None and len(slots) == 1:
+            self._known[slots[0]].answered_at = now
 
     def set_weight(self, name: str, weight: int, now: float) -> list[HealthEvent]:
         self._wanted[name].weight = weight

@@ -38,6 +38,7 @@ from balancer.health.trials import Trials
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
+from balancer.telemetry.registry import Sample
 
 log = get_logger()
 
@@ -48,6 +49,7 @@ BACKENDS_PER_SLICE = 1000
 GAUGES_PER_TICK = 1000
 
 _RULINGS = frozenset({EventKind.PANIC_BEGAN, EventKind.PANIC_ENDED, EventKind.WENT_DOWN, EventKind.CAME_BACK})
+_WITHOUT_FAILURE = slice(metrics.CODES.index("1xx"), metrics.CODES.index("5xx"))
 _FAILURES = frozenset({EventKind.BECAME_UNHEALTHY, EventKind.EJECTED, EventKind.SPARED})
 
 
@@ -455,6 +457,19 @@ class Standings:
                 self._records.results(slot).add(one.succeeded_at, one.failures, wall() - now)
         self._send()
         return renames
+
+    def expect_orphans(self) -> None:
+        """The workers of a lost supervisor report to nobody, so a backend that works for them looks silent."""
+        for pool in self._pools.values():
+            pool.inherit_backlogs()
+
+    def counted_by_predecessor(self, samples: Iterable[Sample]) -> None:
+        """A busy backend answers the old workers first. Only their metrics show that it is not frozen."""
+        for sample in samples:
+            if sample.family == metrics.BACKEND_REQUESTS and any(sample.values[_WITHOUT_FAILURE]):
+                pool, name = sample.labels[:2]
+                if self.has(pool, name):
+                    self._pools[pool].answered_predecessor(name, self._now())
 
     # ---- workers
 

@@ -27,7 +27,7 @@ def scene(by="cookie", failure="status_500", *, check=None, mode="enforce", even
         Pool(name="p", sticky=Sticky(by=by), health_check=check, outlier_detection=detection), {0, 1}, []
     )
     if event == "expiry":
-        sessions.resume_unhealthy(0, in_grace=False)
+        sessions.resume_unhealthy(0)
     elif event == "outage":
         for slot in (0, 1):
             sessions.request_failed(slot, "connect_failed", 0, 1.0)
