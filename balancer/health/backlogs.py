@@ -7,7 +7,7 @@ for a long time. Two things show such a backlog:
   nothing since.
 - The backend has given many slow answers while its checks timed out. A freeze leaves only a few.
 
-A new process has seen neither, so it waits for such evidence.
+A new process has seen neither, so it waits for such evidence during `sticky.start_grace`.
 """
 
 from collections.abc import Set
@@ -18,7 +18,6 @@ from balancer.health.known_backend import KnownBackend
 
 LONGEST_SILENCE = 60.0  # seconds; by default, a request waits no longer for its response
 SLOW_ANSWERS_MIN = 8
-_EVIDENCE_WITHIN = 5.0  # seconds after the first timeout; a healthy backend takes about as long to turn unhealthy
 _REPORT_DELAY = 2.0  # seconds; workers report their successes only once per second
 
 
@@ -61,12 +60,12 @@ class Backlogs:
         else:
             self._calm.discard(slot)
 
-    def is_likely_at(self, known: KnownBackend, now: float) -> bool:
+    def is_likely_at(self, known: KnownBackend, now: float, start_grace: float) -> bool:
         since = self._timing_out_since.get(known.slot)
         if since is None:
             return False
         has_unknown_past = not known.proven and not known.added  # this process may have started during an overload
-        evidence_within = LONGEST_SILENCE if known.slot in self._inherited else _EVIDENCE_WITHIN
+        evidence_within = max(start_grace, LONGEST_SILENCE) if known.slot in self._inherited else start_grace
         if has_unknown_past and now < since + evidence_within:
             return True
         # Such a process cannot know whether a backend that passes now has just timed out too.

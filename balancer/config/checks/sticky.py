@@ -17,7 +17,7 @@ _OF_COOKIES = ("application_cookie", "cookie", "path", "domain", "same_site", "m
 _UNUSED_KEYS = {
     "cookie": ("header",),
     "header": _OF_COOKIES,
-    "address": (*_OF_COOKIES, "header", "secret_file", "ends_after"),
+    "address": (*_OF_COOKIES, "header", "secret_file", "ends_after", "start_grace"),
 }
 # A code in front of their values would break them.
 _RESERVED_FIELDS = (*UNEDITABLE_FIELDS, "host", "authorization", "content-type", "location", "x-request-id")

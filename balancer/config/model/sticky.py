@@ -39,8 +39,8 @@ class SessionPast(Struct, frozen=True):
 class Sticky(Struct, frozen=True, kw_only=True):
     """How a pool recognises a client, so that all of its requests go to the same backend.
 
-    If `application_cookie` is set, only clients with this cookie of the application have a session. `max_age` and
-    `ends_after` are in seconds. If `max_age` is None, browsers forget the cookie when they are closed.
+    If `application_cookie` is set, only clients with this cookie of the application have a session. Times are in
+    seconds. If `max_age` is None, browsers forget the cookie when they are closed.
 
     `retries_elsewhere`: the pool has a written `retry.when`, which then also applies to requests with a session.
     """
@@ -55,6 +55,7 @@ class Sticky(Struct, frozen=True, kw_only=True):
     max_age: float | None = None
     secret_file: str | None = None
     ends_after: float = 1800.0
+    start_grace: float = 5.0
     retries_elsewhere: bool = False
 
     @property

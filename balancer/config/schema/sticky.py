@@ -118,6 +118,12 @@ class Sticky(Base):
         description="Time without a request after which a session has ended. Only `balancer drain --keep-sessions` "
         "needs it. 30m: the usual lifetime of sessions in applications.",
     )
+    start_grace: Annotated[float, duration("1s", "10m")] = key(
+        "5s",
+        description="Time for which a backend keeps its sessions if it has timed out in every health check since the "
+        "balancer started. It may be frozen, or have a backlog. A longer time keeps users logged in through a backlog, "
+        "but lets them wait at a frozen backend. 5s: a healthy backend takes about as long to turn unhealthy.",
+    )
 
     @model_validator(mode="before")
     @classmethod

@@ -1,4 +1,4 @@
-"""A busy backend answers the old workers, which report to no new supervisor. It keeps its sessions all the same."""
+"""A new supervisor has not seen why a busy backend is silent. The backend keeps its sessions all the same."""
 
 import http.client
 import os
@@ -6,7 +6,7 @@ import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -65,14 +65,14 @@ class Shop:
 
     def __init__(self, daemon, backends):
         self.daemon = daemon
-        self._address = daemon.address("web")
+        self.address = daemon.address("web")
         self._cookie = ""
         headers = self._get("/")
         self._cookie = headers["Set-Cookie"].partition(";")[0]
         self.home = backends[int(headers["X-Port"])]
 
     def _get(self, target):
-        with closing(http.client.HTTPConnection(*self._address, timeout=PATIENCE)) as connection:
+        with closing(http.client.HTTPConnection(*self.address, timeout=PATIENCE)) as connection:
             # A POST is never copied to another backend.
             connection.request("POST", target, headers={"Cookie": self._cookie})
             return connection.getresponse().headers
@@ -85,13 +85,20 @@ class Shop:
         assert wait_until(lambda: len(self.home.missed_checks) >= total, PATIENCE), self.daemon.stderr
 
 
+def settings(backends, sticky="cookie"):
+    pool = {"backends": [f"127.0.0.1:{port}" for port in backends], "sticky": sticky, "health_check": CHECK}
+    return {"workers": 1, "listeners": {"web": {"bind": "127.0.0.1:0", "pool": "shop"}}, "pools": {"shop": pool}}
+
+
 @pytest.fixture
-def shop(tmp_path):
-    with ExitStack() as stack:
-        backends = {each.server_port: each for each in (stack.enter_context(Backend()) for _ in range(2))}
-        pool = {"backends": [f"127.0.0.1:{port}" for port in backends], "sticky": "cookie", "health_check": CHECK}
-        listeners = {"web": {"bind": "127.0.0.1:0", "pool": "shop"}}
-        daemon = stack.enter_context(Daemon({"workers": 1, "listeners": listeners, "pools": {"shop": pool}}, tmp_path))
+def backends():
+    with Backend() as first, Backend() as second:
+        yield {each.server_port: each for each in (first, second)}
+
+
+@pytest.fixture
+def shop(tmp_path, backends):
+    with Daemon(settings(backends), tmp_path) as daemon:
         assert wait_until(lambda: len(daemon.events("backend.became_healthy")) == 2, PATIENCE)
         yield Shop(daemon, backends)
 
@@ -102,6 +109,16 @@ def test_a_new_supervisor_takes_no_silence_for_a_freeze(shop):
     assert wait_until(lambda: shop.daemon.events("daemon.supervisor_replaced"), PATIENCE)
     shop.until_checks_are_missed(7)
     assert shop.is_at_home()
+
+
+@pytest.mark.parametrize(("sticky", "stays"), [("cookie", False), ({"start_grace": "60s"}, True)])
+def test_after_a_restart_sessions_stay_for_start_grace(shop, backends, tmp_path, sticky, stays):
+    assert shop.daemon.stop() == 0
+    shop.home.is_busy = True
+    with Daemon(settings(backends, sticky), tmp_path) as shop.daemon:
+        shop.address = shop.daemon.address("web")
+        shop.until_checks_are_missed(7)
+        assert wait_until(lambda: shop.is_at_home() is stays, PATIENCE)
 
 
 def test_an_upgrade_counts_the_answers_that_the_old_workers_get(shop):

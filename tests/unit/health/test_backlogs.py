@@ -10,12 +10,12 @@ from tests.unit.health.test_pool_standings import pool_of, standings_of
 SILENT, WELL = map(ord, "ab")
 
 
-def new_process() -> PoolStandings:
-    return standings_of(pool_of("ab", health_check=HealthCheck(), sticky=Sticky(by="cookie")))
+def new_process(**keys: float) -> PoolStandings:
+    return standings_of(pool_of("ab", health_check=HealthCheck(), sticky=Sticky(by="cookie", **keys)))
 
 
-def after_a_healthy_past() -> PoolStandings:
-    standings = new_process()
+def after_a_healthy_past(**keys: float) -> PoolStandings:
+    standings = new_process(**keys)
     for slot in (SILENT, WELL):
         standings.checked(slot, True, "200", 0.0)
     return standings
@@ -62,6 +62,12 @@ def test_only_many_slow_answers_show_a_backlog_at_one_backend(count: int, second
 def test_a_new_process_assumes_a_backlog_only_in_an_overload() -> None:
     assert sessions_move_at(new_process(), range(10, 100, 2)) == 16
     assert sessions_move_at(in_an_overload(new_process()), range(10, 100, 2)) == 70
+
+
+@pytest.mark.parametrize(("start_grace", "moves_at"), [(20.0, 30), (60.0, 70), (120.0, 130)])
+def test_start_grace_delays_only_the_verdict_of_a_new_process(start_grace: float, moves_at: int) -> None:
+    assert sessions_move_at(new_process(start_grace=start_grace), range(10, 200, 2)) == moves_at
+    assert sessions_move_at(after_a_healthy_past(start_grace=start_grace), range(10, 200, 2)) == 14
 
 
 @pytest.mark.parametrize("other_times_out_at", [10, 12, 16])
