@@ -22,6 +22,7 @@ from balancer.config.model.tokens import Oidc, Provider
 
 LENGTH: Final = 12
 _Part = model.Listener | model.Route | model.Pool
+_Key = tuple[type, str]  # the kind and name of a part
 
 
 def _omit(_value: object) -> None:
@@ -84,20 +85,25 @@ class Fingerprints:
 
     def __init__(self) -> None:
         self.latest = ""
-        self._hashes: dict[int, tuple[_Part, str]] = {}  # by `id`; each entry keeps its part, and so its id, alive
+        self._hashes: dict[_Key, tuple[_Part, str]] = {}
 
     def compute(self, config: model.Config) -> Iterator[None]:
-        """Set `latest`. Yields after each listener, route and pool that is no object of the last configuration."""
+        """Set `latest`. Yields after each listener, route and pool that differs from the last configuration."""
         hashes = {}
+        by_kind: dict[type, list[str]] = {model.Listener: [], model.Route: [], model.Pool: []}
         parts: tuple[_Part, ...] = (*config.listeners, *config.routes, *config.pools)
         for part in parts:
-            known = self._hashes.get(id(part))
-            hashes[id(part)] = known or (part, _hash_of(_in_order(part), {}))
-            if known is None:
+            key = (type(part), part.name)
+            before, digest = self._hashes.get(key, (None, ""))
+            # A reload makes all objects anew, and comparing them is far cheaper than hashing them.
+            if before is not part and before != part:
+                digest = _hash_of(_in_order(part), {})
                 yield
-        listeners = sorted({hashes[id(each)][1] for each in config.listeners})
-        routes = [hashes[id(each)][1] for each in config.routes]
-        pools = sorted(hashes[id(each)][1] for each in config.pools)
+            hashes[key] = (part, digest)
+            by_kind[type(part)].append(digest)
+        listeners = sorted(set(by_kind[model.Listener]))
+        routes = by_kind[model.Route]
+        pools = sorted(by_kind[model.Pool])
         self._hashes = hashes
         self.latest = _sha256([listeners, routes, pools])[:LENGTH]
 

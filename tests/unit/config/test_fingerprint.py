@@ -84,7 +84,10 @@ def test_what_belongs_to_a_machine_is_left_out(usual: str) -> None:
     ],
 )
 def test_a_difference_in_routes_or_pools_changes_it(usual: str, old: str, new: str) -> None:
-    assert edited(old, new) != usual
+    fingerprints = Fingerprints()
+    list(fingerprints.compute(config_of(SITE)))
+    list(fingerprints.compute(config_of(SITE.replace(old, new))))
+    assert fingerprints.latest == edited(old, new) != usual
 
 
 def test_no_guess_of_a_secret_can_be_tested(usual: str) -> None:
@@ -100,6 +103,14 @@ def test_only_changed_parts_are_hashed_again() -> None:
     changed = msgspec.structs.replace(config, pools=(msgspec.structs.replace(first, backends=()), *others))
     assert len(list(fingerprints.compute(changed))) == 1
     assert fingerprints.latest == fingerprint_of(changed) != fingerprint_of(config)
+
+
+def test_a_reload_hashes_only_the_parts_that_it_has_changed() -> None:
+    fingerprints = Fingerprints()
+    list(fingerprints.compute(config_of(SITE)))
+    assert list(fingerprints.compute(config_of(SITE))) == []
+    assert len(list(fingerprints.compute(config_of(SITE.replace("body: hello", "body: bye"))))) == 1
+    assert fingerprints.latest == edited("body: hello", "body: bye")
 
 
 def test_each_reduced_field_exists() -> None:
