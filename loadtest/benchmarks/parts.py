@@ -425,12 +425,17 @@ def _cluster(order: Order) -> Samples:
 
 
 def _changes(order: Order) -> Samples:
-    """The versions run one after the other. Each has its own control, the daemon with few pools."""
-    samples = _changes_of(order.balancer, order.rounds)
-    if order.earlier:
-        earlier = _changes_of(order.earlier, order.rounds)
-        samples.facts["earlier growth"] = earlier.facts["growth"]
-        samples.beside_earlier["change"] = {OURS: _many_to_few(samples), EARLIER: _many_to_few(earlier)}
+    """Each version has its own control, the daemon with few pools. Only a long run shows whether memory grows."""
+    samples = _changes_of(*changes.measure([order.balancer], order.rounds))
+    if not order.earlier:
+        return samples
+    earlier = _changes_of(*changes.measure([order.earlier], order.rounds))
+    samples.facts["earlier growth"] = earlier.facts["growth"]
+    row = samples.beside_earlier["change"] = {name: [] for name in order.versions}
+    # Two starts of one version differ by more than the gate's margin, so each round has new daemons.
+    for _ in range(order.rounds):
+        for name, results in zip(row, changes.measure(order.versions.values(), rounds=1), strict=True):
+            row[name] += _many_to_few(_changes_of(results))
     return samples
 
 
@@ -439,8 +444,7 @@ def _many_to_few(samples: Samples) -> list[float]:
     return [many / few for many, few in zip(costs["many"], costs["few"], strict=True)]
 
 
-def _changes_of(balancer: Sequence[str], rounds: int) -> Samples:
-    results = changes.measure(balancer, rounds)
+def _changes_of(results: Mapping[int, changes.Result]) -> Samples:
     few, many = results[changes.FEW], results[changes.MANY]
     if min(*few.costs, *many.costs) <= 0:
         raise RunError("the daemon needed no more CPU time with changes than without; other load disturbs it")
@@ -448,7 +452,8 @@ def _changes_of(balancer: Sequence[str], rounds: int) -> Samples:
         raise RunError(f"the run did not reach {changes.RATE} changes per second; use a quiet machine")
     samples = Samples(facts={"few": changes.FEW, "many": changes.MANY, "rate": changes.RATE})
     samples.facts |= {"requests": few.requests + many.requests, "failed": few.failed + many.failed}
-    samples.facts |= {"seconds": rounds * changes.SECONDS, "growth": round(max(0, few.growth, many.growth), 2)}
+    samples.facts["seconds"] = len(few.costs) * changes.SECONDS
+    samples.facts["growth"] = round(max(0, few.growth, many.growth), 2)
     samples.add("change", "few", *few.costs)
     samples.add("change", "many", *many.costs)
     return samples

@@ -12,7 +12,7 @@ import json
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
@@ -131,16 +131,20 @@ async def _measure(program: Sequence[str], rounds: int, seconds: float) -> dict[
     return dict(zip((FEW, MANY), results, strict=True))
 
 
-def measure(program: Sequence[str], rounds: int, seconds: float = SECONDS) -> dict[int, Result]:
-    """Return the results by the number of pools. Both daemons run at once, so other load disturbs both alike."""
+def measure(programs: Iterable[Sequence[str]], rounds: int, seconds: float = SECONDS) -> list[dict[int, Result]]:
+    """Return each program's results by the number of pools. All daemons run at once, so other load hits all alike."""
+
+    async def together() -> list[dict[int, Result]]:
+        return await asyncio.gather(*(_measure(program, rounds, seconds) for program in programs))
+
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(_measure(program, rounds, seconds))
+        return runner.run(together())
 
 
 @click.command(help=__doc__)
 @click.option("--rounds", default=4, type=click.IntRange(1), show_default=True, help="Rounds of 15 s with changes.")
 def main(rounds: int) -> None:
-    results = measure(CHECKOUT, rounds)
+    (results,) = measure([CHECKOUT], rounds)
     for pools, one in results.items():
         print(
             f"{pools:,} pools: {median(one.costs):.2f} ms for each of {one.changes:,} changes, {one.failed} of"
