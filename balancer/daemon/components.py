@@ -5,7 +5,7 @@ Invariant: a component gets the objects or callbacks that it needs, and never kn
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Set
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -141,6 +141,7 @@ class Components:
         loader = Loader(config_path)
         self._automatic = AutomaticCertificates(self.workers, counted, rng, coordination)
         session_secret = SessionSecret(self._state.session_secret)
+        self._session_history = SessionHistory(self._state.session_history)
         self.reloader = self._make_reloader(opened, loader, session_secret)
         self._automatic.on_change(self.reloader.reapply)
         self.operator = Operator(
@@ -182,7 +183,7 @@ class Components:
             slots=self._slots,
             health=self.health,
             live=self._live,
-            sessions=SessionHistory(opened.state.session_history),
+            sessions=self._session_history,
             configure=self._configure,
             configure_pools=self._configure_pools,
         )
@@ -367,6 +368,7 @@ class Components:
 
     async def run(self, is_sole_daemon: asyncio.Event) -> None:
         """Run all tasks. Backends are followed as long as the daemon has workers, also before and after an upgrade."""
+        self.standings.rule_out_backlogs(self._session_history.servers_without_backlog())
         reloader = self.reloader
         context = SourceContext(reloader.update_pools, reloader.update_containers, is_sole_daemon, self._retired)
         always: dict[str, Work] = {
@@ -383,6 +385,11 @@ class Components:
 
     def save_for_successor(self) -> None:
         self._deployments.save_for_successor()
+
+    @contained("saved state")
+    def save_for_next_start(self, had_work: Set[int]) -> None:
+        """`had_work` has the slots with requests when the stop began. A stop may cut these, but backends go on."""
+        self._session_history.save_stop(self.standings.servers_without_backlog(had_work))
 
     def downgrade_objection(self) -> str:
         return self._deployments.downgrade_objection()

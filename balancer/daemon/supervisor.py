@@ -19,7 +19,7 @@ Invariant: the supervisor never carries traffic.
 import asyncio
 import contextlib
 import signal
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Set
 from enum import IntEnum, auto
 from typing import Any
 
@@ -214,7 +214,6 @@ class Supervisor:
         await self._reloader.start(self._config, self._files, self._workers.slots, is_upgrade=is_upgrade)
         self._watching = asyncio.create_task(self._components.run(self._is_sole_daemon))
         if self._lost_supervisor is not None:
-            self._components.standings.expect_orphans()
             self._start_member()
             await self._components.health.until_all_checked(_FIRST_CHECKS_WITHIN)
             await self._workers.start()
@@ -353,12 +352,13 @@ class Supervisor:
             await first_of(self._predecessor.ended, self._stop.in_order)
         await successor.flushed()
 
-    async def _leave(self) -> None:
+    async def _leave(self, had_work: Set[int]) -> None:
         """Leave the sockets to systemd for the next daemon, and finish the exchanges of our workers."""
         await self._end_member()
         self._keeper.keep_sockets([sock.fileno() for each in self._bindings.heritage() for sock in each.sockets])
         self._bindings.close_pipes()
         await step_down(self._workers, self._bindings)
+        self._components.save_for_next_start(had_work)
         await self._let_go(keep_folder=False)
         self._keeper.leave()
         await finish(self._workers, self._config.shutdown_grace, self._config.tunnel_grace)
@@ -421,11 +421,13 @@ class Supervisor:
         self._keeper.ready(f"version {__version__} serves, {count} addresses")
 
     async def _end_in_order(self) -> None:
+        had_work = self._components.standings.slots_with_work()
         if self._stop.is_restart():
-            ending = self._leave()
-        else:
-            ending = shut_down(self._config, self._workers, self._bindings, self._view.is_probed, self._reloader.close)
+            await self._stop.unless_at_once(self._leave(had_work))
+            return
+        ending = shut_down(self._config, self._workers, self._bindings, self._view.is_probed, self._reloader.close)
         await self._stop.unless_at_once(ending)
+        self._components.save_for_next_start(had_work)
 
     async def _finish(self, grace: float, tunnel_grace: float) -> None:
         """Wait until our workers have no exchanges. After a stop signal, only the usual grace periods apply."""

@@ -7,7 +7,8 @@ for a long time. Two things show such a backlog:
   nothing since.
 - The backend has given many slow answers while its checks timed out. A freeze leaves only a few.
 
-A new process has seen neither, so it waits for such evidence during `sticky.start_grace`.
+A new process has seen neither. So it assumes a backlog for `sticky.start_grace`, unless the last process has ruled one
+out. A wrong guess then costs a wait, and not a login.
 """
 
 from collections.abc import Set
@@ -18,6 +19,7 @@ from balancer.health.known_backend import KnownBackend
 
 LONGEST_SILENCE = 60.0  # seconds; by default, a request waits no longer for its response
 SLOW_ANSWERS_MIN = 8
+_EVIDENCE_WITHIN = 5.0  # seconds; a healthy backend takes about as long to turn unhealthy
 _REPORT_DELAY = 2.0  # seconds; workers report their successes only once per second
 
 
@@ -29,17 +31,20 @@ class Backlogs:
         self._timed_out_at: dict[int, float] = {}
         self._slow_answers: dict[int, int] = {}  # since the first of the present timeouts
         self._calm: set[int] = set()  # regular backends that pass their checks, without a recent timeout
-        self._inherited: set[int] = set()  # they may have a backlog of an earlier process, until they answer a check
+        self._ruled_out: set[int] = set()  # they had no backlog when the last process stopped
 
     def keep_only(self, slots: Set[int]) -> None:
         self._timing_out_since = {slot: time for slot, time in self._timing_out_since.items() if slot in slots}
         self._timed_out_at = {slot: time for slot, time in self._timed_out_at.items() if slot in slots}
         self._slow_answers = {slot: count for slot, count in self._slow_answers.items() if slot in slots}
         self._calm &= slots
-        self._inherited &= slots
+        self._ruled_out &= slots
 
-    def inherit(self, slot: int) -> None:
-        self._inherited.add(slot)
+    def rule_out(self, slot: int) -> None:
+        self._ruled_out.add(slot)
+
+    def is_calm(self, slot: int) -> bool:
+        return slot in self._calm
 
     def answered_slowly(self, slot: int, count: int) -> None:
         if slot in self._timing_out_since:
@@ -53,7 +58,6 @@ class Backlogs:
         else:
             self._timing_out_since.pop(slot, None)
             self._slow_answers.pop(slot, None)
-            self._inherited.discard(slot)
         gets_traffic = not known.backup and known.use is not Use.BARRED
         if passed and gets_traffic and not self._has_timed_out_lately(slot, now):
             self._calm.add(slot)
@@ -65,8 +69,9 @@ class Backlogs:
         if since is None:
             return False
         has_unknown_past = not known.proven and not known.added  # this process may have started during an overload
-        evidence_within = max(start_grace, LONGEST_SILENCE) if known.slot in self._inherited else start_grace
-        if has_unknown_past and now < since + evidence_within:
+        silent_since = max(since, known.answered_at)
+        grace = min(start_grace, _EVIDENCE_WITHIN) if known.slot in self._ruled_out else start_grace
+        if has_unknown_past and now < silent_since + grace:
             return True
         # Such a process cannot know whether a backend that passes now has just timed out too.
         is_shared = self._has_another_timed_out(known.slot, now) and (has_unknown_past or not self._calm)
@@ -74,7 +79,7 @@ class Backlogs:
             has_queue = self._slow_answers.get(known.slot, 0) >= SLOW_ANSWERS_MIN
             return has_queue and now < known.answered_at + LONGEST_SILENCE
         has_answered = known.answered_at > since + _REPORT_DELAY
-        return (has_answered or has_unknown_past) and now < max(since, known.answered_at) + LONGEST_SILENCE
+        return (has_answered or has_unknown_past) and now < silent_since + LONGEST_SILENCE
 
     def _has_another_timed_out(self, slot: int, now: float) -> bool:
         others = (other for other in self._timed_out_at if other != slot)

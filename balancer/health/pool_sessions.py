@@ -67,8 +67,8 @@ class PoolSessions:
     def resume_unhealthy(self, slot: int) -> None:
         self._grace.resume_unhealthy(slot)
 
-    def inherit_backlog(self, slot: int) -> None:
-        self._backlogs.inherit(slot)
+    def rule_out_backlog(self, slot: int) -> None:
+        self._backlogs.rule_out(slot)
 
     def take_changes(self, now: float) -> set[int]:
         """Return the slots for which a decision may have changed since the last call."""
@@ -91,6 +91,12 @@ class PoolSessions:
         wanted = known.wanted
         is_allowed = wanted.has_sessions and wanted.weight > 0 and known.address not in wanted.drained_addresses
         return is_allowed and (known.up or in_grace)
+
+    def may_have_backlog(self, slot: int, *, has_work: bool) -> bool:
+        """Whether the next process must expect a silence of the backend, and keep its sessions meanwhile."""
+        if self._grace.has_expired(slot):
+            return False
+        return has_work or not self._backlogs.is_calm(slot)
 
     def leave_by_retries(self, known: KnownBackend) -> bool:
         """Whether the grace has expired in a pool that ejects nothing, so that only retries can move the sessions."""

@@ -411,21 +411,23 @@ class PoolStandings:
         known = self._known[slot]
         if known.tracker is not None and history.healthy is not None:
             known.tracker.resume(healthy=history.healthy)
-        if self._sessions is not None and known.health is Health.UNHEALTHY:
-            if history.in_grace:
-                self._sessions.inherit_backlog(slot)
-            else:
-                self._sessions.resume_unhealthy(slot)
+        if self._sessions is not None and known.health is Health.UNHEALTHY and not history.in_grace:
+            self._sessions.resume_unhealthy(slot)
         if self._detector is not None and history.ejected_until is not None:
             self._detector.resume(slot, history.ejected_until, history.ejections)
         self._judge(known, now)
         known.evidence, known.since = history.evidence, history.since
         return self._settle(now)
 
-    def inherit_backlogs(self) -> None:
+    def may_have_backlog(self, slot: int, *, has_work: bool) -> bool | None:
+        """Return None if the pool has no sessions that a health check could move."""
+        if self._sessions is None or self._check is None:
+            return None
+        return self._sessions.may_have_backlog(slot, has_work=has_work)
+
+    def rule_out_backlog(self, slot: int) -> None:
         if self._sessions is not None:
-            for slot in self._known:
-                self._sessions.inherit_backlog(slot)
+            self._sessions.rule_out_backlog(slot)
 
     def answered_predecessor(self, name: str, now: float) -> None:
         """Only a name is known, and that does not tell which of several addresses has answered."""

@@ -119,10 +119,11 @@ class Sticky(Base):
         "needs it. 30m: the usual lifetime of sessions in applications.",
     )
     start_grace: Annotated[float, duration("1s", "10m")] = key(
-        "5s",
-        description="Time for which a backend keeps its sessions if it has timed out in every health check since the "
-        "balancer started. It may be frozen, or have a backlog. A longer time keeps users logged in through a backlog, "
-        "but lets them wait at a frozen backend. 5s: a healthy backend takes about as long to turn unhealthy.",
+        "60s",
+        description="Time for which a silent backend keeps its sessions if it has timed out in every health check "
+        "since the balancer started. It may be frozen, or have a backlog. A shorter time moves the users of a frozen "
+        "backend sooner, but a backlog can then log users out. If a restart shows that there is no backlog, the time "
+        "is at most 5s. 60s: by default, a request waits no longer for its response.",
     )
 
     @model_validator(mode="before")

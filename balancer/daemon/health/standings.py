@@ -11,7 +11,7 @@ would go to a former primary meanwhile. One worker at a time gets the trial of a
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from itertools import islice
 from random import Random
 from typing import Any, NamedTuple
@@ -458,10 +458,21 @@ class Standings:
         self._send()
         return renames
 
-    def expect_orphans(self) -> None:
-        """The workers of a lost supervisor report to nobody, so a backend that works for them looks silent."""
-        for pool in self._pools.values():
-            pool.inherit_backlogs()
+    def servers_without_backlog(self, had_work: Set[int]) -> set[Address]:
+        """Return the servers of sticky pools whose silence after a restart would be a freeze. O(backends)."""
+        without: set[Address] = set()
+        doubtful: set[Address] = set()  # several pools may list a server
+        for slot, place in self._places.items():
+            may_have = place.pool.may_have_backlog(slot, has_work=slot in had_work or self.has_work(slot))
+            if may_have is not None:
+                (doubtful if may_have else without).add(place.address)
+        return without - doubtful
+
+    def rule_out_backlogs(self, servers: Set[Address]) -> None:
+        """`servers` is the result of `servers_without_backlog` in the last process. O(backends)."""
+        for slot, place in self._places.items():
+            if place.address in servers:
+                place.pool.rule_out_backlog(slot)
 
     def counted_by_predecessor(self, samples: Iterable[Sample]) -> None:
         """A busy backend answers the old workers first. Only their metrics show that it is not frozen."""
@@ -508,6 +519,9 @@ class Standings:
 
     def has_work(self, slot: int) -> bool:
         return self._in_flight(slot) > 0
+
+    def slots_with_work(self) -> set[int]:
+        return set(filter(self.has_work, self._checks))
 
     def serves(self, slot: int) -> bool:
         """Whether `slot` has a backend that is not drained and has a weight above 0."""

@@ -2,10 +2,13 @@
 
 The present backends are saved too, because the file may be edited while the daemon is stopped.
 
-Invariant: a lost history costs only the sessions from before an edit.
+A stop adds the servers that have no backlog (`health.backlogs`). The first save of the next daemon removes them, so a
+start after a crash finds none.
+
+Invariant: a lost history costs only the sessions from before an edit, and a longer wait at a frozen backend.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 
 import msgspec
 from msgspec.structs import replace
@@ -24,6 +27,7 @@ log = get_logger()
 
 VERSION = 1
 PAST_MAX = 64  # labels or cookie names of one backend; a rename adds up to four, and each costs the workers an HMAC
+STOP_VALID_FOR = 60.0  # seconds; other balancers can give a server a backlog meanwhile
 
 
 class _Member(msgspec.Struct, frozen=True):
@@ -36,9 +40,15 @@ class _Member(msgspec.Struct, frozen=True):
         return self.backend.pool, self.backend.name, self.backend.address
 
 
-class _Saved(msgspec.Struct, frozen=True):
+class _Stop(msgspec.Struct, frozen=True):
+    at: float
+    without_backlog: frozenset[Address]
+
+
+class _Saved(msgspec.Struct, frozen=True, omit_defaults=True):
     version: int
     pools: dict[str, list[_Member]]
+    stop: _Stop | None = None
 
 
 class SessionHistory:
@@ -46,7 +56,21 @@ class SessionHistory:
 
     def __init__(self, file: SavedFile) -> None:
         self._file = file
-        self._pools = self._read()
+        saved = self._read()
+        self._pools = saved.pools
+        self._last_stop = saved.stop
+
+    def servers_without_backlog(self) -> frozenset[Address]:
+        """Return what the last daemon knew, if it has stopped just now."""
+        stop = self._last_stop
+        if stop is None or abs(wall() - stop.at) > STOP_VALID_FOR:
+            return frozenset()
+        return stop.without_backlog
+
+    def save_stop(self, without_backlog: Set[Address]) -> None:
+        if self._pools and without_backlog:
+            stop = _Stop(wall(), frozenset(without_backlog))
+            self._file.save(msgspec.json.encode(_Saved(VERSION, self._pools, stop)))
 
     def with_pasts(
         self, config: Config, backends: tuple[ResolvedBackend, ...], *, is_part: bool = False
@@ -78,14 +102,14 @@ class SessionHistory:
         known = {NO_PAST, *(each.backend.past for name in pools for each in self._pools.get(name, ()))}
         return any(each.backend.past not in known for members in pools.values() for each in members)
 
-    def _read(self) -> dict[str, list[_Member]]:
+    def _read(self) -> _Saved:
         if self._file.content is None:
-            return {}
+            return _Saved(VERSION, {})
         try:
-            return decode(self._file.content, _Saved, VERSION).pools
+            return decode(self._file.content, _Saved, VERSION)
         except UnreadableJsonError as error:
             log.warning(events.SESSION_HISTORY_LOST, path=str(self._file.path), error=str(error))
-            return {}
+            return _Saved(VERSION, {})
 
 
 def _members(config: Config, backends: Iterable[ResolvedBackend]) -> Iterator[_Member]:

@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import PATIENCE
+from tests.support.daemons.systemd import Systemd
 from tests.support.daemons.upgrades import upgrade
 
 pytestmark = pytest.mark.ci
@@ -111,14 +112,45 @@ def test_a_new_supervisor_takes_no_silence_for_a_freeze(shop):
     assert shop.is_at_home()
 
 
-@pytest.mark.parametrize(("sticky", "stays"), [("cookie", False), ({"start_grace": "60s"}, True)])
-def test_after_a_restart_sessions_stay_for_start_grace(shop, backends, tmp_path, sticky, stays):
-    assert shop.daemon.stop() == 0
+def assert_after_a_start(shop, config, folder, *, stays):
     shop.home.is_busy = True
-    with Daemon(settings(backends, sticky), tmp_path) as shop.daemon:
+    with Daemon(config, folder) as shop.daemon:
         shop.address = shop.daemon.address("web")
-        shop.until_checks_are_missed(7)
-        assert wait_until(lambda: shop.is_at_home() is stays, PATIENCE)
+        shop.until_checks_are_missed(10)
+        assert shop.is_at_home() is stays
+
+
+def test_sessions_leave_a_backend_that_had_no_backlog_at_the_stop(shop, backends, tmp_path):
+    assert shop.daemon.stop() == 0
+    assert_after_a_start(shop, settings(backends), tmp_path, stays=False)
+
+
+def test_a_restart_by_systemd_rules_out_a_backlog_too(backends, tmp_path):
+    config = settings(backends)
+    with Systemd(tmp_path) as systemd, systemd.start(config, tmp_path) as daemon:
+        assert wait_until(lambda: len(daemon.events("backend.became_healthy")) == 2, PATIENCE)
+        shop = Shop(daemon, backends)
+        assert daemon.stop(signal.SIGPWR) == 0
+    assert_after_a_start(shop, config, tmp_path, stays=False)
+
+
+def test_a_restart_keeps_the_sessions_of_a_backend_whose_requests_it_has_cut(backends, tmp_path):
+    config = settings(backends) | {"shutdown_grace": "100ms"}
+    with Daemon(config, tmp_path) as daemon, ThreadPoolExecutor(1) as users:
+        assert wait_until(lambda: len(daemon.events("backend.became_healthy")) == 2, PATIENCE)
+        shop = Shop(daemon, backends)
+        users.submit(shop.is_at_home, "/report")
+        assert wait_until(lambda: shop.home.reports, PATIENCE)
+        assert daemon.stop() == 0
+    assert_after_a_start(shop, config, tmp_path, stays=True)
+
+
+@pytest.mark.parametrize(("sticky", "stays"), [("cookie", True), ({"start_grace": "5s"}, False)])
+def test_after_a_crash_sessions_stay_for_start_grace(shop, backends, tmp_path, sticky, stays):
+    assert shop.daemon.stop() == 0  # the result of this stop must not outlast the next daemon
+    with Daemon(settings(backends), tmp_path) as daemon:
+        daemon.kill()
+    assert_after_a_start(shop, settings(backends, sticky), tmp_path, stays=stays)
 
 
 def test_an_upgrade_counts_the_answers_that_the_old_workers_get(shop):

@@ -14,6 +14,13 @@ def new_process(**keys: float) -> PoolStandings:
     return standings_of(pool_of("ab", health_check=HealthCheck(), sticky=Sticky(by="cookie", **keys)))
 
 
+def restarted_without_backlog(names: str = "ab") -> PoolStandings:
+    standings = standings_of(pool_of(names, health_check=HealthCheck(), sticky=Sticky(by="cookie")))
+    for name in names:
+        standings.rule_out_backlog(ord(name))
+    return standings
+
+
 def after_a_healthy_past(**keys: float) -> PoolStandings:
     standings = new_process(**keys)
     for slot in (SILENT, WELL):
@@ -59,12 +66,28 @@ def test_only_many_slow_answers_show_a_backlog_at_one_backend(count: int, second
     assert sessions_move_at(standings, range(12, 100, 2)) == moves_at
 
 
-def test_a_new_process_assumes_a_backlog_only_in_an_overload() -> None:
-    assert sessions_move_at(new_process(), range(10, 100, 2)) == 16
-    assert sessions_move_at(in_an_overload(new_process()), range(10, 100, 2)) == 70
+def test_a_new_process_assumes_a_backlog_unless_it_is_ruled_out() -> None:
+    assert sessions_move_at(new_process(), range(10, 100, 2)) == 70
+    assert sessions_move_at(restarted_without_backlog(), range(10, 100, 2)) == 16
+    assert sessions_move_at(in_an_overload(restarted_without_backlog()), range(10, 100, 2)) == 70
 
 
-@pytest.mark.parametrize(("start_grace", "moves_at"), [(20.0, 30), (60.0, 70), (120.0, 130)])
+def test_an_answer_renews_the_wait_of_a_new_process() -> None:
+    assert sessions_move_at(new_process(), range(10, 200, 2), answers_at=50) == 110
+
+
+def test_only_a_calm_backend_without_work_or_a_frozen_one_has_no_backlog() -> None:
+    assert new_process().may_have_backlog(SILENT, has_work=False)
+    standings = after_a_healthy_past()
+    assert standings.may_have_backlog(SILENT, has_work=False) is False
+    assert standings.may_have_backlog(SILENT, has_work=True)
+    assert sessions_move_at(standings, range(10, 12, 2)) is None
+    assert standings.may_have_backlog(SILENT, has_work=False)
+    assert sessions_move_at(standings, range(12, 100, 2)) == 14
+    assert standings.may_have_backlog(SILENT, has_work=True) is False
+
+
+@pytest.mark.parametrize(("start_grace", "moves_at"), [(5.0, 16), (20.0, 30), (120.0, 130)])
 def test_start_grace_delays_only_the_verdict_of_a_new_process(start_grace: float, moves_at: int) -> None:
     assert sessions_move_at(new_process(start_grace=start_grace), range(10, 200, 2)) == moves_at
     assert sessions_move_at(after_a_healthy_past(start_grace=start_grace), range(10, 200, 2)) == 14
@@ -72,7 +95,7 @@ def test_start_grace_delays_only_the_verdict_of_a_new_process(start_grace: float
 
 @pytest.mark.parametrize("other_times_out_at", [10, 12, 16])
 def test_a_new_process_assumes_a_backlog_at_two_backends_although_a_third_passes(other_times_out_at: int) -> None:
-    standings = standings_of(pool_of("abc", health_check=HealthCheck(), sticky=Sticky(by="cookie")))
+    standings = restarted_without_backlog("abc")
     standings.checked(WELL, True, "200", 9.0)
     assert sessions_move_at(standings, range(10, other_times_out_at, 2)) is None
     standings.checked(ord("c"), False, "no answer", other_times_out_at, unanswered=True)
@@ -80,7 +103,7 @@ def test_a_new_process_assumes_a_backlog_at_two_backends_although_a_third_passes
 
 
 def test_a_new_process_lets_a_backend_show_that_it_is_busy() -> None:
-    standings = new_process()
+    standings = restarted_without_backlog()
     standings.checked(WELL, True, "200", 9.0)
     for now in range(14, 100, 4):
         assert sessions_move_at(standings, range(now - 4, now, 2)) is None
@@ -112,7 +135,8 @@ def test_an_upgrade_keeps_the_sessions_of_the_only_backend_with_a_backlog() -> N
     assert sessions_move_at(upgraded_during_a_backlog(), range(30, 100, 2)) == 90
 
 
-def test_a_backlog_from_before_an_upgrade_ends_with_an_answered_check() -> None:
+def test_a_backlog_from_before_an_upgrade_ends_when_the_backend_is_healthy() -> None:
     standings = upgraded_during_a_backlog()
+    standings.checked(SILENT, True, "200", 29.4)
     standings.checked(SILENT, True, "200", 29.5)
-    assert sessions_move_at(standings, range(30, 100, 2)) == 36
+    assert sessions_move_at(standings, range(30, 100, 2)) == 34
