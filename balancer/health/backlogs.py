@@ -4,7 +4,7 @@ An overloaded backend also works for visitors who have left, and for other balan
 for a long time. Two things show such a backlog:
 
 - The checks of the whole pool time out. A pause of all backends looks alike, but one that has frozen in it has answered
-  nothing since.
+  nothing since. Such an answer counts until the overload ends, because a backend that recovers first is flooded again.
 - The backend has given many slow answers while its checks timed out. A freeze leaves only a few.
 
 A new process has seen neither. So it assumes a backlog for `sticky.start_grace`, unless the last process has ruled one
@@ -16,6 +16,7 @@ from math import inf
 
 from balancer.health.eligibility import Use
 from balancer.health.known_backend import KnownBackend
+from balancer.health.session_grace import RECOVERY
 
 LONGEST_SILENCE = 60.0  # seconds; by default, a request waits no longer for its response
 SLOW_ANSWERS_MIN = 8
@@ -29,6 +30,8 @@ class Backlogs:
     def __init__(self) -> None:
         self._timing_out_since: dict[int, float] = {}
         self._timed_out_at: dict[int, float] = {}
+        self._last_timeout_at = -inf  # at any backend
+        self._working: set[int] = set()  # they have answered requests while their checks timed out
         self._slow_answers: dict[int, int] = {}  # since the first of the present timeouts
         self._calm: set[int] = set()  # regular backends that pass their checks, without a recent timeout
         self._ruled_out: set[int] = set()  # they had no backlog when the last process stopped
@@ -37,6 +40,7 @@ class Backlogs:
         self._timing_out_since = {slot: time for slot, time in self._timing_out_since.items() if slot in slots}
         self._timed_out_at = {slot: time for slot, time in self._timed_out_at.items() if slot in slots}
         self._slow_answers = {slot: count for slot, count in self._slow_answers.items() if slot in slots}
+        self._working &= slots
         self._calm &= slots
         self._ruled_out &= slots
 
@@ -52,15 +56,20 @@ class Backlogs:
 
     def checked(self, known: KnownBackend, now: float, *, passed: bool, unanswered: bool) -> None:
         slot = known.slot
+        if not self._timing_out_since and now >= self._last_timeout_at + RECOVERY:
+            self._working.clear()
         if unanswered:
-            self._timing_out_since.setdefault(slot, now)
-            self._timed_out_at[slot] = now
+            since = self._timing_out_since.setdefault(slot, now)
+            self._timed_out_at[slot] = self._last_timeout_at = now
+            if known.answered_at > since + _REPORT_DELAY:
+                self._working.add(slot)
         else:
             self._timing_out_since.pop(slot, None)
             self._slow_answers.pop(slot, None)
         gets_traffic = not known.backup and known.use is not Use.BARRED
         if passed and gets_traffic and not self._has_timed_out_lately(slot, now):
             self._calm.add(slot)
+            self._working.discard(slot)
         else:
             self._calm.discard(slot)
 
@@ -78,8 +87,7 @@ class Backlogs:
         if not is_shared:
             has_queue = self._slow_answers.get(known.slot, 0) >= SLOW_ANSWERS_MIN
             return has_queue and now < known.answered_at + LONGEST_SILENCE
-        has_answered = known.answered_at > since + _REPORT_DELAY
-        return (has_answered or has_unknown_past) and now < silent_since + LONGEST_SILENCE
+        return (known.slot in self._working or has_unknown_past) and now < silent_since + LONGEST_SILENCE
 
     def _has_another_timed_out(self, slot: int, now: float) -> bool:
         others = (other for other in self._timed_out_at if other != slot)

@@ -58,6 +58,24 @@ def test_only_an_answer_after_the_first_timeout_shows_a_backlog(answers_at: int,
     assert sessions_move_at(in_an_overload(after_a_healthy_past()), range(10, 100, 2), answers_at) == moves_at
 
 
+@pytest.mark.parametrize(
+    ("answers_at", "relapses_at", "moves_at"),
+    [(14, 30, 86), (0, 30, 34), (14, 50, 54)],
+    ids=["in the overload", "after a mere pause", "after the overload"],
+)
+def test_a_backend_that_is_flooded_again_needs_no_new_answer(answers_at: int, relapses_at: int, moves_at: int) -> None:
+    standings = after_a_healthy_past()
+    if answers_at:
+        assert sessions_move_at(in_an_overload(standings), range(10, 20, 2), answers_at) is None
+    else:
+        standings.checked(SILENT, False, "no answer", 18, unanswered=True)
+    for now in range(20, relapses_at, 2):
+        standings.checked(SILENT, True, "200", now)
+        if now == 26:
+            in_an_overload(standings, now)
+    assert sessions_move_at(standings, range(relapses_at, 200, 2)) == moves_at
+
+
 @pytest.mark.parametrize(("count", "seconds", "moves_at"), [(7, 5.0, 18), (50, 0.1, 18), (8, 5.0, 72)])
 def test_only_many_slow_answers_show_a_backlog_at_one_backend(count: int, seconds: float, moves_at: int) -> None:
     standings = after_a_healthy_past()
