@@ -424,6 +424,9 @@ def _cluster(order: Order) -> Samples:
     return samples
 
 
+_GATE_REPEATS = 3  # for each round; the default rounds alone would hide a loss of 10 % in `changes` and `large`
+
+
 def _changes(order: Order) -> Samples:
     """Each version has its own control, the daemon with few pools. Only a long run shows whether memory grows."""
     samples = _changes_of(*changes.measure([order.balancer], order.rounds))
@@ -433,7 +436,7 @@ def _changes(order: Order) -> Samples:
     samples.facts["earlier growth"] = earlier.facts["growth"]
     row = samples.beside_earlier["change"] = {name: [] for name in order.versions}
     # Two starts of one version differ by more than the gate's margin, so each round has new daemons.
-    for _ in range(order.rounds):
+    for _ in range(order.rounds * (1 if order.quick else _GATE_REPEATS)):
         for name, results in zip(row, changes.measure(order.versions.values(), rounds=1), strict=True):
             row[name] += _many_to_few(_changes_of(results))
     return samples
@@ -463,15 +466,15 @@ def _large(order: Order) -> Samples:
     """The last release has its own run with the balancer, because two Pythons share pages, which lowers their PSS."""
     samples = _large_with({OURS: order.balancer, "haproxy": order.others["haproxy"]}, order)
     if order.earlier:
-        samples.beside_earlier = _large_with(order.versions, order).rows
+        samples.beside_earlier = _large_with(order.versions, order, 1 if order.quick else _GATE_REPEATS).rows
     return samples
 
 
-def _large_with(commands: Mapping[str, Sequence[str]], order: Order) -> Samples:
+def _large_with(commands: Mapping[str, Sequence[str]], order: Order, repeats: int = 1) -> Samples:
     pools = 10 if order.quick else large_site.POOLS
     period = 1.0 if order.quick else large_site.PERIOD
     samples = Samples(facts={"pools": pools})
-    for name, row in large_site.measure(commands, pools, order.rounds, period).items():
+    for name, row in large_site.measure(commands, pools, order.rounds, period, repeats).items():
         for proxy, values in row.items():
             samples.add(name, proxy, *values)
     return samples

@@ -77,7 +77,7 @@ def _operations(proxy: LargeProxy, settle: float) -> _Values:
     yield "reload memory", proxy, _megabytes(proxy)
 
 
-def _values(commands: Mapping[str, Sequence[str]], pools: int, rounds: int, period: float) -> _Values:
+def _values(commands: Mapping[str, Sequence[str]], pools: int, rounds: int, period: float, repeats: int) -> _Values:
     def start(stack: ExitStack, size: int, *, checks: bool = False) -> list[LargeProxy]:
         proxies: list[LargeProxy] = []
         for name, command in commands.items():
@@ -100,22 +100,23 @@ def _values(commands: Mapping[str, Sequence[str]], pools: int, rounds: int, peri
             time.sleep(period)  # the period with the traffic ends
             for _ in range(rounds):
                 yield from _idle_round(sites, period)
-        for number in range(rounds):
+        for number in range(rounds * repeats):
             for proxy in in_turn(large, number):
                 yield from _operations(proxy, min(period, _SETTLE_SECONDS))
 
 
 def measure(
-    commands: Mapping[str, Sequence[str]], pools: int, rounds: int, period: float = PERIOD
+    commands: Mapping[str, Sequence[str]], pools: int, rounds: int, period: float = PERIOD, repeats: int = 1
 ) -> dict[str, dict[str, list[float]]]:
     """Return the values by row and proxy. An idle round lasts `period` seconds. Raises RunError.
 
-    `commands` has the proxies: "haproxy", and versions of the balancer under any other name.
+    `commands` has the proxies: "haproxy", and versions of the balancer under any other name. The scrape, the status
+    and the reload are measured `repeats` times for each round.
     """
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # the backends inherit it
     rows: dict[str, dict[str, list[float]]] = {row: defaultdict(list) for row in ROWS}
-    for row, proxy, value in _values(commands, pools, rounds, period):
+    for row, proxy, value in _values(commands, pools, rounds, period, repeats):
         rows[row][proxy.name].append(value)
     return rows
 
