@@ -5,7 +5,7 @@ Invariant: a component gets the objects or callbacks that it needs, and never kn
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Iterator, Set
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -83,7 +83,7 @@ from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import logs
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.exemplars import add_exemplars
-from balancer.telemetry.metrics import BACKEND_IN_FLIGHT, TASK_FAILURES
+from balancer.telemetry.metrics import BACKEND_IN_FLIGHT, CODES, TASK_FAILURES
 from balancer.telemetry.recent_events import RECENT
 from balancer.telemetry.registry import Sample
 from balancer.transport.api.http_server import Request, Response
@@ -386,10 +386,14 @@ class Components:
     def save_for_successor(self) -> None:
         self._deployments.save_for_successor()
 
-    @contained("saved state")
-    def save_for_next_start(self, had_work: Set[int]) -> None:
-        """`had_work` has the slots with requests when the stop began. A stop may cut these, but backends go on."""
-        self._session_history.save_stop(self.standings.servers_without_backlog(had_work))
+    async def save_for_next_start(self) -> None:
+        await self.workers.pull_counters()
+        with contained("saved state"):
+            self._session_history.save_stop(self.standings.servers_without_backlog(self._has_unanswered_attempts))
+
+    def _has_unanswered_attempts(self, pool: str, name: str) -> bool:
+        last_minute = self.view.traffic.attempts.of(pool, name)
+        return last_minute is not None and last_minute[CODES.index("none")] > 0
 
     def downgrade_objection(self) -> str:
         return self._deployments.downgrade_objection()

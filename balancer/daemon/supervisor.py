@@ -19,7 +19,7 @@ Invariant: the supervisor never carries traffic.
 import asyncio
 import contextlib
 import signal
-from collections.abc import Coroutine, Set
+from collections.abc import Coroutine
 from enum import IntEnum, auto
 from typing import Any
 
@@ -352,13 +352,13 @@ class Supervisor:
             await first_of(self._predecessor.ended, self._stop.in_order)
         await successor.flushed()
 
-    async def _leave(self, had_work: Set[int]) -> None:
+    async def _leave(self) -> None:
         """Leave the sockets to systemd for the next daemon, and finish the exchanges of our workers."""
         await self._end_member()
         self._keeper.keep_sockets([sock.fileno() for each in self._bindings.heritage() for sock in each.sockets])
         self._bindings.close_pipes()
         await step_down(self._workers, self._bindings)
-        self._components.save_for_next_start(had_work)
+        await self._components.save_for_next_start()
         await self._let_go(keep_folder=False)
         self._keeper.leave()
         await finish(self._workers, self._config.shutdown_grace, self._config.tunnel_grace)
@@ -421,13 +421,12 @@ class Supervisor:
         self._keeper.ready(f"version {__version__} serves, {count} addresses")
 
     async def _end_in_order(self) -> None:
-        had_work = self._components.standings.slots_with_work()
         if self._stop.is_restart():
-            await self._stop.unless_at_once(self._leave(had_work))
+            await self._stop.unless_at_once(self._leave())
             return
         ending = shut_down(self._config, self._workers, self._bindings, self._view.is_probed, self._reloader.close)
         await self._stop.unless_at_once(ending)
-        self._components.save_for_next_start(had_work)
+        await self._components.save_for_next_start()
 
     async def _finish(self, grace: float, tunnel_grace: float) -> None:
         """Wait until our workers have no exchanges. After a stop signal, only the usual grace periods apply."""

@@ -4,11 +4,11 @@ An overloaded backend also works for visitors who have left, and for other balan
 for a long time. Two things show such a backlog:
 
 - The checks of the whole pool time out. A pause of all backends looks alike, but one that has frozen in it has answered
-  nothing since. Such an answer counts until the overload ends, because a backend that recovers first is flooded again.
+  nothing since. A backend that recovers first is flooded again, so its earlier answers count while others time out.
 - The backend has given many slow answers while its checks timed out. A freeze leaves only a few.
 
-A new process has seen neither. So it assumes a backlog for `sticky.start_grace`, unless the last process has ruled one
-out. A wrong guess then costs a wait, and not a login.
+A new process has seen neither. So it assumes a backlog, because a wait costs less than a login, unless the last
+process has ruled one out. A written `sticky.start_grace` replaces this guess.
 """
 
 from collections.abc import Set
@@ -16,7 +16,6 @@ from math import inf
 
 from balancer.health.eligibility import Use
 from balancer.health.known_backend import KnownBackend
-from balancer.health.session_grace import RECOVERY
 
 LONGEST_SILENCE = 60.0  # seconds; by default, a request waits no longer for its response
 SLOW_ANSWERS_MIN = 8
@@ -30,8 +29,7 @@ class Backlogs:
     def __init__(self) -> None:
         self._timing_out_since: dict[int, float] = {}
         self._timed_out_at: dict[int, float] = {}
-        self._last_timeout_at = -inf  # at any backend
-        self._working: set[int] = set()  # they have answered requests while their checks timed out
+        self._working: set[int] = set()  # they have answered while their checks timed out, and are not calm yet
         self._slow_answers: dict[int, int] = {}  # since the first of the present timeouts
         self._calm: set[int] = set()  # regular backends that pass their checks, without a recent timeout
         self._ruled_out: set[int] = set()  # they had no backlog when the last process stopped
@@ -56,11 +54,9 @@ class Backlogs:
 
     def checked(self, known: KnownBackend, now: float, *, passed: bool, unanswered: bool) -> None:
         slot = known.slot
-        if not self._timing_out_since and now >= self._last_timeout_at + RECOVERY:
-            self._working.clear()
         if unanswered:
             since = self._timing_out_since.setdefault(slot, now)
-            self._timed_out_at[slot] = self._last_timeout_at = now
+            self._timed_out_at[slot] = now
             if known.answered_at > since + _REPORT_DELAY:
                 self._working.add(slot)
         else:
@@ -73,21 +69,27 @@ class Backlogs:
         else:
             self._calm.discard(slot)
 
-    def is_likely_at(self, known: KnownBackend, now: float, start_grace: float) -> bool:
+    def is_likely_at(self, known: KnownBackend, now: float, start_grace: float | None) -> bool:
         since = self._timing_out_since.get(known.slot)
         if since is None:
             return False
         has_unknown_past = not known.proven and not known.added  # this process may have started during an overload
         silent_since = max(since, known.answered_at)
-        grace = min(start_grace, _EVIDENCE_WITHIN) if known.slot in self._ruled_out else start_grace
-        if has_unknown_past and now < silent_since + grace:
+        if start_grace is None:
+            start_grace = _EVIDENCE_WITHIN if known.slot in self._ruled_out else LONGEST_SILENCE
+        if has_unknown_past and now < silent_since + start_grace:
             return True
         # Such a process cannot know whether a backend that passes now has just timed out too.
         is_shared = self._has_another_timed_out(known.slot, now) and (has_unknown_past or not self._calm)
         if not is_shared:
             has_queue = self._slow_answers.get(known.slot, 0) >= SLOW_ANSWERS_MIN
             return has_queue and now < known.answered_at + LONGEST_SILENCE
-        return (known.slot in self._working or has_unknown_past) and now < silent_since + LONGEST_SILENCE
+        has_answered = known.answered_at > since + _REPORT_DELAY or self._is_flooded_again(known.slot, since)
+        return (has_answered or has_unknown_past) and now < silent_since + LONGEST_SILENCE
+
+    def _is_flooded_again(self, slot: int, since: float) -> bool:
+        others = (time for other, time in self._timed_out_at.items() if other != slot)
+        return slot in self._working and any(time >= since for time in others)
 
     def _has_another_timed_out(self, slot: int, now: float) -> bool:
         others = (other for other in self._timed_out_at if other != slot)

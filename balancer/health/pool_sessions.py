@@ -25,13 +25,13 @@ class PoolSessions:
         self._failure_of = failure_of
         self._check: model.HealthCheck | None = None
         self._has_codes = False
-        self._start_grace = 0.0
+        self._start_grace: float | None = None
         self._ejects = False
 
     def configure(self, pool: model.Pool, kept: Set[int], new: Iterable[KnownBackend]) -> None:
         self._check = pool.health_check
         self._has_codes = pool.sticky is not None and pool.sticky.has_codes
-        self._start_grace = 0.0 if pool.sticky is None else pool.sticky.start_grace
+        self._start_grace = None if pool.sticky is None else pool.sticky.start_grace
         self._ejects = pool.outlier_detection is not None and pool.outlier_detection.mode == "enforce"
         wait = 0.0 if pool.retry is None else RetryRule(pool.retry).wait
         self._grace.configure(kept, restart_wait=wait, has_checks=self._check is not None)

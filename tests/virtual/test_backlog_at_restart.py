@@ -13,17 +13,19 @@ POOL = {"backends": [ip(1), ip(2)], "sticky": "cookie", "health_check": "/health
 SITE = site(app=POOL, second=POOL | {"backends": [ip(1)]})
 
 
-def log_in_and_stop(folder, *, has_request=False):
+def log_in_and_stop(folder, *, target=None, leaves=False):
     """Return a user of the first server."""
     with virtual_daemon(folder) as virtual:
         run_servers(virtual)
         virtual.start(SITE)
         virtual.advance(10)
         user = log_in(virtual)[0]
-        if has_request:
+        if target is not None:
             virtual.backend(ip(1)).reply = SILENT
-            virtual.begin("/second")
-        virtual.components.save_for_next_start(set())
+            call = virtual.begin(target)
+            if leaves:
+                call.leave()
+        virtual.run(virtual.components.save_for_next_start())
     return user
 
 
@@ -46,6 +48,7 @@ def test_only_a_recent_stop_rules_out_a_backlog(tmp_path, pause, server):
     assert server_after_a_silent_start(tmp_path, user, pause) == server
 
 
-def test_a_request_of_another_pool_may_be_a_backlog(tmp_path):
-    user = log_in_and_stop(tmp_path, has_request=True)
+@pytest.mark.parametrize("leaves", [False, True], ids=["open", "left"])
+def test_a_request_may_be_a_backlog_also_in_another_pool(tmp_path, leaves):
+    user = log_in_and_stop(tmp_path, target="/second", leaves=leaves)
     assert server_after_a_silent_start(tmp_path, user) == 1

@@ -55,7 +55,7 @@ class Sticky(Struct, frozen=True, kw_only=True):
     max_age: float | None = None
     secret_file: str | None = None
     ends_after: float = 1800.0
-    start_grace: float = 60.0
+    start_grace: float | None = None
     retries_elsewhere: bool = False
 
     @property

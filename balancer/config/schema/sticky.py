@@ -118,12 +118,12 @@ class Sticky(Base):
         description="Time without a request after which a session has ended. Only `balancer drain --keep-sessions` "
         "needs it. 30m: the usual lifetime of sessions in applications.",
     )
-    start_grace: Annotated[float, duration("1s", "10m")] = key(
-        "60s",
+    start_grace: Annotated[float, duration("1s", "10m")] | None = key(
+        None,
         description="Time for which a silent backend keeps its sessions if it has timed out in every health check "
-        "since the balancer started. It may be frozen, or have a backlog. A shorter time moves the users of a frozen "
-        "backend sooner, but a backlog can then log users out. If a restart shows that there is no backlog, the time "
-        "is at most 5s. 60s: by default, a request waits no longer for its response.",
+        "since the balancer started. It may be frozen, or have a backlog. Unset: 60s, as long as a request waits by "
+        "default; but 5s after a restart, if the backend was idle or counted as frozen at the stop. A written time "
+        "applies to each start.",
     )
 
     @model_validator(mode="before")

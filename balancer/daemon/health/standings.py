@@ -458,12 +458,16 @@ class Standings:
         self._send()
         return renames
 
-    def servers_without_backlog(self, had_work: Set[int]) -> set[Address]:
-        """Return the servers of sticky pools whose silence after a restart would be a freeze. O(backends)."""
+    def servers_without_backlog(self, was_left: Callable[[str, str], bool]) -> set[Address]:
+        """Return the servers of sticky pools whose silence after a restart counts as a freeze. O(backends).
+
+        `was_left(pool, name)` says whether the backend may still work on requests that nobody waits for.
+        """
         without: set[Address] = set()
         doubtful: set[Address] = set()  # several pools may list a server
         for slot, place in self._places.items():
-            may_have = place.pool.may_have_backlog(slot, has_work=slot in had_work or self.has_work(slot))
+            has_work = self.has_work(slot) or was_left(place.pool.name, place.name)
+            may_have = place.pool.may_have_backlog(slot, has_work=has_work)
             if may_have is not None:
                 (doubtful if may_have else without).add(place.address)
         return without - doubtful
@@ -519,9 +523,6 @@ class Standings:
 
     def has_work(self, slot: int) -> bool:
         return self._in_flight(slot) > 0
-
-    def slots_with_work(self) -> set[int]:
-        return set(filter(self.has_work, self._checks))
 
     def serves(self, slot: int) -> bool:
         """Whether `slot` has a backend that is not drained and has a weight above 0."""

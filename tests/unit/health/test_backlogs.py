@@ -14,8 +14,8 @@ def new_process(**keys: float) -> PoolStandings:
     return standings_of(pool_of("ab", health_check=HealthCheck(), sticky=Sticky(by="cookie", **keys)))
 
 
-def restarted_without_backlog(names: str = "ab") -> PoolStandings:
-    standings = standings_of(pool_of(names, health_check=HealthCheck(), sticky=Sticky(by="cookie")))
+def restarted_without_backlog(names: str = "ab", **keys: float) -> PoolStandings:
+    standings = standings_of(pool_of(names, health_check=HealthCheck(), sticky=Sticky(by="cookie", **keys)))
     for name in names:
         standings.rule_out_backlog(ord(name))
     return standings
@@ -59,21 +59,24 @@ def test_only_an_answer_after_the_first_timeout_shows_a_backlog(answers_at: int,
 
 
 @pytest.mark.parametrize(
-    ("answers_at", "relapses_at", "moves_at"),
-    [(14, 30, 86), (0, 30, 34), (14, 50, 54)],
+    ("has_answered", "other_times_out_at", "moves_at"),
+    [(True, 31, 90), (False, 31, 46), (True, 29, 34)],
     ids=["in the overload", "after a mere pause", "after the overload"],
 )
-def test_a_backend_that_is_flooded_again_needs_no_new_answer(answers_at: int, relapses_at: int, moves_at: int) -> None:
+def test_a_backend_that_is_flooded_again_needs_no_new_answer(
+    has_answered: bool, other_times_out_at: int, moves_at: int
+) -> None:
     standings = after_a_healthy_past()
-    if answers_at:
-        assert sessions_move_at(in_an_overload(standings), range(10, 20, 2), answers_at) is None
+    if has_answered:
+        assert sessions_move_at(in_an_overload(standings), range(10, 20, 2), answers_at=14) is None
     else:
         standings.checked(SILENT, False, "no answer", 18, unanswered=True)
-    for now in range(20, relapses_at, 2):
-        standings.checked(SILENT, True, "200", now)
-        if now == 26:
+    for now in range(20, 32):
+        if now == other_times_out_at:
             in_an_overload(standings, now)
-    assert sessions_move_at(standings, range(relapses_at, 200, 2)) == moves_at
+        elif now % 2 == 0:
+            standings.checked(SILENT, now < 30, "", now, unanswered=now >= 30)
+    assert sessions_move_at(standings, range(32, 200, 2)) == moves_at
 
 
 @pytest.mark.parametrize(("count", "seconds", "moves_at"), [(7, 5.0, 18), (50, 0.1, 18), (8, 5.0, 72)])
@@ -108,6 +111,7 @@ def test_only_a_calm_backend_without_work_or_a_frozen_one_has_no_backlog() -> No
 @pytest.mark.parametrize(("start_grace", "moves_at"), [(5.0, 16), (20.0, 30), (120.0, 130)])
 def test_start_grace_delays_only_the_verdict_of_a_new_process(start_grace: float, moves_at: int) -> None:
     assert sessions_move_at(new_process(start_grace=start_grace), range(10, 200, 2)) == moves_at
+    assert sessions_move_at(restarted_without_backlog(start_grace=start_grace), range(10, 200, 2)) == moves_at
     assert sessions_move_at(after_a_healthy_past(start_grace=start_grace), range(10, 200, 2)) == 14
 
 
