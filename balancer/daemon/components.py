@@ -389,11 +389,11 @@ class Components:
     async def save_for_next_start(self) -> None:
         await self.workers.pull_counters()
         with contained("saved state"):
-            self._session_history.save_stop(self.standings.servers_without_backlog(self._has_unanswered_attempts))
+            self._session_history.save_stop(self.standings.servers_without_backlog(self._abandoned_attempts))
 
-    def _has_unanswered_attempts(self, pool: str, name: str) -> bool:
+    def _abandoned_attempts(self, pool: str, name: str) -> int:
         last_minute = self.view.traffic.attempts.of(pool, name)
-        return last_minute is not None and last_minute[CODES.index("none")] > 0
+        return 0 if last_minute is None else round(last_minute[CODES.index("none")])
 
     def downgrade_objection(self) -> str:
         return self._deployments.downgrade_objection()

@@ -18,7 +18,7 @@ from balancer.health.eligibility import Use
 from balancer.health.known_backend import KnownBackend
 
 LONGEST_SILENCE = 60.0  # seconds; by default, a request waits no longer for its response
-SLOW_ANSWERS_MIN = 8
+BACKLOG_MIN = 8  # requests
 _EVIDENCE_WITHIN = 5.0  # seconds; a healthy backend takes about as long to turn unhealthy
 _REPORT_DELAY = 2.0  # seconds; workers report their successes only once per second
 
@@ -82,7 +82,7 @@ class Backlogs:
         # Such a process cannot know whether a backend that passes now has just timed out too.
         is_shared = self._has_another_timed_out(known.slot, now) and (has_unknown_past or not self._calm)
         if not is_shared:
-            has_queue = self._slow_answers.get(known.slot, 0) >= SLOW_ANSWERS_MIN
+            has_queue = self._slow_answers.get(known.slot, 0) >= BACKLOG_MIN
             return has_queue and now < known.answered_at + LONGEST_SILENCE
         has_answered = known.answered_at > since + _REPORT_DELAY or self._is_flooded_again(known.slot, since)
         return (has_answered or has_unknown_past) and now < silent_since + LONGEST_SILENCE

@@ -7,7 +7,7 @@ with --keep-sessions. Workers decide about single requests (`balancing.sessions`
 from collections.abc import Callable, Iterable, Set
 
 from balancer.config import model
-from balancer.health.backlogs import Backlogs
+from balancer.health.backlogs import BACKLOG_MIN, Backlogs
 from balancer.health.checks import Health
 from balancer.health.eligibility import Use
 from balancer.health.known_backend import KnownBackend
@@ -92,11 +92,11 @@ class PoolSessions:
         is_allowed = wanted.has_sessions and wanted.weight > 0 and known.address not in wanted.drained_addresses
         return is_allowed and (known.up or in_grace)
 
-    def may_have_backlog(self, slot: int, *, has_work: bool) -> bool:
+    def may_have_backlog(self, slot: int, unanswered: int) -> bool:
         """Whether the next process must expect a silence of the backend, and keep its sessions meanwhile."""
         if self._grace.has_expired(slot):
-            return False
-        return has_work or not self._backlogs.is_calm(slot)
+            return unanswered >= BACKLOG_MIN
+        return unanswered > 0 or not self._backlogs.is_calm(slot)
 
     def leave_by_retries(self, known: KnownBackend) -> bool:
         """Whether the grace has expired in a pool that ejects nothing, so that only retries can move the sessions."""

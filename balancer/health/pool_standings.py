@@ -419,11 +419,11 @@ class PoolStandings:
         known.evidence, known.since = history.evidence, history.since
         return self._settle(now)
 
-    def may_have_backlog(self, slot: int, *, has_work: bool) -> bool | None:
+    def may_have_backlog(self, slot: int, unanswered: int) -> bool | None:
         """Return None if the pool has no sessions that a health check could move."""
         if self._sessions is None or self._check is None:
             return None
-        return self._sessions.may_have_backlog(slot, has_work=has_work)
+        return self._sessions.may_have_backlog(slot, unanswered)
 
     def rule_out_backlog(self, slot: int) -> None:
         if self._sessions is not None:

@@ -458,16 +458,16 @@ class Standings:
         self._send()
         return renames
 
-    def servers_without_backlog(self, was_left: Callable[[str, str], bool]) -> set[Address]:
+    def servers_without_backlog(self, abandoned: Callable[[str, str], int]) -> set[Address]:
         """Return the servers of sticky pools whose silence after a restart counts as a freeze. O(backends).
 
-        `was_left(pool, name)` says whether the backend may still work on requests that nobody waits for.
+        `abandoned(pool, name)` counts the requests that a backend may still work on, although nobody waits for them.
         """
         without: set[Address] = set()
         doubtful: set[Address] = set()  # several pools may list a server
         for slot, place in self._places.items():
-            has_work = self.has_work(slot) or was_left(place.pool.name, place.name)
-            may_have = place.pool.may_have_backlog(slot, has_work=has_work)
+            unanswered = self._in_flight(slot) + abandoned(place.pool.name, place.name)
+            may_have = place.pool.may_have_backlog(slot, unanswered)
             if may_have is not None:
                 (doubtful if may_have else without).add(place.address)
         return without - doubtful

@@ -97,15 +97,16 @@ def test_an_answer_renews_the_wait_of_a_new_process() -> None:
     assert sessions_move_at(new_process(), range(10, 200, 2), answers_at=50) == 110
 
 
-def test_only_a_calm_backend_without_work_or_a_frozen_one_has_no_backlog() -> None:
-    assert new_process().may_have_backlog(SILENT, has_work=False)
+def test_only_a_calm_backend_without_work_or_a_frozen_one_with_little_has_no_backlog() -> None:
+    assert new_process().may_have_backlog(SILENT, unanswered=0)
     standings = after_a_healthy_past()
-    assert standings.may_have_backlog(SILENT, has_work=False) is False
-    assert standings.may_have_backlog(SILENT, has_work=True)
+    assert standings.may_have_backlog(SILENT, unanswered=0) is False
+    assert standings.may_have_backlog(SILENT, unanswered=1)
     assert sessions_move_at(standings, range(10, 12, 2)) is None
-    assert standings.may_have_backlog(SILENT, has_work=False)
+    assert standings.may_have_backlog(SILENT, unanswered=0)
     assert sessions_move_at(standings, range(12, 100, 2)) == 14
-    assert standings.may_have_backlog(SILENT, has_work=True) is False
+    assert standings.may_have_backlog(SILENT, unanswered=7) is False
+    assert standings.may_have_backlog(SILENT, unanswered=8)
 
 
 @pytest.mark.parametrize(("start_grace", "moves_at"), [(5.0, 16), (20.0, 30), (120.0, 130)])
