@@ -4,7 +4,7 @@ An overloaded backend also works for visitors who have left, and for other balan
 for a long time. Two things show such a backlog:
 
 - The checks of the whole pool time out. A pause of all backends looks alike, but one that has frozen in it has answered
-  nothing since. A backend that recovers first is flooded again, so its earlier answers count while others time out.
+  nothing since.
 - The backend has given many slow answers while its checks timed out. A freeze leaves only a few.
 
 A new process has seen neither. So it assumes a backlog, because a wait costs less than a login, unless the last
@@ -29,7 +29,6 @@ class Backlogs:
     def __init__(self) -> None:
         self._timing_out_since: dict[int, float] = {}
         self._timed_out_at: dict[int, float] = {}
-        self._working: set[int] = set()  # they have answered while their checks timed out, and are not calm yet
         self._slow_answers: dict[int, int] = {}  # since the first of the present timeouts
         self._calm: set[int] = set()  # regular backends that pass their checks, without a recent timeout
         self._ruled_out: set[int] = set()  # they had no backlog when the last process stopped
@@ -38,7 +37,6 @@ class Backlogs:
         self._timing_out_since = {slot: time for slot, time in self._timing_out_since.items() if slot in slots}
         self._timed_out_at = {slot: time for slot, time in self._timed_out_at.items() if slot in slots}
         self._slow_answers = {slot: count for slot, count in self._slow_answers.items() if slot in slots}
-        self._working &= slots
         self._calm &= slots
         self._ruled_out &= slots
 
@@ -55,17 +53,14 @@ class Backlogs:
     def checked(self, known: KnownBackend, now: float, *, passed: bool, unanswered: bool) -> None:
         slot = known.slot
         if unanswered:
-            since = self._timing_out_since.setdefault(slot, now)
+            self._timing_out_since.setdefault(slot, now)
             self._timed_out_at[slot] = now
-            if known.answered_at > since + _REPORT_DELAY:
-                self._working.add(slot)
         else:
             self._timing_out_since.pop(slot, None)
             self._slow_answers.pop(slot, None)
         gets_traffic = not known.backup and known.use is not Use.BARRED
         if passed and gets_traffic and not self._has_timed_out_lately(slot, now):
             self._calm.add(slot)
-            self._working.discard(slot)
         else:
             self._calm.discard(slot)
 
@@ -84,12 +79,8 @@ class Backlogs:
         if not is_shared:
             has_queue = self._slow_answers.get(known.slot, 0) >= BACKLOG_MIN
             return has_queue and now < known.answered_at + LONGEST_SILENCE
-        has_answered = known.answered_at > since + _REPORT_DELAY or self._is_flooded_again(known.slot, since)
+        has_answered = known.answered_at > since + _REPORT_DELAY
         return (has_answered or has_unknown_past) and now < silent_since + LONGEST_SILENCE
-
-    def _is_flooded_again(self, slot: int, since: float) -> bool:
-        others = (time for other, time in self._timed_out_at.items() if other != slot)
-        return slot in self._working and any(time >= since for time in others)
 
     def _has_another_timed_out(self, slot: int, now: float) -> bool:
         others = (other for other in self._timed_out_at if other != slot)

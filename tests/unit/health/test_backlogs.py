@@ -58,19 +58,12 @@ def test_only_an_answer_after_the_first_timeout_shows_a_backlog(answers_at: int,
     assert sessions_move_at(in_an_overload(after_a_healthy_past()), range(10, 100, 2), answers_at) == moves_at
 
 
-@pytest.mark.parametrize(
-    ("has_answered", "other_times_out_at", "moves_at"),
-    [(True, 31, 90), (False, 31, 46), (True, 29, 34)],
-    ids=["in the overload", "after a mere pause", "after the overload"],
-)
-def test_a_backend_that_is_flooded_again_needs_no_new_answer(
-    has_answered: bool, other_times_out_at: int, moves_at: int
+@pytest.mark.parametrize(("other_times_out_at", "moves_at"), [(31, 46), (29, 34)])
+def test_earlier_answers_do_not_hold_the_users_of_a_backend_that_freezes(
+    other_times_out_at: int, moves_at: int
 ) -> None:
     standings = after_a_healthy_past()
-    if has_answered:
-        assert sessions_move_at(in_an_overload(standings), range(10, 20, 2), answers_at=14) is None
-    else:
-        standings.checked(SILENT, False, "no answer", 18, unanswered=True)
+    assert sessions_move_at(in_an_overload(standings), range(10, 20, 2), answers_at=14) is None
     for now in range(20, 32):
         if now == other_times_out_at:
             in_an_overload(standings, now)
