@@ -80,6 +80,7 @@ from balancer.daemon.workers.shared_memory import ROWS_MIN, Area, SharedMemory
 from balancer.daemon.workers.shared_memory_slots import SHARED_BACKENDS, SharedMemorySlots, room_for
 from balancer.daemon.workers.usable_cores import usable_cores
 from balancer.daemon.workers.worker_slots import Workers
+from balancer.health.backlogs import LONGEST_SILENCE
 from balancer.telemetry import logs
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.exemplars import add_exemplars
@@ -388,6 +389,8 @@ class Components:
 
     async def save_for_next_start(self) -> None:
         await self.workers.pull_counters()
+        if monotonic() < self.workers.last_death + LONGEST_SILENCE:
+            return  # nobody has counted the requests that it left at the backends
         with contained("saved state"):
             self._session_history.save_stop(self.standings.servers_without_backlog(self._abandoned_attempts))
 

@@ -6,6 +6,7 @@ Workers that already serve take part in the replacement. Workers that start to s
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Mapping
+from math import inf
 from typing import Any
 
 from balancer.clock import monotonic
@@ -83,6 +84,7 @@ class Workers:
         self.on_login: Callable[[Received[Message]], None] = lambda received: None  # likewise, for a LoginMessage
         self.lifeline = -1  # likewise: the descriptor of the workers' end, if there is a keeper
         self.restarts_total = 0
+        self.last_death = -inf  # when a worker has last ended without being asked to
         self.started = asyncio.Event()  # each slot has had a worker that serves
         self.stopping = False
         self._bindings = bindings
@@ -373,6 +375,8 @@ class Workers:
         child.kill()
         await asyncio.wait({child.ended})
         code = child.ended.result()
+        if not child.asked_to_end:
+            self.last_death = monotonic()
         write = log.info if child.asked_to_end else log.warning
         write(
             events.WORKER_ENDED,

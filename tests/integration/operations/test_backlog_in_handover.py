@@ -145,6 +145,13 @@ def test_a_restart_keeps_the_sessions_of_a_backend_whose_requests_it_has_cut(bac
     assert_after_a_start(shop, config, tmp_path, stays=True)
 
 
+def test_a_restart_keeps_the_sessions_of_a_backend_that_may_work_for_a_dead_worker(shop, backends, tmp_path):
+    os.kill(shop.daemon.workers()[0], signal.SIGKILL)
+    assert wait_until(lambda: len(shop.daemon.events("worker.became_ready")) == 2, PATIENCE)
+    assert shop.daemon.stop() == 0
+    assert_after_a_start(shop, settings(backends), tmp_path, stays=True)
+
+
 @pytest.mark.parametrize(("sticky", "stays"), [("cookie", True), ({"start_grace": "5s"}, False)])
 def test_after_a_crash_sessions_stay_for_start_grace(shop, backends, tmp_path, sticky, stays):
     assert shop.daemon.stop() == 0  # the result of this stop must not outlast the next daemon
