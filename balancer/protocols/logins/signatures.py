@@ -85,7 +85,8 @@ class KeySet:
             raise TokenError(f"the token's `alg` is {shown(algorithm)}, expected one of {shown(named[0][1])}")
         for key, algorithms in fitting[:TRIED_MAX]:
             try:
-                return msgspec.json.decode(self._jws.decode(token, key.key, algorithms), type=dict[str, object])
+                payload = self._jws.decode(token, jwt.Key.load(key.key, header["alg"]), algorithms)
+                return msgspec.json.decode(payload, type=dict[str, object])
             except jwt.InvalidSignatureError:
                 continue
             except jwt.InvalidKeyError:

@@ -112,7 +112,7 @@ class Http3Client:
     @property
     def closed(self) -> int | None:
         """The code with which the connection was closed."""
-        event = self.quic._close_event
+        event = self.quic._closing_event  # the public event comes only after the draining period
         return None if event is None else event.error_code
 
     @property

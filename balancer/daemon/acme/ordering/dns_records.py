@@ -49,7 +49,9 @@ class _Errors(logging.Handler):
         self.texts: list[str] = []
 
     def emit(self, record: logging.LogRecord) -> None:
-        self.texts.append(record.getMessage())
+        text = record.getMessage()
+        cause = record.exc_info[1] if record.exc_info else None
+        self.texts.append(text if cause is None or str(cause) in text else f"{text}: {cause}")
 
 
 class Record:
