@@ -32,6 +32,7 @@ from balancer.daemon.admin.servers import AdminServers
 from balancer.daemon.components import Components
 from balancer.daemon.handover.heartbeat import Heartbeat
 from balancer.daemon.handover.keeper_link import KeeperLink
+from balancer.daemon.handover.socket_files import kept_files
 from balancer.daemon.handover.stop_request import ONE_STOP, SIGNALS, StopRequest
 from balancer.daemon.handover.successor_member import final_state
 from balancer.daemon.handover.takeover import Predecessor, Replaced, TakeoverError
@@ -225,7 +226,9 @@ class Supervisor:
                 await self._components.stored_deployments.begin()
             await self._workers.start()
         else:
-            await self._replace_predecessor(self._predecessor)
+            with kept_files(each.bind.path for each in self._admin_bindings.of_slot(0) if each.bind.path):
+                await self._replace_predecessor(self._predecessor)
+            await self._take_sole_resources()
             self._start_member()
 
     def _start_member(self) -> None:
@@ -271,7 +274,6 @@ class Supervisor:
             self._reload_pending |= wants_reload  # a signal may have set it during the wait
             self._components.former_defaults.announce()
         self._workers.cache.end_inheriting()
-        await self._take_sole_resources()
 
     async def upgrade(self) -> str:
         """Start the installed version, which replaces this daemon. Returns its version.

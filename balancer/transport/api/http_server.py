@@ -9,6 +9,7 @@ sends the answer.
 
 import asyncio
 import socket
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -119,7 +120,10 @@ class HttpServer:
             self._servers.append(TlsServer(sock, lambda: Connection(self, loop), tls))
             return
         create = loop.create_unix_server if sock.family == socket.AF_UNIX else loop.create_server
-        self._servers.append(await create(lambda: Connection(self, loop), sock=sock, backlog=BACKLOG))
+        options: dict[str, Any] = {}
+        if sock.family == socket.AF_UNIX and sys.version_info >= (3, 13):
+            options["cleanup_socket"] = False  # a successor may still need the file
+        self._servers.append(await create(lambda: Connection(self, loop), sock=sock, backlog=BACKLOG, **options))
 
     async def attach(self, sock: socket.socket) -> None:
         """Serve a connection that is already open. From now on, the server owns `sock`."""

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
@@ -92,6 +93,27 @@ def replaced(release: str, file: dict[str, Any], folder: Path) -> Iterator[tuple
         assert "Traceback" not in daemon.stderr
         shown = CliRunner().invoke(main, ["status", "--admin", daemon.admin]).stdout
         assert ("only after one restart" in shown) == (release in WITH_OLD_KEEPER), shown
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("release", [RELEASES["0.8.0"], THIS])
+def test_a_unix_admin_socket_outlasts_the_upgrade(release: str, tmp_path: Path, origin: int) -> None:
+    installation = Installation(tmp_path / "site")
+    if release == THIS:
+        installation.put("1.0")
+    else:
+        installation.put_commit(release)
+    with TemporaryDirectory() as folder:  # pytest's paths are too long for a socket
+        file = configuration(origin, admin={"bind": {"path": f"{folder}/admin.sock"}})
+        with Daemon(file, tmp_path, environ=installation.environ, current_folder=tmp_path, ready_within=SOON) as daemon:
+            old = daemon.pid
+            installation.put("2.0")
+            assert CliRunner().invoke(main, ["upgrade", "--admin", daemon.admin]).exit_code == 0
+            assert wait_until(lambda: old not in daemon.supervisors(), SOON)
+            assert wait_until(lambda: os.listdir(folder) == ["admin.sock"], SOON)
+            assert "version 2.0" in CliRunner().invoke(main, ["status", "--admin", daemon.admin]).stdout
+            assert daemon.stop() == 0
+        assert os.listdir(folder) == []
 
 
 def status_of(daemon: Daemon, host: str, **headers: str) -> int:
