@@ -79,8 +79,9 @@ def check(request): file.write("line")
     assert printed(events)[-1] == ("info", "last words")
 
 
-def test_the_end_closes_files(events: Events) -> None:
-    run("file = gzip.open('lines', 'w')\ndef check(request): file.write(b'line')")
+@pytest.mark.parametrize(("mode", "line"), [("wb", b"line"), ("wt", "line")])
+def test_the_end_closes_files(events: Events, mode: str, line: bytes | str) -> None:
+    run(f"file = gzip.open('lines', {mode!r})\ndef check(request): file.write({line!r})")
     assert gzip.decompress(Path("lines").read_bytes()) == b"line"
     assert printed(events) == []
 

@@ -42,6 +42,19 @@ def prepare() -> None:
     logging.StreamHandler.emit = emit  # type: ignore[assignment, method-assign]
 
 
+def close_gzip_files() -> None:
+    """Python 3.15 leaves them incomplete at its exit: their finalizer needs an import, which is impossible by then."""
+    gzip = sys.modules.get("gzip")
+    if gzip is None:
+        return
+    for file in gc.get_objects():
+        if type(file) is gzip.GzipFile and not file.closed and file.writable():
+            try:
+                file.close()
+            except (OSError, ValueError) as error:
+                write_record(logging.ERROR, f"the gzip file {file.name!r} was not closed: {error}")
+
+
 def flush_files() -> None:
     """Python itself does not flush a file that a remaining thread can still reach."""
     for file in gc.get_objects():
