@@ -3,14 +3,13 @@
 Invariant: our processes never import modules from the current folder, or from the root of a git clone. Otherwise, a
 file called `yaml.py` there would replace the library. By default, Python searches both folders first: `python -m` and
 an empty entry in PYTHONPATH add the current folder to sys.path, and an editable install adds the root of the clone.
+This module runs before they are removed, so it imports only modules that are built in, or loaded at each start.
 """
 
 import gc
 import os
 import site
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
 
 IS_LINUX = sys.platform == "linux"
 URGENT = -10
@@ -99,19 +98,22 @@ def collect_rarely() -> None:
     gc.set_threshold(50_000, 20, 50)
 
 
-@contextmanager
-def permanent_imports() -> Iterator[None]:
+class _PermanentImports:
+    def __enter__(self) -> None:
+        gc.disable()
+
+    def __exit__(self, *_: object) -> None:
+        gc.freeze()
+        gc.enable()
+
+
+def permanent_imports() -> _PermanentImports:
     """Hide all objects that exist at the end of the block from the garbage collector. Only for the start of a process.
 
     Modules live as long as their process. The collector would visit their objects in vain: during the imports, after
     the start, and several times at the exit.
     """
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.freeze()
-        gc.enable()
+    return _PermanentImports()
 
 
 def run_urgently(pid: int = 0) -> None:
@@ -122,16 +124,18 @@ def run_urgently(pid: int = 0) -> None:
     A cluster member needs little CPU time, but must never wait for the CPU. If heartbeats are late, the cluster elects
     another leader. After a restart of all members, programs such as Patroni wait only 10 s for the first answer.
     """
-    with suppress(OSError):
+    try:
         os.setpriority(os.PRIO_PROCESS, pid, min(os.getpriority(os.PRIO_PROCESS, pid), URGENT))
+    except OSError:
+        return
 
 
 def _run(module: str) -> None:
     """Run `module` in the new process that `command` started."""
-    from runpy import run_module
-
     collect_rarely()
     use_installed_modules()
+    from runpy import run_module
+
     sys.path.insert(0, _HOME)  # parent and child must use the same package, even if another version is installed
     import balancer  # noqa: F401 - from now on its modules are found without sys.path
 
