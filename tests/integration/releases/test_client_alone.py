@@ -49,7 +49,8 @@ def test_certificates_load_without_calls_of_linux(installed: Path) -> None:
     files = tls_files(issued(common_name="alice", usage="clientAuth"))
     code = f"""
 import os
-del os.memfd_create, os.register_at_fork, os.fork
+del os.register_at_fork, os.fork
+vars(os).pop("memfd_create", None)  # conda's builds lack it anyway
 from balancer_client import Tls
 Tls(**{files!r}).context()
 os.access = lambda *_: False  # a system without /dev/fd

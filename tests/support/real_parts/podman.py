@@ -84,7 +84,7 @@ class Podman:
     def run(self, name: str, *labels: str) -> None:
         """Start a container."""
         python = Path(sys.executable).resolve()
-        folders = {"/usr", "/etc/ld.so.cache", sys.base_prefix, str(Path(APPLICATION).parent)}
+        folders = {"/usr", "/etc/ld.so.cache", os.path.realpath(sys.base_prefix), str(Path(APPLICATION).parent)}
         self._call(
             *("run", "--detach", "--name", name, "--hostname", name, "--expose", str(PORT)),
             *(word for folder in sorted(folders) for word in ("--volume", f"{folder}:{folder}:ro")),

@@ -55,7 +55,7 @@ pause()
 sys.stderr.write("no line end")
 raise KeyError("last words")
 """
-    wanted = ["a print", "a warning", "a library", "ZeroDivisionError", "KeyError: 'last words'"]
+    wanted = ["a print", "a warning", "a library", "ZeroDivisionError", "KeyError", "'last words'"]  # maybe in colour
     with StalledOutput(kind) as output, paused(script, output.writing) as process:
         assert wait_until(lambda: any("ZeroDivisionError" in line for line in output.read()), PATIENCE)
         process.stdin.close()
