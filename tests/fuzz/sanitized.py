@@ -22,6 +22,7 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+import traceback
 from collections import Counter
 from importlib.machinery import ModuleSpec
 from pathlib import Path
@@ -44,6 +45,7 @@ PEERS = {
     "quic": ("balancer.transport.quic._quic", "tests.fuzz.quic_connections"),
 }
 GROWTH = 100_000  # bytes that Python may keep in its caches
+_FRAMES: list[object] = []  # the sanitizer cannot see that the interpreter refers to the objects of running frames
 _WARNINGS = ("-Wall", "-Wextra", "-Werror", "-Wno-unused-parameter")  # libraries dictate the parameters of callbacks
 _FLAGS = ("-g", "-O1", "-fsanitize=address,undefined", "-fno-sanitize-recover=undefined", "-fPIC", "-shared")
 
@@ -150,6 +152,7 @@ def _run_here(arguments: argparse.Namespace) -> int:
         sys.modules[module].load(arguments.library)
     campaign.run(arguments.seed, min(arguments.count, 1000))
     lost = ctypes.CDLL(None).__lsan_do_recoverable_leak_check
+    _FRAMES.extend(frame for frame, _ in traceback.walk_stack(sys._getframe()))
     lost()  # what Python itself loses, which is reported only once
     labels, grows = _run_measured(campaign, arguments)
     if lost() or grows:  # no number is alive here: the sanitizer does not see what Python's frames refer to
