@@ -86,6 +86,17 @@ def test_the_end_closes_files(events: Events, mode: str, line: bytes | str) -> N
     assert printed(events) == []
 
 
+def test_a_log_handler_can_write_to_its_gzip_file_at_the_end(events: Events) -> None:
+    run("""
+from logging.handlers import MemoryHandler
+log = logging.Logger("audit")
+log.addHandler(MemoryHandler(100, target=logging.StreamHandler(gzip.open("lines", "wt"))))
+def check(request): log.info("line")
+""")
+    assert gzip.decompress(Path("lines").read_bytes()) == b"line\n"
+    assert printed(events) == []
+
+
 def test_a_process_that_does_not_exit_is_killed(events: Events, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(process, "EXIT_GRACE", 0.2)
     run("atexit.register(time.sleep, 1000)\ndef check(request): pass")

@@ -63,9 +63,8 @@ def prepare_process(control: socket.socket, listener: socket.socket) -> None:
     with suppress(OSError):  # a sandbox may forbid it
         os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
     streams.prepare()
-    # These run last to first, after the user's handlers. The first flush passes text on to a gzip file below it.
-    for handler in (streams.flush_files, streams.close_gzip_files, streams.flush_files):
-        atexit.register(handler)
+    atexit.register(streams.flush_files)  # it runs after the user's handlers
+    atexit.register(streams.let_gzip_files_close)
 
 
 def load(orders: dict[str, Any]) -> Callable[[Any], Any]:

@@ -42,17 +42,14 @@ def prepare() -> None:
     logging.StreamHandler.emit = emit  # type: ignore[assignment, method-assign]
 
 
-def close_gzip_files() -> None:
-    """Python 3.15 leaves them incomplete at its exit: their finalizer needs an import, which is impossible by then."""
+def let_gzip_files_close() -> None:
+    """In Python 3.15, their finalizer first imports `warnings`. That fails at the exit, so the file stays incomplete.
+
+    The inherited finalizer only closes. Closing the files here would be too early for objects that write at their end.
+    """
     gzip = sys.modules.get("gzip")
-    if gzip is None:
-        return
-    for file in gc.get_objects():
-        if type(file) is gzip.GzipFile and not file.closed and file.writable():
-            try:
-                file.close()
-            except (OSError, ValueError) as error:
-                write_record(logging.ERROR, f"the gzip file {file.name!r} was not closed: {error}")
+    if gzip is not None and "__del__" in vars(gzip.GzipFile):
+        del gzip.GzipFile.__del__
 
 
 def flush_files() -> None:
