@@ -21,6 +21,7 @@ from tests.support.cluster.engines import with_engine
 READY_SECONDS = 100.0
 STOP_SECONDS = 60.0
 _WRITER_SECONDS = _KILL_SECONDS = 5.0
+_MEMBER = "balancer.daemon.member"
 _FUTEX = (b"202", b"98")  # the number of the system call on x86-64 and on ARM
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.01, 0.05  # seconds between two checks of a condition
 
@@ -220,12 +221,15 @@ class Daemon:
         """Leave no process of it, whatever state it is in."""
         supervisors = self.supervisors() if self.process.poll() is None else []
         processes = [*supervisors, *(pid for one in supervisors for pid in self.workers(one).values())]
+        # A member stops by itself when its supervisor is gone, but still votes and writes until then.
+        members = [pid for one in supervisors for pid in children_of(one) if _MEMBER in _arguments(pid)]
         self.process.kill()
         self.process.wait()
         for pid in processes:
             if any("balancer" in argument for argument in _arguments(pid)):
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
+        processes += members
         wait_until(lambda: not any(map(is_alive, processes)), _KILL_SECONDS)  # the next daemon may need their ports
         self._assert_no_internal_error()
 
