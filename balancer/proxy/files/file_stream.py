@@ -79,7 +79,7 @@ class FileStream(LocalStream):
             if content is None:
                 self._read(start, end)
                 return
-            part = content[start:end]
+            part = content if is_shared else content[start:end]  # in compiled code, a whole slice is a copy too
         self.deliver(part)
         self.produce()
 

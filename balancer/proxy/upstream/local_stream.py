@@ -57,7 +57,9 @@ class LocalStream(BackendStream):
         receiver = self.receiver
         assert receiver is not None
         if 0 <= self._left <= len(content):
-            content, self._left = content[: self._left], 0
+            if self._left < len(content):  # compiled code would also copy a whole content, which clients may share
+                content = content[: self._left]
+            self._left = 0
             receiver.on_end(content, b"")
             return
         if self._left > 0:

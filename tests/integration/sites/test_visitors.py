@@ -92,6 +92,21 @@ def test_visitors_of_one_kind_lose_nothing(site: UsualSite, crowd: Crowd, versio
     assert_all_served(site, visitors_of(site, [crowd], [(version, source)]))
 
 
+@pytest.mark.parametrize("kind", [ZeroWindow, UnreadSocket])
+def test_clients_that_read_nothing_share_a_file_in_memory(site: UsualSite, kind: type) -> None:
+    """Only the compiled package can fail here: it copies for a slice that Python would answer with the same object."""
+    clients, size = 40, 1_000_000  # these fit into the budget of unread responses, so nothing is throttled
+    (name,) = site.publish_photos("shared", [size])
+    factories = [partial(kind, site.port, SHOP, [f"/files/{name}"])] * clients
+    (worker,) = site.daemon.workers().values()
+    reset_peak_memory(worker)
+    before = peak_memory(worker)
+
+    with silent_clients(factories):
+        assert eventually(lambda: metric(site.daemon, "balancer_bytes_total") >= clients * size)
+        assert peak_memory(worker) - before <= clients * CONNECTION_BYTES
+
+
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("silent", "crowds"),
