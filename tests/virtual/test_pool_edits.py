@@ -120,8 +120,9 @@ def test_balancers_with_other_files_or_pasts_accept_the_cookies(tmp_path):
     assert logouts_at("edited", named("efd")) == logouts_at("new after a swap", named("efd")) == 0
 
 
-def test_cookies_from_before_a_rename_in_a_release_stay_valid(virtual, tmp_path):
-    released = FOLDER / RELEASES["0.8.0"] / "sessions"
+@pytest.mark.parametrize("release", ["0.8.0", "0.9.0"])
+def test_cookies_from_before_a_rename_in_a_release_stay_valid(virtual, tmp_path, release):
+    released = FOLDER / RELEASES[release] / "sessions"
     shutil.copytree(released / "state", tmp_path / "state")
     (tmp_path / "state").chmod(0o700)
     start(virtual, shop=pool(named("xyz")))

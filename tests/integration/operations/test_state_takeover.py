@@ -123,6 +123,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
                 ("0.6.0", False, "restart"),
                 ("0.6.0", False, "reboot"),
                 ("0.7.0", False, "upgrade"),
+                ("0.8.0", False, "upgrade"),
                 *product(OLD_FOLDERS, [True], ["restart", "upgrade"]),
             )
         ),

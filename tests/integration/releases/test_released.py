@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -79,9 +80,7 @@ def test_access_log_lines_have_all_released_fields(project: Path, tmp_path: Path
 def test_a_new_release_keeps_stored_keys_nodes_users_and_live_changes(
     folder: Path, engine: str, tmp_path: Path
 ) -> None:
-    with tarfile.open(folder / "store.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # the Python of Debian 12 has none
-        archive.extractall(tmp_path)
+    unpack_store(folder, tmp_path)
     peer, client, zookeeper = free_ports(3)
     embedded = {
         "engine": engine,
@@ -133,6 +132,45 @@ def test_a_new_release_keeps_a_finished_deployment(release: Path, tmp_path: Path
     with Daemon(configuration, tmp_path) as daemon:
         [pool] = json.loads(get(daemon.admin_address, "/api/v1/pools")[1])["pools"]
         assert [one["name"] for one in pool["backends"] if one["state"] != "drained"] == ["127.0.0.1:23532"]
+
+
+@pytest.mark.parametrize("source", ["cluster", "state directory"])
+@pytest.mark.parametrize("fleet", sorted(FOLDER.glob("*/fleet")), ids=lambda path: path.parent.name)
+def test_a_new_release_keeps_a_shared_configuration_and_its_deployment(
+    fleet: Path, source: str, tmp_path: Path
+) -> None:
+    unpack_store(fleet, tmp_path)
+    web, *ports = free_ports(4)
+    peer, client, absent = (f"127.0.0.1:{port}" for port in ports)
+    if source == "cluster":
+        shutil.rmtree(tmp_path / "run")
+        embedded = {"name": "n1", "members": {"n1": peer}, "client": client, "data_dir": str(tmp_path / "data")}
+        coordination = {"embedded": embedded | {"engine": "raft"}}
+    else:
+        (tmp_path / "run").chmod(0o700)
+        coordination = {"etcd": {"endpoints": [f"http://{absent}"]}}
+    configuration = {
+        "admin": {"bind": "127.0.0.1:0", "token_file": str(tmp_path / "token")},
+        "include": ["cluster:site"],
+        "coordination": coordination,
+    }
+    headers = {"Authorization": f"Bearer {(tmp_path / 'token').read_text().strip()}"}
+
+    def used_backends() -> list[str]:
+        with urlopen(Request(f"{daemon.admin}/api/v1/pools", headers=headers), timeout=PATIENCE) as response:
+            pools = json.load(response)["pools"]
+        return [one["name"] for pool in pools for one in pool["backends"] if one["state"] != "drained"]
+
+    with Daemon(configuration, tmp_path, environ={"PORT": str(web)}) as daemon:
+        assert wait_until(lambda: used_backends() == ["127.0.0.1:23532"], PATIENCE), daemon.stderr
+        assert wait_until(lambda: get(daemon.admin_address, "/readyz")[0] == 200, PATIENCE)
+        assert get(("127.0.0.1", web), "/word") == (200, b"second")
+
+
+def unpack_store(folder: Path, target: Path) -> None:
+    with tarfile.open(folder / "store.tar.xz") as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # the Python of Debian 12 has none
+        archive.extractall(target)
 
 
 def check_nodes(address: str, expected: dict[str, list[Any]]) -> None:

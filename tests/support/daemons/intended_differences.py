@@ -8,19 +8,9 @@ _CHANCE = "bad luck with these requests; with `--repeats 24`, the site loses les
 
 INTENDED: dict[str, str] = {
     "site 500321": _CHANCE,
-    "site 500341": _CHANCE,
     "site 500347": _CHANCE,
-    "site 500370": _CHANCE,
     "site 500387": _CHANCE,
-    "site 500399": _CHANCE,
-    "script rolling_drain_and_new_addresses, 0.7.0": (
-        "The drain stays until `undrain`. Scripts for 0.8.0 rely on that to start the new server first."
-    ),
-    "script status_before_undrain, 0.7.0": "The drain stays at the new address, and `status` reports it.",
     "script status_before_undrain, 0.8.0": "That release reported no problem, although the pool had lost a backend.",
-    "script drain_and_new_weight, 0.7.0": "In that release, a new weight sent traffic to a drained server.",
-    "script weight_0_and_100, 0.7.0": "That release ignored weights in a pool without `strategy`.",
-    "script reload_beside_a_trial, 0.7.0": "In the directory of a trial, that release reloaded another daemon.",
     "script stop_beside_a_copy, 0.8.0": "That release refused, although the copy named the running daemon.",
     "script replacing_a_member, 0.8.0": "In that release, `cluster status --wait` failed until after the promotion.",
     "script restart_with_a_bad_file, 0.8.0": "In that release, the port accepted clients and never answered.",

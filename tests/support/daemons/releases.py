@@ -13,6 +13,7 @@ RELEASES = {
     "0.6.0": "71e515a",
     "0.7.0": "b10aa4d",
     "0.8.0": "ea6340d",
+    "0.9.0": "647ae8d",
 }
 LAST_VERSION = list(RELEASES)[-1]
 LAST_RELEASE = RELEASES[LAST_VERSION]
