@@ -26,10 +26,11 @@ def promised(name: str) -> set[str]:
 def keys_in(schema: dict[str, Any]) -> Iterator[str]:
     """Every key with its section, and every word that is allowed as its value."""
     for section, part in [("", schema), *schema["$defs"].items()]:
-        for key, value in part.get("properties", {}).items():
-            yield f"{section}.{key}"
-            for choice in (value, *value.get("anyOf", ())):
-                yield from (f"{section}.{key}={word}" for word in choice.get("enum", ()))
+        for form in (part, *part.get("anyOf", ())):  # a section with a short form is a text or a mapping
+            for key, value in form.get("properties", {}).items():
+                yield f"{section}.{key}"
+                for choice in (value, *value.get("anyOf", ())):
+                    yield from (f"{section}.{key}={word}" for word in choice.get("enum", ()))
 
 
 def commands(command: click.Command, path: str) -> Iterator[str]:
