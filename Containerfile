@@ -5,7 +5,7 @@
 # the folder .git must be there, because the version comes from the commit.
 
 # An image with Python and its module venv. The wheel of a release needs the minor version for which it was built.
-ARG BASE=docker.io/library/python:3.13-slim
+ARG BASE=docker.io/library/python:3.15-slim
 
 FROM $BASE AS build
 COPY . /src

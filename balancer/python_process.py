@@ -90,7 +90,7 @@ def pid_namespace() -> str:
 
 
 def collect_rarely() -> None:
-    """Run the garbage collector only after every 50,000 allocations. The default in Python 3.11 is 700.
+    """Run the garbage collector only after every 50,000 allocations. Python's default is 2,000.
 
     Requests free their memory by reference counting, so a collection finds little. Each collection delays everything
     else in the process.

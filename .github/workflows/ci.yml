@@ -29,9 +29,9 @@ jobs:
     with:
       step: ${{ matrix.step }}
 
-  newest-python:
+  tests:
     uses: ./.github/workflows/step.yml
-    with: {step: tests, python: "3.15"}
+    with: {step: tests}
 
   units:
     needs: package

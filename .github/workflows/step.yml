@@ -5,7 +5,6 @@ on:
   workflow_call:
     inputs:
       step: {type: string, required: true}
-      python: {type: string, default: "3.11"}
       wheels: {type: string, description: the folder that gets the wheel of the step package}
       part: {type: string, description: "a part of the step compiled, such as 2/4"}
 
@@ -15,7 +14,7 @@ jobs:
     timeout-minutes: 60
     container:
       # .ci/run names the packages of Debian 12.
-      image: python:${{ inputs.python }}-bookworm
+      image: python:3.15-bookworm
       # Tests create network namespaces and containers, and wait until orphaned processes are reaped.
       options: --privileged --init
       # Podman and the tests of cached files need a file system that is no overlay.

@@ -2,7 +2,6 @@
 
 import asyncio
 import inspect
-import sys
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import wraps
@@ -39,10 +38,7 @@ REMEDIES = "call `release()` on the grant that `acquire()` has returned, or crea
 
 def _marked_as_async(function: T) -> T:
     """Without the mark, `unittest.mock` would replace a function that returns a coroutine by a plain mock."""
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(function)
-    else:
-        vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    inspect.markcoroutinefunction(cast(Any, function))
     return function
 
 

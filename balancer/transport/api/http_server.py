@@ -9,8 +9,8 @@ sends the answer.
 
 import asyncio
 import socket
-import sys
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from balancer.clock import DateField
@@ -119,11 +119,12 @@ class HttpServer:
             sock.listen(BACKLOG)
             self._servers.append(TlsServer(sock, lambda: Connection(self, loop), tls))
             return
-        create = loop.create_unix_server if sock.family == socket.AF_UNIX else loop.create_server
-        options: dict[str, Any] = {}
-        if sock.family == socket.AF_UNIX and sys.version_info >= (3, 13):
-            options["cleanup_socket"] = False  # a successor may still need the file
-        self._servers.append(await create(lambda: Connection(self, loop), sock=sock, backlog=BACKLOG, **options))
+        connection = partial(Connection, self, loop)
+        if sock.family == socket.AF_UNIX:  # a successor may still need the file
+            server = await loop.create_unix_server(connection, sock=sock, backlog=BACKLOG, cleanup_socket=False)
+        else:
+            server = await loop.create_server(connection, sock=sock, backlog=BACKLOG)
+        self._servers.append(server)
 
     async def attach(self, sock: socket.socket) -> None:
         """Serve a connection that is already open. From now on, the server owns `sock`."""
