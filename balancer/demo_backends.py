@@ -45,7 +45,7 @@ class DemoBackend(asyncio.Protocol):
         """Parses the request. A connection that does not speak HTTP is closed."""
         try:
             self._parser.feed_data(data)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+        except httptools.HttpParserError, httptools.HttpParserUpgrade:
             if self._transport is not None:
                 self._transport.close()
 

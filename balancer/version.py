@@ -70,7 +70,7 @@ def commit() -> str:
             return found
         names = f"{found.split()[1]} changed"
     # Possible causes: this is not a clone, git is missing, or git refuses the clone because another user owns it.
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         names = "unknown unknown"
     sources = [path for kind in ("*.py", "*.c") for path in (_ROOT / "balancer").rglob(kind)]
     return f"{max(path.stat().st_mtime for path in sources):.0f} {names}"

@@ -48,7 +48,7 @@ class Tally:
         self.requests += requests
         self.errors += errors
         if durations:
-            self._durations = list(map(add, self._durations, durations)) if self._durations else durations
+            self._durations = list(map(add, self._durations, durations, strict=False)) if self._durations else durations
 
     def count(self, codes: Sequence[float], errors: float, durations: Sequence[float] = ()) -> None:
         """Like `add`, for the cells of a counter by status."""

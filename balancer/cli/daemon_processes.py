@@ -47,5 +47,5 @@ def _is_balancer(pid: int, program: str) -> bool:
         return True
     try:
         return Path(f"/proc/{pid}/cwd", program).resolve(strict=True).name == "balancer"
-    except (OSError, RuntimeError):
+    except OSError, RuntimeError:
         return False

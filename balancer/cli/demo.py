@@ -107,7 +107,7 @@ def _in_short(line: str) -> str:
         why = "" if request["reason"] == "ok" else f" ({request['reason']})"
         ending = f"{request['status']} from {request['backend']} in {request['total_ms']:.0f} ms{why}"
         return f"{request['method']} {request['target']}: {ending}"
-    except (ValueError, KeyError, TypeError):  # the line is not from the access log
+    except ValueError, KeyError, TypeError:  # the line is not from the access log
         return line
 
 
@@ -265,7 +265,7 @@ class Demo:
 def _own_address(context: click.Context, option: click.Parameter, host: str) -> str:
     try:
         reserve_port(str(IPv4Address(host)), 0).close()
-    except (ValueError, OSError):
+    except ValueError, OSError:
         raise click.BadParameter(f"write an IPv4 address of this machine, such as {LOOPBACK}, or 0.0.0.0") from None
     return host
 

@@ -63,6 +63,6 @@ def _read_answer(connection: http.client.HTTPConnection) -> str:
     try:
         response = connection.getresponse()
         response.read()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return FAILED
     return response.headers["X-Backend"] if response.status == 200 else FAILED

@@ -52,7 +52,7 @@ class _Daemon(NamedTuple):
             os.kill(self.pid, 0)
         except PermissionError:
             return True
-        except (ProcessLookupError, OverflowError):
+        except ProcessLookupError, OverflowError:
             return False
         return True
 
@@ -237,7 +237,7 @@ def _read(path: str | Path, size_max: int = _SMALL_FILE_MAX) -> tuple[bytes, int
 def _is_same_file(one: str, other: str) -> bool:
     try:
         return os.path.samefile(one, other)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -110,7 +110,7 @@ class RunningDaemon:
     def decoded(self, answer: Response, kind: type[T]) -> T:
         try:
             return msgspec.json.decode(answer.body, type=kind)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             raise RefusedError(f"{self.url} answers, but it is not a balancer of this version") from None
 
     def change_backend(
@@ -121,7 +121,7 @@ class RunningDaemon:
         try:
             return msgspec.json.decode(answer.body, type=_Changed).notes
         # The answer cannot be read, but the change was made, so this is no error.
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return []
 
     def _exchange(self, method: str, path: str, body: bytes, timeout: float) -> Response:
@@ -247,6 +247,6 @@ def _normal(url: str) -> str:
 def _refusal(url: str, answer: Response) -> RefusedError:
     try:
         error = msgspec.json.decode(answer.body, type=_ErrorBody).error
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return RefusedError(f"{url} answers {answer.status}: {answer.body[:300].decode('utf-8', 'replace').strip()}")
     return RefusedError(error.message, error.code)

@@ -222,7 +222,7 @@ def _fetch(daemon: RunningDaemon, name: str, number: int = 0) -> Shared:
 def _author() -> str:
     try:
         return printable(os.environ.get("SUDO_USER") or getpass.getuser())[:100]
-    except (KeyError, OSError):  # a container's uid need not have a name
+    except KeyError, OSError:  # a container's uid need not have a name
         return ""
 
 

@@ -68,7 +68,7 @@ def print_plain_table(headings: Sequence[str], rows: Sequence[Sequence[str]]) ->
     """A table of `rich` is too slow for thousands of rows, and would cut ids and paths."""
     widths = [max(map(len, column)) for column in zip(headings, *rows, strict=True)]
     for row in (headings, *rows):
-        click.echo(printable("  ".join(map(str.ljust, row, widths)).rstrip()))
+        click.echo(printable("  ".join(map(str.ljust, row, widths, strict=False)).rstrip()))
 
 
 def styled(text: str, **style: Any) -> str:

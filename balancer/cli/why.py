@@ -74,7 +74,7 @@ def _listed(records: Sequence[RequestRecord]) -> Iterator[str]:
         result = f"{status or '-'} {each.kept_as if each.reason == COMPLETED.reason else each.reason}"
         rows.append((f"{each.time:%m-%d %H:%M:%S}", each.id, result, _span(each.duration_ms), _asked(each)))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    return ("  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows)
 
 
 def _asked(record: RequestRecord) -> str:

@@ -21,7 +21,7 @@ class Backups:
 
     _calls: Calls
 
-    async def backup(self) -> AsyncGenerator[bytes, None]:
+    async def backup(self) -> AsyncGenerator[bytes]:
         """Yield the bytes of a backup. The backup contains every change that the cluster confirmed before the call.
 
         The backup is complete only if the iteration ends without an error. Raises NotReachedError, RefusedError and

@@ -62,7 +62,7 @@ def limit_of(kv: KeyValue) -> float:
 def _identity_in(value: bytes) -> _Identity:
     try:
         return _decoder.decode(value)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return _Identity("", 0)
 
 

@@ -57,7 +57,7 @@ class _Scope:
             with suppress(StopIteration):
                 self._lifetime.asend(None).send(None)
 
-    async def _close_at_end(self) -> AsyncGenerator[None, None]:
+    async def _close_at_end(self) -> AsyncGenerator[None]:
         try:
             yield
         finally:

@@ -127,7 +127,7 @@ class Members:
             with closing(endpoints.server(url)) as server:
                 answer = await endpoints.ask_one(server, _STORE, b"{}", timeout=endpoints.timeout, tokens=1)
             return decoded(answer, StoreUsage)
-        except (HttpClientError, ExchangeError, CoordinationError):
+        except HttpClientError, ExchangeError, CoordinationError:
             return None
 
     async def zookeeper_sessions(self, path: str = "") -> TreeSessionsResponse:
@@ -223,7 +223,7 @@ class Members:
         try:
             answer = await server.exchange("/version", b"", timeout=self._calls.endpoints.timeout, method="GET")
             return decoded(answer.body, Program) if answer.status == 200 else None
-        except (ExchangeError, RefusedError):
+        except ExchangeError, RefusedError:
             return None
 
     async def _status_at(self, url: str, *, timeout: float | None = None) -> ServerStatus:

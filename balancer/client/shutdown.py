@@ -101,7 +101,7 @@ async def release_after_close(lease: Lease, context: Context, timeout: float) ->
         async with asyncio.timeout(timeout), context.background.renewals:
             with closing(context.calls.endpoints.reopened()) as endpoints:
                 await lease.send_revocation(Calls(endpoints))
-    except (CoordinationError, TimeoutError):
+    except CoordinationError, TimeoutError:
         log.warning("%s may stay until its TTL ends: the cluster has not confirmed its release", lease.subject)
     untrack(lease)
 

@@ -108,7 +108,7 @@ class Watch:
                 else:
                     await self._receive()
                     attempt = 0
-            except (BrokenError, NotReachedError):
+            except BrokenError, NotReachedError:
                 await self._close()
                 if not self._resume:
                     raise StopAsyncIteration from None
@@ -213,7 +213,7 @@ class Watch:
             await self._streams.pop().close()
         try:
             self._streams.append(await self._begin())
-        except (BrokenError, NotReachedError):
+        except BrokenError, NotReachedError:
             return  # the next check tries this again
         except RestoredError:
             raise

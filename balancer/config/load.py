@@ -93,7 +93,7 @@ def load(
     good = _is_good(problems)
     try:
         config = convert(file, cores, base)
-    except (ValueError, msgspec.ValidationError):  # `check` has already reported an invalid address or a missing key
+    except ValueError, msgspec.ValidationError:  # `check` has already reported an invalid address or a missing key
         if good:
             raise
         raise ConfigError(_bounded(_ordered(problems, source))) from None

@@ -216,5 +216,5 @@ class TraceExport:
 def _read(body: bytes) -> _Answer:
     try:
         return msgspec.json.decode(body, type=_Answer, strict=False)  # 64-bit numbers arrive as strings
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return _Answer()  # some collectors answer with plain text or with nothing

@@ -13,7 +13,7 @@ def has_user(name: str) -> bool:
 
     try:
         return bool(pwd.getpwuid(int(name)) if name.isdigit() else pwd.getpwnam(name))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return False
 
 
@@ -24,5 +24,5 @@ def has_group(name: str) -> bool:
 
     try:
         return bool(grp.getgrgid(int(name)) if name.isdigit() else grp.getgrnam(name))
-    except (KeyError, ValueError, OverflowError):
+    except KeyError, ValueError, OverflowError:
         return False

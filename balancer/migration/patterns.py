@@ -149,7 +149,7 @@ def replaced_prefix(pattern: str, to: str, *, partly: bool = False) -> tuple[str
         try:
             found = re.search(pattern, prefix + rest)
             made = "" if found is None else found.expand(to.replace("\\/", "/"))
-        except (re.error, IndexError):
+        except re.error, IndexError:
             return None
         if found is not None and partly:
             made = found.string[: found.start()] + made + found.string[found.end() :]

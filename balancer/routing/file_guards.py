@@ -32,7 +32,7 @@ def before_rewrite(file: bytes, path: bytes, rewritten: bytes) -> bytes:
 
     A request for `path` has become `rewritten`, and has led to `file`. All paths are decoded.
     """
-    shared = sum(takewhile(bool, map(eq, rewritten, file)))  # the length of their common beginning
+    shared = sum(takewhile(bool, map(eq, rewritten, file, strict=False)))  # the length of their common beginning
     rest = rewritten[shared:]
     return path.removesuffix(rest) + file[shared:] if path.endswith(rest) else b""
 

@@ -96,7 +96,7 @@ class LastMinute:
         else:
             return None
         for part in parts:
-            cells = list(map(add, cells, part))
+            cells = list(map(add, cells, part, strict=False))
         return cells
 
     def since_start(self, *labels: str) -> list[float]:
@@ -108,7 +108,7 @@ class LastMinute:
         cells = self._increase(labels, self._now(labels))
         for part in reversed(self._parts):
             if labels in part and sum(cells[: self._first]) < least:
-                cells = list(map(add, cells, part[labels]))
+                cells = list(map(add, cells, part[labels], strict=False))
         return cells
 
     def active(self) -> set[_Labels]:
@@ -146,5 +146,5 @@ class LastMinute:
         if before is not None:
             for span, number, earlier in zip(self._spans, totals.numbers, before.numbers, strict=True):
                 if number == earlier:
-                    cells[span] = map(sub, cells[span], before.cells[span])
+                    cells[span] = map(sub, cells[span], before.cells[span], strict=False)
         return cells

@@ -233,7 +233,7 @@ class Registry:
         if not last_sent or kind is Kind.GAUGE:
             values = list(cells)
         else:
-            values = list(map(sub, cells, last_sent))
+            values = list(map(sub, cells, last_sent, strict=False))
         if self._sent_bounds is not None and kind is Kind.HISTOGRAM:
             values = in_buckets(values, BOUNDS, self._sent_bounds)
         return Sample(family, labels, values)

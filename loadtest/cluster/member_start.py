@@ -58,7 +58,7 @@ def _writes(port: int) -> bool:
     try:
         with urllib.request.urlopen(request, timeout=5.0) as answer:
             return "header" in json.load(answer)
-    except (urllib.error.URLError, TimeoutError, ConnectionError):
+    except urllib.error.URLError, TimeoutError, ConnectionError:
         return False
 
 

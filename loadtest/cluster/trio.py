@@ -44,7 +44,7 @@ def ask(port: int, path: str, body: dict[str, Any], seconds: float = 2.0) -> dic
         with urllib.request.urlopen(request, timeout=seconds) as answer:
             found: dict[str, Any] = json.load(answer)
             return found
-    except (urllib.error.URLError, TimeoutError, ConnectionError, OSError):
+    except urllib.error.URLError, TimeoutError, ConnectionError, OSError:
         return None
 
 

@@ -70,7 +70,7 @@ async def _client(daemon: Daemon, result: Result) -> None:
                 status, _ = await ask(reader, writer, b"GET / HTTP/1.1\r\nHost: h0.test\r\n\r\n")
                 result.failed += status != 200
                 await asyncio.sleep(_REQUEST_EVERY - time.monotonic() % _REQUEST_EVERY)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             result.failed += 1
         finally:
             writer.close()

@@ -126,7 +126,7 @@ def _end(process: subprocess.Popen[bytes]) -> None:
 def _stat(pid: int) -> list[str] | None:
     try:
         text = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     return text[text.rindex(")") + 2 :].split()  # from field 3, the state: a name may hold blanks
 

@@ -83,7 +83,7 @@ async def _client(port: int, host: str, failed: list[int]) -> None:
             await reader.readexactly(length)
             if b" 200 " not in head[:20]:
                 failed[0] += 1
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             failed[0] += 1
             writer = None
         await asyncio.sleep(PAUSE)

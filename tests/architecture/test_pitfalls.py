@@ -4,7 +4,6 @@ import ast
 from pathlib import Path
 
 
-
 def asserts_on_values(source: str) -> list[int]:
     """The lines of asserts that do more than inform the type checker."""
     if "assert " not in source:

@@ -233,7 +233,7 @@ def valid_host(value: bytes) -> bool:
     if host.startswith(b"["):
         try:
             socket.inet_pton(socket.AF_INET6, host[1:-1].decode("ascii"))
-        except (OSError, ValueError):  # also what is no ASCII, or holds a NUL
+        except OSError, ValueError:  # also what is no ASCII, or holds a NUL
             return False
         return True
     if not _name(host):

@@ -198,7 +198,7 @@ def _put_without_its_lease(space: KeySpace, request: PutRequest) -> PutResponse:
 _PUT = transactions.put
 
 
-async def _told_twice(streams: GatewayStreams, *given: Any) -> AsyncGenerator[bytes, None]:
+async def _told_twice(streams: GatewayStreams, *given: Any) -> AsyncGenerator[bytes]:
     async for piece in _WATCHED(streams, *given):
         yield piece * 2
 

@@ -54,7 +54,7 @@ def test_patterns_work_without_the_private_parts_of_re2():
 def outcome(function, argument):
     try:
         return function(argument)
-    except (ProtocolError, ValueError):
+    except ProtocolError, ValueError:
         return -1
 
 

@@ -132,7 +132,7 @@ async def _guarded(client: Coordination, request: Operation) -> TxnResponse:
     """Make a change, but only if the lock from `balancer cluster lock` or `elect` is still held."""
     try:
         guard = created_at(os.environb[KEY_VARIABLE.encode()], int(os.environ[TOKEN_VARIABLE]))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise click.UsageError(
             f"--guarded needs {KEY_VARIABLE} and {TOKEN_VARIABLE}: use `balancer cluster lock NAME -- CMD`"
         ) from None

@@ -49,7 +49,7 @@ async def show(client: Coordination, as_json: bool) -> None:
     try:
         async with asyncio.timeout(AGREED_WITHIN):
             found = await client.members(linearizable=True)
-    except (TimeoutError, CoordinationError):
+    except TimeoutError, CoordinationError:
         found = await client.members()
         click.echo("no majority has confirmed this list, so it may be old", err=True)
     if as_json:

@@ -203,7 +203,7 @@ async def _write_failure(client: Coordination) -> str:
     try:
         async with asyncio.timeout(WRITE_WITHIN):
             await client.try_write()
-    except (TimeoutError, OutcomeUnknownError):
+    except TimeoutError, OutcomeUnknownError:
         return "no majority of the members has saved a trial write in time"
     except CoordinationError as error:
         return str(error)

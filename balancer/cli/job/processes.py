@@ -72,7 +72,7 @@ def _all_processes() -> Iterator[Process]:
         try:
             with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
                 stat = file.read()
-        except (FileNotFoundError, ProcessLookupError, PermissionError):  # it has ended, or /proc has `hidepid`
+        except FileNotFoundError, ProcessLookupError, PermissionError:  # it has ended, or /proc has `hidepid`
             continue
         head, _, fields = stat.rpartition(")")
         name = head.partition("(")[2]

@@ -85,7 +85,7 @@ class LockWaits:
                 check()
             callers.granted = callers.granted or verdict.state is ClaimState.HELD
             return verdict
-        except (asyncio.CancelledError, CoordinationError):
+        except asyncio.CancelledError, CoordinationError:
             # The lock may have been granted in the meantime, but its caller is gone or lost its rights.
             if callers.turns == [turn] and not callers.granted:
                 self._give_up(claim)

@@ -372,7 +372,7 @@ class CoordinationService(abc.ABC):
 
     async def observe(
         self, request: requests.LeaderRequest, caller: Caller = ANYONE
-    ) -> AsyncGenerator[responses.LeaderResponse, None]:
+    ) -> AsyncGenerator[responses.LeaderResponse]:
         """Yield the leader of an election now and after each change, until the caller closes the iterator."""
         observer = elections.Observer(request.name)
         watch, news = observer.begin(await self.range(observer.claims_request(), caller))
@@ -464,7 +464,7 @@ class CoordinationService(abc.ABC):
         """Make another voter the leader."""
         raise _unserved()
 
-    def backup(self, caller: Caller = ANYONE) -> AsyncGenerator[bytes, None]:
+    def backup(self, caller: Caller = ANYONE) -> AsyncGenerator[bytes]:
         """Yield a backup of the state in parts. It contains every change that was confirmed before the call."""
         raise _unserved()
 

@@ -130,7 +130,7 @@ def _read(token: str) -> _Proof | None:
     try:
         text = token.partition(".")[0]
         return _decode(urlsafe_b64decode(text + "=" * (-len(text) % 4)))
-    except (ValueError, msgspec.MsgspecError):
+    except ValueError, msgspec.MsgspecError:
         return None
 
 

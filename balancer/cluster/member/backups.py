@@ -82,7 +82,7 @@ class BackupSender:
     def __init__(self) -> None:
         self._sending = False
 
-    async def send(self, begin: Callable[[], Iterator[bytes]]) -> AsyncGenerator[bytes, None]:
+    async def send(self, begin: Callable[[], Iterator[bytes]]) -> AsyncGenerator[bytes]:
         """Begin a backup and yield its parts. Between two parts, the event loop does other work."""
         if self._sending:
             raise CoordinationError(

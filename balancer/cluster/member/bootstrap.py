@@ -143,7 +143,7 @@ def origin_in(folder: str) -> Origin | None:
     """Return the origin in a data directory, or None if the directory is empty or unreadable."""
     try:
         return load_origin(OsDisk(folder)) if os.path.isdir(folder) else None
-    except (IdentityError, OSError):
+    except IdentityError, OSError:
         return None
 
 

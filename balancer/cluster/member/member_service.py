@@ -167,7 +167,7 @@ class MemberService(CoordinationService):
     def header(self, revision: int) -> responses.ResponseHeader:
         return responses.ResponseHeader(self._cluster_id, self._node_id, revision, self.machine.applied_term)
 
-    async def backup(self, caller: Caller = ANYONE) -> AsyncGenerator[bytes, None]:
+    async def backup(self, caller: Caller = ANYONE) -> AsyncGenerator[bytes]:
         await self.catch_up()
         while self.machine.space.work:  # the driver does this work in short steps
             await asyncio.sleep(0.01)

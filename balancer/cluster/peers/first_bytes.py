@@ -43,7 +43,7 @@ def _peek(sock: socket.socket) -> bytes | None:
     """Return the first bytes without reading them, b"" at the end of the connection, or None if nothing has arrived."""
     try:
         return sock.recv(_HEAD, socket.MSG_PEEK)
-    except (BlockingIOError, InterruptedError):
+    except BlockingIOError, InterruptedError:
         return None
 
 

@@ -99,7 +99,7 @@ class PeerListener:
         for _ in range(_ACCEPTS_PER_TURN):
             try:
                 accepted, address = self._sock.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             # There are no free descriptors or no memory: connections wait in the kernel's queue for a while.
             except OSError:

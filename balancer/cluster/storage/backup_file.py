@@ -46,7 +46,7 @@ class Summary(msgspec.Struct, frozen=True):
         """The time of the backup, for people."""
         try:
             return f"{datetime.fromtimestamp(self.taken, UTC):%Y-%m-%d %H:%M:%S} UTC"
-        except (ValueError, OverflowError, OSError):
+        except ValueError, OverflowError, OSError:
             return f"{self.taken} s after 1970"
 
 

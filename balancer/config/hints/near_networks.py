@@ -49,7 +49,7 @@ def _of_range(first: str, last: str) -> str:
     try:
         networks = ipaddress.summarize_address_range(ipaddress.ip_address(first), ipaddress.ip_address(last))
         found = [str(network) for _, network in zip(range(_RANGE_MAX + 1), networks, strict=False)]
-    except (ValueError, TypeError):  # `first` is greater than `last`, or the two have different IP versions
+    except ValueError, TypeError:  # `first` is greater than `last`, or the two have different IP versions
         return _EXAMPLE
     if len(found) > _RANGE_MAX:
         return "write its networks, such as 10.0.0.0/8"

@@ -135,5 +135,5 @@ def _target(draft: Draft, name: str) -> str:
 def _groups(pattern: str) -> int:
     try:
         return re.compile(pattern).groups
-    except (re.error, RecursionError, OverflowError):
+    except re.error, RecursionError, OverflowError:
         raise LabelError(f"regex: {shown(pattern)} cannot be used here") from None

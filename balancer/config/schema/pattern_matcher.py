@@ -100,7 +100,7 @@ def _match_function(compiled: Any) -> Callable[[bytes, int, int], Spans]:
     try:
         direct = partial(compiled._regexp.Match, compiled._regexp.Anchor.ANCHOR_BOTH)
         is_known = direct(b"/", 0, 1) == _public_match(compiled, b"/", 0, 1)
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         is_known = False
     return direct if is_known else partial(_public_match, compiled)
 

@@ -16,7 +16,7 @@ def _server_name(text: str) -> str:
 def cipher_list(text: str) -> str:
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).set_ciphers(f"{text}:{NEVER_OFFERED}")
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         raise ValueError("selects no cipher of TLS 1.2; write DEFAULT, or names that `openssl ciphers` lists") from None
     return text
 

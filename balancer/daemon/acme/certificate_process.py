@@ -73,7 +73,7 @@ class CertificateProcess:
                 running.questions.write(line + b"\n")
                 await running.questions.drain()
                 answer = _ANSWER.decode(await running.answers.readuntil())
-            except (asyncio.IncompleteReadError, ConnectionError):
+            except asyncio.IncompleteReadError, ConnectionError:
                 self._running = None
                 return Failed(f"the certificate process ended with {await running.end()}")
             if not isinstance(answer, Challenge):

@@ -102,6 +102,6 @@ def leaf_of(wanted: Wanted, content: bytes) -> x509.Certificate | None:
         pair = load_pair(context, path, path, {path: content})
         # A bad certificate must be found here. Otherwise, the workers would refuse every later configuration.
         prove(pair, context)
-    except (UnusableFileError, ssl.SSLError):
+    except UnusableFileError, ssl.SSLError:
         return None
     return pair.chain[0] if pair.chain[0].covers(wanted.host) else None

@@ -134,7 +134,7 @@ def start(config_path: str) -> EarlyMember | None:
         orders = msgspec.structs.replace(saved.orders, channel=theirs.fileno(), **descriptors)
         member = EarlyMember(orders, spawn(orders), ours, sockets)
     # The normal start of the member follows later. It reports the reason, such as an address that is in use.
-    except (BindError, OSError):
+    except BindError, OSError:
         for sock in (ours, *sockets.values()):
             sock.close()
         return None
@@ -171,7 +171,7 @@ def _saved(config_path: str) -> SavedOrders | None:
             if os.fstat(file.fileno()).st_uid != os.geteuid():
                 return None
             saved = msgspec.json.decode(file.read(_FILE_MAX), type=SavedOrders)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
     return saved if saved.source == _source(config_path, text) else None
 
@@ -180,7 +180,7 @@ def _content(path: str) -> bytes | None:
     try:
         with open(path, "rb") as file:
             text = file.read(_FILE_MAX + 1)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return text if len(text) <= _FILE_MAX else None
 

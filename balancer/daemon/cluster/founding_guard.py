@@ -24,7 +24,7 @@ def check_founding(cluster: EmbeddedCluster, records: Sequence[str]) -> None:
         return
     try:
         origin = load_origin(OsDisk(cluster.data_dir))
-    except (IdentityError, OSError):
+    except IdentityError, OSError:
         return  # such a directory never counts as empty; the member reports the problem
     if origin is not None and (origin.cluster_id or origin.backup is not None):
         return

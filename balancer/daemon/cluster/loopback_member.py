@@ -51,6 +51,6 @@ def _loopback_of(host: str) -> str:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         address = str(socket.getaddrinfo(host, None, family, socket.SOCK_STREAM)[0][4][0])
-    except (OSError, UnicodeError):  # the bind or the link reports it
+    except OSError, UnicodeError:  # the bind or the link reports it
         return ""
     return address if ip_address(address).is_loopback else ""

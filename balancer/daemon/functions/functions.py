@@ -82,7 +82,7 @@ class SupervisedFunction:
         """Whether the disk has the user's modules as they were imported. This blocks."""
         try:
             return all(decode_source(Path(path).read_bytes()) == text for path, text in self._sources.values())
-        except (OSError, SyntaxError, ValueError):
+        except OSError, SyntaxError, ValueError:
             return False
 
     async def _new_process(self) -> FunctionProcess:

@@ -144,7 +144,7 @@ def inherited(environ: MutableMapping[str, str], pid: int) -> list[tuple[str, in
     for number in numbers:
         try:
             fcntl.fcntl(number, fcntl.F_SETFD, fcntl.fcntl(number, fcntl.F_GETFD) | fcntl.FD_CLOEXEC)
-        except (OSError, OverflowError):
+        except OSError, OverflowError:
             raise InheritedError(f"LISTEN_FDS is {count}, but descriptor {number} is not open") from None
     named = ["unknown"] * len(numbers) if names is None or not numbers else names.split(":")
     if len(named) != len(numbers):

@@ -148,7 +148,7 @@ class Predecessor:
             channel.send(Hello(__version__, kinds, int(max(EntryKind)), get_args(EngineName), reads_state=True))
             async with asyncio.timeout(OFFER_TIMEOUT):
                 await done
-        except (TimeoutError, ChannelError):
+        except TimeoutError, ChannelError:
             raise TakeoverError("the supervisor in charge did not offer its sockets in time") from None
         finally:
             channel.close()
@@ -202,7 +202,7 @@ class Predecessor:
             self._channel.send(message)
             async with asyncio.timeout(STEP_TIMEOUT):
                 answer = await self._answers.get()
-        except (TimeoutError, ChannelError):
+        except TimeoutError, ChannelError:
             answer = None
         if not isinstance(answer, wanted):
             raise TakeoverError("the supervisor in charge has ended or does not answer")

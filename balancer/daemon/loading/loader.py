@@ -124,7 +124,7 @@ class Loader:
             await reading.questions.drain()
             length = int.from_bytes(await reading.answers.readexactly(LENGTH), "little")
             message = await reading.answers.readexactly(length)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return None
         return _DECODER.decode(message)
 

@@ -71,7 +71,7 @@ def load(directories: Iterable[Path], *, of_any_user: bool = False) -> Copies:
                 if not of_any_user and os.fstat(file.fileno()).st_uid != os.geteuid():
                     return Copies(problem=f"{path} is not used, because it belongs to another user")
                 return Copies(decode(file.read() or b"", _Saved, VERSION).copies)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             continue
         except OSError as error:
             return Copies(problem=f"{path} cannot be read: {error.strerror}")

@@ -48,7 +48,7 @@ def _dispensable_files(config: Config) -> dict[str, bytes]:
     for path in error_pages(config):
         try:
             read_page(path)
-        except (UnfitPageError, OSError):
+        except UnfitPageError, OSError:
             unread.append(path)
     member = None if config.coordination is None else config.coordination.embedded
     if member is not None and member.tls is not None:  # it reads them itself, and stays down without them

@@ -64,7 +64,7 @@ class _KeySet(msgspec.Struct, frozen=True):
 def decoded(body: bytes, kind: type[T]) -> T | None:
     try:
         return msgspec.json.decode(body.removeprefix(b"\xef\xbb\xbf"), type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
 
 
@@ -141,7 +141,7 @@ def missing_claims(token: str, names: Iterable[str]) -> set[str]:
     """An unreadable token lacks nothing, because the worker refuses it anyway."""
     try:
         claims = decoded(base64.urlsafe_b64decode(token.split(".")[1] + "=="), dict[str, object])
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         return set()
     if claims is None:
         return set()

@@ -56,7 +56,7 @@ def unseal(sealed: str, token: str) -> Verdict:
     data = base64.b64decode(sealed)
     try:
         return msgspec.json.decode(_with_key_stream(data[_NONCE:], token, data[:_NONCE]), type=Verdict)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return Verdict(problems=["the admin token has changed during the push"])
 
 

@@ -43,7 +43,7 @@ def _quotas(read: Read) -> Iterator[int]:
                 quota, period = " ".join(read(f"{folder}/{name}") for name in quota_and_period).split()
                 if int(quota) > 0:  # -1 means that there is no quota
                     yield -(-int(quota) // int(period))
-            except (OSError, ValueError):  # the file does not exist, or contains "max"
+            except OSError, ValueError:  # the file does not exist, or contains "max"
                 continue
 
 

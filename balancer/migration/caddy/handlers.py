@@ -375,7 +375,7 @@ def _within(match: Match, rules: Rules) -> Rules:
 def _is_json(text: str) -> bool:
     try:
         return len(text) > 2 and isinstance(json.loads(text), dict | list)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 

@@ -120,7 +120,7 @@ def pattern(subject: Subject, regex: str, *, ignore_case: bool = False) -> Condi
     try:
         with warnings.catch_warnings(action="error"):  # such as for [[:alpha:]]
             return Pattern(subject, re.compile(regex, re.IGNORECASE if ignore_case or subject == "host" else 0))
-    except (re.error, Warning, OverflowError):
+    except re.error, Warning, OverflowError:
         return None
 
 

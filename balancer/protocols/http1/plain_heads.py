@@ -54,7 +54,7 @@ def _functions() -> "_Functions":
 
         return compiled.head_end, compiled.plain_request, compiled.plain_response
     # The C module is missing or outdated. Building it needs a compiler and the Python headers.
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return head_end_twin, _no_request, _no_response
 
 

@@ -42,5 +42,5 @@ class Seal:
         try:
             plain = self._fernet.decrypt(sealed + b"=" * (-len(sealed) % 4))
             return msgspec.json.decode(zlib.decompress(plain) if plain.startswith(_ZLIB) else plain, type=kind)
-        except (InvalidToken, msgspec.DecodeError):
+        except InvalidToken, msgspec.DecodeError:
             return None

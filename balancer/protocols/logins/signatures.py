@@ -73,7 +73,7 @@ class KeySet:
 
         try:
             header = self._jws.get_unverified_header(token)
-        except (jwt.PyJWTError, RecursionError):
+        except jwt.PyJWTError, RecursionError:
             raise TokenError("the token is no signed JWT, or has an unsupported header") from None
         name, algorithm = header.get("kid"), header.get("alg")
         named = [(key, algorithms) for key, algorithms in self._keys if name is None or key.key_id in (name, None)]
@@ -91,7 +91,7 @@ class KeySet:
                 continue
             except jwt.InvalidKeyError:
                 raise TokenError(f"the key is too short or unfit for {algorithm}") from None
-            except (jwt.PyJWTError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            except jwt.PyJWTError, msgspec.DecodeError, UnicodeDecodeError, RecursionError:
                 raise TokenError("the token's payload is no JSON object") from None
         raise (UnknownKeyError if name is None else SignatureError)("the token's signature is wrong")
 
@@ -102,7 +102,7 @@ def unverified_claims(token: bytes) -> Claims:
 
     try:
         return jwt.decode(token, options={"verify_signature": False})
-    except (jwt.PyJWTError, RecursionError):
+    except jwt.PyJWTError, RecursionError:
         raise TokenError("the token's payload is no JSON object") from None
 
 

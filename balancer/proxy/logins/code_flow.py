@@ -221,7 +221,7 @@ class CodeFlow:
             claims = self._verifier.verify(redeemed.id_token.encode())
         try:
             userinfo = msgspec.json.decode(redeemed.userinfo, type=dict[str, object]) if redeemed.userinfo else None
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             raise TokenError("its userinfo is no JSON object") from None
         return {
             **self._roles(redeemed.access_token, claims),

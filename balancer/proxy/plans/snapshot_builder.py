@@ -81,7 +81,7 @@ Steps = Generator[Callable[[], object] | None, object, Snapshot]
 """Yields None where a pause is possible. Also yields functions that may take milliseconds: the caller runs each
 function and sends back its result.
 """
-Pauses = Generator[Callable[[], object] | None, object, None]
+Pauses = Generator[Callable[[], object] | None, object]
 OneContext = Generator[Callable[[], object] | None, object, ssl.SSLContext]
 
 

@@ -150,7 +150,7 @@ try:
 
     _functions = _compiled.take, _compiled.opened
 # The C module is missing or outdated. Building it needs a compiler and the Python headers.
-except (ImportError, AttributeError):
+except ImportError, AttributeError:
     pass
 else:
     take, opened = _functions

@@ -338,7 +338,7 @@ class Connection(asyncio.Protocol):
             response, whole = self._rules.fitting(request, response, (body,) if isinstance(body, bytes) else body)
             head = self._head_of(response, sum(map(len, whole)), keep)
             await self._send(head, () if request.method == "HEAD" else whole)
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             self.abort()  # the client closed the connection, or did not read in time
         return keep
 

@@ -167,7 +167,7 @@ class Channel(Generic[M]):
             rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", descriptors))] if descriptors else []
             try:
                 sent = self._sock.sendmsg([frame], rights)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 return
             except OSError as error:
                 # If the peer has closed its end, `_readable` reports this after it has read the last data of the peer.
@@ -189,7 +189,7 @@ class Channel(Generic[M]):
     def _readable(self) -> None:
         try:
             data, ancillary, flags, _ = self._sock.recvmsg(_READ, _ANCILLARY, socket.MSG_CMSG_CLOEXEC)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError as error:
             self._fail("" if isinstance(error, ConnectionResetError) else f"cannot receive: {error.strerror}")

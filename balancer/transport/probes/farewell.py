@@ -97,7 +97,7 @@ class Farewells:
             data = leaving.sock.recv(_READ)
             if not data:
                 return True
-        except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
             pass  # no data is available now, but more may follow
         except OSError:
             return True

@@ -289,7 +289,7 @@ class _Probe:
             self._watch(writing=False)
         except ssl.SSLWantWriteError:
             self._watch(writing=True)
-        except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
+        except ssl.SSLEOFError, ssl.SSLZeroReturnError:
             self._finish(False, f"the connection ended, no {self.waiting}")
         except ssl.SSLError as error:
             self._finish(False, _tls_evidence(error))

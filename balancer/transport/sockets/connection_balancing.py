@@ -241,7 +241,7 @@ class _Message(msgspec.Struct, frozen=True):
 def _receive(inbox: socket.socket) -> _Message | None:
     try:
         data, ancillary, _, _ = inbox.recvmsg(_NAME_MAX, _FDS, socket.MSG_CMSG_CLOEXEC)
-    except (BlockingIOError, InterruptedError):
+    except BlockingIOError, InterruptedError:
         return None
     descriptors = array.array("i")
     for level, kind, payload in ancillary:

@@ -269,7 +269,7 @@ def _answers(path: str) -> bool:
         probe.setblocking(False)
         try:
             probe.connect(path)
-        except (ConnectionRefusedError, FileNotFoundError):
+        except ConnectionRefusedError, FileNotFoundError:
             return False
         except OSError as error:
             # Other programs use the socket. EAGAIN: its queue is full. EPROTOTYPE: it is a datagram socket. EACCES and

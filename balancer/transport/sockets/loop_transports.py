@@ -86,7 +86,7 @@ class LoopTransports:
             await loop.sock_sendall(connection, header)
             create = loop.create_unix_connection if path else loop.create_connection
             return (await create(factory, sock=connection, ssl=tls, server_hostname=name))[1]
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             connection.close()
             raise
 

@@ -43,6 +43,6 @@ def has_reader(sock: socket.socket) -> bool:
     """Whether another process has claimed the socket."""
     try:
         os.lockf(sock.fileno(), os.F_TEST, 0)
-    except (PermissionError, BlockingIOError):
+    except PermissionError, BlockingIOError:
         return True
     return False

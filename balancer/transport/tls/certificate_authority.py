@@ -149,7 +149,7 @@ class Authority:
         try:
             found = x509.load_pem_x509_certificate(certificate)
             found.verify_directly_issued_by(self._certificate)
-        except (ValueError, TypeError, InvalidSignature):
+        except ValueError, TypeError, InvalidSignature:
             raise AuthorityError("is not a certificate of this authority") from None
         return found
 

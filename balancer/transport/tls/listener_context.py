@@ -103,7 +103,7 @@ class _Connection(ssl.SSLObject):
             self._look_for_validation()
         try:
             super().do_handshake()
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except ssl.SSLWantReadError, ssl.SSLWantWriteError:
             raise
         except ssl.SSLError as error:
             raise HandshakeError(error, self.outgoing.read()) from error

@@ -111,5 +111,5 @@ def _openssl() -> _OpenSsl | None:
         control.argtypes, control.restype = (pointer, number, long, ctypes.c_char_p), long
         callback = function(remember)
         return _OpenSsl(control, created, callback) if register(_CONTEXTS, 0, None, callback, None, None) >= 0 else None
-    except (ImportError, OSError, AttributeError, MemoryError):
+    except ImportError, OSError, AttributeError, MemoryError:
         return None

@@ -153,6 +153,6 @@ async def is_served(port: int, work: float, patience: float) -> bool:
             with closing(writer):
                 writer.write(b"GET /page?%.3f HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n" % work)
                 response = await reader.read()
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         return False
     return response.startswith(b"HTTP/1.1 200 ") and response.endswith(b"ok")

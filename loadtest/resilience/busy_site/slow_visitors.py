@@ -99,5 +99,5 @@ async def _is_complete(port: int, transfer: Transfer, seconds: float) -> bool:
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             with closing(writer):
                 return await transfer(reader, writer, seconds)
-    except (TimeoutError, ConnectionError, asyncio.IncompleteReadError, RuntimeError):  # uvloop's write after a reset
+    except TimeoutError, ConnectionError, asyncio.IncompleteReadError, RuntimeError:  # uvloop's write after a reset
         return False

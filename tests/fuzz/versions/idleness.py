@@ -58,7 +58,7 @@ class Idleness:
         try:
             self._find_threads()
             asleep = all(thread.sleeps_in(_FUTEX) for thread in self._threads * 2)
-        except (ProcessLookupError, FileNotFoundError):  # a thread has ended
+        except ProcessLookupError, FileNotFoundError:  # a thread has ended
             self._links = 0
             return False
         asleep = asleep and all(loop.sleeps_in(_EPOLL) for loop in self._loops)

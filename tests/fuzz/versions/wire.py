@@ -82,7 +82,7 @@ class Wire:
             data = self.socket.recv(120_000)
             self.ending = b"" if data else b"closed"
             self.data += data
-        except (ConnectionResetError, BrokenPipeError):
+        except ConnectionResetError, BrokenPipeError:
             self.ending = b"reset"
         if self.ending:
             self._network.forget(self.socket)

@@ -57,7 +57,7 @@ class CountingServers:
                     await asyncio.sleep(WORK)
                     self._now[number] -= 1
                     writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
-            except (OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
+            except OSError, asyncio.IncompleteReadError, asyncio.CancelledError:
                 pass
             finally:
                 writer.close()

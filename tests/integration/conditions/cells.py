@@ -116,7 +116,7 @@ async def _run(cells: Sequence[Cell], workers: int, folder: Path) -> list[Outcom
                 await nginx_load.run(cell.at_once)
                 return Outcome(cell, _side(our_load, site), _side(nginx_load, twin))
 
-        return await asyncio.gather(*map(run, cells, ours_sites, nginx_sites))
+        return await asyncio.gather(*map(run, cells, ours_sites, nginx_sites, strict=False))
 
 
 async def _prepare(ours: Ours, sites: Sequence[Site]) -> None:

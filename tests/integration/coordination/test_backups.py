@@ -75,7 +75,7 @@ def asked(url: str, path: str, body: dict[str, Any]) -> tuple[int, dict[str, Any
 
 
 @asynccontextmanager
-async def writing(client: Coordination, writers: int) -> AsyncGenerator[dict[bytes, int], None]:
+async def writing(client: Coordination, writers: int) -> AsyncGenerator[dict[bytes, int]]:
     """Write numbers that grow, to some keys per writer. Yields the last number of each key that was confirmed."""
     confirmed: dict[bytes, int] = {}
 

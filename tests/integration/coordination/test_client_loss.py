@@ -246,7 +246,7 @@ async def put_somehow(client: Coordination, key: str, value: str) -> bool:
     """Write a key. Returns False if it is not certain that this succeeded, for example during an election."""
     try:
         await client.put(key, value)
-    except (OutcomeUnknownError, NotReachedError):
+    except OutcomeUnknownError, NotReachedError:
         return False
     return True
 

@@ -205,7 +205,7 @@ class Load:
                 writer.write(f"GET {WARM_UP} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n".encode())
                 answer = await reader.readuntil(b"\r\n\r\n")
                 writer.close()
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             await asyncio.sleep(0.02)
             return False
         return answer.startswith(b"HTTP/1.1 200 ")

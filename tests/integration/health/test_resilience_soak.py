@@ -332,7 +332,7 @@ async def storm(port: int, clients: int) -> None:
     async def one() -> None:
         try:
             status, _ = await answer_to(port, b"GET /x?size=10 HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
-        except (ConnectionError, BrokenPipeError):
+        except ConnectionError, BrokenPipeError:
             return
         assert status in (0, 200, 503)
 

@@ -333,7 +333,7 @@ class _Client:
             talk = self._talks[asked.source]
             try:
                 answer = talk.send(asked.text(host)).response(asked.method)
-            except (CutError, OSError):  # perhaps the server has closed an idle connection
+            except CutError, OSError:  # perhaps the server has closed an idle connection
                 self._talks.pop(asked.source).close()
                 if fresh:
                     return seen(None)

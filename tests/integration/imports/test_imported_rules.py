@@ -99,7 +99,7 @@ def _status(port: int, method: str, target: str, host: str, fields: str) -> int:
         with Talk(socket.create_connection(("127.0.0.1", port), PATIENCE)) as client:
             client.send(f"{method} {target} HTTP/1.1\r\nHost: {host}\r\nContent-Length: 0\r\n{fields}\r\n")
             return client.response().status
-    except (CutError, ConnectionResetError, BrokenPipeError):
+    except CutError, ConnectionResetError, BrokenPipeError:
         return 0
 
 

@@ -251,7 +251,7 @@ def test_client_certificates_are_verified_as_configured(
         with connect(scene, listener, context=client_side(certificate=certificate)) as talk:
             # In TLS 1.3 a client learns of its rejection only when it reads.
             status = talk.send(request("/plain/client")).response().status
-    except (OSError, CutError):
+    except OSError, CutError:
         status = 0
     assert status == (200 if served else 0)
 

@@ -208,7 +208,7 @@ class Member:
         self.replica.close()
         try:
             self.durable.written(self.writer.close())
-        except (StorageFailedError, PowerLoss):
+        except StorageFailedError, PowerLoss:
             self.crash()
             return
         self.end()

@@ -149,7 +149,7 @@ class LoadClient:
             try:
                 while self._waiting:
                     await self._one_batch(reader, writer)
-            except (ClosedError, AbortedError):
+            except ClosedError, AbortedError:
                 continue
             except (WrongAnswerError, OSError, asyncio.IncompleteReadError, TimeoutError) as why:
                 self.report.mismatch(f"{type(why).__name__}: {why}")
@@ -181,7 +181,7 @@ class LoadClient:
                     await sending
         except TimeoutError:
             raise  # an OSError too, but never our abort's doing
-        except (AbortedError, asyncio.IncompleteReadError, OSError):
+        except AbortedError, asyncio.IncompleteReadError, OSError:
             # Our own abort ends the reading too; only without one is the end the other side's fault.
             if not any(exchange.abort for exchange in batch[answered:]):
                 raise

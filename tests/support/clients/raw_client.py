@@ -213,7 +213,7 @@ class Wire:
             else:
                 self._tls.write(data)
                 await self._flush()
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             return False
         self.sent += len(data)
         return True
@@ -245,7 +245,7 @@ class Wire:
                 except ssl.SSLWantReadError:
                     self.sock.send(self._outward.read())
             self.sock.shutdown(socket.SHUT_WR)
-        except (OSError, ssl.SSLError):
+        except OSError, ssl.SSLError:
             self._end("reset")
 
     def reset(self) -> None:

@@ -196,7 +196,7 @@ def _healthy(url: str, certificate: Pair | None) -> bool:
     try:
         with urllib.request.urlopen(f"{url}/health", timeout=1.0, context=context) as answer:
             return b"true" in answer.read()
-    except (OSError, urllib.error.URLError):
+    except OSError, urllib.error.URLError:
         return False
 
 

@@ -53,7 +53,7 @@ def ask(port: int, path: str, body: dict[str, Any], timeout: float = 10.0) -> di
         with urllib.request.urlopen(request, timeout=timeout) as answer:
             found: dict[str, Any] = json.load(answer)
             return found
-    except (urllib.error.URLError, TimeoutError, ConnectionError):
+    except urllib.error.URLError, TimeoutError, ConnectionError:
         return None
 
 

@@ -32,7 +32,7 @@ async def main(port: int) -> None:
                 close = b"Connection: close\r\n" if stopping.is_set() else b""
                 writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n%b\r\n%b" % (len(body), close, body))
                 await writer.drain()
-        except (asyncio.IncompleteReadError, OSError):
+        except asyncio.IncompleteReadError, OSError:
             pass
         finally:
             idle.discard(writer)

@@ -33,7 +33,7 @@ def is_paused(pid: int) -> bool:
     for thread in Path(f"/proc/{pid}/task").glob("*/stat"):
         try:
             states.append(thread.read_text().rpartition(")")[2].split()[0])
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue  # this thread ended
     if not states or set(states) <= {"Z", "X"}:
         raise ProcessLookupError(f"process {pid} has ended")

@@ -85,7 +85,7 @@ def anonymous_memory(pid: int) -> int:
     """The memory of a process in bytes, or 0 if it has ended. A fork maps its code gradually, so no files count."""
     try:
         _, pages, of_files, *_ = map(int, Path(f"/proc/{pid}/statm").read_text().split())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
     return (pages - of_files) * os.sysconf("SC_PAGE_SIZE")
 

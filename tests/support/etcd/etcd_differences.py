@@ -195,7 +195,7 @@ def _equal_but_for_ties(mine: Any, other: Any) -> bool:
             for name in mine
         )
     if isinstance(mine, list) and isinstance(other, list) and len(mine) == len(other):
-        return all(map(_equal_but_for_ties, mine, other))
+        return all(map(_equal_but_for_ties, mine, other, strict=False))
     return bool(mine == other)
 
 

@@ -134,7 +134,7 @@ class EtcdStream:
                 text = await self.reader.readexactly(int(fields["content-length"]))
             if text:
                 self.messages.append(json.loads(text))
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         except ValueError as error:
             self.messages.append({"no JSON": str(error)})
@@ -170,6 +170,6 @@ async def _read_answer(reader: asyncio.StreamReader) -> tuple[Answer, bool]:
                 body += chunk
         else:
             body = await reader.readexactly(int(fields.get("content-length", "0")))
-    except (asyncio.IncompleteReadError, ConnectionError):
+    except asyncio.IncompleteReadError, ConnectionError:
         return Answer(0), False
     return Answer(status, fields, body), fields.get("connection", "").lower() != "close"

@@ -45,6 +45,6 @@ def _candidates() -> Iterator[Path]:
 def _says(path: Path, version: str) -> bool:
     try:
         told = subprocess.run([path, "--version"], capture_output=True, text=True, timeout=20, check=True)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return False
     return told.stdout.startswith(f"etcd Version: {version}.")

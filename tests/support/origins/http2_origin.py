@@ -221,7 +221,7 @@ class Http2Origin:
     def _run(script: Callable[[Call], object], call: Call) -> None:
         try:
             script(call)
-        except (OSError, ProtocolError):
+        except OSError, ProtocolError:
             if call.reset_code is None and not call.connection.closed:
                 raise
 

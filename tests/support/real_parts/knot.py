@@ -73,7 +73,7 @@ class Knot:
     def _has_zone(self) -> bool:
         try:
             return bool(self._ask("site.test", "SOA").answer)
-        except (OSError, EOFError, dns.exception.DNSException):
+        except OSError, EOFError, dns.exception.DNSException:
             return False
 
     def _ask(self, name: str, kind: str) -> dns.message.Message:

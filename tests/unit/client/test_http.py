@@ -38,7 +38,7 @@ def with_bytes(*answers: bytes) -> Callable[[Callable[[Server], Awaitable[None]]
                 await reader.readuntil(b"{}")
                 writer.write(answer)
                 await writer.drain()
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except ConnectionError, asyncio.IncompleteReadError:
             pass
         finally:
             writer.close()

@@ -249,7 +249,7 @@ def hold_until_lost(seed: int) -> None:
         lease = Lease(context, ttl)
         try:
             await lease.start()
-        except (LeaseLostError, NotReachedError):
+        except LeaseLostError, NotReachedError:
             return
         for _ in range(2000):
             await asyncio.sleep(ttl / 50)

@@ -25,7 +25,7 @@ class _Body:
     This is a class instead of a generator, because an unstarted generator would not close `parts`.
     """
 
-    def __init__(self, first: bytes, parts: AsyncGenerator[bytes, None]) -> None:
+    def __init__(self, first: bytes, parts: AsyncGenerator[bytes]) -> None:
         self._first: bytes | None = first
         self._parts = parts
 

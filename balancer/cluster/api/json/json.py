@@ -84,7 +84,7 @@ def json_value(text: bytes) -> Any:
         value = msgspec.json.decode(text)
     except msgspec.DecodeError as error:
         value = _first_value(text, str(error))
-    except (RecursionError, UnicodeDecodeError):
+    except RecursionError, UnicodeDecodeError:
         raise JsonError("JSON that is nested too deeply, or not UTF-8") from None
     return {} if value is None else value
 

@@ -108,7 +108,7 @@ class GatewayStreams:
             async for _ in _pieces(request):
                 pass
 
-    async def _watched(self, stream: Watches, request: Request, caller: Caller) -> AsyncGenerator[bytes, None]:
+    async def _watched(self, stream: Watches, request: Request, caller: Caller) -> AsyncGenerator[bytes]:
         text = WatchText()
         async for response in stream:
             if isinstance(response, WatchPart):
@@ -157,8 +157,8 @@ class GatewayStreams:
         return True
 
     async def _logged(
-        self, request: Request, pieces_for: Callable[[Caller], AsyncGenerator[bytes, None]]
-    ) -> AsyncGenerator[bytes, None]:
+        self, request: Request, pieces_for: Callable[[Caller], AsyncGenerator[bytes]]
+    ) -> AsyncGenerator[bytes]:
         """Find the caller of a request, and yield the pieces of its answer. Log the call if the caller is refused."""
         caller = ANYONE
         try:
@@ -173,7 +173,7 @@ class GatewayStreams:
 
     async def _kept(
         self, asked: LeaseKeepAliveRequest | None, objects: AsyncIterator[bytes], caller: Caller
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         while asked is not None:
             response = await self._service.lease_keep_alive(asked.ID, caller)
             yield b'{"result":%b}\n' % self._keep_alive_responses.encode(response)
@@ -191,7 +191,7 @@ class GatewayStreams:
             return error_answer(error.code, error.message)
         return await _answer(self._logged(request, lambda caller: self._observed(asked, caller)), _nothing)
 
-    async def _observed(self, asked: LeaderRequest, caller: Caller) -> AsyncGenerator[bytes, None]:
+    async def _observed(self, asked: LeaderRequest, caller: Caller) -> AsyncGenerator[bytes]:
         leaders = self._service.observe(asked, caller)
         try:
             async for response in leaders:
@@ -204,7 +204,7 @@ async def _nothing() -> None:
     return
 
 
-async def _objects(request: Request) -> AsyncGenerator[bytes, None]:
+async def _objects(request: Request) -> AsyncGenerator[bytes]:
     """Yield the JSON objects of the request's body as they arrive."""
     objects = JsonObjects(STREAMED_MAX)
     async for piece in _pieces(request):
@@ -225,7 +225,7 @@ async def _first_of_stranger(objects: AsyncIterator[bytes]) -> bytes | None:
         return None
 
 
-async def _pieces(request: Request) -> AsyncGenerator[bytes, None]:
+async def _pieces(request: Request) -> AsyncGenerator[bytes]:
     if request.stream is None:
         yield request.body
     else:
@@ -233,7 +233,7 @@ async def _pieces(request: Request) -> AsyncGenerator[bytes, None]:
             yield piece
 
 
-async def _answer(pieces: AsyncGenerator[bytes, None], close: Callable[[], Awaitable[None]]) -> Response:
+async def _answer(pieces: AsyncGenerator[bytes], close: Callable[[], Awaitable[None]]) -> Response:
     """Wait for the first piece and return the answer. `close` is called when the answer ends."""
     body = _Pieces(pieces, close)
     try:
@@ -256,7 +256,7 @@ class _Pieces:
     If the source fails, the error is sent as the last piece.
     """
 
-    def __init__(self, pieces: AsyncGenerator[bytes, None], close: Callable[[], Awaitable[None]]) -> None:
+    def __init__(self, pieces: AsyncGenerator[bytes], close: Callable[[], Awaitable[None]]) -> None:
         self.first: bytes | None = None
         self._pieces = pieces
         self._close = close

@@ -51,7 +51,7 @@ def place_of(record: str, resolver: dns.resolver.Resolver) -> tuple[dns.name.Nam
 def _alias(name: dns.name.Name, resolver: dns.resolver.Resolver) -> dns.name.Name | None:
     try:
         target: dns.name.Name = resolver.resolve(name, "CNAME")[0].target
-    except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
+    except dns.resolver.NXDOMAIN, dns.resolver.NoAnswer:
         return None
     return target
 
@@ -87,7 +87,7 @@ def _has(server: Server, name: dns.name.Name, value: str) -> bool | None:
     question = dns.message.make_query(name, "TXT")
     try:
         answer, _ = dns.query.udp_with_fallback(question, server[0], _ANSWER_WITHIN, server[1])
-    except (OSError, EOFError, dns.exception.DNSException):
+    except OSError, EOFError, dns.exception.DNSException:
         return None
     if any(each.to_text() == f'"{value}"' for records in answer.answer for each in records):
         return True

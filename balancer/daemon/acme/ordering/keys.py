@@ -79,7 +79,7 @@ def unseal(secret: str, purpose: str, text: str) -> str:
     try:
         sealed = base64.b64decode(text, validate=True)
         return _cipher(secret).decrypt(sealed[:_NONCE], sealed[_NONCE:], purpose.encode()).decode()
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise ValueError("it cannot be decrypted; does every balancer have the same shared_secret_file?") from None
 
 

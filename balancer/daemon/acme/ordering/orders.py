@@ -239,7 +239,7 @@ def _register(connection: _Connection, client: ClientV2, wanted: Order, key: JWK
         identifier, secret = wanted.external_account
         try:
             binding = messages.ExternalAccountBinding.from_data(key.public_key(), identifier, secret, client.directory)
-        except (ValueError, JoseError):
+        except ValueError, JoseError:
             raise _OrderError("the key_file of external_account has no key in base64") from None
     elif client.external_account_required():
         raise _OrderError("the authority gives certificates only to its customers; set external_account")

@@ -77,7 +77,7 @@ def secret_files(kubeconfig: str | None) -> tuple[str, ...]:
     path = Path(kubeconfig)
     try:
         entries = msgspec.convert(_document(path), _Users).users
-    except (CredentialsError, msgspec.ValidationError):  # `of_kubeconfig` reports such a file
+    except CredentialsError, msgspec.ValidationError:  # `of_kubeconfig` reports such a file
         return ()
     users = [entry["user"] for entry in entries if isinstance(entry.get("user"), dict)]
     return tuple(str(path.parent / str(user[key])) for user in users for key in ("tokenFile", KEY) if user.get(key))
@@ -147,7 +147,7 @@ def _address(server: str) -> tuple[str, str]:
         parts = urlsplit(server if "://" in server else f"https://{server}")
         url = f"{parts.scheme}://{parts.netloc}"
         address_of(url, https=True)
-    except (ValueError, HttpClientError):
+    except ValueError, HttpClientError:
         url = ""
     if not url.startswith("http") or not server.isascii():
         raise CredentialsError("`server` is not an address; write, for example, https://10.0.0.1:6443")

@@ -53,7 +53,7 @@ def _unwrapped(text: str) -> str:
     if text.startswith('{"log":'):
         try:
             return msgspec.json.decode(text, type=_DockerLine).log.strip()
-        except (msgspec.MsgspecError, RecursionError):
+        except msgspec.MsgspecError, RecursionError:
             return text
     return text
 

@@ -68,7 +68,7 @@ class Disk:
     def stat(self, path: bytes) -> Status | None:
         try:
             return status_of(os.stat(path))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def read(self, descriptor: int, status: Status, size: int) -> bytes:

@@ -256,7 +256,7 @@ class Lookup:
             try:
                 if stat.S_ISLNK(os.lstat(folder).st_mode):
                     targets[folder] = inode_at(folder)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 targets[folder] = None  # a link may appear here meanwhile; `knows` needs no search for None
                 break
         return targets
@@ -273,7 +273,7 @@ class Lookup:
             if not private.knows(self.root, disk.target):  # a thread has searched the next release meanwhile
                 return None
             disk.keep_files()
-        except (UncachedError, OSError):
+        except UncachedError, OSError:
             return None
         finally:
             disk.end()

@@ -103,7 +103,7 @@ class Pages:
         facts = [(whole, "listed")]
         try:
             folder = os.open(whole, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return Look(Nothing.MISSING, facts, b"")
         try:
             status = os.fstat(folder)

@@ -143,7 +143,7 @@ def _group_by_name(paths: Sequence[str]) -> dict[bytes, list[str]]:
 def _inodes(path: str) -> Iterator[Inode]:
     try:
         status = os.stat(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
     yield status.st_dev, status.st_ino
     if stat.S_ISDIR(status.st_mode):

@@ -252,7 +252,7 @@ class Http2Connections(BackendConnections):
         try:
             await asyncio.wait([connection.ready], timeout=within)
             self._check(connection, within)
-        except (ConnectError, asyncio.CancelledError):
+        except ConnectError, asyncio.CancelledError:
             connection.close()
             raise
         return connection

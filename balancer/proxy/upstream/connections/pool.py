@@ -320,7 +320,7 @@ class BackendConnections:
         self.active += 1
         try:
             upstream = await self.dial(make, within, most, server_name=server_name, client=client, upgrade=upgrade)
-        except (ConnectError, asyncio.CancelledError):
+        except ConnectError, asyncio.CancelledError:
             self.active -= 1
             raise
         if upstream.closed:  # before this task ran again

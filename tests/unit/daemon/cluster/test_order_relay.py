@@ -26,7 +26,7 @@ async def two_balancers(store, own="a", other="a", seconds=0):
 
     links = [store.link(name) for name in ("n1", "n2")]
     nodes = [Nodes(link) for link in links]
-    sender, receiver = map(OrderRelay, links, nodes)
+    sender, receiver = map(OrderRelay, links, nodes, strict=False)
     sender.connect(obey, lambda: asyncio.sleep(0, Tokens(own)))
     receiver.connect(obey, lambda: asyncio.sleep(0, Tokens(other)))
     tasks = [asyncio.create_task(work) for work in (nodes[0].run(), nodes[1].run(), receiver.run())]

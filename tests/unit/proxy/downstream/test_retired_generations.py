@@ -76,7 +76,7 @@ class Origin:
                 await self.go.wait()
                 body = LARGE if head.startswith(b"GET /large ") else self.name.encode()
                 writer.write(b"HTTP/1.1 %b\r\nContent-Length: %d\r\n\r\n%b" % (self.status, len(body), body))
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         finally:
             self.open -= 1

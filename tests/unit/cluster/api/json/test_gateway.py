@@ -102,7 +102,7 @@ class ScriptedService:
 
     async def observe(
         self, request: requests.LeaderRequest, caller: object = None
-    ) -> AsyncGenerator[responses.LeaderResponse, None]:
+    ) -> AsyncGenerator[responses.LeaderResponse]:
         self.calls.append(("observe", request))
         try:
             while self.answers:
