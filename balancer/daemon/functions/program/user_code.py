@@ -45,7 +45,9 @@ class PinnedModules:
     def pin(self, name: str, path: str) -> ModuleSpec | None:
         if name not in self.sources:
             self.sources[name] = path, importlib.util.decode_source(Path(path).read_bytes())
-        return importlib.util.spec_from_file_location(name, path, loader=PinnedLoader(name, *self.sources[name]))
+        loader = PinnedLoader(name, *self.sources[name])
+        # The stubs ask for `load_module`, which Python 3.15 has removed.
+        return importlib.util.spec_from_file_location(name, path, loader=loader)  # type: ignore[arg-type]
 
 
 def execute(spec: ModuleSpec | None) -> ModuleType:
