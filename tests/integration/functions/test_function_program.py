@@ -86,6 +86,22 @@ def test_the_end_closes_files(events: Events, mode: str, line: bytes | str) -> N
     assert printed(events) == []
 
 
+def test_the_end_closes_files_also_if_the_thread_that_stops_the_loop_is_slow(events: Events) -> None:
+    run("""
+file = gzip.open("lines", "wb")
+def check(request): file.write(b"line")
+
+loop = asyncio.get_event_loop()
+def call_and_pause(*arguments):
+    type(loop).call_soon_threadsafe(loop, *arguments)
+    time.sleep(0.3)
+loop.call_soon_threadsafe = call_and_pause
+atexit.register(delattr, loop, "call_soon_threadsafe")
+""")
+    assert gzip.decompress(Path("lines").read_bytes()) == b"line"
+    assert printed(events) == []
+
+
 def test_a_log_handler_can_write_to_its_gzip_file_at_the_end(events: Events) -> None:
     run("""
 from logging.handlers import MemoryHandler

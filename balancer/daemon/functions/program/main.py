@@ -92,7 +92,13 @@ def serve_until_end(server: Server, control: socket.socket, listener: socket.soc
     while control.recv(64):
         pass
     limit_join()
-    server.loop.call_soon_threadsafe(server.loop.stop)
+    server.loop.call_soon_threadsafe(stop_after, threading.current_thread(), server.loop)
+
+
+def stop_after(serving: threading.Thread, loop: asyncio.AbstractEventLoop) -> None:
+    """The thread refers to the function. If it outlived the exit, Python would not close the function's files."""
+    serving.join()
+    loop.stop()
 
 
 def limit_join() -> None:
