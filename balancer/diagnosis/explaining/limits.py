@@ -77,7 +77,8 @@ def pool_limits(
         limits["respect_retry_after"] = f"a backend rests for up to {longest} after 429 or 503 with Retry-After"
     if pool.buffer_requests and method is not None and not is_call:
         limits["buffer_requests"] = size_text(pool.buffer_requests)
-    if (limit := response_limit(pool, Kind.UNKNOWN)) and method is not None and not is_call:
+    limit = response_limit(pool.buffer_responses, Kind.UNKNOWN, is_fastcgi=pool.fastcgi is not None)
+    if limit and method is not None and not is_call:
         limits["buffer_responses"] = size_text(limit)
     return limits
 

@@ -536,7 +536,7 @@ class Attempt(ResponseReceiver):
         if stream is None or head is None or backend is None or not self.account.running:
             return
         connections: BackendConnections = backend.connections
-        limit = response_limit(self._pool.settings, connections.kind())
+        limit = response_limit(self._pool.buffer_responses, connections.kind(), is_fastcgi=self._pool.is_fastcgi)
         if not limit or stream.receiver is None or not suits_buffer(head, limit):
             return
         space = self._context.buffer_space

@@ -5,7 +5,7 @@ Invariant: `auto` leaves alone each upload that may depend on being streamed. A 
 
 import re
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, Literal
 
 from balancer.balancing.backend import BackendState
 from balancer.config import model
@@ -30,11 +30,11 @@ _CAUSES: Final = {
 }
 
 
-def response_limit(pool: model.Pool, kind: Kind) -> int:
+def response_limit(setting: int | Literal["auto"] | None, kind: Kind, *, is_fastcgi: bool) -> int:
     """Return the bytes of a response that may wait on the disk, for a backend of `kind`. 0 means no buffering."""
-    if pool.buffer_responses != "auto":
-        return pool.buffer_responses or 0
-    return RESPONSE_BUFFER if pool.fastcgi is not None or kind >= Kind.CLOSING else 0
+    if setting != "auto":
+        return setting or 0
+    return RESPONSE_BUFFER if is_fastcgi or kind >= Kind.CLOSING else 0
 
 
 def suits_buffer(head: ResponseHead, limit: int) -> bool:

@@ -71,7 +71,7 @@ class PoolPlan:
     - With `is_fastcgi`, all chunked bodies are collected, because scripts need the length of a body.
     - `stores_bodies` means that bodies are collected because of `buffer_max` or `is_fastcgi`.
     - `may_store_bodies` means that otherwise the kind of the backends decides.
-    - `events_idle` is for `AttemptTimeouts`, and `settings` for decisions that are too rare to be prepared.
+    - `events_idle` is for `AttemptTimeouts`.
     - `reports_clients` means that connections to the backends begin with the address of the client (PROXY protocol).
     - `affinity` is None if any backend may serve any request.
     - `versions` is None unless a deployment is under way. `cache_key` identifies the last finished one.
@@ -88,6 +88,7 @@ class PoolPlan:
         "backoff_max",
         "backoffs",
         "buffer_max",
+        "buffer_responses",
         "cache_key",
         "checks_grpc",
         "events_idle",
@@ -102,7 +103,6 @@ class PoolPlan:
         "policy",
         "queue",
         "reports_clients",
-        "settings",
         "state",
         "stores_bodies",
         "strategy",
@@ -137,6 +137,7 @@ class PoolPlan:
         named_host = None if pool.host == "keep" else pool.host.encode("ascii")
         self.host = OF_BACKEND if self.backend_host else named_host
         self.buffer_max = pool.buffer_requests or 0
+        self.buffer_responses = pool.buffer_responses
         self.is_fastcgi = pool.fastcgi is not None
         self.index_script = b"" if pool.fastcgi is None else pool.fastcgi.index_path
         self.checks_grpc = pool.health_check is not None and pool.health_check.type == "grpc"
@@ -145,7 +146,6 @@ class PoolPlan:
         self.stores_bodies = self.buffer_max > 0 or self.is_fastcgi
         self.may_store_bodies = pool.buffer_requests_is_auto and not self.is_http2
         self.events_idle = 0.0 if pool.body_idle_is_written else pool.tunnel_idle or math.inf
-        self.settings = pool
 
     def attach(self, budget: RetryBudget | None, queue: "WaitQueue | None", backoffs: "Backoffs | None" = None) -> None:
         """Attach the retry budget, the queue and the backoffs. These objects survive a reload."""

@@ -1,5 +1,6 @@
 """What a worker keeps in a reload: standings, retry budgets and queues."""
 
+import gc
 from collections.abc import Sequence
 from random import Random
 from typing import Any, cast
@@ -204,3 +205,11 @@ def test_a_used_trial_is_not_offered_again_by_a_reload(told: int) -> None:
     second = snapshot("abc", old=first)
     states.rebind(second)
     assert not second.pools["web"].state.trials
+
+
+def test_a_plan_that_survives_a_reload_does_not_keep_the_old_pool_in_memory() -> None:
+    first = snapshot("ab")
+    second = snapshot("ab", old=first)
+    plan = second.pools["web"]
+    assert plan is first.pools["web"]
+    assert not any(isinstance(each, Pool) for each in gc.get_referents(plan))
