@@ -7,8 +7,9 @@ begins at zero. As in the registries, the configuration limits the number of ser
 
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator
+from functools import lru_cache
 from itertools import count
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 from weakref import ref
 
 from balancer.telemetry.metrics import BOUNDS, FAMILIES, SHOWN_BOUNDS, Kind
@@ -16,6 +17,7 @@ from balancer.telemetry.registry import BACKEND_FAMILIES, CELL_COUNTS, EARLIER_B
 
 SUPERVISOR = -1  # the worker number for gauges that the supervisor sets itself
 _numbers = count()
+_Label = TypeVar("_Label", str, tuple[str, ...])
 
 
 class Exemplar(NamedTuple):
@@ -35,13 +37,28 @@ class Series:
         self.number = next(_numbers)
         self.labels = labels
         self.values = values
-        self.by_worker: dict[int, float] = {}
+        self.by_worker: dict[int, float] | None = None  # most series are counters, and need no memory for it
         self.exemplars: dict[int, Exemplar] | None = None  # the latest for each bucket that /metrics shows
         self.label_texts: tuple[str, ...] = ()  # `telemetry.sample_lines` fills this at the first scrape
 
     def current(self) -> list[float]:
         """Return the values that /metrics shows: the totals, or for a gauge the sum over all workers."""
         return [sum(self.by_worker.values())] if self.by_worker else self.values
+
+    def set_gauge(self, worker: int, value: float) -> None:
+        if self.by_worker is None:
+            self.by_worker = {}
+        self.by_worker[worker] = value
+
+
+@lru_cache(maxsize=256)
+def _first_copy(label: _Label) -> _Label:
+    """Return an equal object that a recent series has, because each decoded sample brings its own copies.
+
+    A worker reports the series of a backend together, so a small cache is enough. With Python 3.12, `sys.intern` would
+    never free the names of removed backends.
+    """
+    return label
 
 
 Changed = set[tuple[str, ...]]  # the labels of series
@@ -94,7 +111,7 @@ class Aggregate:
                 changes = in_buckets(changes, EARLIER_BOUNDS, BOUNDS)
             series = self._at(sample.family, sample.labels)
             if family.kind is Kind.GAUGE:
-                series.by_worker[worker] = changes[0]
+                series.set_gauge(worker, changes[0])
             elif any(changes):
                 self._note_change(sample.family, series.labels)
                 cells = series.values
@@ -118,11 +135,11 @@ class Aggregate:
             if family.kind is not Kind.GAUGE:
                 continue
             for by_labels in self._series[name].values():
-                for labels in [key for key, series in by_labels.items() if worker in series.by_worker]:
-                    series = by_labels[labels]
-                    del series.by_worker[worker]
-                    if not series.by_worker:
-                        del by_labels[labels]
+                for series in list(by_labels.values()):
+                    if series.by_worker and worker in series.by_worker:
+                        del series.by_worker[worker]
+                        if not series.by_worker:
+                            del by_labels[series.labels]
 
     def set(self, family: str, labels: tuple[str, ...], value: float) -> None:
         """Set a value that the supervisor measures itself: a gauge, or the total of a counter.
@@ -131,7 +148,7 @@ class Aggregate:
         """
         series = self._at(family, labels)
         if FAMILIES[family].kind is Kind.GAUGE:
-            series.by_worker[SUPERVISOR] = value
+            series.set_gauge(SUPERVISOR, value)
         else:
             series.values[0] = max(series.values[0], value)
             self._note_change(family, labels)
@@ -191,7 +208,9 @@ class Aggregate:
     def of_workers(self, family: str, labels: tuple[str, ...]) -> float:
         """Return the sum of a gauge over all workers, but without the value that the supervisor set itself."""
         found = self.find(family, labels)
-        return 0.0 if found is None else sum(found.by_worker.values()) - found.by_worker.get(SUPERVISOR, 0.0)
+        if found is None or found.by_worker is None:
+            return 0.0
+        return sum(found.by_worker.values()) - found.by_worker.get(SUPERVISOR, 0.0)
 
     def totals(self) -> list[Sample]:
         """Return the totals of workers and supervisor, without gauges and without the process_* families."""
@@ -230,5 +249,6 @@ class Aggregate:
             expected = FAMILIES[family]
             if len(labels) != len(expected.labels):
                 raise ValueError(f"{family} takes the labels {expected.labels}, not {labels}")
+            labels = _first_copy(tuple(map(_first_copy, labels)))
             found = by_labels[labels] = Series(labels, [0.0] * CELL_COUNTS[expected.kind])
         return found

@@ -1,6 +1,7 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import msgpack
 
 from balancer.config.model import Backend, Config, Pool
 from balancer.telemetry import metrics
@@ -156,3 +157,11 @@ def test_the_next_process_gets_totals_but_no_gauges() -> None:
     after.add(1000, before.totals())
     assert total(after, metrics.UPSTREAM_CONNECTS, "web", "a", "ok") == 3
     assert {sample.family for sample in before.totals()} == {metrics.UPSTREAM_CONNECTS}
+
+
+def test_the_series_of_a_backend_share_the_memory_of_their_labels() -> None:
+    aggregate = Aggregate()
+    sent = [Sample(metrics.UPSTREAM_CONNECTS, ("web", "10.0.0.1:80", result), [1]) for result in ("ok", "refused")]
+    aggregate.add(0, msgpack.decode(msgpack.encode(sent), type=list[Sample]))
+    [[first, second]] = aggregate.series(metrics.UPSTREAM_CONNECTS)
+    assert first.labels[1] is second.labels[1]
