@@ -24,7 +24,7 @@ OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 # backend adds 19 lines.
 DURATIONS_MAX = 200
 # A piece has at most this many samples. They take about a millisecond.
-SAMPLES_PER_PIECE = 500
+SAMPLES_PER_PIECE = 1000
 
 _END = b"# EOF\n"
 _HISTOGRAM_PARTS = ("_bucket", "_sum", "_count")

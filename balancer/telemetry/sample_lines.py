@@ -73,6 +73,8 @@ class SampleLines:
         if self._family.kind is Kind.CODES:
             return "".join(map(self._by_code, batch))
         name = self._family.name
+        if self._family.kind is Kind.COUNTER:
+            return "".join([f"{name}{series.label_texts[0]} {self._number(series.values[0])}\n" for series in batch])
         return "".join([f"{name}{series.label_texts[0]} {self._number(series.current()[0])}\n" for series in batch])
 
     def _by_code(self, series: Series) -> str:

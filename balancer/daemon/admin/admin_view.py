@@ -92,8 +92,7 @@ PROBED = 60.0  # seconds for which `is_probed` stays true after a readiness chec
 NAMES_SHOWN = 5  # the readiness probe lists at most this number of backends without an address
 RELOAD_RESULTS = ("ok", "refused")
 PROBLEMS_MAX = 5  # the status shows at most this many problems of a refused file; `balancer check` shows all of them
-# One turn of the event loop sets the gauges of this many backends, which takes about 4 ms.
-BACKENDS_PER_TURN = 500
+GAUGES_PER_TURN = 500  # after this many gauges (about 2 ms), other tasks can run
 SUMMARIES_PER_TURN = 100
 
 Finder = Callable[[], Iterable[Problem] | Awaitable[Iterable[Problem]]]
@@ -576,7 +575,9 @@ class AdminView:
     async def _set_backends(self) -> None:
         """Set the gauges of all pools. Other tasks can run in between."""
         by_pool = self._by_pool
-        for _ in self._gauges(by_pool):
+        for place, _ in enumerate(self._gauges(by_pool), start=1):
+            if place % GAUGES_PER_TURN:
+                continue
             await asyncio.sleep(0)
             # If there is a new generation, begin again, so that no gauge of a removed backend is set.
             if self._by_pool is not by_pool:
@@ -584,24 +585,21 @@ class AdminView:
                 return
 
     def _gauges(self, by_pool: Mapping[str, Sequence[ResolvedBackend]]) -> Iterator[None]:
-        """Set the gauges of all backends. Yields often, so that the event loop can run."""
+        """Set the gauges of all backends. Yields after each gauge."""
         at_former_addresses = self._operator.removed.work()
         for pool, backends in by_pool.items():
             in_flight: dict[str, int] = {}  # the key is the name of the backend, which may have several addresses
-            for place, backend in enumerate(backends, start=1):
+            for backend in backends:
                 in_flight[backend.name] = in_flight.get(backend.name, 0) + self._memory.total(
                     Area.IN_FLIGHT, backend.slot
                 )
                 self.counted.set(metrics.BACKEND_WEIGHT, (pool, backend.name), float(self._weight(backend)))
-                if place % BACKENDS_PER_TURN == 0:
-                    yield
-            for place, (name, count) in enumerate(in_flight.items(), start=1):
+                yield
+            for name, count in in_flight.items():
                 self.counted.set(
                     metrics.BACKEND_IN_FLIGHT, (pool, name), float(count + at_former_addresses[pool, name])
                 )
-                if place % BACKENDS_PER_TURN == 0:
-                    yield
-            yield
+                yield
 
     def _weight(self, backend: ResolvedBackend) -> int:
         """Return the weight in use, or the configured weight if the backend is not in the standings yet."""

@@ -10,7 +10,7 @@ import pytest
 from balancer.config.model import Backend, Config, HealthCheck, Http2, Listener, Pool, ResolvedBackend
 from balancer.config.model.tcp import Tcp
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
-from balancer.daemon.admin.admin_view import BACKENDS_PER_TURN, AdminView
+from balancer.daemon.admin.admin_view import GAUGES_PER_TURN, AdminView
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.cache.shared_cache import SharedCache
@@ -113,7 +113,7 @@ class CountingAggregate(Aggregate):
 
 
 def test_the_status_of_a_large_pool_is_built_in_steps_and_shared_by_callers() -> None:
-    count = 20 * BACKENDS_PER_TURN
+    count = 20 * GAUGES_PER_TURN
     config = Config(user="www", listeners=(), routes=(), pools=(Pool(name="p"),))
     backends = [
         ResolvedBackend(pool="p", name=str(slot), host="h", address=("10.0.0.1", 1 + slot, ""), slot=slot, weight=1)
@@ -133,7 +133,7 @@ def test_the_status_of_a_large_pool_is_built_in_steps_and_shared_by_callers() ->
             longest, before = max(longest, counted.sets - before), counted.sets
         return longest
 
-    assert asyncio.run(longest_turn()) < 2 * BACKENDS_PER_TURN
+    assert asyncio.run(longest_turn()) < 2 * GAUGES_PER_TURN
     assert 2 * count <= counted.sets < 3 * count
     memory.close()
 
