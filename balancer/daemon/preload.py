@@ -20,7 +20,6 @@ from balancer.transport.sockets.layer import extension as socket_layer
 # Other modules import these inside of functions, so that commands do not load them.
 _ON_DEMAND: Final = (
     "balancer.cluster.peers.hello",
-    "balancer.daemon.loading.saved_shared",
     "balancer.transport.probes.http2_check",
     "balancer.transport.tls.member_tls",
     "ctypes",

@@ -108,6 +108,9 @@ def test_the_garbage_collector_runs_but_ignores_the_imported_modules(module: str
 AT_THE_START = ("balancer.daemon.cluster.", "balancer.daemon.shared_config.", "balancer.daemon.acme.shared_orders")
 """A supervisor with `coordination` imports these before it serves, and others never do."""
 
+BY_COMMANDS = {"balancer.daemon.loading.saved_shared"}
+"""Only commands import this late. The supervisor has it from its start, and passes the texts to the loader."""
+
 
 def late_imports(path: Path) -> set[str]:
     """The dotted names that functions in this file import. Some are modules, and some their attributes."""
@@ -136,4 +139,13 @@ def test_a_daemon_that_serves_imports_none_of_our_modules(project: Path, last: s
     }
     late = {name for module in loaded & files.keys() for name in late_imports(files[module])} & files.keys()
     assert "balancer.transport.tls.member_tls" in late
-    assert [name for name in late - loaded if not name.startswith(AT_THE_START)] == []
+    assert [name for name in late - loaded - BY_COMMANDS if not name.startswith(AT_THE_START)] == []
+
+
+@pytest.mark.ci
+def test_workers_do_not_carry_the_code_of_the_admin_api_or_the_saved_state() -> None:
+    """Whatever the fork server imports needs memory in each worker too."""
+    code = "import sys, balancer.daemon.preload; print(*sys.modules)"
+    loaded = set(subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60).split())
+    assert "balancer.daemon.workers.worker_main" in loaded
+    assert loaded.isdisjoint({"balancer.admin", "balancer.daemon.saved_state.state_folder"})
