@@ -5,6 +5,7 @@ import gzip
 import os
 import pwd
 import socket
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -99,6 +100,24 @@ loop.call_soon_threadsafe = call_and_pause
 atexit.register(delattr, loop, "call_soon_threadsafe")
 """)
     assert gzip.decompress(Path("lines").read_bytes()) == b"line"
+    assert printed(events) == []
+
+
+@pytest.mark.parametrize(("mode", "line"), [("wb", b"line"), ("wt", "line")])
+def test_a_gzip_file_keeps_its_lines_if_a_thread_remains(events: Events, mode: str, line: bytes | str) -> None:
+    run(f"""
+file = gzip.open("lines", {mode!r})
+def check(request): file.write({line!r})
+
+def idle(): time.sleep(1000)
+threading.Thread(target=idle, daemon=True).start()
+""")
+    assert zlib.decompressobj(16 + zlib.MAX_WBITS).decompress(Path("lines").read_bytes()) == b"line"
+    assert printed(events) == []
+
+
+def test_a_function_in_a_file_named_gzip_ends_without_an_error(events: Events) -> None:
+    run("def check(request): pass", file="gzip.py")
     assert printed(events) == []
 
 

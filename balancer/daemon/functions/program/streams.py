@@ -42,20 +42,26 @@ def prepare() -> None:
     logging.StreamHandler.emit = emit  # type: ignore[assignment, method-assign]
 
 
+def _gzip_class() -> Any:
+    """Return None if the user's code has not imported the library, or has a module of its own with that name."""
+    return getattr(sys.modules.get("gzip"), "GzipFile", None)
+
+
 def let_gzip_files_close() -> None:
     """In Python 3.15, their finalizer first imports `warnings`. That fails at the exit, so the file stays incomplete.
 
     The inherited finalizer only closes. Closing the files here would be too early for objects that write at their end.
     """
-    gzip = sys.modules.get("gzip")
-    if gzip is not None and "__del__" in vars(gzip.GzipFile):
-        del gzip.GzipFile.__del__
+    gzip_class = _gzip_class()
+    if gzip_class is not None and "__del__" in vars(gzip_class):
+        del gzip_class.__del__
 
 
 def flush_files() -> None:
     """Python itself does not flush a file that a remaining thread can still reach."""
+    kinds = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom, _gzip_class())
     for file in gc.get_objects():
-        if type(file) in (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom):
+        if type(file) in kinds:
             try:
                 with suppress(ValueError):  # closed or detached
                     if file.writable():
