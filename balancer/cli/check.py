@@ -9,17 +9,12 @@ import click
 import msgspec
 
 from balancer.cli.config_argument import config_argument
+from balancer.cli.local_config import saved_on_this_machine
 from balancer.config.load import Loaded, nothing_further
 from balancer.config.model.config import SCHEME
 from balancer.config.reading.files import UnreadableError
 from balancer.config.reading.shared_parts import shared_in
-from balancer.daemon.loading.config_file import (
-    SharedTexts,
-    UnusableFileError,
-    read_config,
-    read_main,
-    saved_on_this_machine,
-)
+from balancer.daemon.loading.config_file import SharedTexts, UnusableFileError, read_config, read_main
 from balancer.errors import ConfigError, Problem
 from balancer.python_process import IS_LINUX
 
@@ -86,7 +81,7 @@ def _with_shared_files(path: str, options: tuple[str, ...]) -> tuple[list[Proble
         files[name.removeprefix(SCHEME) if has_name else Path(option).stem] = file if has_name else option
     texts = {name: read_main(file) for name, file in files.items()}
     with suppress(ConfigError):  # `problems_of` reports it
-        included = shared_in(read_config(path, shared=lambda *_: {}).texts)
+        included = shared_in(read_config(path, nothing_further, lambda *_: {}).texts)
         if unused := sorted(files.keys() - included.keys()):
             raise UnusableFileError(f"{path} does not include {SCHEME}{unused[0]}; write --shared NAME=FILE")
 

@@ -72,13 +72,14 @@ def _from_daemon(question: Question, admin: str | None, token_file: Path | None)
 def _from_file(asked: Asked, file: str) -> Explanation:
     """Explain the request from the file, its included files and its networks. Keys and passwords are not read."""
     # These imports take most of the command's time, and they are not needed when the command asks the daemon.
-    from balancer.daemon.loading.config_file import UnusableFileError, read_config
+    from balancer.cli.local_config import read_local_config
+    from balancer.daemon.loading.config_file import UnusableFileError
     from balancer.daemon.loading.network_files import UnfitNetworksError, read_all_networks
     from balancer.diagnosis.explaining.way import explain
     from balancer.protocols.http1.network_sets import NETWORK_FILES
 
     try:
-        config = read_config(file).config
+        config = read_local_config(file).config
         NETWORK_FILES.use(read_all_networks(config))
     except (UnusableFileError, UnfitNetworksError) as error:
         raise click.ClickException(str(error)) from None

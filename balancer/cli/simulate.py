@@ -149,10 +149,11 @@ def command(
 
 
 def _settings(path: str) -> model.Config:
-    from balancer.daemon.loading.config_file import UnusableFileError, read_config
+    from balancer.cli.local_config import read_local_config
+    from balancer.daemon.loading.config_file import UnusableFileError
 
     try:
-        return read_config(path).config
+        return read_local_config(path).config
     except UnusableFileError as error:
         raise click.ClickException(str(error)) from None
     except ConfigError as error:

@@ -6,8 +6,9 @@ import os
 import click
 
 from balancer import __version__, python_process
+from balancer.cli.local_config import read_local_config
 from balancer.config.model import Config
-from balancer.daemon.loading.config_file import UnusableFileError, read_config
+from balancer.daemon.loading.config_file import UnusableFileError
 from balancer.errors import ConfigError
 from balancer.transport.sockets.listening import url
 
@@ -113,7 +114,7 @@ def command(config: str) -> None:
     if not path.isprintable():
         raise click.ClickException(f"{path!r} cannot be written in a unit; rename the file")
     try:
-        found = read_config(path).config
+        found = read_local_config(path).config
     except (ConfigError, UnusableFileError) as error:
         click.echo(
             f"note: the file cannot be used, so the unit has the defaults for `admin` and grace times:\n{error}",

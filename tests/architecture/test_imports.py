@@ -108,9 +108,6 @@ def test_the_garbage_collector_runs_but_ignores_the_imported_modules(module: str
 AT_THE_START = ("balancer.daemon.cluster.", "balancer.daemon.shared_config.", "balancer.daemon.acme.shared_orders")
 """A supervisor with `coordination` imports these before it serves, and others never do."""
 
-BY_COMMANDS = {"balancer.daemon.loading.saved_shared"}
-"""Only commands import this late. The supervisor has it from its start, and passes the texts to the loader."""
-
 
 def late_imports(path: Path) -> set[str]:
     """The dotted names that functions in this file import. Some are modules, and some their attributes."""
@@ -139,7 +136,7 @@ def test_a_daemon_that_serves_imports_none_of_our_modules(project: Path, last: s
     }
     late = {name for module in loaded & files.keys() for name in late_imports(files[module])} & files.keys()
     assert "balancer.transport.tls.member_tls" in late
-    assert [name for name in late - loaded - BY_COMMANDS if not name.startswith(AT_THE_START)] == []
+    assert [name for name in late - loaded if not name.startswith(AT_THE_START)] == []
 
 
 @pytest.mark.ci

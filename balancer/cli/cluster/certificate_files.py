@@ -16,10 +16,11 @@ from typing import Final
 import click
 
 from balancer.atomic_file import replacing
+from balancer.cli.local_config import read_local_config
 from balancer.config.load import Loaded
 from balancer.config.model import Config, EmbeddedCluster
 from balancer.config.schema.addresses import backend_address
-from balancer.daemon.loading.config_file import UnusableFileError, read_config
+from balancer.daemon.loading.config_file import UnusableFileError
 from balancer.errors import ConfigError, Problem
 from balancer.transport.tls.certificate_authority import (
     COMMON_NAME_MAX,
@@ -166,7 +167,7 @@ def read_cluster(path: str) -> Config:
 
     problems: list[Problem] = []
     try:
-        read_config(path, keep)
+        read_local_config(path, keep)
     except UnusableFileError as error:
         raise click.ClickException(str(error)) from None
     except ConfigError as error:

@@ -12,6 +12,7 @@ import msgspec
 
 from balancer.atomic_file import replacing
 from balancer.cli.cluster.client import with_client
+from balancer.cli.local_config import read_local_config
 from balancer.client.coordination import Coordination
 from balancer.client.errors import NotReachedError
 from balancer.clock import wall
@@ -23,7 +24,7 @@ from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import CorruptError, DirectoryLockedError, IdentityError
 from balancer.cluster.store.new_beginning import jump_to_clock
 from balancer.config.model import Config, EmbeddedCluster
-from balancer.daemon.loading.config_file import UnusableFileError, read_config
+from balancer.daemon.loading.config_file import UnusableFileError
 from balancer.daemon.privileges import privileges
 from balancer.errors import BalancerError, ConfigError
 
@@ -251,7 +252,7 @@ def _certainty(survivor: Survivor) -> str:
 
 def _loaded(path: str) -> Config:
     try:
-        return read_config(path).config
+        return read_local_config(path).config
     except ConfigError as error:
         raise click.ClickException("\n".join(map(str, error.problems))) from None
     except UnusableFileError as error:

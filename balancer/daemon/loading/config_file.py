@@ -10,13 +10,12 @@ from msgspec.structs import replace
 
 from balancer.config.load import Loaded, load, nothing_further
 from balancer.config.model import Config, Pool
-from balancer.config.reading.files import BYTES_MAX, Found, Reader, Texts, UnreadableError, nothing_found
+from balancer.config.reading.files import BYTES_MAX, Found, Reader, Texts, nothing_found
 from balancer.daemon.loading.included_files import IncludedFiles
 from balancer.daemon.loading.loader_messages import Included
 from balancer.daemon.sources.kubernetes.credentials import secret_files
 from balancer.daemon.workers.usable_cores import usable_cores
 from balancer.errors import BalancerError, ConfigError, Problem
-from balancer.python_process import IS_LINUX
 
 
 class UnusableFileError(BalancerError):
@@ -27,23 +26,7 @@ SharedTexts = Callable[[str, str | None], Mapping[str, bytes]]
 """Gets the path of a configuration file and its `runtime_dir`. Returns the shared configurations by name."""
 
 
-def saved_on_this_machine(path: str, runtime_dir: str | None) -> Mapping[str, bytes]:
-    """The `SharedTexts` of commands. They need not run with the account or the environment of the daemon."""
-    if not IS_LINUX:
-        return {}
-    from balancer.daemon.loading import saved_shared  # only Linux has what it imports
-
-    copies = saved_shared.load(saved_shared.directories(path, runtime_dir, likely=True), of_any_user=True)
-    if copies.problem:
-        raise UnreadableError(f"{copies.problem}; use sudo, or `balancer check --shared FILE`")
-    return copies.texts
-
-
-def read_config(
-    path: str,
-    further: Callable[[Loaded], list[Problem]] = nothing_further,
-    shared: SharedTexts = saved_on_this_machine,
-) -> Loaded:
+def read_config(path: str, further: Callable[[Loaded], list[Problem]], shared: SharedTexts) -> Loaded:
     """Load the configuration file at `path`. Relative paths in the file start from the folder of the file. `further`
     runs additional checks and returns their problems, as in `load`. `shared` is called only for `cluster:NAME`.
 

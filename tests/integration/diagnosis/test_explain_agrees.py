@@ -17,8 +17,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from balancer.cli.local_config import read_local_config
 from balancer.config.model import Config
-from balancer.daemon.loading.config_file import read_config
 from balancer.diagnosis.explaining.explanation import Explanation, FieldChange
 from balancer.diagnosis.explaining.field_changes import NEW_ID
 from balancer.diagnosis.explaining.messages import BACKEND_NAME, CORS_OF_BACKEND, OF_SERVICE
@@ -81,7 +81,7 @@ class Bench:
         self.daemon.write(self._file(site))
         reloaded = by_request(self.daemon)
         assert reloaded.ok, reloaded.text
-        return read_config(str(self.daemon.config_path)).config
+        return read_local_config(str(self.daemon.config_path)).config
 
     def serve(self, requests: Sequence[Request]) -> list[Served]:
         served = []

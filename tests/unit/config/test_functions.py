@@ -7,9 +7,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from balancer.cli.local_config import read_local_config
 from balancer.config.model import Function
 from balancer.config.model.function_fields import is_shown
-from balancer.daemon.loading.config_file import read_config
 from balancer.daemon.loading.loader_main import read
 from balancer.daemon.loading.loader_messages import RUNS_FUNCTIONS, BadConfig, GoodConfig
 from balancer.daemon.starting.start_checks import StartChecks
@@ -167,7 +167,7 @@ def test_a_wrong_name_gets_a_warning(code: str, is_missing: bool) -> None:
 
 def test_check_finds_an_interpreter_that_the_user_cannot_run() -> None:
     loaded(VALID.replace("[b]", "[b], interpreter: broken.py"))
-    warnings = read_config("site.yaml", StartChecks("site.yaml")).warnings
+    warnings = read_local_config("site.yaml", StartChecks("site.yaml")).warnings
     assert any("broken.py is closed" in str(each) for each in warnings)
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from balancer.daemon.loading.config_file import read_config
+from balancer.cli.local_config import read_local_config
 from loadtest.harness.templates import fill
 
 VALUES = {"FOLDER": "/srv", "WORKERS": 1, "PORT": 8080, "BACKENDS": "127.0.0.1:8000"}
@@ -10,7 +10,7 @@ VALUES = {"FOLDER": "/srv", "WORKERS": 1, "PORT": 8080, "BACKENDS": "127.0.0.1:8
 
 def test_the_file_of_the_busy_site_loads(tmp_path):
     path = fill("peers/busy_balancer.yaml", tmp_path / "balancer.yaml", VALUES | {"BUFFER_REQUESTS": "auto"})
-    [pool] = read_config(str(path)).config.pools
+    [pool] = read_local_config(str(path)).config.pools
     assert pool.buffer_requests_is_auto
 
 

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from balancer.cli.local_config import read_local_config
 from balancer.config.model import FilesAction
 from balancer.config.reading.files import UnreadableError
 from balancer.daemon.loading import included_files
-from balancer.daemon.loading.config_file import read_config
 from balancer.daemon.loading.included_files import IncludedFiles
 
 
@@ -59,6 +59,6 @@ def test_relative_paths_in_included_files_start_from_the_folder_of_the_main_file
     (tmp_path / "sites").mkdir()
     (tmp_path / "main.yaml").write_text("listeners: {web: {bind: '127.0.0.1:80'}}\ninclude: sites/*.yaml\n")
     (tmp_path / "sites" / "a.yaml").write_text("routes: [{name: a, files: public}]\n")
-    (route,) = read_config(str(tmp_path / "main.yaml")).config.routes
+    (route,) = read_local_config(str(tmp_path / "main.yaml")).config.routes
     assert isinstance(route.action, FilesAction)
     assert route.action.root == f"{tmp_path}/public"

@@ -7,10 +7,11 @@ import pytest
 from click.testing import CliRunner
 
 from balancer.admin.shared_config import Version
+from balancer.cli.local_config import read_local_config
 from balancer.cli.main import main
 from balancer.config.reading.include import form_problems
 from balancer.daemon.loading import loader_main, saved_shared
-from balancer.daemon.loading.config_file import load_texts, read_config
+from balancer.daemon.loading.config_file import load_texts
 from balancer.daemon.loading.loader_messages import KNOWS_SHARED, BadConfig, GoodConfig, Sources
 from balancer.errors import ConfigError
 
@@ -41,14 +42,14 @@ def check(*words: str):
 
 
 def test_without_a_version_even_the_own_listeners_are_left_out(machine):
-    loaded = read_config(machine)
+    loaded = read_local_config(machine)
     assert (loaded.config.listeners, loaded.config.workers) == ((), 0)
     assert "no version of cluster:site is saved" in str(loaded.warnings[0])
 
 
 def test_the_saved_version_is_used_and_survives_the_loss_of_the_supervisor(machine):
     saved_shared.save(Path("run").absolute(), {"site": COPY})
-    loaded = read_config(machine)
+    loaded = read_local_config(machine)
     assert [pool.name for pool in loaded.config.pools] == ["app"]
     assert loaded.config.include == ()  # no file is watched or hidden for it
     assert load_texts(loaded.texts, machine, lambda _: []).config == loaded.config
@@ -77,7 +78,7 @@ def test_check_takes_a_given_file_and_names_it_in_problems(machine):
 def test_a_file_that_cannot_use_a_shared_configuration_is_refused(machine, old, new, message):
     Path(machine).write_text(MACHINE.replace(old, new))
     with pytest.raises(ConfigError, match=message):
-        read_config(machine)
+        read_local_config(machine)
 
 
 def test_an_older_supervisor_gets_no_configuration_without_its_shared_part(machine, monkeypatch):

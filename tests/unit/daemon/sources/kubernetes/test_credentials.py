@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from balancer.cli.local_config import read_local_config
 from balancer.config.load import load
 from balancer.config.model.private_files import private_files
-from balancer.daemon.loading.config_file import read_config
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.sources.kubernetes.credentials import (
     CA,
@@ -122,5 +122,5 @@ def test_the_tokens_and_keys_of_all_users_are_private(tmp_path: Path, text: str,
         "  a: {backends_from: {kubernetes: {service: a, kubeconfig: kube/config}}}\n"
         "  b: {backends_from: {kubernetes: b}}\n"
     )
-    found = set(map(Path, private_files(read_config(str(tmp_path / "f.yaml")).config)))
+    found = set(map(Path, private_files(read_local_config(str(tmp_path / "f.yaml")).config)))
     assert found == {SERVICE_ACCOUNT / "token", *(tmp_path / "kube" / name for name in ("config", *secrets))}
