@@ -712,7 +712,7 @@ class ProtocolError(BalancerError):
 class ConfigError(BalancerError):
     """The configuration cannot be used. `problems` lists everything that is wrong with it."""
 
-    def __init__(self, problems: "list[Problem]") -> None:
+    def __init__(self, problems: list[Problem]) -> None:
         super().__init__("\n".join(str(problem) for problem in problems))
         self.problems = problems
 

@@ -265,7 +265,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
             _require_program(name)
 
 
-def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None:
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """One line for each reason of skipped tests. With `-rs`, pytest also lists their places."""
     skipped = terminalreporter.stats.get("skipped", [])
     reasons = Counter(report.longrepr[2].removeprefix("Skipped: ") for report in skipped)

@@ -82,12 +82,12 @@ class History:
         rates, errors, p50, p99 = ([round(value, 3) for value in values[at::_VALUES]] for at in range(_VALUES))
         return Curves(rates, errors, [value or None for value in p50], [value or None for value in p99])
 
-    def _padded(self, key: tuple[Part, str]) -> "array[float]":
+    def _padded(self, key: tuple[Part, str]) -> array[float]:
         """Return a copy of the values of a curve, with a point for each of the `times`."""
         values = self._values(key, self._count, len(self.times))
         return _NO_TRAFFIC * (len(self.times) - len(values) // _VALUES) + values
 
-    def _values(self, key: tuple[Part, str], count: int, most: int) -> "array[float]":
+    def _values(self, key: tuple[Part, str], count: int, most: int) -> array[float]:
         """Return a copy of the values of at most `most` points. The last of these points has the number `count`."""
         last, values = self._curves.get(key, (count, array("f")))
         values = values[:-_VALUES] if last > count else values + _NO_TRAFFIC * (count - last)

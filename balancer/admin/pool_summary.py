@@ -25,7 +25,7 @@ class PoolSummary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     errors: int = 0
     client_errors: int = 0
 
-    def with_backends(self, further: Sequence[BackendStatus]) -> "PoolSummary":
+    def with_backends(self, further: Sequence[BackendStatus]) -> PoolSummary:
         words = [backend.word for backend in further]
         return replace(
             self,

@@ -215,7 +215,7 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     keeps_sessions: bool = False
 
 
-def needed_pools(config: "Config", *, despite_fallback: bool = False) -> set[str | None]:
+def needed_pools(config: Config, *, despite_fallback: bool = False) -> set[str | None]:
     """Return the names of the essential pools. If such a pool fails, clients of a route or listener get errors."""
     from balancer.config import model  # see the header
     from balancer.config.checks.role_advice import pools_of_tcp

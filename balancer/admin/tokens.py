@@ -43,7 +43,7 @@ class Tokens(NamedTuple):
                 return access
         return Access.NONE
 
-    async def current(self) -> "Tokens":
+    async def current(self) -> Tokens:
         return self
 
 

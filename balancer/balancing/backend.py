@@ -58,8 +58,8 @@ class LoadTable:
         own: MutableSequence[int],
         others: Sequence[Sequence[int]] = (),
         publish: Callable[[], None] = _publish_nothing,
-        streams: "LoadTable | None" = None,
-        abandoned: "LoadTable | None" = None,
+        streams: LoadTable | None = None,
+        abandoned: LoadTable | None = None,
     ) -> None:
         self.own = own
         self.others = others
@@ -79,7 +79,7 @@ class LoadTable:
             return self.total(slot)
         return self.total(slot) + self.abandoned.total(slot)
 
-    def claim(self, slot: int, limit: int, rng: "Random") -> bool:
+    def claim(self, slot: int, limit: int, rng: Random) -> bool:
         """Count one more request in flight at the backend in `slot`. If there would be more than `limit`, return False
         and count nothing. O(workers).
 
@@ -97,7 +97,7 @@ class LoadTable:
             own[slot] -= 1
         return False
 
-    def _outlasts(self, slot: int, limit: int, rng: "Random") -> bool:
+    def _outlasts(self, slot: int, limit: int, rng: Random) -> bool:
         """Keep this worker's claim for a random time, and return whether another worker withdrew its claim meanwhile.
         Without a random time, two workers would withdraw at the same moment.
         """
@@ -209,7 +209,7 @@ class BackendState:
         self.host = host
         self.host_field = host_field
 
-    def apply(self, standing: "Standing") -> bool:
+    def apply(self, standing: Standing) -> bool:
         """Apply a decision of the supervisor. Returns whether the pool must be rebuilt, which costs O(n log n)."""
         before = self._standing()
         if self.fails_checks and not standing.fails_checks:
@@ -249,7 +249,7 @@ class BackendState:
         """Whether the backend is about to end, and serves its sessions until then."""
         return self.keeps_sessions and self.reserve
 
-    def placeholder(self) -> "BackendState":
+    def placeholder(self) -> BackendState:
         """Return a backend that has the same identity, and gets no requests."""
         other = BackendState(pool=self.pool, name=self.name, address=self.address, slot=self.slot, host=self.host)
         other.eligible = False

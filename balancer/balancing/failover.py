@@ -139,7 +139,7 @@ class PoolPolicy:
         """Whether a response yields to a running attempt of the same request, which may have caused a 4xx."""
         return status >= 400
 
-    def could_retry(self, request: "Request") -> bool:
+    def could_retry(self, request: Request) -> bool:
         return self.retry is not None and self.retry.attempts > 1 and request.repeatable and not request.uploading
 
     def works(self, now: float) -> bool:
@@ -151,7 +151,7 @@ class PoolPolicy:
         """As a fallback pool that fails too, it must pay for the attempt from its own budget."""
         return self.works(now) or (self.state.has_free(exclude=NONE) and self.take_token(now))
 
-    def has_just_served(self, request: "Request", within: float) -> bool:
+    def has_just_served(self, request: Request, within: float) -> bool:
         """Whether the last response of any backend was for this page, and took less than `within` seconds."""
         quick = [each for each in self.state.backends if each.counters.last_first_byte < within]
         return request.page() in {page_of(request.method, backend.answered_target) for backend in quick}
@@ -271,7 +271,7 @@ class Failover:
         "tried",
     )
 
-    def __init__(self, pool: PoolPolicy, request: Request, fallback: PoolPolicy | None, rng: "Random") -> None:
+    def __init__(self, pool: PoolPolicy, request: Request, fallback: PoolPolicy | None, rng: Random) -> None:
         self._pool = pool
         self._state = pool.state
         self._request = request
@@ -328,14 +328,14 @@ class Failover:
         """Note that the request has joined a queue with this timeout."""
         self._patient_until = now + (seconds if for_home else seconds / 2)
 
-    def fork(self) -> "Failover":
+    def fork(self) -> Failover:
         """Return the object for a copy of the request, which runs at the same time."""
         other = Failover(self._pool, self._request, self._fallback, self._rng)
         other.merge(self)
         other.costs.take_permit_of(self.costs)
         return other
 
-    def merge(self, other: "Failover") -> None:
+    def merge(self, other: Failover) -> None:
         """Count the attempts of `other` as attempts of this request."""
         self._attempts, self._unsent = max(self._attempts, other._attempts), max(self._unsent, other._unsent)
         self._dropped_by |= other._dropped_by

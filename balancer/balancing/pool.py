@@ -64,11 +64,11 @@ STRATEGIES: Final = _by_name(
 )
 
 
-def make_strategy(name: StrategyName, loads: LoadTable, rng: "Random") -> Strategy:
+def make_strategy(name: StrategyName, loads: LoadTable, rng: Random) -> Strategy:
     return STRATEGIES[name].create(loads, rng)
 
 
-def strategy_of(pool: model.Pool, loads: LoadTable, rng: "Random") -> Strategy:
+def strategy_of(pool: model.Pool, loads: LoadTable, rng: Random) -> Strategy:
     """Create the strategy of a pool. With `sticky: address`, the address of a client alone determines its backend."""
     if _by_address(pool) or pool.strategy == "consistent_hash":
         return ConsistentHash(loads, balance_factor=pool.hash_balance_factor)
@@ -97,7 +97,7 @@ class Pick(Protocol):
     """The signature of `PoolState.pick` and `Strategy.pick`."""
 
     def __call__(
-        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         """Return the backend for one attempt, or None."""
 
@@ -192,7 +192,7 @@ class PoolState:
         self.broken_urls = self.recent_failures.broken_urls
         self.rebuild()
 
-    def sleep(self, on_wake: "Callable[[PoolState], None]") -> None:
+    def sleep(self, on_wake: Callable[[PoolState], None]) -> None:
         self.is_awake = False
         self._on_wake = on_wake
 
@@ -361,7 +361,7 @@ class PoolState:
         """Whether a pool without a usable backend may only be working for clients that have left. O(n)."""
         return bool(self.limiter.windows) and any(each.check_timed_out for each in self.backends)
 
-    def pick_reserve(self, *, exclude: Collection[BackendState], rng: "Random") -> BackendState | None:
+    def pick_reserve(self, *, exclude: Collection[BackendState], rng: Random) -> BackendState | None:
         """Choose a backup for a request that has failed at all other backends. The backup must be usable and have
         room. Returns None if there is no such backup. O(n).
         """
@@ -376,7 +376,7 @@ class PoolState:
         return (self.is_ordered or self._orders_backups) and bool(self._reserves(exclude))
 
     def pick_for_copy(
-        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         """Choose the backend for the copy of a late request. O(n).
 
@@ -388,7 +388,7 @@ class PoolState:
         return self.pick(now=now, key=key, exclude=exclude, rng=rng)
 
     def pick_past_limit(
-        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         """Choose a backend for a request to which the limit of `limiter` does not apply. O(n)."""
         resting = [each for each in self.eligible if each.backoff_until]
@@ -402,10 +402,10 @@ class PoolState:
     def set_sticky(self, is_sticky: bool) -> None:
         self.is_sticky = is_sticky
 
-    def pick_at_random(self, *, exclude: Collection[BackendState], rng: "Random") -> BackendState | None:
+    def pick_at_random(self, *, exclude: Collection[BackendState], rng: Random) -> BackendState | None:
         return self._draw([each for each in self.eligible if each not in exclude], rng, in_order=self.is_ordered)
 
-    def _draw(self, backends: list[BackendState], rng: "Random", *, in_order: bool) -> BackendState | None:
+    def _draw(self, backends: list[BackendState], rng: Random, *, in_order: bool) -> BackendState | None:
         """Choose one of the `backends` that has room: the first one, or one at random and by weight."""
         free = [each for each in backends if not self.is_full(each)]
         while free:
@@ -445,7 +445,7 @@ class PoolState:
         return errors.POOL_DOWN if self.down else errors.POOL_EMPTY
 
     def _pick_by_share(
-        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         """Pick with a strategy that ignores weights. A backend in slow start is skipped for some requests."""
         left_out = exclude
@@ -459,13 +459,13 @@ class PoolState:
         return self.strategy.pick(now=now, key=key, exclude=exclude, rng=rng)
 
     def _pick_only_first(
-        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         backend = self._pick(now=now, key=key, exclude=exclude, rng=rng)
         return backend if backend is not None and self.claim(backend, rng) else None
 
     def _pick_below_limits(
-        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         left_out = exclude
         for _ in range(FULL_MET_MAX):
@@ -490,7 +490,7 @@ class PoolState:
     def _limit(self, backend: BackendState) -> int:
         return 0 if backend.backoff_until else backend.max_connections or self._limits.get(backend, 0)
 
-    def claim(self, backend: BackendState, rng: "Random") -> bool:
+    def claim(self, backend: BackendState, rng: Random) -> bool:
         """Reserve room at the backend for an attempt that starts now. Returns False if the backend is full. O(workers).
 
         If the backend has a `max_connections`, this counts the attempt in `loads`.

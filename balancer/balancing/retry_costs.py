@@ -47,7 +47,7 @@ class RetryCosts:
             self._permit = budget.permit(reason, page, self._wasted, now)
         return self._permit is not None
 
-    def take_permit_of(self, other: "RetryCosts") -> None:
+    def take_permit_of(self, other: RetryCosts) -> None:
         self._permit = other._permit
         other.drop_permit()
 

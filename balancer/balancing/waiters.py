@@ -56,7 +56,7 @@ class Waiter:
     def is_long_poll(self, limiter: Limiter, now: float) -> bool:
         return asks_for_events(self.fields) or limiter.passes(self.method, self.target, now)
 
-    def as_unanswered(self, limiter: Limiter, now: float) -> "_Unanswered":
+    def as_unanswered(self, limiter: Limiter, now: float) -> _Unanswered:
         """Only the first call asks whether this is a long poll. Later, the hang itself can make its page seem one."""
         if self._is_long < 0:
             self._is_long = int(self.is_long_poll(limiter, now))

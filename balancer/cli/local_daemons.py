@@ -196,7 +196,7 @@ class LocalDaemons:
             if settings.url:
                 yield _Daemon(folder, DaemonRecord(settings.url, path, settings.token_files), author)
 
-    def _settings_in(self, path: str) -> "tuple[AdminSettings, int]":
+    def _settings_in(self, path: str) -> tuple[AdminSettings, int]:
         from balancer.cli.admin_settings import admin_settings  # most commands need neither YAML nor the schema
 
         content, author = _read(os.path.realpath(path), BYTES_MAX)

@@ -101,7 +101,7 @@ def _streams_installed_afterwards(warning: str) -> Iterator[io.StringIO]:
         sys.stderr.write(warning + warnings.getvalue())
 
 
-def _start_member_early(config: str) -> "EarlyMember | None":
+def _start_member_early(config: str) -> EarlyMember | None:
     usual = os.getpriority(os.PRIO_PROCESS, 0)
     python_process.run_urgently()
     from balancer.daemon.cluster import early_member

@@ -161,7 +161,7 @@ def _settings(path: str) -> model.Config:
         raise click.ClickException(f"the configuration has errors:\n{errors}") from None
 
 
-def _configured(settings: model.Config | None, name: str | None, traffic: "Load | Log") -> model.Pool | None:
+def _configured(settings: model.Config | None, name: str | None, traffic: Load | Log) -> model.Pool | None:
     """Return the pool of the log, or for a described load the pool `name`. Without a configuration, return None."""
     logged: str | None = getattr(traffic, "pool", None)
     if settings is None:

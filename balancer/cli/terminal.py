@@ -15,14 +15,14 @@ if TYPE_CHECKING:  # rich takes a fifth of a command's start, so only tables loa
 WIDTH_PIPED: Final = 250
 
 
-def table_console() -> "Console":
+def table_console() -> Console:
     from rich.console import Console
 
     console = Console(emoji=False)  # `:100:` in an IPv6 address is no emoji
     return console if console.is_terminal else Console(emoji=False, width=WIDTH_PIPED)
 
 
-def print_table(console: "Console", table: "Table") -> None:
+def print_table(console: Console, table: Table) -> None:
     """Cut no cell. Columns that do not fit into the terminal continue below, beside a copy of the first column."""
     groups = _column_groups(console, table) if console.is_terminal else [table.columns]
     for columns in groups:
@@ -43,10 +43,10 @@ def print_table(console: "Console", table: "Table") -> None:
         console.print(part)
 
 
-def _column_groups(console: "Console", table: "Table") -> "list[list[Column]]":
+def _column_groups(console: Console, table: Table) -> list[list[Column]]:
     _, right, _, left = table.padding
 
-    def width(column: "Column") -> int:
+    def width(column: Column) -> int:
         widest = max(console.measure(cell).maximum for cell in (column.header, *column.cells))
         return max(widest, column.min_width or 0) + left + right
 

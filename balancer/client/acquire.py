@@ -241,7 +241,7 @@ class Acquisition(Acquirable[G]):
         return next((each.interrupted for each in self._contenders.copy() if each.interrupted), None)
 
 
-def owner_id(task: Task | None) -> "weakref.ref[Task] | None":
+def owner_id(task: Task | None) -> weakref.ref[Task] | None:
     """A grant can outlive its task, whose `id` a later task may then get."""
     return None if task is None else weakref.ref(task)
 

@@ -86,21 +86,21 @@ class Background:
         """Limits the reads with which waiters check their watches."""
         return self._tasks.get().waiter_checks
 
-    def task(self, work: Coroutine[Any, Any, T], name: str) -> "asyncio.Task[T]":
+    def task(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Start a task that `close` cancels at once."""
         return self._started(work, name, self._tasks.get().running)
 
-    def unawaited(self, work: Coroutine[Any, Any, None], name: str) -> "asyncio.Task[None]":
+    def unawaited(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
         """Like `task`, if nobody reads the result. The event loop then reports an internal error."""
         task = self.task(work, name)
         task.add_done_callback(_raise_error)
         return task
 
-    def cleanup(self, work: Coroutine[Any, Any, T], name: str) -> "asyncio.Task[T]":
+    def cleanup(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Start a cleanup task. `close` gives it some time to finish."""
         return self._started(work, name, self._tasks.get().cleanups)
 
-    def insist(self, cleanup: Cleanup) -> "asyncio.Task[CoordinationError | None]":
+    def insist(self, cleanup: Cleanup) -> asyncio.Task[CoordinationError | None]:
         """Repeat a cleanup until it has worked. The returned task ends with the first attempt, and gives its error.
 
         To wait for the TTL is not enough, because a new leader of the cluster starts each TTL again.
@@ -165,7 +165,7 @@ class Background:
         if error is not None:
             _warn(cleanup, f"may stay until its TTL ends: {error}")
 
-    def _started(self, work: Coroutine[Any, Any, T], name: str, where: "set[asyncio.Task[Any]]") -> "asyncio.Task[T]":
+    def _started(self, work: Coroutine[Any, Any, T], name: str, where: set[asyncio.Task[Any]]) -> asyncio.Task[T]:
         task = asyncio.get_running_loop().create_task(work, name=name)
         if self.closed:  # a cancelled task may still start a cleanup
             task.cancel()
@@ -174,13 +174,13 @@ class Background:
         return task
 
 
-def _forget(tasks: "set[asyncio.Task[Any]]", task: "asyncio.Task[Any]") -> None:
+def _forget(tasks: set[asyncio.Task[Any]], task: asyncio.Task[Any]) -> None:
     tasks.discard(task)
     if not task.cancelled():
         task.exception()  # if no caller awaits the task, asyncio would log the exception as never retrieved
 
 
-def _raise_error(task: "asyncio.Task[None]") -> None:
+def _raise_error(task: asyncio.Task[None]) -> None:
     if not task.cancelled():
         task.result()
 
@@ -190,7 +190,7 @@ def _warn(cleanup: Cleanup, problem: str) -> None:
         log.warning("%s %s", cleanup.subject, problem)
 
 
-async def cancel_all(tasks: "Collection[asyncio.Task[Any]]") -> None:
+async def cancel_all(tasks: Collection[asyncio.Task[Any]]) -> None:
     for task in [*tasks]:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)

@@ -18,7 +18,7 @@ from typing import Any, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., object])
 
-_next_block: ContextVar["Block | None"] = ContextVar("next_block", default=None)
+_next_block: ContextVar[Block | None] = ContextVar("next_block", default=None)
 
 
 class Block:
@@ -31,7 +31,7 @@ class Block:
         self._exit: weakref.ref[partial[object]] | None = None
 
     @staticmethod
-    def claim(lock: object) -> "Block | None":
+    def claim(lock: object) -> Block | None:
         """Return the block that begins now."""
         block = _next_block.get()
         _next_block.set(None)

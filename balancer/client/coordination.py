@@ -91,7 +91,7 @@ class Coordination(Keys, Members, Backups, Users):
             connect=connect,
         )
 
-    def __reduce__(self) -> tuple[Callable[[], "Coordination"], tuple[()]]:
+    def __reduce__(self) -> tuple[Callable[[], Coordination], tuple[()]]:
         """A pickled client is a new one with the same settings. It holds nothing."""
         return self._recreate, ()
 

@@ -191,7 +191,7 @@ class Election(Acquirable[Leadership]):
         answer = await self._context.calls.read(RANGE, oldest(self.name + b"/"), RangeResponse, hedged=True)
         return answer.kvs[0] if answer.kvs else None
 
-    def observe(self) -> "Observation":
+    def observe(self) -> Observation:
         """Follow the leaders: `async with election.observe() as leaders: async for kv in leaders: ...`.
 
         The iteration begins with the current leader, and continues with each new leader or new value.

@@ -355,7 +355,7 @@ class Endpoints:
         for server in (*self.servers, *self._retired):
             server.close()
 
-    def reopened(self) -> "Endpoints":
+    def reopened(self) -> Endpoints:
         """Return an open copy with connections of its own, for a release that follows `close`."""
         other = copy.copy(self)
         other.servers = [copy.copy(server) for server in self.servers]

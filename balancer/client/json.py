@@ -36,7 +36,7 @@ class WatchMessage(msgspec.Struct, frozen=True):
     compact_revision: int = 0
     cancel_reason: str = ""
     fragment: bool = False
-    events: tuple["_Event", ...] = ()
+    events: tuple[_Event, ...] = ()
 
 
 class _Event(msgspec.Struct, frozen=True):

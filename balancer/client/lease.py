@@ -190,7 +190,7 @@ class Lease:
                 await self._renew_once()
         self._renewing = background.unawaited(self._renew(), f"lease {self.id:x}")
 
-    def another(self) -> "Lease":
+    def another(self) -> Lease:
         """Return a new lease with the same settings."""
         return Lease(self._context, self._ttl_asked, self._margin_asked, shared_id=self._shared_id)
 
@@ -217,7 +217,7 @@ class Lease:
         if error := attempt.result():
             raise error
 
-    def abandon(self) -> "asyncio.Task[CoordinationError | None]":
+    def abandon(self) -> asyncio.Task[CoordinationError | None]:
         """Revoke the lease in the background, until that has worked. The task ends with the first attempt."""
         self.retire()
         return self._context.background.insist(Cleanup(self.send_revocation, self._title()))
@@ -397,7 +397,7 @@ class Lease:
             raise NotReachedError(f"the lease was not renewed: {item.error.message}")
         return decoded(item.result, LeaseKeepAliveResponse).TTL
 
-    async def _take_back(self, granting: "asyncio.Task[None] | None") -> None:
+    async def _take_back(self, granting: asyncio.Task[None] | None) -> None:
         """Revoke a lease that was never used. Its id comes with the answer to `granting`."""
         if granting is not None:
             await asyncio.wait([granting])

@@ -66,7 +66,7 @@ class WatchStream:
         reading, self._reading = self._reading, None
         return reading.result()
 
-    def reading(self) -> "asyncio.Task[WatchMessage]":
+    def reading(self) -> asyncio.Task[WatchMessage]:
         """Return a task that ends when `next` can return without waiting."""
         if self._reading is None:
             self._reading = asyncio.create_task(self._read())

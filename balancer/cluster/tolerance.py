@@ -85,7 +85,7 @@ class Tolerance(msgspec.Struct, frozen=True, kw_only=True):
         yield from (f"Run {promote_command(name)}." for name in self.learners)
 
 
-def tolerance_of(members: Sequence["Member"], states: Sequence["PeerState"]) -> Tolerance:
+def tolerance_of(members: Sequence[Member], states: Sequence[PeerState]) -> Tolerance:
     """A member without a state does not take part."""
     names = {member.ID: member.name or f"{member.ID:x}" for member in members}
     voters = sorted((member.ID for member in members if not member.isLearner), key=names.__getitem__)

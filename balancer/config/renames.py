@@ -41,7 +41,7 @@ class Inventory(msgspec.Struct, frozen=True):
     servers: list[Server]
     purposes: _Purposes = {}  # by pool
 
-    def to_save(self) -> "Inventory":
+    def to_save(self) -> Inventory:
         """Keep only the purposes that tell apart pools at one address, so that other health checks cause no save."""
         users = Counter(address for _, _, address in self.servers)
         sharing = {pool for pool, _, address in self.servers if users[address] > 1}

@@ -340,7 +340,7 @@ class Components:
             tokens=self.tokens.current,
         )
 
-    def _make_shared_config(self, opened: Opened) -> "SharedConfigRequests | None":
+    def _make_shared_config(self, opened: Opened) -> SharedConfigRequests | None:
         if self.coordination is None or self.stored_deployments is None:
             return None
         from balancer.daemon.shared_config.follower import Follower

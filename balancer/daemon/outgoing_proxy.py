@@ -49,7 +49,7 @@ class Proxy(NamedTuple):
             raise ConnectionError("the connection ended after the handshake")
         protocol.connection_made(secured)
 
-    async def _open(self, tunnel: "_Tunnel", target: str) -> None:
+    async def _open(self, tunnel: _Tunnel, target: str) -> None:
         name = f"the outgoing proxy {self.authority}"
         try:
             async with asyncio.timeout(TUNNEL_TIMEOUT):

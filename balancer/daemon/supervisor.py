@@ -398,7 +398,7 @@ class Supervisor:
         self._tasks.add(task)
         task.add_done_callback(self._task_ended)
 
-    def _task_ended(self, task: "asyncio.Task[object]") -> None:
+    def _task_ended(self, task: asyncio.Task[object]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()):
             report_failure("supervisor", error, is_vital=True)  # an upgrade may have stopped halfway

@@ -78,7 +78,7 @@ class HealthTracker:
         """A check that gets no response costs the application nothing. Any other may use up its rate limit."""
         return not responded and self.state is Health.UNHEALTHY and self.in_a_row < QUICK_MAX
 
-    def next_delay(self, rng: "Random", *, quick: bool = False) -> float:
+    def next_delay(self, rng: Random, *, quick: bool = False) -> float:
         """Return the seconds until the next check. This is the interval, or the fast interval while the last result
         contradicts the state or the check is `quick`. The delay deviates at random by up to 10 %.
 

@@ -86,7 +86,7 @@ class Ejections:
 
     __slots__ = ("_breakers", "_due", "_out", "_rng", "_settings", "_settled")
 
-    def __init__(self, settings: OutlierDetection, rng: "Random") -> None:
+    def __init__(self, settings: OutlierDetection, rng: Random) -> None:
         self._settings = settings
         self._rng = rng
         self._breakers: dict[int, _Breaker] = {}

@@ -58,7 +58,7 @@ class AnswerTimes(NamedTuple):
     logs: float
 
     @classmethod
-    def alike(cls, count: int, seconds: float) -> "AnswerTimes":
+    def alike(cls, count: int, seconds: float) -> AnswerTimes:
         """Create the value for `count` responses if only the sum of their times is known."""
         return cls(count, seconds, count * log(max(seconds / count, INSTANT)) if count else 0.0)
 

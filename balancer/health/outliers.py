@@ -55,7 +55,7 @@ class OutlierDetector:
     def __init__(
         self,
         settings: OutlierDetection,
-        rng: "Random",
+        rng: Random,
         is_usable: Callable[[int], bool] = lambda _: True,
         is_backup: Callable[[int], bool] = lambda _: False,
         weight_of: Callable[[int], int] = lambda _: 1,

@@ -63,7 +63,7 @@ SLOW_STARTS_PER_TICK = 2500
 class PoolStandings:
     """The standings of one pool's backends. No I/O. `now` is in seconds and never decreases."""
 
-    def __init__(self, name: str, rng: "Random") -> None:
+    def __init__(self, name: str, rng: Random) -> None:
         self.name = name
         self._rng = rng
         self._threshold = 0.0

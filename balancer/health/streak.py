@@ -19,14 +19,14 @@ class Streak(msgspec.Struct, frozen=True, array_like=True):
     times: tuple[float, ...] = ()
     reason: str = ""
 
-    def after(self, success: float) -> "Streak":
+    def after(self, success: float) -> Streak:
         """Return the part that is later than the time `success`."""
         if not self.count or self.since > success:
             return self
         times = tuple(time for time in self.times if time > success)
         return Streak(len(times), times[0], times, self.reason) if times else NO_STREAK
 
-    def merged(self, other: "Streak") -> "Streak":
+    def merged(self, other: Streak) -> Streak:
         if not self.count or not other.count:
             return self if self.count else other
         times = tuple(sorted(self.times + other.times)[-TIMES_MAX:])

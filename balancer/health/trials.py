@@ -29,7 +29,7 @@ class _Trial(NamedTuple):
 class Trials:
     """The trials of all pools, by slot. `workers()` returns the numbers of the workers that serve."""
 
-    def __init__(self, workers: Callable[[], Sequence[int]], rng: "Random") -> None:
+    def __init__(self, workers: Callable[[], Sequence[int]], rng: Random) -> None:
         self._workers = workers
         self._rng = rng
         self._trials: dict[int, _Trial] = {}

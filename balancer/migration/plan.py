@@ -81,8 +81,8 @@ class Match(Struct, rename={"excluded": "not"}, forbid_unknown_fields=True):
     client: list[str] = []
     values: dict[str, str] = {}
     values_regex: dict[str, str] = {}
-    any: list["Match"] = []
-    excluded: list["Match"] = []
+    any: list[Match] = []
+    excluded: list[Match] = []
 
 
 class Edits(Struct):
@@ -123,10 +123,10 @@ class Rule(Struct):
     to_https: bool = False
     needs_login: bool = False
 
-    def copy(self, match: Match) -> "Rule":
+    def copy(self, match: Match) -> Rule:
         return replace(deepcopy(self), match=match)
 
-    def same_effect(self, other: "Rule") -> bool:
+    def same_effect(self, other: Rule) -> bool:
         """Whether both rules do the same with a request, whatever their conditions are."""
         mine = (self.action, self.settings, self.headers, self.to_https)
         return mine == (other.action, other.settings, other.headers, other.to_https)
@@ -190,7 +190,7 @@ def limit_trust(listener: Listener, *, scheme: bool, host: bool) -> None:
         listener.notes.append("trusted_for: add `host` if the proxy rewrites Host, and sets X-Forwarded-Host itself.")
 
 
-def note_proxy(listener: Listener, place: Place, plan: "Plan") -> None:
+def note_proxy(listener: Listener, place: Place, plan: Plan) -> None:
     """Add a note that a listener seems to be behind a proxy, and that the user must add the proxy's network."""
     if not listener.settings.keys() & {"trusted_proxies", "proxy_protocol"}:
         note = "A proxy seems to stand in front. Write its network, such as `trusted_proxies: 10.0.0.0/8`."

@@ -38,10 +38,10 @@ class Request(Protocol):
     def field(self, name: bytes) -> Sequence[bytes]:
         """Return all values of the field with this lower-case name."""
 
-    def with_path(self, path: bytes) -> "Request":
+    def with_path(self, path: bytes) -> Request:
         """Return a copy of the request with another path."""
 
-    def with_method(self, method: bytes) -> "Request":
+    def with_method(self, method: bytes) -> Request:
         """Return a copy of the request with another method."""
 
 

@@ -42,7 +42,7 @@ class VaryingEdits:
 
     late: bool
 
-    def for_request(self, values: RequestValues) -> "RouteEdits":
+    def for_request(self, values: RequestValues) -> RouteEdits:
         """Return the changes for one request. They do not vary any more."""
         raise NotImplementedError
 
@@ -69,7 +69,7 @@ class RouteEdits:
         self.varying = varying
 
     @classmethod
-    def of(cls, *headers: RouteHeaders, captures: Sequence[str] = ()) -> "RouteEdits":
+    def of(cls, *headers: RouteHeaders, captures: Sequence[str] = ()) -> RouteEdits:
         """Combine the `headers` of a listener, a host and a route, in this order."""
         request = _editor([each.request for each in headers], captures)
         response = _editor([each.response for each in headers], captures)

@@ -58,7 +58,7 @@ class ErrorPages:
         self._replaced = frozenset(settings.replaced)
 
     @classmethod
-    def of(cls, settings: Settings | None, templates: Templates) -> "ErrorPages | None":
+    def of(cls, settings: Settings | None, templates: Templates) -> ErrorPages | None:
         return None if settings is None or not any(settings.pages.values()) else cls(settings, templates)
 
     def page(self, status: int, values: RequestValues | None) -> ErrorPage | None:

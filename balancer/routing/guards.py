@@ -41,10 +41,10 @@ class Guards(Struct, frozen=True, kw_only=True, dict=True):
     refuses: bool = False  # that answer keeps clients out
     refuses_all: bool = False  # that refusal tests nothing but path and host
 
-    def checks_more(self, passed: "Guards") -> bool:
+    def checks_more(self, passed: Guards) -> bool:
         return any(check not in passed.checks for check in self.checks)
 
-    def exceeds(self, passed: "Guards") -> bool:
+    def exceeds(self, passed: Guards) -> bool:
         return self.refuses or self.checks_more(passed)
 
     def replaces_pages_of(self, host: bytes) -> bool:

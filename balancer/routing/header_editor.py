@@ -61,7 +61,7 @@ class FieldChanges:
 
     __slots__ = ("_added", "_later", "_removed", "_removed_of_ours")
 
-    def __init__(self, editor: "HeaderEditor", values: RequestValues | None) -> None:
+    def __init__(self, editor: HeaderEditor, values: RequestValues | None) -> None:
         self._removed: Names = editor.removed
         self._removed_of_ours: Names = editor.removed_of_ours
         self._added = b""

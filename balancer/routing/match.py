@@ -52,7 +52,7 @@ def compile_conditions(match: Match) -> tuple[Condition, ...]:
 
 
 @lru_cache(maxsize=PATHS_REMEMBERED)
-def compile_paths(path: str | None, prefix: str | None, pattern: str | None) -> "tuple[PathTest, ...]":
+def compile_paths(path: str | None, prefix: str | None, pattern: str | None) -> tuple[PathTest, ...]:
     tests = [
         None if path is None else _Paths(frozenset([normal_pattern(path)]), ()),
         None if prefix is None else _path_begins([prefix]),

@@ -64,7 +64,7 @@ class _Candidates(Generic[T]):
 
     __slots__ = ("_by_beginning", "_first", "_others", "_parts", "entries")
 
-    def __init__(self, entries: list[_Entry[T]], parts: "tuple[_Candidates[T], ...]" = ()) -> None:
+    def __init__(self, entries: list[_Entry[T]], parts: tuple[_Candidates[T], ...] = ()) -> None:
         self.entries = entries
         self._parts = parts
         self._first: list[_Entry[T]] = entries  # tried one after the other, before the path is read

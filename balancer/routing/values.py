@@ -78,7 +78,7 @@ class RequestValues:
         request_id: bytes,
         client: Client,
         *,
-        tables: "LookupTables | None" = None,
+        tables: LookupTables | None = None,
         capture: Callable[[bytes], Mapping[str, bytes]] | None = None,
         user: bytes | None = None,
         claims: Mapping[str, bytes] | None = None,
@@ -110,7 +110,7 @@ class RequestValues:
             self._captured = {} if capture is None else capture(head.path) or capture(head.path_with_parameters)
         return self._captured.get(group, b"")
 
-    def for_new_url(self, *, carries: bool) -> "tuple[RequestValues, bytes]":
+    def for_new_url(self, *, carries: bool) -> tuple[RequestValues, bytes]:
         """Return values whose groups keep the path's parameters, and a segment, as `capture_whole` does."""
         capture = self._capture
         if capture is None:
@@ -119,19 +119,19 @@ class RequestValues:
         groups, last_segment = capture_whole(capture, self.head.path_with_parameters, bare, carries=carries)
         return self.with_groups(groups), last_segment
 
-    def with_groups(self, groups: Mapping[str, bytes]) -> "RequestValues":
+    def with_groups(self, groups: Mapping[str, bytes]) -> RequestValues:
         copy = self.of_head(self.head)
         copy._captured = groups
         copy.looked_up = self.looked_up
         return copy
 
-    def detached(self, head: RequestHead) -> "RequestValues":
+    def detached(self, head: RequestHead) -> RequestValues:
         """Return the values for `head` in a form that stays valid after the client has left."""
         copy = self.of_head(head)
         copy.client = _KeptCertificate(self.client)
         return copy
 
-    def of_head(self, head: RequestHead) -> "RequestValues":
+    def of_head(self, head: RequestHead) -> RequestValues:
         return RequestValues(
             head,
             self.view,
@@ -177,10 +177,10 @@ class RequestValues:
     def field(self, name: bytes) -> list[bytes]:
         return self.head.field(name)
 
-    def with_path(self, path: bytes) -> "RequestValues":
+    def with_path(self, path: bytes) -> RequestValues:
         return self.of_head(self.head.with_path(path))
 
-    def with_method(self, method: bytes) -> "RequestValues":
+    def with_method(self, method: bytes) -> RequestValues:
         return self.of_head(self.head.with_method(method))
 
 

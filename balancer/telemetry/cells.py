@@ -31,7 +31,7 @@ class RouteMark:
         self.name = name
         self.is_set = False
 
-    def touch(self, touched: "list[RouteMark]") -> None:
+    def touch(self, touched: list[RouteMark]) -> None:
         if not self.is_set:
             self.is_set = True
             touched.append(self)

@@ -57,7 +57,7 @@ class ChosenLog:
     @classmethod
     def of(
         cls, listener: model.Listener, route: model.Route | None = None, captures: tuple[str, ...] = ()
-    ) -> "ChosenLog | None":
+    ) -> ChosenLog | None:
         """Return the log for a route or a listener. Returns None for the usual log, and if logging is off."""
         log = log_of(listener, route)
         if log is None or log.path == "off":

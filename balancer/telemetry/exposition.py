@@ -44,7 +44,7 @@ def import_library() -> None:
 
 
 @cache
-def _process_collector() -> "ProcessCollector":
+def _process_collector() -> ProcessCollector:
     from prometheus_client import ProcessCollector
 
     return ProcessCollector(registry=None)

@@ -222,7 +222,7 @@ class LogWriter:
                 self._lost += len(self._queue.lines)
                 return
 
-    def _open(self) -> "_File | None":
+    def _open(self) -> _File | None:
         """Return the open file, or None for a FIFO without a reader. Raises OSError."""
         self._waiting_since = min(self._waiting_since, monotonic())
         try:
@@ -299,7 +299,7 @@ class LogWriter:
             start = end
             self._check_deadline()
 
-    def _write_all(self, file: "_File", chunk: bytes, *, counts: bool = False) -> None:
+    def _write_all(self, file: _File, chunk: bytes, *, counts: bool = False) -> None:
         written = 0
         try:
             while written < len(chunk):

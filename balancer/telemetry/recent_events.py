@@ -54,7 +54,7 @@ class LoggedEvent(msgspec.Struct, frozen=True, array_like=True):
         """Return what the event is about. The level separates a crash of a worker from its planned end."""
         return (self.level, *(str(self.fields[name]) for name in _SUBJECT_FIELDS if name in self.fields))
 
-    def merged(self, other: "LoggedEvent") -> "LoggedEvent":
+    def merged(self, other: LoggedEvent) -> LoggedEvent:
         """Return the later of two repeats, with the count and the first time of both."""
         later = self if self.time > other.time else other
         return msgspec.structs.replace(later, count=self.count + other.count, first_time=min(self.began, other.began))

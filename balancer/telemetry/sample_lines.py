@@ -28,9 +28,9 @@ _HEADING_LINES = 2  # HELP and TYPE
 
 
 class _Collector(NamedTuple):
-    metric: "Metric"
+    metric: Metric
 
-    def collect(self) -> list["Metric"]:
+    def collect(self) -> list[Metric]:
         return [self.metric]
 
 
@@ -124,7 +124,7 @@ class SampleLines:
             values = list(map(escaped, series.labels))
             series.label_texts = tuple([template.format(*values) for template in templates])
 
-    def _metric(self, help_text: str = "") -> "Metric":
+    def _metric(self, help_text: str = "") -> Metric:
         from prometheus_client import Metric
 
         family = self._family
@@ -132,8 +132,8 @@ class SampleLines:
         name = family.name.removesuffix("_total") if kind == "counter" else family.name
         return Metric(name, help_text, kind)
 
-    def _sample_lines(self, metric: "Metric") -> list[str]:
+    def _sample_lines(self, metric: Metric) -> list[str]:
         return self._library_lines(metric)[_HEADING_LINES : _HEADING_LINES + len(metric.samples)]
 
-    def _library_lines(self, metric: "Metric") -> list[str]:
+    def _library_lines(self, metric: Metric) -> list[str]:
         return self._write(_Collector(metric)).decode().split("\n")

@@ -55,7 +55,7 @@ class Member:
     argv: Sequence[str]
     port: int
     folder: Path
-    process: "subprocess.Popen[bytes] | None" = None
+    process: subprocess.Popen[bytes] | None = None
     victim: Callable[[int], int] = field(default=lambda pid: pid)  # from the process to the member in it
     package: Path | None = None  # the folder with the package `balancer`, if it is not the installed one
 

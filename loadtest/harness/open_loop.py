@@ -44,7 +44,7 @@ def compile_program(sources: Sequence[Path], target: Path) -> Path:
     return target
 
 
-def planned_times(rate: int, seconds: float, seed: int) -> "array[int]":
+def planned_times(rate: int, seconds: float, seed: int) -> array[int]:
     """Nanoseconds from the start of a run, on average `rate` per second."""
     random, times, at = Random(seed), array("q"), 0.0
     while (at := at + random.expovariate(rate)) < seconds:
@@ -52,7 +52,7 @@ def planned_times(rate: int, seconds: float, seed: int) -> "array[int]":
     return times
 
 
-def send(client: Path, ports: Sequence[int], times: "array[int]", core: int | None, start: int = 0) -> Answers:
+def send(client: Path, ports: Sequence[int], times: array[int], core: int | None, start: int = 0) -> Answers:
     """Send a GET request for 64 B at each of the times. The ports take turns. Raises RunError when one of them has
     another answer. Clients that run together get the same `start`, a value of `time.monotonic_ns`.
     """

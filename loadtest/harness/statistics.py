@@ -24,7 +24,7 @@ class Estimate:
     low: float
     high: float
 
-    def overlaps(self, other: "Estimate") -> bool:
+    def overlaps(self, other: Estimate) -> bool:
         """True when the intervals share a point, and also when one of them is not known."""
         return not (self.high < other.low or other.high < self.low)
 

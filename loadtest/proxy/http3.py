@@ -76,20 +76,20 @@ def _wait_bound(port: int, process: subprocess.Popen[bytes], folder: Path) -> No
         time.sleep(0.02)
 
 
-def _load(proxy: Proxy, target: str, connections: int = 1, streams: int = 1) -> "closing[Http3Load]":
+def _load(proxy: Proxy, target: str, connections: int = 1, streams: int = 1) -> closing[Http3Load]:
     from loadtest.harness.http3_load import Http3Load  # only this part needs pycurl
 
     return closing(Http3Load(f"https://127.0.0.1:{proxy.port}{target}", connections, streams))
 
 
-def _get(proxy: Proxy, load: "Http3Load", each: int, due: bytes | None) -> bytes:
+def _get(proxy: Proxy, load: Http3Load, each: int, due: bytes | None) -> bytes:
     try:
         return load.get(each, due)
     except RunError as why:
         raise RunError(f"{proxy.name}: {why}") from why
 
 
-def _play(proxy: Proxy, load: "Http3Load", workload: Workload, tally: Tally, _number: int) -> int:
+def _play(proxy: Proxy, load: Http3Load, workload: Workload, tally: Tally, _number: int) -> int:
     _get(proxy, load, workload.each, b"d" * FILES[workload.target])
     if load.opened != workload.connections:
         raise RunError(f"{proxy.name}: the client needed {load.opened} connections instead of {workload.connections}")

@@ -81,12 +81,12 @@ def _share_fairly(root: int) -> None:
     prefer(root)
 
 
-def in_slices(times: "array[int]", place: int, contestants: int) -> "array[int]":
+def in_slices(times: array[int], place: int, contestants: int) -> array[int]:
     """Move the times into the slices of the contestant at `place`."""
     return array("q", [(at // SLICE * contestants + place) * SLICE + at % SLICE for at in times])
 
 
-def _run(client: Path, probe: Path, ports: Sequence[tuple[str, int]], times: "array[int]") -> dict[str, Figures]:
+def _run(client: Path, probe: Path, ports: Sequence[tuple[str, int]], times: array[int]) -> dict[str, Figures]:
     planned = {name: in_slices(times, place, len(ports)) for place, (name, _) in enumerate(ports)}
     start = time.monotonic_ns() + _HEAD_START
     end = start + max(own[-1] for own in planned.values())

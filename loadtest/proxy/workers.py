@@ -80,7 +80,7 @@ def start(stack: ExitStack, site: Site, strategy: str) -> list[Pair]:
     return pairs
 
 
-def cost(pair: Pair, client: Path, times: "array[int]") -> tuple[float, float]:
+def cost(pair: Pair, client: Path, times: array[int]) -> tuple[float, float]:
     """Send a load. Returns the microseconds of CPU time per request, and the share of the less busy worker."""
     before = pair.used()
     send(client, [daemon.plain_port for daemon in pair.daemons], times, None)

@@ -34,7 +34,7 @@ class ExpectedAtOrigin(Protocol):
         """Fields that are compared for nginx and HAProxy, too, although proxies usually add or change them."""
 
 
-def template(head: bytes, values: dict[bytes, bytes]) -> "re.Pattern[bytes]":
+def template(head: bytes, values: dict[bytes, bytes]) -> re.Pattern[bytes]:
     """Return a pattern for `head`, in which each placeholder matches any value of its kind."""
     text = re.escape(head)
     for name, value in values.items():

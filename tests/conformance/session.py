@@ -90,7 +90,7 @@ class Session:
         self._tls = _tls_client("http/1.1")
         self._tls_http2 = _tls_client("h2")
 
-    def __enter__(self) -> "Session":
+    def __enter__(self) -> Session:
         self._run(self._start())
         return self
 
@@ -152,7 +152,7 @@ class Session:
         return self._run(self._wait(task) if task else self._case(case, modes))
 
     @staticmethod
-    async def _wait(task: "asyncio.Task[list[str]]") -> list[str]:
+    async def _wait(task: asyncio.Task[list[str]]) -> list[str]:
         return await task
 
     def run_ahead(self, cases: Iterable[AnyCase], choose: Modes) -> None:

@@ -51,7 +51,7 @@ class Response:
     vary: str = ""
     sets_cookie: bool = False
 
-    def updated_by(self, new: "Response") -> "Response":
+    def updated_by(self, new: Response) -> Response:
         """Return this response after the 304 `new` (section 3.2)."""
         kept = {name: getattr(self, name) for name in ("general", "targeted", "expires") if getattr(new, name) is None}
         return replace(new, status=self.status, body=self.body, tagged=True, vary=new.vary or self.vary, **kept)

@@ -26,7 +26,7 @@ EPOCH = 1_800_000_000  # the wall clock at the time 0
 class _Selector(selectors.DefaultSelector):
     """Never waits. It completes the future `idle` when the loop has nothing to do."""
 
-    idle: "asyncio.Future[None] | None" = None
+    idle: asyncio.Future[None] | None = None
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         events = super().select(0)

@@ -57,7 +57,7 @@ class Tally:
     valid: int = 0
     labels: Counter[str] = field(default_factory=Counter)
 
-    def add(self, other: "Tally") -> None:
+    def add(self, other: Tally) -> None:
         """Add the results of another range."""
         self.inputs += other.inputs
         self.valid += other.valid

@@ -49,7 +49,7 @@ class Tally:
     labels: Counter[str] = field(default_factory=Counter)
     damages: Counter[str] = field(default_factory=Counter)
 
-    def add(self, other: "Tally") -> None:
+    def add(self, other: Tally) -> None:
         """Add the results of another range."""
         self.inputs += other.inputs
         self.accepted += other.accepted

@@ -52,14 +52,14 @@ _LISTS = {"compare": 0.5, "success": 0.9, "failure": 0.4, "filters": 0.15, "peer
 class Object:
     """A JSON object: pairs of a name, in its written form, and a value."""
 
-    pairs: list[tuple[str, "Node"]] = field(default_factory=list)
+    pairs: list[tuple[str, Node]] = field(default_factory=list)
 
 
 @dataclass(slots=True)
 class Array:
     """A JSON array."""
 
-    items: list["Node"] = field(default_factory=list)
+    items: list[Node] = field(default_factory=list)
 
 
 Node = Object | Array | str  # a leaf is its JSON text

@@ -114,7 +114,7 @@ class Recorder:
 
         return ask
 
-    def watch(self, caller: Caller) -> "RecordedWatches":
+    def watch(self, caller: Caller) -> RecordedWatches:
         return RecordedWatches(self._member, caller, self.calls)
 
 
@@ -175,7 +175,7 @@ def plain(value: Any) -> Any:
 class Client:
     """The client of one request. `response` is set when there is a status. `pieces` is what the client has read."""
 
-    def __init__(self, world: "World", given: Given, token: str) -> None:
+    def __init__(self, world: World, given: Given, token: str) -> None:
         self.given = given
         self.response: Response | None = None
         self.pieces: list[bytes] = []

@@ -127,7 +127,7 @@ def run_built(
     return python("-m", "tests.fuzz.sanitized", *words, quick=quick, leaks=not quick)
 
 
-def _run_measured(campaign: "Campaign", arguments: argparse.Namespace) -> tuple[Counter[str], bool]:
+def _run_measured(campaign: Campaign, arguments: argparse.Namespace) -> tuple[Counter[str], bool]:
     """Run the campaign. Returns its labels, and whether more memory is allocated afterwards."""
     allocated = ctypes.CDLL(None).__sanitizer_get_current_allocated_bytes
     allocated.restype = ctypes.c_size_t

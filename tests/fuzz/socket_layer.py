@@ -54,7 +54,7 @@ class PlannedError(Exception):
 class Connection:
     """A protocol that checks each call against the model."""
 
-    def __init__(self, world: "World", ours: socket.socket, theirs: socket.socket) -> None:
+    def __init__(self, world: World, ours: socket.socket, theirs: socket.socket) -> None:
         self.world, self.random = world, world.random
         self.tls = self.random.choice(("", "", "1.2", "1.3"))
         self.sent, self.written = bytearray(), bytearray()  # by the peer, and by the protocol

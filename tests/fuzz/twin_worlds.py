@@ -44,7 +44,7 @@ class Seen(NamedTuple):
         """The number of final responses. Each has a Date, because the balancer adds a missing one."""
         return self.client.count(b"\r\nDate: ")
 
-    def plain(self) -> "Seen":
+    def plain(self) -> Seen:
         """The same results without request ids and times."""
         return Seen(_varying.sub(b"-", self.client), self.ending, _varying.sub(b"-", self.backends))
 
@@ -147,7 +147,7 @@ class Twins:
         """Send the same stream to both."""
         return list(await asyncio.gather(*(form.play(stream) for form in self.forms)))
 
-    def __enter__(self) -> "Twins":
+    def __enter__(self) -> Twins:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

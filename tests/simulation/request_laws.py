@@ -46,7 +46,7 @@ ROUTE_TIMEOUT = 1.5  # seconds for a whole exchange
 class RequestLaws:
     """The laws of one worker."""
 
-    def __init__(self, worker: "SimulatedWorker") -> None:
+    def __init__(self, worker: SimulatedWorker) -> None:
         self._worker = worker
         self._world = worker.world
         self._cells = self._world.memory.row(Area.IN_FLIGHT, worker.number)[: self._world.columns]
@@ -74,13 +74,13 @@ class RequestLaws:
 
     # ---- what happens
 
-    def arrives(self, client: "Client") -> None:
+    def arrives(self, client: Client) -> None:
         """Called when a client sends a request."""
         self._newcomer = client
         client.joined_at = None
         client.status = 0
 
-    def answered(self, client: "Client", status: int) -> None:
+    def answered(self, client: Client, status: int) -> None:
         """Called when a client has received its answer."""
         client.status = status
         self._world.tell(f"    worker {self._worker.number} answers {status}")
@@ -183,7 +183,7 @@ class RequestLaws:
             each for each in here if line and line._order.tickets[each.dispatch].lane is wait_queue.RETRIES
         }
 
-    def _look_at_line(self, here: "list[Exchange]") -> None:
+    def _look_at_line(self, here: list[Exchange]) -> None:
         if here != self._line:
             self._look_at_changes(here)
         if not here:
@@ -205,7 +205,7 @@ class RequestLaws:
             self._world.broken(law)
         return self._world.now if since is None else since
 
-    def _look_at_changes(self, here: "list[Exchange]") -> None:
+    def _look_at_changes(self, here: list[Exchange]) -> None:
         """Compare the queue with the queue after the last step."""
         still = set(here)
         kept = [exchange for exchange in self._line if exchange in still]
@@ -228,7 +228,7 @@ class RequestLaws:
             if client.lost:
                 self._world.broken("somebody waits whose client is gone")
 
-    def _look_at_exit(self, exchange: "Exchange", client: "Client", overtaken: "list[Exchange]") -> None:
+    def _look_at_exit(self, exchange: Exchange, client: Client, overtaken: list[Exchange]) -> None:
         if client.busy and exchange.dispatch in self._displaced:
             return
         if _awaits_restart(client) and not self._anybody():
@@ -248,7 +248,7 @@ class RequestLaws:
             if self._world.now < self._due(client) - 1e-9:
                 self._world.broken(f"somebody is sent away who waited only since {client.joined_at:.3f} s")
 
-    def _look_at_turn(self, exchange: "Exchange", overtaken: "list[Exchange]") -> None:
+    def _look_at_turn(self, exchange: Exchange, overtaken: list[Exchange]) -> None:
         attempt = exchange.attempt
         tickets = self._worker.server.live._queues["p"]._order.tickets
         overtaken = [other for other in overtaken if tickets[other.dispatch].level != wait_queue.LATE]
@@ -267,7 +267,7 @@ class RequestLaws:
         if overtaken and not attempt.account.trial:
             self._world.broken("somebody is served before who came earlier")
 
-    def _look_at_newcomer(self, client: "Client", here: "list[Exchange]", no_line: bool) -> None:
+    def _look_at_newcomer(self, client: Client, here: list[Exchange], no_line: bool) -> None:
         """Check a request that arrived in this step. It was served or refused, or it waits."""
         if _awaits_restart(client):
             if self._anybody():
@@ -294,7 +294,7 @@ class RequestLaws:
 
     # ---- what the worker may know
 
-    def _due(self, client: "Client") -> float:
+    def _due(self, client: Client) -> float:
         """Return the time at which `queue_timeout` of a client has passed."""
         assert self._worker.plan is not None
         assert client.joined_at is not None
@@ -309,7 +309,7 @@ class RequestLaws:
         """Whether an eligible backend has room."""
         return any(held.eligible and held.weight > 0 and self._has_room(backend) for backend, held in self._members())
 
-    def _free_for(self, here: "list[Exchange]") -> bool:
+    def _free_for(self, here: list[Exchange]) -> bool:
         """Whether the first request in the queue could use a free backend. It may wait if only failing
         ones are free.
         """
@@ -334,23 +334,23 @@ class RequestLaws:
             yield backend, self._worker.held[backend.slot]
 
 
-def sorted_by_arrival(line: "wait_queue.WaitQueue") -> "list[Exchange]":
+def sorted_by_arrival(line: wait_queue.WaitQueue) -> list[Exchange]:
     tickets = line._order.tickets
     return [dispatch.requester for dispatch in sorted(tickets, key=lambda one: tickets[one].since)]
 
 
-def _failed_at(exchange: "Exchange") -> set[BackendState]:
+def _failed_at(exchange: Exchange) -> set[BackendState]:
     """Return the backends at which a waiting request has failed. The result is empty for a first attempt."""
     dispatch = getattr(exchange, "dispatch", None)  # `Exchange.free` deletes it when the client is gone
     failover = None if dispatch is None else dispatch.picker.history
     return set() if failover is None else failover.tried
 
 
-def _awaits_restart(client: "Client") -> bool:
+def _awaits_restart(client: Client) -> bool:
     exchange = client.protocol.exchange
     return client.busy and exchange is not None and exchange.dispatch.state == AWAITING_RESTART
 
 
-def _client(exchange: "Exchange") -> "Client":
+def _client(exchange: Exchange) -> Client:
     """Return the client of an exchange, which is the transport of its connection."""
     return cast("Client", cast("Downstream", exchange.downstream).transport)

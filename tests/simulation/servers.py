@@ -91,7 +91,7 @@ class Server:
             self.weight = entry.weight
         self.entry = entry
 
-    def serve(self, wire: "BackendWire", rng: Random) -> None:
+    def serve(self, wire: BackendWire, rng: Random) -> None:
         """Called when a request arrives. Answer it in several steps, fail, or send nothing."""
         truth = self.truth
         if truth.manner in (Manner.SILENT, Manner.FILTERED):

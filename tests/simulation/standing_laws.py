@@ -36,7 +36,7 @@ FLOOR = 0.1  # the share with which a slow start begins
 class StandingLaws:
     """The laws of the one pool."""
 
-    def __init__(self, world: "Simulation") -> None:
+    def __init__(self, world: Simulation) -> None:
         self._world = world
         self._checked = False  # whether the pool has health checks
         self._proven = 0  # ejected backends that `cap` allows, because another backend answered at their ejection
@@ -118,7 +118,7 @@ class StandingLaws:
         if self._pool.slow_start is not None and self._standings.standing(server.slot).share > FLOOR:
             self._world.broken(f"{server.entry.name} comes back with all its weight")
 
-    def delivered(self, worker: "SimulatedWorker") -> None:
+    def delivered(self, worker: SimulatedWorker) -> None:
         """Called when a worker has received standings."""
         if worker.ready and self._world.supervisor.told_all(worker):
             for standing in self._standings.standings():

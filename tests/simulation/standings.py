@@ -76,7 +76,7 @@ class Simulation:
 
     # ---- the schedule
 
-    def run(self) -> "Simulation":
+    def run(self) -> Simulation:
         """Play the schedule: first with faults, then without faults until all backends work, then without requests."""
         timeline = self.timeline
         with virtual_clock(timeline.time):

@@ -33,7 +33,7 @@ RESTARTED_AFTER = 1.0
 class _ToldStates(Standings):
     """The real standings, which also report each event to the laws."""
 
-    def __init__(self, world: "Simulation", **arguments: Any) -> None:
+    def __init__(self, world: Simulation, **arguments: Any) -> None:
         super().__init__(**arguments)
         self._world = world
 
@@ -45,7 +45,7 @@ class _ToldStates(Standings):
 class Supervisor:
     """`plan` is the generation in use. `servers` has its backends by slot."""
 
-    def __init__(self, world: "Simulation") -> None:
+    def __init__(self, world: Simulation) -> None:
         self.world = world
         self.states = _ToldStates(
             world,

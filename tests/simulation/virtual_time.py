@@ -28,7 +28,7 @@ class Planned:
 
     def __init__(
         self,
-        loop: "WorkerLoop | None",
+        loop: WorkerLoop | None,
         callback: Callable[..., object],
         args: tuple[Any, ...],
         context: Context | None = None,
@@ -68,7 +68,7 @@ class Timeline:
         """Return the seconds since the schedule began."""
         return self.now
 
-    def at(self, when: float, callback: Callable[..., object], *args: Any, loop: "WorkerLoop | None" = None) -> Planned:
+    def at(self, when: float, callback: Callable[..., object], *args: Any, loop: WorkerLoop | None = None) -> Planned:
         """Plan a call. If it belongs to the loop of a worker, it is made only while this worker lives."""
         planned = Planned(loop, callback, args)
         self.plan(when, planned)
@@ -135,17 +135,17 @@ class WorkerLoop:
         self._timeline.plan(when, planned)
         return planned
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=cast("Any", self))
 
-    def create_task(self, coro: Any) -> "asyncio.Task[Any]":
+    def create_task(self, coro: Any) -> asyncio.Task[Any]:
         """Create a task. If it fails, `errors` gets the exception."""
         task: asyncio.Task[Any] = asyncio.Task(coro, loop=cast("Any", self))
         task.add_done_callback(self._ended)
         task._log_destroy_pending = False  # type: ignore[attr-defined]  # a worker may be killed at any time
         return task
 
-    def _ended(self, task: "asyncio.Task[Any]") -> None:
+    def _ended(self, task: asyncio.Task[Any]) -> None:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self.errors.append(error)

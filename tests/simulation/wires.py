@@ -38,7 +38,7 @@ _EXTRA = {"peername": ("192.0.2.7", 50000), "sockname": ("127.0.0.1", 8080), "so
 class Wire(asyncio.Transport):
     """A transport. `closed` means that the proxy has closed it, and `lost` that the protocol got `connection_lost`."""
 
-    def __init__(self, worker: "SimulatedWorker") -> None:
+    def __init__(self, worker: SimulatedWorker) -> None:
         self.worker = worker
         self.loop = worker.loop
         self.protocol: Any = None
@@ -85,7 +85,7 @@ class Wire(asyncio.Transport):
 class Client(Wire):
     """A client's connection."""
 
-    def __init__(self, worker: "SimulatedWorker") -> None:
+    def __init__(self, worker: SimulatedWorker) -> None:
         super().__init__(worker)
         server = worker.server
         self.protocol: Downstream = Downstream(server, server.snapshot.listeners["web"])
@@ -141,7 +141,7 @@ class BackendWire(Wire):
 
     protocol: Upstream
 
-    def __init__(self, worker: "SimulatedWorker", protocol: Upstream) -> None:
+    def __init__(self, worker: SimulatedWorker, protocol: Upstream) -> None:
         super().__init__(worker)
         self.protocol = protocol
         self.backend = protocol.connections.backend

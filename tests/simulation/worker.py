@@ -65,7 +65,7 @@ class DelayedRow(MutableSequence[int]):
     processors can delay writes in the same way.
     """
 
-    def __init__(self, row: MutableSequence[int], world: "Simulation") -> None:
+    def __init__(self, row: MutableSequence[int], world: Simulation) -> None:
         self._row = row
         self._world = world
         self._written: dict[int, int] = {}
@@ -105,7 +105,7 @@ class DelayedRow(MutableSequence[int]):
 class SimulatedWorker:
     """One worker process. `held` has the standings that it has received, and `plan` is its generation."""
 
-    def __init__(self, world: "Simulation", number: int) -> None:
+    def __init__(self, world: Simulation, number: int) -> None:
         self.world = world
         self.number = number
         self.rng = Random(world.rng.getrandbits(32))
@@ -283,6 +283,6 @@ class SimulatedWorker:
         self.loop.alive = False
 
 
-def _finish(done: "asyncio.Future[None]") -> None:
+def _finish(done: asyncio.Future[None]) -> None:
     if not done.done():
         done.set_result(None)

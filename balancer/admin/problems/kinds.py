@@ -43,11 +43,11 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     effects: tuple[Effect, ...] = ()
 
     @property
-    def parts(self) -> "tuple[Problem | Effect, ...]":
+    def parts(self) -> tuple[Problem | Effect, ...]:
         """Return the problem and its effects. Together they name everything that is affected."""
         return (self, *self.effects)
 
-    def with_details(self, *lines: str) -> "Problem":
+    def with_details(self, *lines: str) -> Problem:
         return msgspec.structs.replace(self, details=(*self.details, *lines))
 
     @property

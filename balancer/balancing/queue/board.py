@@ -49,7 +49,7 @@ FRONT: Final[Place] = (-math.inf, 0.0, 0.0)
 END: Final[Place] = (math.inf, math.inf, math.inf)
 
 
-def vacancy_of(free: "Sequence[BackendState]") -> float:
+def vacancy_of(free: Sequence[BackendState]) -> float:
     """Return a hash of these free backends. The hash is above 0, and is the same in all workers."""
     return float(hash(tuple(sorted([backend.slot for backend in free]))) % 2**52 + 1)
 
@@ -59,7 +59,7 @@ class QueueBoard:
 
     __slots__ = ("_all", "_others", "_own", "_workers", "tables")
 
-    def __init__(self, tables: "QueueTables", slot: int) -> None:
+    def __init__(self, tables: QueueTables, slot: int) -> None:
         self.tables = tables
         self._workers = list(tables.others)
         self._own = tables.board(tables.own, slot)
@@ -146,7 +146,7 @@ class QueueBoard:
         return max([board[cell] for board in self._all])
 
 
-def _counts(board: "Cells", now: float) -> bool:
+def _counts(board: Cells, now: float) -> bool:
     return board[_WAITING] > 0 and now - board[_RENEWED] < AWAY
 
 

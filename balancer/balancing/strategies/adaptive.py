@@ -81,7 +81,7 @@ class Adaptive:
     rotates: ClassVar[bool] = False
 
     @staticmethod
-    def create(loads: LoadTable, rng: "Random") -> "Adaptive":
+    def create(loads: LoadTable, rng: Random) -> Adaptive:
         return Adaptive(loads, rng.random())
 
     def __init__(self, loads: LoadTable, offset: float = 0.0) -> None:
@@ -115,7 +115,7 @@ class Adaptive:
             self._candidates.append(candidate)
 
     def pick(
-        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         candidates = self._candidates
         count = len(candidates)

@@ -59,7 +59,7 @@ class ConsistentHash:
     rotates: ClassVar[bool] = False
 
     @staticmethod
-    def create(loads: LoadTable, rng: "Random") -> "ConsistentHash":
+    def create(loads: LoadTable, rng: Random) -> ConsistentHash:
         return ConsistentHash(loads)
 
     def __init__(self, loads: LoadTable, *, balance_factor: int | None = None) -> None:
@@ -97,7 +97,7 @@ class ConsistentHash:
         self._reader = LoadReader(self._loads, sorted(backend.slot for backend in self._backends))
 
     def pick(
-        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         """Return the backend for `key`. Without a key, each backend gets its share at random."""
         backends = self._backends

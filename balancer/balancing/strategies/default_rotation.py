@@ -33,7 +33,7 @@ class DefaultRotation:
             self._weighted = None
 
     def pick(
-        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         if self._weighted is None:
             return self._round_robin.pick(now, key, exclude, rng)

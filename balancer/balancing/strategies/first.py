@@ -20,7 +20,7 @@ class First:
     rotates: ClassVar[bool] = False
 
     @staticmethod
-    def create(loads: LoadTable, rng: "Random") -> "First":
+    def create(loads: LoadTable, rng: Random) -> First:
         return First()
 
     def __init__(self) -> None:
@@ -30,7 +30,7 @@ class First:
         self._backends = list(eligible)
 
     def pick(
-        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         for backend in self._backends:
             if not exclude or backend not in exclude:

@@ -47,7 +47,7 @@ class LeastConnections:
     rotates: ClassVar[bool] = False
 
     @staticmethod
-    def create(loads: LoadTable, rng: "Random") -> "LeastConnections":
+    def create(loads: LoadTable, rng: Random) -> LeastConnections:
         return LeastConnections(loads, rng.random())
 
     def __init__(self, loads: LoadTable, offset: float = 0.0) -> None:
@@ -58,7 +58,7 @@ class LeastConnections:
         self._variant: WeightedTurns | TwoChoices | None = None
 
     def pick(
-        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         if self._variant is not None:
             return self._variant.pick(exclude, rng)

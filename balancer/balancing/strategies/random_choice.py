@@ -23,7 +23,7 @@ class RandomChoice:
     rotates: ClassVar[bool] = False
 
     @staticmethod
-    def create(loads: LoadTable, rng: "Random") -> "RandomChoice":
+    def create(loads: LoadTable, rng: Random) -> RandomChoice:
         return RandomChoice()
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class RandomChoice:
         self._backends = list(eligible)
 
     def pick(
-        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         backends = self._backends
         if not backends:

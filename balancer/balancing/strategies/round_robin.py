@@ -24,7 +24,7 @@ class RoundRobin:
     rotates: ClassVar[bool] = True
 
     @staticmethod
-    def create(loads: LoadTable, rng: "Random") -> "RoundRobin":
+    def create(loads: LoadTable, rng: Random) -> RoundRobin:
         return RoundRobin(rng.random())
 
     def __init__(self, offset: float = 0.0) -> None:
@@ -50,7 +50,7 @@ class RoundRobin:
         self._next = next((place[backend] for backend in in_turn if backend in place), 0)
 
     def pick(
-        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         backends = self._backends
         index = self._next

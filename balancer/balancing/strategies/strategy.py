@@ -33,7 +33,7 @@ class Strategy(Protocol):
         """Use a new list of eligible backends. `weights` has their weights in the same order, each at least 1."""
 
     def pick(
-        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         """Return the backend for one attempt, or None if all eligible ones are in `exclude`."""
 
@@ -48,7 +48,7 @@ class NamedStrategy(Strategy, Protocol):
     description: ClassVar[str]
 
     @staticmethod
-    def create(loads: LoadTable, rng: "Random") -> Strategy:
+    def create(loads: LoadTable, rng: Random) -> Strategy:
         """Create one worker's instance. A strategy with an order draws its start, so that the workers differ."""
 
 

@@ -26,7 +26,7 @@ class TwoChoices:
         self._random = WeightedRandom()
         self._random.rebuild(backends, weights)
 
-    def pick(self, exclude: Collection[BackendState], rng: "Random") -> BackendState | None:
+    def pick(self, exclude: Collection[BackendState], rng: Random) -> BackendState | None:
         first = self._random.pick(now=0.0, key=None, exclude=exclude, rng=rng)
         second = self._random.pick(now=0.0, key=None, exclude=exclude, rng=rng)
         if first is None or second is None:

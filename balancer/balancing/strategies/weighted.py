@@ -91,7 +91,7 @@ class Weighted:
     rotates: ClassVar[bool] = True
 
     @staticmethod
-    def create(loads: LoadTable, rng: "Random") -> "Weighted":
+    def create(loads: LoadTable, rng: Random) -> Weighted:
         return Weighted()
 
     def __init__(self) -> None:
@@ -138,7 +138,7 @@ class Weighted:
         return [max(-total, min(total, ahead[each] - mean)) if each in ahead else 0 for each in backends]
 
     def pick(
-        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         if exclude:
             return self._pick_outside(exclude)

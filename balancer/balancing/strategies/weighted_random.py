@@ -51,7 +51,7 @@ class WeightedRandom:
     rotates: ClassVar[bool] = False
 
     @staticmethod
-    def create(loads: LoadTable, rng: "Random") -> "WeightedRandom":
+    def create(loads: LoadTable, rng: Random) -> WeightedRandom:
         return WeightedRandom()
 
     def __init__(self) -> None:
@@ -66,7 +66,7 @@ class WeightedRandom:
         self._share, self._alias = alias_table(weights)
 
     def pick(
-        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         """The integer part of one random number selects the column, and its fraction the backend."""
         backends = self._backends
@@ -81,6 +81,6 @@ class WeightedRandom:
                 return backend
         return self._pick_among_rest(exclude, rng)
 
-    def _pick_among_rest(self, exclude: Collection[BackendState], rng: "Random") -> BackendState | None:
+    def _pick_among_rest(self, exclude: Collection[BackendState], rng: Random) -> BackendState | None:
         rest = [pair for pair in zip(self._backends, self._weights, strict=True) if pair[0] not in exclude]
         return rng.choices([backend for backend, _ in rest], [weight for _, weight in rest])[0] if rest else None

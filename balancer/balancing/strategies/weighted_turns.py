@@ -77,7 +77,7 @@ class WeightedTurns:
         self._catch_up_max = 1 / min(weights)
         self._clock = 0.0
 
-    def pick(self, exclude: Collection[BackendState], rng: "Random") -> BackendState | None:
+    def pick(self, exclude: Collection[BackendState], rng: Random) -> BackendState | None:
         requests = 0
         for group in self._groups:
             group.measure(self._loads, exclude)

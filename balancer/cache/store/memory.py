@@ -34,7 +34,7 @@ class Memory:
         self._holds: dict[tuple[int, int], int] = {}  # the number of readers in this process, by slot and id
 
     @classmethod
-    def create(cls) -> "Memory":
+    def create(cls) -> Memory:
         """Create empty memory. Raises OSError, for example if the process has a limit for the size of files."""
         memfd.page_size()  # can fail, so it is measured before the first entry needs it
         fd = memfd.create("balancer-cache", (PLACES + 1) * PLACE)

@@ -318,7 +318,7 @@ class Store:
                 entry.grow(entry.size, BROKEN)
 
 
-def _note(hints: "OrderedDict[int, T]", key: int, value: T) -> None:
+def _note(hints: OrderedDict[int, T], key: int, value: T) -> None:
     hints[key] = value
     hints.move_to_end(key)
     if len(hints) > _HINTS_MAX:

@@ -25,9 +25,9 @@ T = TypeVar("T")
 
 def _blocking(
     method: Callable[Concatenate[AsyncCoordination, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate["Coordination", P], T]:
+) -> Callable[Concatenate[Coordination, P], T]:
     @wraps(method)
-    def call(self: "Coordination", /, *args: Any, **options: Any) -> T:
+    def call(self: Coordination, /, *args: Any, **options: Any) -> T:
         args = tuple(map(_evaluated, args))
         options = {name: _evaluated(value) for name, value in options.items()}
         return self._portal.call(partial(method, self._client, *args, **options))

@@ -51,7 +51,7 @@ class _Ticket:
 class Grant:
     """A lock that this process holds. Nothing can cancel blocking code, so check `held`, or wait for `lost`."""
 
-    def __init__(self, portal: Portal, grant: AsyncGrant, owners: "Owners[Any]") -> None:
+    def __init__(self, portal: Portal, grant: AsyncGrant, owners: Owners[Any]) -> None:
         self._grant = grant  # first, because it explains why it cannot be pickled
         self._owners = owners
         self._portal = portal

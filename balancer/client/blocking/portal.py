@@ -30,7 +30,7 @@ _exiting_threads: dict[Process, int] = {}  # the thread that runs the exit handl
 
 class _Entered(NamedTuple):
     value: object
-    portal: "Portal"  # an open block keeps its client from the garbage collection
+    portal: Portal  # an open block keeps its client from the garbage collection
 
 
 class Portal:
@@ -45,7 +45,7 @@ class Portal:
         finalizer = weakref.finalize(self, _close_unused, client)
         finalizer.atexit = False
 
-    def __reduce__(self) -> tuple[type["Portal"], tuple[Coordination]]:
+    def __reduce__(self) -> tuple[type[Portal], tuple[Coordination]]:
         return Portal, (self._client,)
 
     def call(self, work: Work[T]) -> T:

@@ -123,7 +123,7 @@ class LockWaits:
         self._releases.add(releasing)
         releasing.add_done_callback(self._released)
 
-    def _released(self, releasing: "asyncio.Future[object]") -> None:
+    def _released(self, releasing: asyncio.Future[object]) -> None:
         self._releases.discard(releasing)
         if not releasing.cancelled():
             releasing.exception()  # if this fails, the lock is released when its lease ends

@@ -193,7 +193,7 @@ class CoordinationService(abc.ABC):
         if self._machine.users.enabled:
             self._wake_some(list(self.wakers.values()))
 
-    def _wake_some(self, wakers: "list[asyncio.Event]") -> None:
+    def _wake_some(self, wakers: list[asyncio.Event]) -> None:
         for waker in wakers[:STREAMS_PER_TURN]:
             waker.set()
         if len(wakers) > STREAMS_PER_TURN:
@@ -320,7 +320,7 @@ class CoordinationService(abc.ABC):
 
     # ---- watches
 
-    def watch(self, caller: Caller = ANYONE) -> "Watches":
+    def watch(self, caller: Caller = ANYONE) -> Watches:
         """Open a stream of responses. It has no watches until the caller creates them."""
         return Watches(self, caller)
 

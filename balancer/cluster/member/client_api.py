@@ -109,7 +109,7 @@ class ClientApi:
             await self._server.close(grace=0)
 
 
-def _grpc_api(dispatcher: Dispatcher, refused: Callable[[str, str], None]) -> "GrpcApi":
+def _grpc_api(dispatcher: Dispatcher, refused: Callable[[str, str], None]) -> GrpcApi:
     from balancer.cluster.api.grpc.server import GrpcApi
 
     return GrpcApi(dispatcher, refused)

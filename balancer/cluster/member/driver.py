@@ -313,7 +313,7 @@ class Driver(Outlet):
         save = self._loop.run_in_executor(None, self._snapshots.begin_save(mark, machine))
         save.add_done_callback(lambda done: self._written(done, mark))
 
-    def _written(self, done: "asyncio.Future[None]", mark: SnapshotMark) -> None:
+    def _written(self, done: asyncio.Future[None], mark: SnapshotMark) -> None:
         error = None if done.cancelled() else done.exception()
         if error is not None:
             self._fail(error)
@@ -330,7 +330,7 @@ class Driver(Outlet):
         if not self._closed:
             self._do(self.replica.node.compact, mark)
 
-    def _loaded(self, done: "asyncio.Future[StateMachine]", mark: SnapshotMark) -> None:
+    def _loaded(self, done: asyncio.Future[StateMachine], mark: SnapshotMark) -> None:
         error = None if done.cancelled() else done.exception()
         if self._closed or done.cancelled() or mark != self.replica.installing:
             return  # the member stops, or a newer snapshot arrived and this file may have been deleted

@@ -374,7 +374,7 @@ def _report_unused(problem: str) -> None:
     log.warning(events.FILES_NOT_REPLACED, problem=problem)
 
 
-async def _first(failed: "asyncio.Future[None]", removed: "asyncio.Future[None]") -> bool:
+async def _first(failed: asyncio.Future[None], removed: asyncio.Future[None]) -> bool:
     """Wait until one of the futures is done. Returns True for `removed`, and raises the exception of `failed`."""
     try:
         await asyncio.wait({failed, removed}, return_when=asyncio.FIRST_COMPLETED)
@@ -384,7 +384,7 @@ async def _first(failed: "asyncio.Future[None]", removed: "asyncio.Future[None]"
         failed.cancel()  # no caller waits for it any more
 
 
-async def _unless(stop: asyncio.Event, work: "asyncio.Future[T]") -> T | None:
+async def _unless(stop: asyncio.Event, work: asyncio.Future[T]) -> T | None:
     """Return the result of `work`, or None if `stop` was set first. In that case `work` is cancelled."""
     stopped = asyncio.ensure_future(stop.wait())
     try:

@@ -160,7 +160,7 @@ class MembershipChanges:
         if refused:
             raise CoordinationError(_CODES.get(refused, Code.FAILED_PRECONDITION), refused)
 
-    async def _until_gone(self, leader: NodeId, answered: "asyncio.Future[str]") -> None:
+    async def _until_gone(self, leader: NodeId, answered: asyncio.Future[str]) -> None:
         """Wait until the leader has removed this member. The answer can be lost, because the links close."""
         known = {member.node_id: member for member in self._members()}
         status = self._driver.replica.node.status

@@ -50,7 +50,7 @@ class Node:
         self,
         id: NodeId,
         *,
-        rng: "Random",
+        rng: Random,
         snapshots: SnapshotStore,
         mark: SnapshotMark,
         hard_state: HardState,

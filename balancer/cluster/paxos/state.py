@@ -61,7 +61,7 @@ class State:
     """The state of one member. Invariant: applied <= handed <= chosen < each key of `accepted`."""
 
     id: NodeId
-    rng: "Random"
+    rng: Random
     limits: Limits
     snapshots: SnapshotStore
     election_ticks: int

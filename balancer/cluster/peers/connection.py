@@ -93,9 +93,9 @@ class PeerConnection(asyncio.Protocol):
         handshake: Handshake,
         limits: PeerLimits,
         *,
-        opened: Callable[["PeerConnection"], None],
-        received: Callable[["PeerConnection", bytes], None],
-        ended: Callable[["PeerConnection", Ending], None],
+        opened: Callable[[PeerConnection], None],
+        received: Callable[[PeerConnection, bytes], None],
+        ended: Callable[[PeerConnection, Ending], None],
     ) -> None:
         self.handshake = handshake
         self.limits = limits

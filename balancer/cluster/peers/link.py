@@ -50,7 +50,7 @@ class Dialing:
     rng: Random
     tls: MemberTls | None
     # Called when the link has frames that must be written at the end of this iteration of the event loop.
-    unsent: Callable[["PeerLink"], None]
+    unsent: Callable[[PeerLink], None]
     changed: Callable[[Member, bool], None]  # called when the link goes up or down
 
 

@@ -63,7 +63,7 @@ class Core:
     """The state of one member. Invariant: applied <= handed <= commit <= log.last_index."""
 
     id: NodeId
-    rng: "Random"
+    rng: Random
     limits: Limits
     snapshots: SnapshotStore
     election_ticks: int

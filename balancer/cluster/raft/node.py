@@ -76,7 +76,7 @@ class Node:
         self,
         id: NodeId,
         *,
-        rng: "Random",
+        rng: Random,
         snapshots: SnapshotStore,
         mark: SnapshotMark | None = None,
         hard_state: HardState | None = None,

@@ -53,7 +53,7 @@ class Storage:
         *,
         state: Iterable[bytes] = (),
         segment_bytes: int = SEGMENT_BYTES,
-    ) -> "Storage":
+    ) -> Storage:
         """Create the data directory of a member and lock it.
 
         `mark` has the first membership, which is empty if the member joins a cluster. The index of `mark` is 0, unless
@@ -74,7 +74,7 @@ class Storage:
         return cls(disk, wal, [mark])
 
     @classmethod
-    def open(cls, disk: Disk, *, segment_bytes: int = SEGMENT_BYTES) -> tuple["Storage", Recovered] | None:
+    def open(cls, disk: Disk, *, segment_bytes: int = SEGMENT_BYTES) -> tuple[Storage, Recovered] | None:
         """Read the data of a member from the device and lock the directory. O(bytes).
 
         Returns None if the directory is empty or `create` did not finish. Raises a StorageError.

@@ -93,7 +93,7 @@ class Wal:
         mark: SnapshotMark = SnapshotMark(),  # noqa: B008 (immutable)
         *,
         segment_bytes: int = SEGMENT_BYTES,
-    ) -> "Wal":
+    ) -> Wal:
         """Create a log that begins after `mark`. It is durable when this returns.
 
         A `mark` with index 0 contains the first membership. For any other `mark`, the snapshot file must exist.
@@ -113,7 +113,7 @@ class Wal:
     @classmethod
     def open(
         cls, disk: Disk, identity: Identity | None = None, *, segment_bytes: int = SEGMENT_BYTES
-    ) -> tuple["Wal", Recovered]:
+    ) -> tuple[Wal, Recovered]:
         """Read a log from the device, remove a torn write at its end, and continue after it. O(bytes)."""
         try:
             replayed, tail = replay(read_segments(disk), identity)
@@ -124,7 +124,7 @@ class Wal:
         return log, recovered_from(replayed, replayed.marks[-1], tail.end - tail.offset)
 
     @classmethod
-    def _reopen(cls, disk: Disk, replayed: Replayed, tail: Tail, segment_bytes: int) -> "Wal":
+    def _reopen(cls, disk: Disk, replayed: Replayed, tail: Tail, segment_bytes: int) -> Wal:
         if TEMPORARY in disk.names():
             disk.unlink(TEMPORARY)
         disk.sync_directory()  # the names in the directory may not be durable yet

@@ -102,7 +102,7 @@ class Recovered:
             entries.append(slot.entry)
         return entries
 
-    def from_mark(self, mark: SnapshotMark) -> "Recovered":
+    def from_mark(self, mark: SnapshotMark) -> Recovered:
         """Return the state from the snapshot `mark` on. Use this if a newer snapshot cannot be read.
 
         Raise ValueError if `mark` is not in `replayed.marks`, or if the log does not reach back to this snapshot.

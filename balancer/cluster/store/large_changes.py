@@ -34,7 +34,7 @@ class LargeChanges:
                 for key in part:
                     yield deletion_of(key, self.revision)
 
-    def wanted(self, wants: Callable[[KeyValue], bool]) -> "LargeChanges":
+    def wanted(self, wants: Callable[[KeyValue], bool]) -> LargeChanges:
         """Return only the changes for which `wants` is true. `wants` must return the same value for all deletions."""
         deletions = wants(deletion_of(b"", self.revision))
         return LargeChanges(

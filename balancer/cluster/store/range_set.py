@@ -24,7 +24,7 @@ class RangeSet:
         elif start < end:
             self._merge(start, end)
 
-    def update(self, other: "RangeSet") -> None:
+    def update(self, other: RangeSet) -> None:
         self._keys |= other._keys
         if other._open is not None:
             self.add_range(other._open, None)

@@ -88,8 +88,8 @@ class TxnRequest(msgspec.Struct, frozen=True, tag="txn", omit_defaults=True):
     """A transaction. It executes `success` if all conditions in `compare` are true, and otherwise `failure`."""
 
     compare: tuple[Compare, ...] = ()
-    success: tuple["RequestOp", ...] = ()
-    failure: tuple["RequestOp", ...] = ()
+    success: tuple[RequestOp, ...] = ()
+    failure: tuple[RequestOp, ...] = ()
 
 
 class RequestOp(msgspec.Struct, frozen=True, omit_defaults=True):

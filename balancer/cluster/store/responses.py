@@ -68,7 +68,7 @@ class DeleteRangeResponse(msgspec.Struct, frozen=True, tag="delete", omit_defaul
 class TxnResponse(msgspec.Struct, frozen=True, tag="txn", omit_defaults=True):
     header: ResponseHeader = ResponseHeader()
     succeeded: bool = False
-    responses: tuple["ResponseOp", ...] = ()
+    responses: tuple[ResponseOp, ...] = ()
 
 
 class ResponseOp(msgspec.Struct, frozen=True, omit_defaults=True):

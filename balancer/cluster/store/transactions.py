@@ -48,7 +48,7 @@ class Chosen(NamedTuple):
     """The operations that a transaction will execute, after its conditions were evaluated."""
 
     succeeded: bool
-    operations: "list[RequestOp | Chosen]"
+    operations: list[RequestOp | Chosen]
 
 
 class _KeyBudget:

@@ -108,7 +108,7 @@ class _Watcher:
         "synced",
     )
 
-    def __init__(self, stream: "WatchStream", number: int, request: WatchCreateRequest, next_revision: int) -> None:
+    def __init__(self, stream: WatchStream, number: int, request: WatchCreateRequest, next_revision: int) -> None:
         self.stream = stream
         self.number = number
         self.request = request
@@ -138,7 +138,7 @@ class WatchHub:
         self.watchers = 0
         self.held = 0  # bytes in all queues
 
-    def open(self) -> "WatchStream":
+    def open(self) -> WatchStream:
         """Return a new stream of watches for a client. Close it when the client disconnects."""
         stream = WatchStream(self)
         self._streams[stream] = None
@@ -181,7 +181,7 @@ class WatchHub:
                 left -= count
                 self._enqueue(watcher, revision, wanted.within(start, end, 0, count))
 
-    def take_ready(self) -> list["WatchStream"]:
+    def take_ready(self) -> list[WatchStream]:
         """Return the streams that may have a new response since the last call. The caller wakes their tasks."""
         ready = list(self._ready)
         self._ready.clear()
@@ -234,7 +234,7 @@ class WatchHub:
         watcher.stream._schedule(watcher)
         self._ready[watcher.stream] = None
 
-    def _wake(self, stream: "WatchStream") -> None:
+    def _wake(self, stream: WatchStream) -> None:
         self._ready[stream] = None
 
 

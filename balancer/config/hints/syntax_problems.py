@@ -37,7 +37,7 @@ _LINE = re.compile(r"\r\n|\r|\n")  # the line ends of libyaml; str.splitlines wo
 _LEFT_OVER = re.compile(r" *(?:(```|~~~)|<{7} |={7}$|>{7} )")
 
 
-def spot_of(mark: "Mark | None") -> Spot:
+def spot_of(mark: Mark | None) -> Spot:
     return (mark.line + 1, mark.column + 1) if mark is not None else (1, 1)
 
 

@@ -61,7 +61,7 @@ class Surroundings(msgspec.Struct, frozen=True):
     pools: frozenset[str] = frozenset()
 
     @classmethod
-    def of(cls, config: model.Config) -> "Surroundings":
+    def of(cls, config: model.Config) -> Surroundings:
         points = tuple(
             EntryPoint(
                 one.name,

@@ -20,10 +20,10 @@ class ForwardAuth(Struct, frozen=True, kw_only=True):
     sign_in: str | None = None
     headers: HeaderEdits = HeaderEdits()
     timeout: float = 10.0
-    later: "tuple[ForwardAuth, ...]" = ()
+    later: tuple[ForwardAuth, ...] = ()
 
     @property
-    def chain(self) -> "tuple[ForwardAuth, ...]":
+    def chain(self) -> tuple[ForwardAuth, ...]:
         """All services, in the order in which they are asked."""
         return () if self.pool is None else (self, *self.later)
 

@@ -26,8 +26,8 @@ class Match(Struct, frozen=True, kw_only=True):
     # Maps a text with placeholders to the result that the text must have. "*" means any text that is not empty.
     values: dict[str, str] = {}
     values_regex: dict[str, str] = {}
-    any: "tuple[tuple[Match, ...], ...]" = ()  # groups of alternatives; each group needs at least one match
-    none: "tuple[Match, ...]" = ()  # none of these conditions may match
+    any: tuple[tuple[Match, ...], ...] = ()  # groups of alternatives; each group needs at least one match
+    none: tuple[Match, ...] = ()  # none of these conditions may match
 
     @property
     def takes_whole_hosts(self) -> bool:

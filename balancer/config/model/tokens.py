@@ -59,10 +59,10 @@ class Jwt(TokenLogin, frozen=True, kw_only=True):
     from_header: str = "Authorization"
     from_cookie: str | None = None  # for requests without the field
     unmarked_emails: bool = True
-    others: "tuple[Jwt, ...]" = ()  # further issuers, whose tokens come in the same field or cookie
+    others: tuple[Jwt, ...] = ()  # further issuers, whose tokens come in the same field or cookie
 
     @property
-    def per_issuer(self) -> "tuple[Jwt, ...]":
+    def per_issuer(self) -> tuple[Jwt, ...]:
         return (self, *self.others)
 
 

@@ -101,12 +101,12 @@ class _Conditions(Base):
     conditions: Annotated[list[Reference], OneOrMany()] = key(
         list, description="Names of `conditions` of the file that must be true as well. Empty: none."
     )
-    any: "list[Match]" = key(
+    any: list[Match] = key(
         list, description="List of mappings with the keys of this section. One of them must match. Empty: no condition."
     )
 
     @property
-    def excluded(self) -> "list[Match]":
+    def excluded(self) -> list[Match]:
         """The mappings under the key `not`. In Python, `not` cannot be the name of an attribute."""
         found: list[Match] = getattr(self, "not")
         return found

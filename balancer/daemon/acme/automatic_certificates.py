@@ -48,7 +48,7 @@ class AutomaticCertificates:
     `run`. `parts` is None if this balancer works alone.
     """
 
-    def __init__(self, workers: Workers, counted: Aggregate, rng: Random, parts: "ClusterParts | None" = None) -> None:
+    def __init__(self, workers: Workers, counted: Aggregate, rng: Random, parts: ClusterParts | None = None) -> None:
         self._rng = rng
         self._has_run = False
         self._process = CertificateProcess()

@@ -27,7 +27,7 @@ Publish = Callable[[Challenge], Awaitable[None]]
 _ANSWER: msgspec.json.Decoder[Answer | Challenge] = msgspec.json.Decoder(Answer | Challenge)
 
 
-def _spawn(channel: int, errors: int) -> "subprocess.Popen[bytes]":
+def _spawn(channel: int, errors: int) -> subprocess.Popen[bytes]:
     command = python_process.command("balancer.daemon.order_certificates")
     environ = with_direct_loopback(python_process.environ())
     return subprocess.Popen(command, env=environ, stdin=channel, stdout=channel, stderr=errors)

@@ -62,7 +62,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
 
     def after_failure(
         self, reason: str, wait: float, now: float, jitter: float, *, life: float | None = None
-    ) -> "Schedule":
+    ) -> Schedule:
         """Return the schedule after an order has failed because of `reason`. `wait` is the pause in seconds that the
         authority asks for, or 0. `life` is the lifetime in seconds of the current certificate, or None if there is
         none.

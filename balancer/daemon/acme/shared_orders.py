@@ -49,7 +49,7 @@ class SharedOrders(CertificateOrders):
         answers: PublishedAnswers,
         counted: Aggregate,
         rng: Random,
-        parts: "ClusterParts",
+        parts: ClusterParts,
     ) -> None:
         super().__init__(process, answers, counted, rng)
         self._sharing = Sharing(parts, answers, news=self.wake, connected=self._go_on)

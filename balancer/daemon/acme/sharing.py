@@ -71,7 +71,7 @@ class Sharing:
 
     def __init__(
         self,
-        parts: "ClusterParts",
+        parts: ClusterParts,
         answers: PublishedAnswers,
         *,
         news: Callable[[], None],

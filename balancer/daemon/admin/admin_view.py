@@ -121,7 +121,7 @@ class AdminView:
         sources: Sequence[Source],
         containers: ContainerRoutes,
         kubernetes: ServiceBackends,
-        parts: "ClusterParts | None",
+        parts: ClusterParts | None,
         member_pid: Callable[[], int | None],
     ) -> None:
         self.counted = counted

@@ -34,7 +34,7 @@ class _Body(msgspec.Struct, forbid_unknown_fields=True):
 class CacheView:
     """The cache's part of the admin API. `paths` are its URL paths. `recent` counts the requests of the last minute."""
 
-    def __init__(self, cache: SharedCache, counted: Aggregate, everywhere: "ClusterPurges | None") -> None:
+    def __init__(self, cache: SharedCache, counted: Aggregate, everywhere: ClusterPurges | None) -> None:
         self._cache = cache
         self._counted = counted
         self._everywhere = everywhere

@@ -60,7 +60,7 @@ class _Saved(msgspec.Struct, frozen=True):
 class ClusterDeployments:
     def __init__(
         self,
-        cluster: "ClusterParts",
+        cluster: ClusterParts,
         live: AppliedLiveChanges,
         operator: Operator,
         *,

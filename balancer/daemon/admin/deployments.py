@@ -75,7 +75,7 @@ class Deployments:
         health: HealthChecks,
         reloader: Reloader,
         state: StateFolder,
-        relay: "OrderRelay | None",
+        relay: OrderRelay | None,
         stored: ClusterDeployments | None,
     ) -> None:
         self._live = live

@@ -27,7 +27,7 @@ MEASURE_EVERY: Final = 5.0  # seconds; traffic and problems cost more than the r
 class OwnReport:
     """`shared()` returns the version in use of each shared configuration. `paths` are those of the admin API."""
 
-    def __init__(self, view: AdminView, roster: "Roster | None", shared: Callable[[], dict[str, int]] = dict) -> None:
+    def __init__(self, view: AdminView, roster: Roster | None, shared: Callable[[], dict[str, int]] = dict) -> None:
         self._view = view
         self._roster = roster
         self._shared = shared

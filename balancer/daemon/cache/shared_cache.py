@@ -35,7 +35,7 @@ class SharedCache:
     `last_purge` is the id of the last cluster-wide purge that this store has seen, or None if it is unknown.
     """
 
-    def __init__(self, workers: "Callable[[], list[WorkerProcess]]") -> None:
+    def __init__(self, workers: Callable[[], list[WorkerProcess]]) -> None:
         self.store: OpenStore | None = None
         self.last_purge: str | None = None
         self.has_successor = False
@@ -62,7 +62,7 @@ class SharedCache:
                 # A fingerprint that returns can have entries, from requests that ran during the reload that ended it.
                 _keep_only(self.store, before & self._fingerprints)
 
-    def connect(self, worker: "WorkerProcess") -> None:
+    def connect(self, worker: WorkerProcess) -> None:
         """Connect a worker to this store and to all later stores.
 
         The worker must have built its first configuration.

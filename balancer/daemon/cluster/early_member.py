@@ -62,7 +62,7 @@ class EarlyMember(msgspec.Struct, frozen=True):
     """A member that was started early, the supervisor's end of the channel to it, and its listening sockets."""
 
     orders: MemberStart
-    process: "subprocess.Popen[bytes]"
+    process: subprocess.Popen[bytes]
     channel: socket.socket
     sockets: dict[str, socket.socket]
 
@@ -79,7 +79,7 @@ class EarlyMember(msgspec.Struct, frozen=True):
             sock.close()
 
 
-def spawn(orders: MemberStart) -> "subprocess.Popen[bytes]":
+def spawn(orders: MemberStart) -> subprocess.Popen[bytes]:
     before = signal.pthread_sigmask(signal.SIG_BLOCK, _HELD_BACK)
     try:
         return subprocess.Popen(

@@ -21,7 +21,7 @@ def join(
     found: FoundBackends,
     *,
     changes: SavedFile,
-) -> "ClusterParts | None":
+) -> ClusterParts | None:
     """Create the parts of the balancer that use the cluster. Return None if this balancer belongs to no cluster.
 
     The parts cache registered backends in `folder`, and save the cluster's drains and weights in `changes`.

@@ -28,7 +28,7 @@ class MemberStart(msgspec.Struct, frozen=True):
     zookeeper: int = -1
     reports_waits: bool = False  # supervisors up to 0.7 do not understand `MemberWaits`
 
-    def without_descriptors(self) -> "MemberStart":
+    def without_descriptors(self) -> MemberStart:
         return msgspec.structs.replace(self, channel=-1, peer=-1, client=-1, zookeeper=-1)
 
 

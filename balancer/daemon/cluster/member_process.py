@@ -205,7 +205,7 @@ class MemberProcess:
             self._counted.set(metrics.CLUSTER_DISK_WAIT, (), 0.0)
             self._counted.remove(metrics.CLUSTER_TOLERANCE, ())
 
-    async def _watch(self, process: "subprocess.Popen[bytes]") -> None:
+    async def _watch(self, process: subprocess.Popen[bytes]) -> None:
         """Kill the process if its reports stop.
 
         This method counts the checks that find no new report, and does not measure time. So the member is not killed
@@ -219,7 +219,7 @@ class MemberProcess:
         log.error(events.MEMBER_KILLED, pid=process.pid, silence_ms=round(looks * REPORT_EVERY * 1000))
         process.kill()
 
-    def _spawn(self, channel: socket.socket) -> "subprocess.Popen[bytes]":
+    def _spawn(self, channel: socket.socket) -> subprocess.Popen[bytes]:
         descriptors = {what: sock.fileno() for what, sock in self._sockets.items()}
         return spawn(
             msgspec.structs.replace(self.orders, channel=channel.fileno(), records=self._records, **descriptors)

@@ -56,7 +56,7 @@ class Report(msgspec.Struct, frozen=True):
 class FunctionProcess:
     """Call `start` first, and `end` in any case."""
 
-    _process: "subprocess.Popen[bytes]"
+    _process: subprocess.Popen[bytes]
     _reports: asyncio.StreamReader
     _orders: asyncio.StreamWriter
 

@@ -36,7 +36,7 @@ class ServiceManager:
         """Whether the service manager keeps the descriptors given to `store` until the next start of the service."""
 
     @classmethod
-    def from_environ(cls, environ: Mapping[str, str]) -> "ServiceManager":
+    def from_environ(cls, environ: Mapping[str, str]) -> ServiceManager:
         """Return the service manager that `environ` describes. Without NOTIFY_SOCKET, its methods do nothing.
 
         FDSTORE is the number of descriptors that the service manager can keep. systemd sets it since version 254. With

@@ -58,7 +58,7 @@ class _Place(NamedTuple):
     name: str
     address: Address
 
-    def continues(self, before: "_Place | None") -> bool:
+    def continues(self, before: _Place | None) -> bool:
         return before is not None and (before.pool, before.address) == (self.pool, self.address)
 
 

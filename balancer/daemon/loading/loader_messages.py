@@ -32,7 +32,7 @@ class Included(msgspec.Struct, frozen=True):
     filled: frozenset[str] = frozenset()
     blank: frozenset[str] = frozenset()
 
-    def emptied_since(self, before: "Included") -> list[str]:
+    def emptied_since(self, before: Included) -> list[str]:
         """Return a problem for each file that has lost its content.
 
         `generator > site.yaml` empties the file first. The site and its access rules must not vanish meanwhile.

@@ -45,7 +45,7 @@ class _Watched:
 class NetworkWatch:
     """`read` asks the process of `loader.Loader`."""
 
-    def __init__(self, use: "Reloader", read: Callable[[Sequence[str]], Awaitable[FileContents]]) -> None:
+    def __init__(self, use: Reloader, read: Callable[[Sequence[str]], Awaitable[FileContents]]) -> None:
         self._use = use
         self._read = read
         self._watched: dict[str, _Watched] = {}

@@ -42,7 +42,7 @@ class ReplacedFiles:
     contents. It asks the process of `loader.Loader`, which has permission to read these files.
     """
 
-    def __init__(self, use: "Reloader", read: Callable[[Sequence[TlsFiles | str]], Awaitable[FileContents]]) -> None:
+    def __init__(self, use: Reloader, read: Callable[[Sequence[TlsFiles | str]], Awaitable[FileContents]]) -> None:
         self._use = use
         self._read = read
         self._files: dict[str, Debouncer] = {}

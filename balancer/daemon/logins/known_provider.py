@@ -36,7 +36,7 @@ _DATE_PRECISION: Final = 2.0  # servers round the field Date down, and reuse it 
 class KnownProvider:
     """`fetched` is called after each fetch."""
 
-    def __init__(self, settings: Provider, http: ProviderHttp, fetched: Callable[["KnownProvider"], None]) -> None:
+    def __init__(self, settings: Provider, http: ProviderHttp, fetched: Callable[[KnownProvider], None]) -> None:
         self.settings = settings
         self.http = http
         self.is_in_use = True

@@ -27,7 +27,7 @@ class LiveChange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def has_expired(self, now: float) -> bool:
         return self.expires is not None and now >= self.expires
 
-    def at(self, entry: model.Backend) -> "LiveChange":
+    def at(self, entry: model.Backend) -> LiveChange:
         """Follow the backend to its present entry. A new weight in the file ends the live weight."""
         weight = self.weight if entry.weight == self.entry.weight else None
         return msgspec.structs.replace(self, entry=entry, weight=weight)

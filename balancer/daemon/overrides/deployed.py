@@ -65,7 +65,7 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         originals = set(addresses_of(self.originals))
         return originals.difference(addresses_of(self.backends)) or originals
 
-    def following(self, pool: Pool, hosts: Hosts) -> "Deployed":
+    def following(self, pool: Pool, hosts: Hosts) -> Deployed:
         """Take over the names and spellings that the backends have in an edited `pool`."""
         if not self.in_use:
             return replace(self, pool=pool.name, is_absent=False)
@@ -94,7 +94,7 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         unique = tuple(dict.fromkeys(backends))
         return replace(self, pool=pool.name, is_absent=False, backends=unique, written=tuple(written.values()))
 
-    def reviewed(self, pool: Pool, answering: Collection[Address]) -> "Deployed":
+    def reviewed(self, pool: Pool, answering: Collection[Address]) -> Deployed:
         """Decide between this deployment and `pool`, which was just read from the file."""
         named = named_by(pool)
         if not self.is_contested(pool):
@@ -124,7 +124,7 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         reason = "the backends of the file take the place of this deployed one"
         return [f"pool {pool.name}: backend {entry.name}: {reason}" for entry in self._missing_in(pool)]
 
-    def _without_removed(self, pool: Pool) -> "Deployed":
+    def _without_removed(self, pool: Pool) -> Deployed:
         """An entry that the deployment has kept leaves the pool when it leaves the file, unless it is the last."""
         kept = set(addresses_of(self.written)).intersection(addresses_of(self.backends))
         removed = kept.difference(addresses_of(pool.backends))

@@ -60,7 +60,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
             pool, strategy=strategy, backends=pool.backends + further, rollout=self._rollout()
         )
 
-    def following(self, pool: Pool, added: Collection[Backend], hosts: Hosts) -> "Deployment | None":
+    def following(self, pool: Pool, added: Collection[Backend], hosts: Hosts) -> Deployment | None:
         """Follow an edit of the file, or return None if it takes a server away. `added` have their own settings."""
         if pool.backends == self.written and not self.joined:
             return self

@@ -75,7 +75,7 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             file, pools=tuple(self.pool_in_use(pool) if pool.name in changed else pool for pool in file.pools)
         )
 
-    def of_pools(self, pools: Collection[str]) -> "LiveChanges":
+    def of_pools(self, pools: Collection[str]) -> LiveChanges:
         return LiveChanges(
             deployed={pool: each for pool, each in self.deployed.items() if pool in pools},
             added={place: each for place, each in self.added.items() if place[0] in pools},
@@ -120,7 +120,7 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         keep_sessions: bool = False,
         addresses: frozenset[tuple[str, int, str]] | None = None,
         registered: bool = False,
-    ) -> "LiveChanges":
+    ) -> LiveChanges:
         """Set the live weight of a backend, or begin or end its drain. If `weight` or `drained` is None, its present
         value stays. `keep_sessions` is only used if `drained` is True. O(backends). Raises UnknownBackendError.
 
@@ -155,7 +155,7 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             del changes[pool, name]
         return replace(self, changes=changes, addresses=known)
 
-    def with_backend(self, file: model.Config, pool: str, entry: model.Backend) -> "LiveChanges":
+    def with_backend(self, file: model.Config, pool: str, entry: model.Backend) -> LiveChanges:
         """Add a backend. O(backends). Raises UnknownBackendError and RefusedChangeError."""
         self.refuse_during_deployment(pool)
         place = _pool_of(file, pool)
@@ -166,7 +166,7 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             raise RefusedChangeError(unfit)
         return replace(self, added={**self.added, (pool, entry.name): entry})
 
-    def without_backend(self, file: model.Config, pool: str, name: str) -> "LiveChanges":
+    def without_backend(self, file: model.Config, pool: str, name: str) -> LiveChanges:
         """Remove an added or deployed backend. O(backends). Raises UnknownBackendError and RefusedChangeError."""
         self.refuse_during_deployment(pool)
         written = _pool_of(file, pool)
@@ -189,11 +189,11 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         if pool in self.deployments:
             raise RefusedChangeError(f"pool {pool}: {self.deployments[pool]}. {ways_to_end(pool)}")
 
-    def with_deployment(self, pool: str, deployment: Deployment | None) -> "LiveChanges":
+    def with_deployment(self, pool: str, deployment: Deployment | None) -> LiveChanges:
         deployments = {**self.deployments, pool: deployment}
         return replace(self, deployments={name: each for name, each in deployments.items() if each is not None})
 
-    def with_result_of(self, deployment: Deployment, file: Sequence[model.Pool] = ()) -> "LiveChanges":
+    def with_result_of(self, deployment: Deployment, file: Sequence[model.Pool] = ()) -> LiveChanges:
         """Finish a deployment. `file` has the pools that are on disk. Call `carried_to` next."""
         pool = deployment.pool
         moved = {(pool, name) for name in names_of(deployment.old + deployment.new)}
@@ -211,7 +211,7 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             deployed={**self.deployed, pool: deployment.result(self.deployed.get(pool), file, ending)},
         )
 
-    def reviewed(self, file: model.Config, answering: Mapping[str, Collection[Address]]) -> "LiveChanges":
+    def reviewed(self, file: model.Config, answering: Mapping[str, Collection[Address]]) -> LiveChanges:
         """Let the file take over the pools in `answering`. Call `carried_to` before and afterwards."""
         records = dict(self.deployed)
         for pool in file.pools:

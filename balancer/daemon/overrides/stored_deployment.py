@@ -72,7 +72,7 @@ class StoredDeployment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
             return False
         return not set(addresses_of(self.record.backends)).issubset(addresses_of(regular(pool.backends)))
 
-    def with_balancer(self, name: str, running: Collection[str], *, has_left: bool) -> "StoredDeployment":
+    def with_balancer(self, name: str, running: Collection[str], *, has_left: bool) -> StoredDeployment:
         left = self.left | {name} if has_left else self.left - {name}
         return replace(self, left=left, has_ended=has_left and left.issuperset(running))
 

@@ -109,7 +109,7 @@ class RuntimeDir:
         self.after_crash = after_crash
 
     @classmethod
-    def take(cls, path: Path, pid: int | None = None) -> "RuntimeDir":
+    def take(cls, path: Path, pid: int | None = None) -> RuntimeDir:
         """Create the folder with mode 0700 if it does not exist, check that no other user can write to it, and lock it.
 
         `pid` is the process id of the daemon; the default is the id of this process.
@@ -154,7 +154,7 @@ class RuntimeDir:
         return runtime
 
     @classmethod
-    def inherit(cls, path: Path, lock: int) -> "RuntimeDir":
+    def inherit(cls, path: Path, lock: int) -> RuntimeDir:
         """Use the folder of the supervisor in charge. `lock` is a copy of the descriptor that holds the lock."""
         if os.geteuid() not in (0, os.fstat(lock).st_uid) and not _is_shared(path):
             os.close(lock)

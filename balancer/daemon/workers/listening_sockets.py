@@ -155,7 +155,7 @@ class ListeningSockets:
     @classmethod
     def open(
         cls, config: Config, *, patience: float = 0.0, inherited: Sequence[InheritedAddress] = (), ahead: bool = False
-    ) -> "ListeningSockets":
+    ) -> ListeningSockets:
         """Listen on all addresses of `config`. An address in `inherited` keeps its inherited sockets.
 
         If an address is in use, this method tries again for `patience` seconds. This method blocks, so call it before

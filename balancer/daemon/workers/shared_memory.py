@@ -96,7 +96,7 @@ class SharedMemory:
         self._all_rows = {area: [self.row(area, row) for row in range(rows)] for area in self._starts}
 
     @classmethod
-    def create(cls, *, rows: int, backends: int, clients: int = 1) -> "SharedMemory":
+    def create(cls, *, rows: int, backends: int, clients: int = 1) -> SharedMemory:
         """Create memory for `rows` workers.
 
         The tables of backends get twice as many columns as `backends`, but at least 1024. For rate limits, each worker

@@ -32,7 +32,7 @@ class SharedTicketSecret:
     `message` has the secret for new workers. The secret was made at `since` on the monotonic clock.
     """
 
-    def __init__(self, workers: "Callable[[], Iterable[WorkerProcess]]") -> None:
+    def __init__(self, workers: Callable[[], Iterable[WorkerProcess]]) -> None:
         self._workers = workers
         self.message = SessionTickets(secrets.token_bytes(_SIZE))
         self.since = monotonic()

@@ -125,7 +125,7 @@ class PoolCommits:
             await asyncio.wait(list(self._pending))
 
 
-async def _staggered(requests: Sequence[Coroutine[Any, Any, Message]]) -> list["asyncio.Task[Message]"]:
+async def _staggered(requests: Sequence[Coroutine[Any, Any, Message]]) -> list[asyncio.Task[Message]]:
     """Start all requests, one in each turn of the event loop.
 
     Each request encodes the configuration, which takes time if it is large. If all requests started in the same turn,

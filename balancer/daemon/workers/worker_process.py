@@ -334,6 +334,6 @@ async def until_ended(process: Child) -> int:
     return process.wait()
 
 
-def _done(future: "asyncio.Future[None]") -> None:
+def _done(future: asyncio.Future[None]) -> None:
     if not future.done():
         future.set_result(None)

@@ -25,14 +25,14 @@ class Clients:
         self._scenario = scenario
         self._logins = Logins(scenario.start)
 
-    def begin(self, exchange: "Exchange") -> None:
+    def begin(self, exchange: Exchange) -> None:
         self.waiting += 1
         seconds = exchange.request.patience or self._scenario.deadline
         if seconds not in self._deadlines:
             self._deadlines[seconds] = Timeouts(self._timeline, seconds)
         self._deadlines[seconds].start(exchange)
 
-    def end(self, exchange: "Exchange", seconds: float | None, backend: BackendState | None) -> None:
+    def end(self, exchange: Exchange, seconds: float | None, backend: BackendState | None) -> None:
         """Count an exchange that has ended. `seconds` is as in `Result.add`."""
         self.waiting -= 1
         name = None if backend is None else backend.name

@@ -49,7 +49,7 @@ class Exchange:
         "worker",
     )
 
-    def __init__(self, request: Request, clients: Clients, worker: "Worker", fallback: "Worker | None") -> None:
+    def __init__(self, request: Request, clients: Clients, worker: Worker, fallback: Worker | None) -> None:
         self.request = request
         self.worker = worker
         self.attempts = 0
@@ -127,13 +127,13 @@ class Exchange:
             if attempt.delay.seconds < math.inf:
                 worker.machine.timeline.at(now + attempt.delay.seconds, self._copy, attempt)
 
-    def _copy(self, first: "Attempt") -> None:
+    def _copy(self, first: Attempt) -> None:
         now = self.worker.machine.timeline.now
         found = None if self.running != [first] else self._decisions().for_copy(now)
         if isinstance(found, BackendState):
             self._start(found, now)
 
-    def rescue(self, first: "Attempt") -> None:
+    def rescue(self, first: Attempt) -> None:
         """Called when the backend of `first` answers no health checks."""
         now = self.worker.machine.timeline.now
         if self.running != [first]:
@@ -214,7 +214,7 @@ class Exchange:
 
     # Results.
 
-    def replied(self, attempt: "Attempt", outcome: Outcome, status: int, now: float) -> None:
+    def replied(self, attempt: Attempt, outcome: Outcome, status: int, now: float) -> None:
         """Called when an attempt has a response head or has failed."""
         worker = self.worker
         if outcome is CLIENT_GONE:  # in the log, the client gave up before this backend answered
@@ -233,7 +233,7 @@ class Exchange:
             self._after_status(attempt, status, now)
         worker.machine.queue.wake()
 
-    def _after_status(self, attempt: "Attempt", status: int, now: float) -> None:
+    def _after_status(self, attempt: Attempt, status: int, now: float) -> None:
         rule = self.worker.policy.retry
         if status < 500 and rule is not None and status in rule.statuses:
             attempt.account.note_listed_status(now)
@@ -255,7 +255,7 @@ class Exchange:
             self.refuse(full=True)
         return True
 
-    def _pass_on(self, attempt: "Attempt", status: int, now: float) -> None:
+    def _pass_on(self, attempt: Attempt, status: int, now: float) -> None:
         if self._failover is not None and attempt is self.running[-1]:
             self._failover.answered()
         for other in [each for each in self.running if each is not attempt]:

@@ -53,7 +53,7 @@ class PoolQueue:
     def longest_wait(self, now: float) -> float:
         return self._order.longest_wait(now)
 
-    def join(self, exchange: "Exchange", lane: object) -> bool:
+    def join(self, exchange: Exchange, lane: object) -> bool:
         """Let a request wait. If the queue is full, the request may push out a late request. If it cannot, return
         False.
         """
@@ -71,17 +71,17 @@ class PoolQueue:
         self._ticker.wake()
         return True
 
-    def leave(self, exchange: "Exchange") -> None:
+    def leave(self, exchange: Exchange) -> None:
         ticket = self._order.remove(exchange)
         if ticket is not None:
             self._note_loss(ticket, was_late=ticket.level == LATE)
 
-    def _note_loss(self, ticket: Ticket["Exchange"], *, was_late: bool) -> None:
+    def _note_loss(self, ticket: Ticket[Exchange], *, was_late: bool) -> None:
         now = self._timeline.now
         fresh_first = ticket.request.worker.state.limiter.serves_fresh_first
         self._patience.left(now - ticket.since, now, was_late=was_late, fresh_first=fresh_first)
 
-    def attempt_ended(self, attempt: "Attempt", outcome: Outcome, status: int, now: float) -> None:
+    def attempt_ended(self, attempt: Attempt, outcome: Outcome, status: int, now: float) -> None:
         if 0 < status < 400:
             seconds = now - attempt.started
             self._duration += (seconds - self._duration) * LEARNS if self._duration else seconds
@@ -127,6 +127,6 @@ class PoolQueue:
             self._refuse(ticket.request, full=full)
         return False
 
-    def _refuse(self, exchange: "Exchange", *, full: bool) -> None:
+    def _refuse(self, exchange: Exchange, *, full: bool) -> None:
         self._order.remove(exchange)
         exchange.refuse(full=full)

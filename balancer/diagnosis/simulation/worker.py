@@ -30,9 +30,7 @@ class Worker:
     when an attempt begins.
     """
 
-    def __init__(
-        self, machine: "Machine", strategy: Strategy, loads: LoadTable, tokens: LoadTable, rng: Random
-    ) -> None:
+    def __init__(self, machine: Machine, strategy: Strategy, loads: LoadTable, tokens: LoadTable, rng: Random) -> None:
         pool, timeline = machine.pool, machine.timeline
         self.machine = machine
         self.rng = rng

@@ -47,13 +47,13 @@ class Directive(Struct):
     name: str
     args: list[str]
     place: Place
-    block: "list[Directive]" = field(default_factory=list)
+    block: list[Directive] = field(default_factory=list)
     has_braces: bool = False
     is_reached: bool = False
     refusal: str = ""
 
     @property
-    def inner(self) -> "list[Directive]":
+    def inner(self) -> list[Directive]:
         """The lines of the block. `@a path /x` has the line `path /x`, like `@a { path /x }`."""
         return [Directive(self.args[0], self.args[1:], self.place, self.block)] if self.args else self.block
 

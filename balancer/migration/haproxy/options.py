@@ -64,7 +64,7 @@ class Options:
             self.take(name)
         return value
 
-    def agree(self, other: "Options", *names: str) -> None:
+    def agree(self, other: Options, *names: str) -> None:
         """Take those of `names` that `other` has with the same value, because they are translated there."""
         self.take(*(name for name in names if self._values.get(name) == other._values.get(name)))
 

@@ -57,7 +57,7 @@ class Section(Struct):
     name: str
     place: Place
     lines: list[Line] = field(default_factory=list)
-    defaults: "Section | None" = None
+    defaults: Section | None = None
 
     def all(self, *names: str) -> list[Line]:
         """Return the lines of this section, without those of `defaults`, that begin with one of `names`."""
@@ -74,7 +74,7 @@ class Section(Struct):
         return self.last("disabled") is not None and self.last("enabled") is None
 
     @property
-    def layers(self) -> "list[Section]":
+    def layers(self) -> list[Section]:
         """The sections whose lines apply to this section. `defaults` come first."""
         return [*(self.defaults.layers if self.defaults is not None else ()), self]
 

@@ -55,7 +55,7 @@ class Directive(Struct):
     name: str
     args: list[str]
     place: Place
-    block: "list[Directive] | None" = None
+    block: list[Directive] | None = None
     is_read: bool = False
     is_dismissed: bool = False
 
@@ -69,7 +69,7 @@ class Scope:
 
     __slots__ = ("by_name", "directives", "outer", "path")
 
-    def __init__(self, directives: list[Directive], outer: "Scope | None" = None, path: str = "") -> None:
+    def __init__(self, directives: list[Directive], outer: Scope | None = None, path: str = "") -> None:
         self.directives = directives
         # An index of the directives, because large files need many searches.
         self.by_name: dict[str, list[Directive]] = {}

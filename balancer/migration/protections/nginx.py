@@ -44,7 +44,7 @@ class _Location(Struct):
     path: str
     condition: Condition
 
-    def may_beat(self, other: "_Location", *, is_earlier: bool) -> bool:
+    def may_beat(self, other: _Location, *, is_earlier: bool) -> bool:
         """Whether nginx may prefer this location for a path that both match."""
         if "=" in (self.modifier, other.modifier):
             return self.modifier == "="

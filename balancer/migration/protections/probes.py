@@ -45,15 +45,15 @@ class Pattern(Struct, frozen=True):
 
 
 class Not(Struct, frozen=True):
-    inner: "Condition"
+    inner: Condition
 
 
 class AllOf(Struct, frozen=True):
-    parts: "list[Condition]"
+    parts: list[Condition]
 
 
 class AnyOf(Struct, frozen=True):
-    parts: "list[Condition]"
+    parts: list[Condition]
 
 
 Condition = Pattern | IPv4Network | IPv6Network | Not | AllOf | AnyOf | bool | None

@@ -225,14 +225,14 @@ class RequestHead:
         self.received_target = self.received_target or self.target
         self.target = path + self.target[len(split_query(self.target)[0]) :]
 
-    def with_path(self, path: bytes) -> "RequestHead":
+    def with_path(self, path: bytes) -> RequestHead:
         """Return the same request for `path`, which is not normalised again."""
         query = self.query
         head = self._copy(self.method, b"%b?%b" % (path, query) if query else path)
         head._path = without_parameters(path)
         return head
 
-    def read_as(self, path: bytes) -> "RequestHead":
+    def read_as(self, path: bytes) -> RequestHead:
         """Like `with_path`, but logs and the return from a login keep the client's target."""
         head = self.with_path(path)
         if b";" not in self.target:  # otherwise `path_with_parameters` reads the target
@@ -240,10 +240,10 @@ class RequestHead:
         head.received_target = self.received_target
         return head
 
-    def with_target(self, target: bytes) -> "RequestHead":
+    def with_target(self, target: bytes) -> RequestHead:
         return self._copy(self.method, target)
 
-    def with_host(self, host: bytes) -> "RequestHead":
+    def with_host(self, host: bytes) -> RequestHead:
         head = self.with_method(self.method)
         head.host = host
         return head
@@ -254,19 +254,19 @@ class RequestHead:
         if offer and offer.lower().decode("latin-1") in protocols:
             self.rare.upgrade = offer
 
-    def with_method(self, method: bytes) -> "RequestHead":
+    def with_method(self, method: bytes) -> RequestHead:
         head = self._copy(method, self.target)
         head._path = self._path
         return head
 
-    def as_get(self, target: bytes) -> "RequestHead":
+    def as_get(self, target: bytes) -> RequestHead:
         """Return a GET request for another target, with the same fields and without a body."""
         head = self._copy(b"GET", target)
         head.length = NO_BODY
         head.rare = PLAIN
         return head
 
-    def _copy(self, method: bytes, target: bytes) -> "RequestHead":
+    def _copy(self, method: bytes, target: bytes) -> RequestHead:
         head = RequestHead(
             self.raw, self.line_end, method, target, self.minor, host_field=self.host_field, host=self.host
         )

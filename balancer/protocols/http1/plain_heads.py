@@ -48,7 +48,7 @@ def _no_response(_raw: bytes) -> None:
     """Leave every head to the full parser, because there is no compiled parser."""
 
 
-def _functions() -> "_Functions":
+def _functions() -> _Functions:
     try:
         from balancer.protocols.http1 import _plain_heads as compiled
 

@@ -58,7 +58,7 @@ else:
     ClientSession = None
 
 
-def new_session() -> "ClientSession":
+def new_session() -> ClientSession:
     """Call this only if MISSING is empty."""
     return ClientSession(STREAM_WINDOW, CONNECTION_WINDOW, HEAD_BYTES)
 

@@ -143,7 +143,7 @@ def _from_pem(kind: bytes, block: bytes) -> dict[str, Any]:
     return {}
 
 
-def _key(described: dict[str, Any], allows_secrets: bool) -> tuple["PyJWK", tuple[str, ...]]:
+def _key(described: dict[str, Any], allows_secrets: bool) -> tuple[PyJWK, tuple[str, ...]]:
     import jwt
 
     kind = described.get("crv") or described.get("kty", "")

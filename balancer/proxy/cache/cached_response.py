@@ -38,7 +38,7 @@ def packed(stored: Stored, received: float) -> bytes:
     return _TIME.pack(received) + stored.packed()
 
 
-def response_of(entry: Entry) -> "CachedResponse":
+def response_of(entry: Entry) -> CachedResponse:
     if entry.ready is None:
         entry.keep(CachedResponse(entry.head))
     response: CachedResponse = entry.ready
@@ -81,7 +81,7 @@ class CachedResponse:
         self._charged = 0  # the bytes that the store counts for the ready responses
 
     def ready(
-        self, exchange: "Exchange", entry: Entry, plan: object, encoding: "ResponseEncoding | None", now: float
+        self, exchange: Exchange, entry: Entry, plan: object, encoding: ResponseEncoding | None, now: float
     ) -> ReadyHit | None:
         """Return the whole response, or None if its body is not in this worker's memory. Call this only for status 200,
         and only if all requests with this `plan` have the same header changes.
@@ -102,7 +102,7 @@ class CachedResponse:
         return ready
 
     def _make_ready(
-        self, exchange: "Exchange", entry: Entry, encoding: "ResponseEncoding | None", now: float
+        self, exchange: Exchange, entry: Entry, encoding: ResponseEncoding | None, now: float
     ) -> ReadyHit | None:
         stored, body, edit = self.stored, entry.content, exchange.edits.edit_response
         head = head_of(stored.status_line, stored.lines + hit_lines(stored, now), entry.length)
@@ -115,7 +115,7 @@ class CachedResponse:
             head, edit = encoded.head(len(body)), None
         return ReadyHit(response_head(head, 1, False, b"", edit), body)
 
-    def compressed(self, server: "WorkerContext", entry: Entry, coding: "Coding") -> bytes | None:
+    def compressed(self, server: WorkerContext, entry: Entry, coding: Coding) -> bytes | None:
         """Return the body with this coding. If the result is None, the caller must compress the body itself."""
         if coding.name not in self._compressed and entry.state == COMPLETE and entry.size <= COMPRESSED_MAX:
             self._compressed[coding.name] = None
@@ -137,7 +137,7 @@ class Compression:
 
     __slots__ = ("_body", "_coding", "_entry", "_server")
 
-    def __init__(self, server: "WorkerContext", entry: Entry, coding: "Coding", body: bytes) -> None:
+    def __init__(self, server: WorkerContext, entry: Entry, coding: Coding, body: bytes) -> None:
         self._server = server
         self._entry = entry
         self._coding = coding

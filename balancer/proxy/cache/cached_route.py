@@ -34,20 +34,20 @@ class CachedRoute:
 
     __slots__ = ("_encoding", "_plan", "_pool_keys", "results", "rules")
 
-    def __init__(self, rules: CacheRules, results: Results, encoding: "ResponseEncoding | None") -> None:
+    def __init__(self, rules: CacheRules, results: Results, encoding: ResponseEncoding | None) -> None:
         self.rules = rules
         self.results = results
         self._encoding = encoding
         self._pool_keys: dict[str, bytes] | None = rules.pool_keys
         self._plan = object()  # ready responses refer to this token instead of the route, so old routes can be freed
 
-    def begin(self, exchange: "Exchange") -> None:
+    def begin(self, exchange: Exchange) -> None:
         """Answer a request that has passed the gates, or send it to the route's pool. Raises ProtocolError."""
         route = exchange.route
         assert route is not None
         self.serve(exchange, exchange.chosen_pool(route))
 
-    def serve(self, exchange: "Exchange", destination: "Destination") -> None:
+    def serve(self, exchange: Exchange, destination: Destination) -> None:
         """Like `begin`, for a request to `destination`."""
         if destination.pool.versions is not None:
             destination = exchange.choose_version(destination)
@@ -72,7 +72,7 @@ class CachedRoute:
         else:
             Lookup(exchange, self, destination, key).begin(entry)
 
-    def _key(self, exchange: "Exchange", destination: "Destination") -> bytes:
+    def _key(self, exchange: Exchange, destination: Destination) -> bytes:
         head, keys = exchange.head, self.rules.keys
         key = keys.key(head, exchange.downstream.view(head), exchange.values() if keys.needs_values else None)
         version = destination.pool.cache_key if destination.side is None else destination.side.cache_key
@@ -83,7 +83,7 @@ class CachedRoute:
         decided = exchange.admission.decided
         return key + decided.digest() if decided is not None and key else key
 
-    def send_hit(self, exchange: "Exchange", entry: Entry, result: Result, now: float) -> None:
+    def send_hit(self, exchange: Exchange, entry: Entry, result: Result, now: float) -> None:
         """Answer with a complete entry."""
         head, route, response = exchange.head, exchange.route, response_of(entry)
         assert route is not None
@@ -101,7 +101,7 @@ class CachedRoute:
         """Whether clients may get `stale` in place of an error."""
         return stale is not None and self.rules.usable_on_error(response_of(stale).stored, now)
 
-    def passes(self, exchange: "Exchange", head: ResponseHead) -> None:
+    def passes(self, exchange: Exchange, head: ResponseHead) -> None:
         """Called when a backend answers a request that has bypassed the cache."""
         request, destination = exchange.head, exchange.destination
         if exchange.cached is self.results.passed:
@@ -117,7 +117,7 @@ class CachedRoute:
         head.hide_lines(ONLY_FOR_CACHE)
         head.add_lines(cache_status.forwarded(reason))
 
-    def _learn(self, exchange: "Exchange", destination: "Destination", head: ResponseHead) -> None:
+    def _learn(self, exchange: Exchange, destination: Destination, head: ResponseHead) -> None:
         """Use this response to decide whether the next request for the same key also goes directly to the pool."""
         if head.status in (304, 416) or passing.is_passing_error(head.status):
             return
@@ -134,7 +134,7 @@ class CachedRoute:
             refresh(exchange, self, destination, key, None)
 
 
-def _with_urls(exchange: "Exchange", head: ResponseHead) -> bytes:
+def _with_urls(exchange: Exchange, head: ResponseHead) -> bytes:
     """Return the field lines of a response as the backend sent them, and with the URLs that the client gets."""
     lines, route = remaining_lines(head.raw, head.line_end, head.cuts), exchange.route
     assert route is not None

@@ -36,7 +36,7 @@ class EntryStream(LocalStream):
         "fetch",
     )
 
-    def __init__(self, exchange: "Exchange", entry: Entry) -> None:
+    def __init__(self, exchange: Exchange, entry: Entry) -> None:
         super().__init__(exchange.server.wheel)
         self.exchange = exchange
         self.fetch: Fetch | None = None
@@ -67,7 +67,7 @@ class EntryStream(LocalStream):
         """The size of the whole body, or -1."""
         return self._entry.length
 
-    def compressed(self, coding: "Coding") -> bytes | None:
+    def compressed(self, coding: Coding) -> bytes | None:
         entry = self._entry
         if entry.ready is None:  # the `Entry` of a fill; later hits get another object
             return None
@@ -84,7 +84,7 @@ class EntryStream(LocalStream):
 
     # Called by the fetch.
 
-    def fetch_began(self, fetch: "Fetch") -> None:
+    def fetch_began(self, fetch: Fetch) -> None:
         self.fetch = fetch
 
     def leave_entry(self) -> None:

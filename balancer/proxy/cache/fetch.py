@@ -88,7 +88,7 @@ class Fetch(Requester):
     )
 
     def __init__(
-        self, original: Exchange, cache: "CachedRoute", destination: "Destination", key: bytes, stale: Entry | None
+        self, original: Exchange, cache: CachedRoute, destination: Destination, key: bytes, stale: Entry | None
     ) -> None:
         client = original.client
         super().__init__(original.context, DetachedClient(client.ends_for(original.head), client.ends))
@@ -114,7 +114,7 @@ class Fetch(Requester):
 
     # The request.
 
-    def start(self, fill: Fill | None, lookup: "Lookup | None") -> None:
+    def start(self, fill: Fill | None, lookup: Lookup | None) -> None:
         """Send the request. `lookup` has the client that waits for the response."""
         self._fill, self._lookup = fill, lookup
         if lookup is not None and lookup.exchange is not None:
@@ -134,7 +134,7 @@ class Fetch(Requester):
             self.limit_time(self._route.timeout)
         self.dispatch.start(self._home, request, now)
 
-    def request_for(self, destination: "Destination") -> BackendRequest:
+    def request_for(self, destination: Destination) -> BackendRequest:
         head, rewrite = self.head, self._route.rewrite
         target = head.target if rewrite is None else rewrite(head, self._values.decided)
         request = backend_request(head, target, destination.pool.host, self._proxy_fields, self._edited)
@@ -147,7 +147,7 @@ class Fetch(Requester):
             lines, ours = self._edit(lines, ours)
         return fill_lines(lines, None if self._stale is None else response_of(self._stale).stored), ours
 
-    def values(self) -> "RequestValues":
+    def values(self) -> RequestValues:
         return self._values
 
     # The head of the response.

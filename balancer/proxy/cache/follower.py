@@ -35,7 +35,7 @@ class Follower(EntryStream):
     __slots__ = ("_cache", "_catch_up", "_destination", "_has_asked", "_is_late", "_timer")
 
     def __init__(
-        self, exchange: Exchange, entry: Entry, cache: "CachedRoute", destination: "Destination", deadline: float
+        self, exchange: Exchange, entry: Entry, cache: CachedRoute, destination: Destination, deadline: float
     ) -> None:
         super().__init__(exchange, entry)
         self._cache = cache
@@ -82,7 +82,7 @@ class CatchUp(Fetch):
     __slots__ = ("_compared", "_entry", "_follower")
 
     def __init__(
-        self, original: Exchange, cache: "CachedRoute", destination: "Destination", follower: Follower, entry: Entry
+        self, original: Exchange, cache: CachedRoute, destination: Destination, follower: Follower, entry: Entry
     ) -> None:
         super().__init__(original, cache, destination, entry.name[0], None)
         self._follower = follower

@@ -67,7 +67,7 @@ class Lookup:
         "is_late",
     )
 
-    def __init__(self, exchange: "Exchange", cache: "CachedRoute", destination: "Destination", key: bytes) -> None:
+    def __init__(self, exchange: Exchange, cache: CachedRoute, destination: Destination, key: bytes) -> None:
         self.exchange: Exchange | None = exchange
         self.fetch: Fetch | None = None
         self.is_late = False
@@ -94,7 +94,7 @@ class Lookup:
         else:
             self.found(entry)
 
-    def _exchange(self) -> "Exchange":
+    def _exchange(self) -> Exchange:
         assert self.exchange is not None
         return self.exchange
 

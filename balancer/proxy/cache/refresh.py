@@ -15,9 +15,7 @@ if TYPE_CHECKING:
     from balancer.proxy.upstream.pool_plan import Destination
 
 
-def refresh(
-    exchange: "Exchange", cache: "CachedRoute", destination: "Destination", key: bytes, stale: Entry | None
-) -> None:
+def refresh(exchange: Exchange, cache: CachedRoute, destination: Destination, key: bytes, stale: Entry | None) -> None:
     """Fetch the response to the request of `exchange`, unless another request is already fetching it."""
     server, waiter = exchange.server, _Refresh(exchange.head, cache.rules.keys)
     if len(server.fetches) >= FETCHES_MAX:

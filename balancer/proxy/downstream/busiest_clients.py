@@ -84,7 +84,7 @@ class BusiestClients:
         self._began = now
         self._turn = 0
 
-    def each_second(self, connections: "Collection[ClientConnection]", now: float) -> None:
+    def each_second(self, connections: Collection[ClientConnection], now: float) -> None:
         """Count the requests since the last call. At the end of a period, log the floods.
 
         On a connection from a trusted proxy, all new requests count for the client that sent the latest request.

@@ -91,9 +91,7 @@ class ClientConnection(ClientSide):
     can_vanish: ClassVar[bool] = False  # whether the client can exit unnoticed; for TCP, the kernel tells us
     transport: asyncio.Transport
 
-    def __init__(
-        self, server: "WorkerContext", listener: "ListenerPlan", reported: ConnectionEnds | None = None
-    ) -> None:
+    def __init__(self, server: WorkerContext, listener: ListenerPlan, reported: ConnectionEnds | None = None) -> None:
         super().__init__()
         self.context = server
         self.listener = listener
@@ -134,7 +132,7 @@ class ClientConnection(ClientSide):
             self._is_probed = True
             keep_alive(self.transport)
 
-    def follow(self, listener: "ListenerPlan") -> None:
+    def follow(self, listener: ListenerPlan) -> None:
         """Use the settings of `listener` for the header fields that describe the client to backends."""
         self.forwarder = Forwarder(
             peer=self.peer,
@@ -201,7 +199,7 @@ class ClientConnection(ClientSide):
 
     @property
     @abstractmethod
-    def exchanges(self) -> "Collection[int]":
+    def exchanges(self) -> Collection[int]:
         """The numbers of the exchanges in progress, without tunnels. No number is used twice on a connection."""
 
     @property
@@ -213,7 +211,7 @@ class ClientConnection(ClientSide):
         return False
 
     @abstractmethod
-    def use(self, plan: "ListenerPlan") -> None:
+    def use(self, plan: ListenerPlan) -> None:
         """Use another plan of the listener."""
 
     @abstractmethod
@@ -227,11 +225,11 @@ class ClientConnection(ClientSide):
         """
 
     @abstractmethod
-    def end_now(self, outcome: "Outcome") -> None:
+    def end_now(self, outcome: Outcome) -> None:
         """End the connection and everything on it at once."""
 
     @abstractmethod
-    def under_way(self) -> "Iterable[Exchange]":
+    def under_way(self) -> Iterable[Exchange]:
         """Return the exchanges on this connection, with tunnels. The caller may end them one by one."""
 
     def free_exchange(self) -> None:
@@ -273,7 +271,7 @@ class ClientConnection(ClientSide):
         self.listener.bytes_in[0] += size
         return size
 
-    def count_end(self, outcome: "Outcome") -> None:
+    def count_end(self, outcome: Outcome) -> None:
         """Count the end of the connection in the metrics. Use this if there is no exchange that would count it."""
         count_termination(self.context.registry, self.listener.name, outcome)
 

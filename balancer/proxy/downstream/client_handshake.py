@@ -50,11 +50,11 @@ class ClientHandshake(Watched):
         "_transport",
     )
 
-    _tls: "Handshake"  # made only for SHAKING, because it takes much memory
-    _transport: "Transport"
+    _tls: Handshake  # made only for SHAKING, because it takes much memory
+    _transport: Transport
 
     def __init__(
-        self, owner: "Handshakes", plan: ListenerPlan, factory: Factory, client: str, *, done: Callable[[], None] | None
+        self, owner: Handshakes, plan: ListenerPlan, factory: Factory, client: str, *, done: Callable[[], None] | None
     ) -> None:
         super().__init__()
         self._owner = owner
@@ -66,7 +66,7 @@ class ClientHandshake(Watched):
         self._extended = False
         self._first = b""
 
-    def connection_made(self, transport: "Transport") -> None:
+    def connection_made(self, transport: Transport) -> None:
         self._transport = transport
         self._owner.began()
         self._enter(SILENT, self._plan.timeouts.head)

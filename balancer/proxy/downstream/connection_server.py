@@ -58,7 +58,7 @@ class ConnectionServer(WorkerContext):
     objects, an idle connection would need 50 % more memory.
     """
 
-    retired: "RetiredGenerations"  # `ProxyServer` sets it
+    retired: RetiredGenerations  # `ProxyServer` sets it
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class ConnectionServer(WorkerContext):
         registry: Registry,
         access_log: AccessLog | None,
         connection_budget: int,
-        rng: "Random | None" = None,
+        rng: Random | None = None,
     ) -> None:
         """Column 0 of `connections` counts all client connections. Column n counts those of the n-th listener in the
         configuration file. `connection_budget` is the number of client connections for which this process has

@@ -30,7 +30,7 @@ CHECK_EVERY: Final = 1.0  # seconds; no event says that a backend has received e
 DELIVERY_MAX: Final = 3600.0  # seconds, in case the timeouts are off; 64 MiB take that long at 19 kB/s
 
 
-def try_outlive_client(exchange: Exchange, server: "ConnectionServer") -> bool:
+def try_outlive_client(exchange: Exchange, server: ConnectionServer) -> bool:
     """Called when the client of `exchange` has left. True means that the caller must neither cancel nor free it."""
     destination = exchange.destination
     if destination is None or not exchange.dispatch.owes_upload(monotonic()):
@@ -50,7 +50,7 @@ class DepartedClient(ClientSide):
 
     __slots__ = ("_ends", "_left_at", "_reported", "_server", "_timer", "_values", "exchange")
 
-    def __init__(self, exchange: Exchange, server: "ConnectionServer") -> None:
+    def __init__(self, exchange: Exchange, server: ConnectionServer) -> None:
         super().__init__()
         client = exchange.downstream
         self.exchange = exchange
@@ -103,7 +103,7 @@ class DepartedClient(ClientSide):
 
     # What the exchange sees of the client: see ClientSide.
 
-    def view(self, head: RequestHead) -> "ClientView":
+    def view(self, head: RequestHead) -> ClientView:
         return self._values.view
 
     def certificate_value(self, name: str) -> bytes:
@@ -113,7 +113,7 @@ class DepartedClient(ClientSide):
     def ends(self) -> tuple[str, str]:
         return self._ends
 
-    def ends_for(self, head: RequestHead) -> "ConnectionEnds | None":
+    def ends_for(self, head: RequestHead) -> ConnectionEnds | None:
         return self._reported
 
     def exchange_ended(self, unread: bool, now: float) -> None:
@@ -144,7 +144,7 @@ class DepartedClient(ClientSide):
     def end_body(self, content: bytes, trailers: bytes) -> None:
         pass
 
-    def send_reply(self, reply: "LocalReply | ReadyFile") -> None:
+    def send_reply(self, reply: LocalReply | ReadyFile) -> None:
         pass
 
     def open_tunnel(self, head: ResponseHead, edit: Edit | None, early: bytes) -> bytes:

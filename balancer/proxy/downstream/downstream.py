@@ -106,7 +106,7 @@ class Downstream(ClientConnection):
     )
 
     def __init__(
-        self, server: "ConnectionServer", listener: "ListenerPlan", reported: "ConnectionEnds | None" = None
+        self, server: ConnectionServer, listener: ListenerPlan, reported: ConnectionEnds | None = None
     ) -> None:
         super().__init__(server, listener, reported)
         self.server = server
@@ -496,7 +496,7 @@ class Downstream(ClientConnection):
             out += last_chunk(trailers) if trailers and self.exchange.head.rare.te_trailers else LAST_CHUNK
         return out
 
-    def send_reply(self, reply: "LocalReply | ReadyFile") -> None:
+    def send_reply(self, reply: LocalReply | ReadyFile) -> None:
         exchange = self.exchange
         assert exchange is not None
         if exchange.uploading or self.must_close or self.server.closing:
@@ -736,7 +736,7 @@ class Downstream(ClientConnection):
         else:
             self._linger(LINGER_UPLOAD)
 
-    def use(self, plan: "ListenerPlan") -> None:
+    def use(self, plan: ListenerPlan) -> None:
         """Use another plan of the listener. An exchange or tunnel under way keeps the old plan."""
         self.listener = plan
         if self.state == AWAITING_HEAD:

@@ -37,7 +37,7 @@ _WRONG_PORT: Final = b"This port speaks TLS: ask with https://\n"
 
 
 class Handshakes:
-    def __init__(self, server: "ConnectionServer") -> None:
+    def __init__(self, server: ConnectionServer) -> None:
         self._server = server
         self.under_way = 0
         self.hellos = server.hellos
@@ -101,7 +101,7 @@ class Handshakes:
             self.under_way -= 1
 
     def start(
-        self, plan: ListenerPlan, transport: "Transport", factory: Factory, done: Callable[[], None] | None
+        self, plan: ListenerPlan, transport: Transport, factory: Factory, done: Callable[[], None] | None
     ) -> bool:
         """Begin the handshake on a connection that the socket layer has accepted. Return False if a limit refuses it.
         Otherwise, `done` is called later. Raises OSError.

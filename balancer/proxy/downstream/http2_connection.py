@@ -98,7 +98,7 @@ class Http2Connection(MultiplexedConnection):
     __slots__ = ("_flushing", "_frames", "_is_httpx", "_lagged", "_piece", "_repeats_dropped")
 
     def __init__(
-        self, server: "ConnectionServer", listener: "ListenerPlan", reported: "ConnectionEnds | None" = None
+        self, server: ConnectionServer, listener: ListenerPlan, reported: ConnectionEnds | None = None
     ) -> None:
         super().__init__(server, listener, reported)
         self._is_httpx = False
@@ -475,7 +475,7 @@ class Http2Connection(MultiplexedConnection):
         if self.requests and not self.streams.running and self._stall is None:
             self._watch_until(now + LULL)
 
-    def use(self, plan: "ListenerPlan") -> None:
+    def use(self, plan: ListenerPlan) -> None:
         if plan.http2 != self.listener.http2:
             self._limit_age(plan.http2)
         super().use(plan)

@@ -78,7 +78,7 @@ class Http2Stream(ClientSide):
     may_log_in: ClassVar[bool] = False  # a login would apply to all streams of the connection
     knows_refusals: ClassVar[bool] = True
 
-    def __init__(self, server: "ConnectionServer") -> None:
+    def __init__(self, server: ConnectionServer) -> None:
         super().__init__()
         self.server = server
         self.number = 0
@@ -94,7 +94,7 @@ class Http2Stream(ClientSide):
 
     # Called by the table.
 
-    def begin(self, connection: "MultiplexedConnection", number: int, head: RequestHead) -> None:
+    def begin(self, connection: MultiplexedConnection, number: int, head: RequestHead) -> None:
         """Serve a request with the settings that `connection` uses now."""
         self._connection = connection
         self.listener = connection.listener
@@ -277,7 +277,7 @@ class Http2Stream(ClientSide):
 
     # What the exchange sees of the client: see ClientSide.
 
-    def view(self, head: RequestHead) -> "ClientView":
+    def view(self, head: RequestHead) -> ClientView:
         """Return the address, scheme and host that the client used. The stream stores these values itself, because the
         forwarder remembers them only for the latest request of the connection.
         """
@@ -292,7 +292,7 @@ class Http2Stream(ClientSide):
     def ends(self) -> tuple[str, str]:
         return self._connection.ends
 
-    def ends_for(self, head: RequestHead) -> "ConnectionEnds | None":
+    def ends_for(self, head: RequestHead) -> ConnectionEnds | None:
         return self._connection.ends_for(head)
 
     def may_connect(self, client: str) -> bool:
@@ -437,7 +437,7 @@ class Http2Stream(ClientSide):
         self._watch_until(monotonic() + self.listener.timeouts.send)
         self.exchange.attempt.client_is_slow()
 
-    def send_reply(self, reply: "LocalReply | ReadyFile") -> None:
+    def send_reply(self, reply: LocalReply | ReadyFile) -> None:
         head = self.exchange.head.method == b"HEAD"
         out = reply.text(self.server.date.refresh(), close=False, head=head)
         rest = b"" if head else reply.rest

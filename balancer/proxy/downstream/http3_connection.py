@@ -63,7 +63,7 @@ class Http3Connection(MultiplexedConnection):
     __slots__ = ("_burst_until", "_pause_due", "_quic", "_quic_server", "_unacknowledged")
     can_vanish: ClassVar[bool] = True
 
-    def __init__(self, server: "ConnectionServer", listener: "ListenerPlan", transport: Http3Transport) -> None:
+    def __init__(self, server: ConnectionServer, listener: ListenerPlan, transport: Http3Transport) -> None:
         super().__init__(server, listener, None)
         self._pause_due = math.inf  # when LEAVING ends for a client that does not pause
         self._burst_until = 0.0  # until then, the client may have requests in its queue
@@ -301,7 +301,7 @@ class Http3Connection(MultiplexedConnection):
     def close_for_shutdown(self, seconds: float) -> None:
         self._leave(monotonic(), seconds)
 
-    def use(self, plan: "ListenerPlan") -> None:
+    def use(self, plan: ListenerPlan) -> None:
         if plan.http3 != self.listener.http3:
             self._limit_age(plan.http3)
         super().use(plan)

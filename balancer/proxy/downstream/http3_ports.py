@@ -45,11 +45,11 @@ _RESULTS: Final = {  # the label for each field of `Counters`
     "retries": "retry",
 }
 # Loaded at the first handshake that needs them, since a listener may have a thousand. A renewal makes a new context.
-_loaded: "WeakKeyDictionary[CertificateContext, Certificates]" = WeakKeyDictionary()
+_loaded: WeakKeyDictionary[CertificateContext, Certificates] = WeakKeyDictionary()
 
 
 class Http3Port:
-    def __init__(self, server: "ConnectionServer", listener: str, sock: socket.socket, secret: bytes) -> None:
+    def __init__(self, server: ConnectionServer, listener: str, sock: socket.socket, secret: bytes) -> None:
         """Raises OSError."""
         claim(sock)
         self._server = server
@@ -128,7 +128,7 @@ class Http3Port:
         plan = server.snapshot.listeners.get(self._listener) or server.retired.plan(self._listener, tls=True)
         return None if plan is None or plan.http3 is None else plan
 
-    def _choose(self, name: str) -> "Certificates | None":
+    def _choose(self, name: str) -> Certificates | None:
         plan, name = self._plan(), name.removesuffix(".")
         if plan is None or not name.isascii():
             return None
@@ -146,7 +146,7 @@ class Http3Port:
                 self._failures.happened(plan.name, "-", TLS_NO_SHARED_CIPHER, detail)
         return _loaded.get(context)
 
-    def _admit(self, quic: "Connection") -> Receiver | None:
+    def _admit(self, quic: Connection) -> Receiver | None:
         """Rates count only now, because anybody can begin a handshake in the name of another address."""
         plan, server = self._plan(), self._server
         if plan is None:
@@ -161,7 +161,7 @@ class Http3Port:
 
 
 class Http3Ports:
-    def __init__(self, server: "ConnectionServer", tickets: TicketSecret) -> None:
+    def __init__(self, server: ConnectionServer, tickets: TicketSecret) -> None:
         self._server = server
         self._tickets = tickets
         self._ports: dict[int, Http3Port] = {}

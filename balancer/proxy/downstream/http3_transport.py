@@ -16,7 +16,7 @@ class Http3Transport(asyncio.Transport):
 
     __slots__ = ("has_news", "quic", "server")
 
-    def __init__(self, quic: "Connection", server: QuicServer, has_news: Callable[[], bool]) -> None:
+    def __init__(self, quic: Connection, server: QuicServer, has_news: Callable[[], bool]) -> None:
         self.has_news = has_news
         self.quic = quic
         self.server = server

@@ -27,12 +27,12 @@ LINES_PER_MINUTE: Final = 10  # enough for all messages: each of the three limit
 
 
 class IdleConnections:
-    def __init__(self, server: "ConnectionServer") -> None:
+    def __init__(self, server: ConnectionServer) -> None:
         self._server = server
         self._search_at = 0.0  # the earliest time for the next search
         self._lines = LineLimit(LINES_PER_MINUTE)
 
-    def make_room(self, limit: str, plan: "ListenerPlan", *, of_listener: bool = False) -> bool:
+    def make_room(self, limit: str, plan: ListenerPlan, *, of_listener: bool = False) -> bool:
         """Close some idle connections, because a new client of `plan` would exceed `limit`. Return whether any was
         closed. With `of_listener`, only connections of the same listener can make room.
         """
@@ -59,7 +59,7 @@ class IdleConnections:
             self._search_at = now + PAUSE
         return closed > 0
 
-    def report(self, limit: str, plan: "ListenerPlan", *, refused: bool) -> None:
+    def report(self, limit: str, plan: ListenerPlan, *, refused: bool) -> None:
         """Log that `limit` is reached. `refused` means that there was no room for a client."""
         unlogged = self._lines.admit((limit, refused), monotonic())
         if unlogged is not None:

@@ -35,7 +35,7 @@ GREETING_SECONDS: Final = 2.0  # a stopping worker waits at most this many secon
 
 
 class WorkerListeners:
-    def __init__(self, server: "ConnectionServer") -> None:
+    def __init__(self, server: ConnectionServer) -> None:
         self._server = server
         self._listening: dict[int, tuple[str, bool, Acceptor]] = {}
         self._keys = itertools.count(1)

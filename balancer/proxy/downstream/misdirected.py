@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from balancer.proxy.exchange.listener_plan import ListenerPlan
 
 
-def check_name(listener: "ListenerPlan", head: RequestHead, peer: str) -> None:
+def check_name(listener: ListenerPlan, head: RequestHead, peer: str) -> None:
     """Raise ProtocolError if the listener uses TLS passthrough for the request's host."""
     passthrough = listener.passthrough
     name = head.host.decode("ascii")

@@ -65,10 +65,10 @@ class MultiplexedConnection(ClientConnection):
     )
 
     is_multiplexed: ClassVar[bool] = True
-    session: "Session | Connection"
-    streams: "StreamTable"
+    session: Session | Connection
+    streams: StreamTable
 
-    def __init__(self, server: "ConnectionServer", listener: "ListenerPlan", reported: "ConnectionEnds | None") -> None:
+    def __init__(self, server: ConnectionServer, listener: ListenerPlan, reported: ConnectionEnds | None) -> None:
         super().__init__(server, listener, reported)
         self.server = server
         self.connection_id = next(_IDS)
@@ -152,7 +152,7 @@ class MultiplexedConnection(ClientConnection):
 
     # The steps.
 
-    def _limit_age(self, settings: "Http2 | Http3 | None") -> None:
+    def _limit_age(self, settings: Http2 | Http3 | None) -> None:
         """The age is partly random, so that connections that were opened together do not all close together."""
         self._max_age = math.inf if settings is None or settings.max_age is None else settings.max_age
         if self.state == OPEN:
@@ -209,7 +209,7 @@ class MultiplexedConnection(ClientConnection):
     def under_way(self) -> Iterator[Exchange]:
         return self.streams.under_way()
 
-    def use(self, plan: "ListenerPlan") -> None:
+    def use(self, plan: ListenerPlan) -> None:
         self.listener = plan
         self.free_exchange()
         self.follow(plan)

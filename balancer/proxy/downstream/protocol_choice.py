@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 class ProtocolChoice(asyncio.Protocol):
     """Waits for the end of the TLS handshake, and then gives the connection to the protocol that the client chose."""
 
-    def __init__(self, server: "ConnectionServer", listener: "ListenerPlan", ends: "ConnectionEnds | None") -> None:
+    def __init__(self, server: ConnectionServer, listener: ListenerPlan, ends: ConnectionEnds | None) -> None:
         self._server = server
         self._listener = listener
         self._ends = ends
@@ -43,7 +43,7 @@ class PriorKnowledge(Downstream):
     __slots__ = ("_first", "_refusal")
 
     def __init__(
-        self, server: "ConnectionServer", listener: "ListenerPlan", reported: "ConnectionEnds | None" = None
+        self, server: ConnectionServer, listener: ListenerPlan, reported: ConnectionEnds | None = None
     ) -> None:
         super().__init__(server, listener, reported)
         self._first: bytes | None = b""  # a part of the preface that has arrived, or None if the protocol is known

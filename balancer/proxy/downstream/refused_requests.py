@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def refuse(
-    client: "ClientConnection",
+    client: ClientConnection,
     outcome: Outcome,
     detail: str,
     begun: bytes | bytearray,
@@ -33,7 +33,7 @@ def refuse(
 
 
 def _record(
-    client: "ClientConnection",
+    client: ClientConnection,
     outcome: Outcome,
     detail: str,
     request: tuple[bytes, bytes],
@@ -50,7 +50,7 @@ def _record(
     )
 
 
-def record_malformed(client: "ClientConnection", begun: bytes) -> None:
+def record_malformed(client: ClientConnection, begun: bytes) -> None:
     """Count and log an HTTP/2 request with a malformed head. Such a request resets its stream (RFC 9113 section 8.1.1).
     `begun` is the data that the session delivered with its MALFORMED event.
     """
@@ -60,7 +60,7 @@ def record_malformed(client: "ClientConnection", begun: bytes) -> None:
     _record(client, BAD_REQUEST, detail, request_line(begun))
 
 
-def record_fault(client: "ClientConnection", code: int) -> None:
+def record_fault(client: ClientConnection, code: int) -> None:
     """Count and log unreadable frames. Such frames end the connection (RFC 9113 section 5.4.1). `code` is 0 if the
     connection ends for another reason. Floods are handled by `Floods` instead.
     """

@@ -74,17 +74,17 @@ class RequestTurns:
     def busy(self) -> bool:
         return self._connections.busy or self._behind.busy
 
-    def enter(self, table: "StreamTable") -> None:
+    def enter(self, table: StreamTable) -> None:
         """Let a connection take turns with the other connections until its `serve_next` returns False."""
         self._connections.enter(table)
 
-    def _serve(self, table: "StreamTable") -> bool:
+    def _serve(self, table: StreamTable) -> bool:
         if table.behind:
             self._behind.enter(table)
             return False
         return table.serve_next()
 
-    def _serve_behind(self, table: "StreamTable") -> bool:
+    def _serve_behind(self, table: StreamTable) -> bool:
         if table.serve_next():
             self._connections.enter(table)
         return False

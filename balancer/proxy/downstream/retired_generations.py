@@ -61,7 +61,7 @@ class _Draining:
 class RetiredGenerations:
     def __init__(
         self,
-        server: "ConnectionServer",
+        server: ConnectionServer,
         listening: Callable[[], set[tuple[str, bool]]],
         udp_uses: Callable[[int], bool],
     ) -> None:

@@ -67,11 +67,11 @@ class TcpConnection(ClientConnection):
 
     def __init__(
         self,
-        server: "ConnectionServer",
-        listener: "ListenerPlan",
+        server: ConnectionServer,
+        listener: ListenerPlan,
         reported: ConnectionEnds | None = None,
         *,
-        passed: "tuple[str, RoutePlan] | None" = None,
+        passed: tuple[str, RoutePlan] | None = None,
     ) -> None:
         """`passed` is the server name and the route of a TLS connection that the listener does not decrypt."""
         super().__init__(server, listener, reported)
@@ -271,7 +271,7 @@ class TcpConnection(ClientConnection):
         self.resume_reading()
         return ahead
 
-    def pass_on_early_end(self, tunnel: "Tunnel") -> None:
+    def pass_on_early_end(self, tunnel: Tunnel) -> None:
         if self._client_ended:
             tunnel.client_ended()
         if self._lost_early:
@@ -349,7 +349,7 @@ class TcpConnection(ClientConnection):
     def in_tunnel(self) -> bool:
         return self.exchange.tunnel is not None
 
-    def use(self, plan: "ListenerPlan") -> None:
+    def use(self, plan: ListenerPlan) -> None:
         """Use another plan of the listener. An exchange that already has a route keeps that route."""
         self.listener = plan
         if self._hello is not None:

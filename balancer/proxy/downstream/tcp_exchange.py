@@ -39,7 +39,7 @@ UNNAMED: Final = head_for("")
 class TcpExchange(Exchange):
     __slots__ = ("_client", "_picked_at")
 
-    def __init__(self, client: "TcpConnection", server: "WorkerContext") -> None:
+    def __init__(self, client: TcpConnection, server: WorkerContext) -> None:
         super().__init__(client, server)
         self._client = client
         self._picked_at = 0.0
@@ -56,7 +56,7 @@ class TcpExchange(Exchange):
             self.head = head_for(server_name)
         return self.head
 
-    def start(self, route: "RoutePlan | None") -> None:
+    def start(self, route: RoutePlan | None) -> None:
         """Use `route`. None means that there is no pool for this client."""
         if route is None:
             self.reply(NO_ROUTE)
@@ -82,7 +82,7 @@ class TcpExchange(Exchange):
     def refuse(self, error: ProtocolError) -> None:
         self.reply(error.outcome)
 
-    def send_reply(self, reply: "LocalReply | ReadyFile") -> None:
+    def send_reply(self, reply: LocalReply | ReadyFile) -> None:
         """Reset the connection, because no backend accepts it. To the client, this looks like a closed port."""
         self.end(reply.outcome)
         self._client.abort()

@@ -46,7 +46,7 @@ class Reader(Watched):
         "_was_throttled",
     )
 
-    def __init__(self, connection: "MultiplexedConnection", budget: "UnreadResponses") -> None:
+    def __init__(self, connection: MultiplexedConnection, budget: UnreadResponses) -> None:
         super().__init__()
         self._connection = connection
         self._budget = budget

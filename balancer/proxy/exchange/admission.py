@@ -41,24 +41,24 @@ class Admission:
     __slots__ = ("changes", "decided", "identity", "user")
 
     def __init__(
-        self, user: bytes | None, identity: "Identity | None", changes: tuple[Change, ...], decided: Decided | None
+        self, user: bytes | None, identity: Identity | None, changes: tuple[Change, ...], decided: Decided | None
     ) -> None:
         self.user: Final = user
         self.identity: Final = identity
         self.changes: Final = changes
         self.decided: Final = decided
 
-    def with_login(self, user: bytes, identity: "Identity | None") -> "Admission":
+    def with_login(self, user: bytes, identity: Identity | None) -> Admission:
         """The user of a token stays if a later login names none."""
         identity = identity or self.identity
         if not user and identity is not None:
             user = identity.user
         return Admission(user, identity, self.changes, self.decided)
 
-    def with_changes(self, changes: tuple[Change, ...]) -> "Admission":
+    def with_changes(self, changes: tuple[Change, ...]) -> Admission:
         return Admission(self.user, self.identity, changes, self.decided)
 
-    def with_decision(self, decided: Decided | None) -> "Admission":
+    def with_decision(self, decided: Decided | None) -> Admission:
         return Admission(self.user, self.identity, self.changes, decided)
 
     def function_values(self) -> dict[str, bytes] | None:

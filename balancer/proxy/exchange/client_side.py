@@ -54,8 +54,8 @@ class ClientSide(Client):
 
     may_log_in: ClassVar[bool] = True  # for its whole connection, as with NTLM; if not, call `require_http1`
     knows_refusals: ClassVar[bool] = False  # whether the protocol has a way for `refuse_unprocessed`
-    forwarder: "Forwarder"
-    listener: "ListenerPlan"
+    forwarder: Forwarder
+    listener: ListenerPlan
     needs_view: bool
     peer: str
     peer_bytes: bytes
@@ -66,7 +66,7 @@ class ClientSide(Client):
         self.counted_for: tuple[str, str] | None = None
         self.bytes_in = self.bytes_out = self.head_out = 0
 
-    def view(self, head: "RequestHead") -> "ClientView":
+    def view(self, head: RequestHead) -> ClientView:
         """Return the address, scheme and host that the client of `head` used, as trusted proxies report them."""
         raise NotImplementedError
 
@@ -135,12 +135,12 @@ class ClientSide(Client):
         """Send a 100 response of our own."""
         raise NotImplementedError
 
-    def send_interim(self, head: "ResponseHead") -> None:
+    def send_interim(self, head: ResponseHead) -> None:
         """Send a backend's 1xx response, if the client's protocol version has such responses."""
         raise NotImplementedError
 
     def send_head(
-        self, head: "ResponseHead", edit: "Edit | None", content: bytes, last: bool, trailers: bytes = b""
+        self, head: ResponseHead, edit: Edit | None, content: bytes, last: bool, trailers: bytes = b""
     ) -> None:
         """Send the head of the final response, changed by `edit`, and its first content. `last` means that no more
         follows.
@@ -151,7 +151,7 @@ class ClientSide(Client):
         """Send the last content of the response and its trailer fields, each ended by CRLF."""
         raise NotImplementedError
 
-    def send_reply(self, reply: "LocalReply | ReadyFile") -> None:
+    def send_reply(self, reply: LocalReply | ReadyFile) -> None:
         """Send a whole response of our own."""
         raise NotImplementedError
 
@@ -175,7 +175,7 @@ class ClientSide(Client):
 
     # A tunnel.
 
-    def open_tunnel(self, head: "ResponseHead", edit: "Edit | None", early: bytes) -> bytes:
+    def open_tunnel(self, head: ResponseHead, edit: Edit | None, early: bytes) -> bytes:
         """Send the backend's 101 response, followed by `early`, the data that came after that response. Return what the
         client has already sent. Later bytes of the client go to the exchange's tunnel.
         """

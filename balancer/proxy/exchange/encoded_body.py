@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 PIECE_BYTES: Final = 64 * 1024
 
 
-def send_whole(exchange: "Exchange", response: "EncodedResponse", content: bytes, trailers: bytes) -> None:
+def send_whole(exchange: Exchange, response: EncodedResponse, content: bytes, trailers: bytes) -> None:
     """Send a response that has arrived at once."""
     coding = response.coding
     if coding is None or len(content) <= coding.small_bytes or exchange.server.encoding_turns.take(len(content)):
@@ -53,7 +53,7 @@ class EncodedBody(ResponseSink):
         "_waiting",
     )
 
-    def __init__(self, exchange: "Exchange", response: "EncodedResponse") -> None:
+    def __init__(self, exchange: Exchange, response: EncodedResponse) -> None:
         self._exchange = exchange
         self._trailers = b""
         self._response = response

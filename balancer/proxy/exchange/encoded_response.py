@@ -42,7 +42,7 @@ class EncodedResponse:
         self.length = max(head.length, UNKNOWN)
         self._reservation: Reservation | None = None
 
-    def reserve_encoder(self, turns: "EncodingTurns") -> bool:
+    def reserve_encoder(self, turns: EncodingTurns) -> bool:
         """Whether there is room for an encoder. The reservation lasts as long as this object exists."""
         self._reservation = turns.reserve_encoder()
         return self._reservation is not None
@@ -87,7 +87,7 @@ class ResponseEncoding(ResponseFilter):
         self._types = MediaTypes(settings.types)
         self._min_size = settings.min_size
 
-    def intercept(self, exchange: "Exchange", head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
+    def intercept(self, exchange: Exchange, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
         """If the response can be compressed, send it in the form for the client, and return True.
 
         The response changes even for clients that accept no compression, because its Vary field must list
@@ -151,14 +151,14 @@ def _is_brotli(name: bytes) -> bool:
     return name == b"br"
 
 
-def _has_room(exchange: "Exchange", head: ResponseHead, response: EncodedResponse) -> bool:
+def _has_room(exchange: Exchange, head: ResponseHead, response: EncodedResponse) -> bool:
     """A short body needs no encoder. Streams of messages do not count, because they would keep the room for days."""
     if exchange.head.minor < 2 or response.coding is None or 0 <= head.length <= PIECE_BYTES or is_open_ended(head):
         return True
     return response.reserve_encoder(exchange.server.encoding_turns)
 
 
-def _send_kept(exchange: "Exchange", response: EncodedResponse) -> bool:
+def _send_kept(exchange: Exchange, response: EncodedResponse) -> bool:
     """Send the compressed body that the cache has kept. Return False if there is none."""
     stream = exchange.attempt.stream
     if response.coding is None or not isinstance(stream, LocalStream):

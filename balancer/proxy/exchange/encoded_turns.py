@@ -112,7 +112,7 @@ class EncodingTurns:
                     self._threads = ThreadPoolExecutor(THREADS, "compression")
                 self._loop.run_in_executor(self._threads, piece.encode).add_done_callback(partial(self._done, piece))
 
-    def _done(self, piece: Piece, result: "asyncio.Future[bytes]") -> None:
+    def _done(self, piece: Piece, result: asyncio.Future[bytes]) -> None:
         self._busy -= 1
         self._start()
         if piece.wanted:

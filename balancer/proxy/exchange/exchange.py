@@ -111,7 +111,7 @@ class Exchange(Requester):
 
     edits: RouteEdits
 
-    def __init__(self, downstream: ClientSide, server: "WorkerContext", dispatch: Dispatch | None = None) -> None:
+    def __init__(self, downstream: ClientSide, server: WorkerContext, dispatch: Dispatch | None = None) -> None:
         self.state = DECIDING
         self.downstream = downstream
         self.server = server
@@ -352,7 +352,7 @@ class Exchange(Requester):
 
     # What gates, handlers and filters decide.
 
-    def log_in(self, user: bytes, identity: "Identity | None" = None) -> None:
+    def log_in(self, user: bytes, identity: Identity | None = None) -> None:
         self.admission = self.admission.with_login(user, identity)
 
     def try_take_place(self, tag: bytes, most: int) -> bool:
@@ -383,7 +383,7 @@ class Exchange(Requester):
     def run_script(self, script: ScriptFile) -> None:
         self.script = script
 
-    def note_cache(self, result: "Result") -> None:
+    def note_cache(self, result: Result) -> None:
         self.cached = result
 
     def count_as(self, status: int) -> None:
@@ -467,7 +467,7 @@ class Exchange(Requester):
         assert self.upload is not None
         return 0 if self.upload.mirrors else self.dispatch.splice_body(source, most)
 
-    def hold_body(self, held: "HeldBody", limit: int) -> None:
+    def hold_body(self, held: HeldBody, limit: int) -> None:
         """Collect the whole body in `held`, for a function."""
         assert self.upload is not None
         self.upload.hold(held, limit, not self.uploading)
@@ -508,7 +508,7 @@ class Exchange(Requester):
         """Answer with a status that does not count as a failure of the exchange, such as 404 for a file."""
         self.reply_at_once(local_replies.with_status(self, status, fields))
 
-    def reply_at_once(self, reply: "LocalReply | ReadyFile") -> None:
+    def reply_at_once(self, reply: LocalReply | ReadyFile) -> None:
         """Answer without a backend. The connection stays open if the complete request has arrived."""
         if self.upload is not None and self.uploading:
             self.upload.release()
@@ -516,7 +516,7 @@ class Exchange(Requester):
             self.request_data(content, last)
         self.send_reply(reply)
 
-    def send_reply(self, reply: "LocalReply | ReadyFile") -> None:
+    def send_reply(self, reply: LocalReply | ReadyFile) -> None:
         self.outcome = reply.outcome
         self.status = reply.status
         if self.status >= 300 and isinstance(reply, LocalReply):
@@ -728,7 +728,7 @@ class Exchange(Requester):
         self.downstream = NO_CLIENT
         self.client = NO_CLIENT
 
-    def create_successor(self, downstream: ClientSide) -> "Exchange":
+    def create_successor(self, downstream: ClientSide) -> Exchange:
         dispatch = self.dispatch
         self.free()
         return Exchange(downstream, self.server, dispatch)

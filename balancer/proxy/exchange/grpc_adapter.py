@@ -26,21 +26,21 @@ _TYPE: Final[tuple[bytes, ...]] = (b"content-type:",)
 _TYPE_AND_STATUS: Final[tuple[bytes, ...]] = (*_TYPE, b"grpc-status:", b"grpc-message:")
 
 
-def find_call(exchange: "Exchange") -> grpc.Call | None:
+def find_call(exchange: Exchange) -> grpc.Call | None:
     call = grpc.call_of(exchange.head, exchange.started)
     if call is not None:
         exchange.downstream.note_call(call.is_web)
     return call
 
 
-def is_stream(exchange: "Exchange") -> bool:
+def is_stream(exchange: Exchange) -> bool:
     """Whether the request is a call or a stream of Connect, which may be silent and last for days."""
     if exchange.call is not None:
         return True
     return exchange.route is not None and exchange.route.carries_calls and grpc.is_connect_stream(exchange.head)
 
 
-def limit_call(exchange: "Exchange", destination: Destination) -> Destination:
+def limit_call(exchange: Exchange, destination: Destination) -> Destination:
     """Apply the client's deadline. Return `destination` with the timeouts that suit the request."""
     call = exchange.call
     if call is None:
@@ -50,7 +50,7 @@ def limit_call(exchange: "Exchange", destination: Destination) -> Destination:
     return destination
 
 
-def cancel_call(exchange: "Exchange", outcome: Outcome) -> Outcome:
+def cancel_call(exchange: Exchange, outcome: Outcome) -> Outcome:
     """Return the outcome that counts. At its deadline, a client cancels before our own timer runs."""
     call = exchange.call
     if call is None:
@@ -68,7 +68,7 @@ class CallFilter(ResponseFilter):
 
     __slots__ = ()
 
-    def intercept(self, exchange: "Exchange", head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
+    def intercept(self, exchange: Exchange, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
         call = exchange.call
         if call is None:
             return super().intercept(exchange, head, content, last, trailers)
@@ -97,7 +97,7 @@ class CallBody(ResponseSink):
 
     __slots__ = ("_call", "_exchange", "_has_length", "_web")
 
-    def __init__(self, exchange: "Exchange", call: grpc.Call, web: WebResponse | None, has_length: bool) -> None:
+    def __init__(self, exchange: Exchange, call: grpc.Call, web: WebResponse | None, has_length: bool) -> None:
         self._exchange = exchange
         self._call = call
         self._web = web
@@ -140,7 +140,7 @@ class CallBody(ResponseSink):
             self._exchange.downstream.end_body(content + self._web.trailers(trailers), b"")
 
 
-def adapt_reply(exchange: "Exchange", reply: LocalReply) -> tuple[grpc.Call | None, LocalReply]:
+def adapt_reply(exchange: Exchange, reply: LocalReply) -> tuple[grpc.Call | None, LocalReply]:
     """Return the call, if the request is one, and our error in the form for its client."""
     call = exchange.call
     if call is None and exchange.head.rare.te_trailers:  # a call without a route, or with the wrong pool
@@ -150,7 +150,7 @@ def adapt_reply(exchange: "Exchange", reply: LocalReply) -> tuple[grpc.Call | No
     return call, as_status(reply, call, exchange.head, _reset_code(exchange))
 
 
-def _reset_code(exchange: "Exchange") -> int:
+def _reset_code(exchange: Exchange) -> int:
     return -1 if exchange.attempt.call is None else exchange.attempt.call.reset_code
 
 

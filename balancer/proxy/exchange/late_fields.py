@@ -27,7 +27,7 @@ class UncachedErrors(ResponseFilter):
         self._for_errors = for_private_errors if is_private else with_own_cache_fields
         super().__init__(inner)
 
-    def intercept(self, exchange: "Exchange", head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
+    def intercept(self, exchange: Exchange, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
         edits = exchange.edits
         if head.status >= 400 and edits.edit_response is not None:
             edit = self._for_errors(edits.edit_response)
@@ -46,7 +46,7 @@ class LateFields(ResponseFilter):
         self._edits = edits
         super().__init__(inner)
 
-    def intercept(self, exchange: "Exchange", head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
+    def intercept(self, exchange: Exchange, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
         edits = self._edits.for_response(exchange.head, head)
         if edits is None:
             fill_edits(exchange)

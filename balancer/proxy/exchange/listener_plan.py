@@ -32,7 +32,7 @@ class WrappedTable(Protocol):
     def needs_values(self) -> bool: ...
 
     @property
-    def allowed_methods(self) -> "Callable[[RequestHead | RequestValues, str], Sequence[bytes]]": ...
+    def allowed_methods(self) -> Callable[[RequestHead | RequestValues, str], Sequence[bytes]]: ...
 
     def find(self, request: RequestHead | RequestValues, client: str) -> RoutePlan | None: ...
 
@@ -92,7 +92,7 @@ class ListenerPlan:
         *,
         templates: Templates,
         edits: RouteEdits,
-        connection_limits: "tuple[PerClient, ...]" = (),
+        connection_limits: tuple[PerClient, ...] = (),
         lookup_tables: LookupTables | None = None,
         passthrough: RoutingTable[RoutePlan] | None = None,
         sites: frozenset[str] = frozenset(),
@@ -142,7 +142,7 @@ class ListenerPlan:
         self.chosen_log = ChosenLog.of(listener)
         self.log_head = head_of(listener.name, "-", "-") if log_of(listener) is None else None
 
-    def continues(self, plan: "ListenerPlan") -> bool:
+    def continues(self, plan: ListenerPlan) -> bool:
         """Whether connections can switch from the older `plan` of the same listener to `self`.
 
         They cannot switch if the connection setup has changed. For example, if a reload requires certificates of

@@ -107,13 +107,13 @@ def for_outcome(
     return LocalReply(outcome, status, edited(fields, edit), json=json)
 
 
-def refusal(exchange: "Exchange", outcome: Outcome, fields: bytes = b"") -> LocalReply:
+def refusal(exchange: Exchange, outcome: Outcome, fields: bytes = b"") -> LocalReply:
     """Return the response that ends an exchange with `outcome`. `fields` are header fields, each ended by CRLF."""
     edit, page = _edit(exchange), _page(exchange, outcome.status)
     return for_outcome(outcome, exchange.head, edit, fields, page, retry_after=_retry_after(exchange, outcome))
 
 
-def _retry_after(exchange: "Exchange", outcome: Outcome) -> int:
+def _retry_after(exchange: Exchange, outcome: Outcome) -> int:
     """Return the seconds after which the pool can probably serve a request again, or 1 if that is unknown."""
     if exchange.destination is None:
         return 1
@@ -125,12 +125,12 @@ def _retry_after(exchange: "Exchange", outcome: Outcome) -> int:
     return 1
 
 
-def passed_on(exchange: "Exchange", outcome: Outcome, status: int, lines: bytes, body: bytes) -> LocalReply:
+def passed_on(exchange: Exchange, outcome: Outcome, status: int, lines: bytes, body: bytes) -> LocalReply:
     """Return the refusal of another server. `lines` are its field lines, each preceded by CRLF."""
     return LocalReply(outcome, status, edited((lines + b"\r\n")[2:], _edit(exchange)), body, b"")
 
 
-def with_page(exchange: "Exchange", pages: ErrorPages, head: ResponseHead) -> LocalReply:
+def with_page(exchange: Exchange, pages: ErrorPages, head: ResponseHead) -> LocalReply:
     """Return the error page that replaces the backend's response `head`. A page for this status must be configured."""
     page = pages.page(head.status, exchange.values())
     assert page is not None
@@ -139,7 +139,7 @@ def with_page(exchange: "Exchange", pages: ErrorPages, head: ResponseHead) -> Lo
     return LocalReply(COMPLETED, head.status, fields, page.body, page.content_type)
 
 
-def with_status(exchange: "Exchange", status: int, fields: bytes) -> LocalReply:
+def with_status(exchange: Exchange, status: int, fields: bytes) -> LocalReply:
     """Return a response whose status does not count as a failure of the exchange, such as 404 for a file."""
     page = _page(exchange, status) if status >= 400 else None
     edit = _edit(exchange)
@@ -148,7 +148,7 @@ def with_status(exchange: "Exchange", status: int, fields: bytes) -> LocalReply:
     return LocalReply(COMPLETED, status, edited(fields, edit), json=prefers_json(exchange.head.field(b"accept")))
 
 
-def without_route(exchange: "Exchange") -> LocalReply:
+def without_route(exchange: Exchange) -> LocalReply:
     """Return the response to a request without a route: 405 if routes exist for other methods, and otherwise 404."""
     downstream, head = exchange.downstream, exchange.head
     view = downstream.view(head)
@@ -159,25 +159,25 @@ def without_route(exchange: "Exchange") -> LocalReply:
     return refusal(exchange, NO_ROUTE)
 
 
-def _page(exchange: "Exchange", status: int) -> ErrorPage | None:
+def _page(exchange: Exchange, status: int) -> ErrorPage | None:
     pages = (exchange.route or exchange.downstream.listener).error_pages
     return None if pages is None else pages.page(status, exchange.values())
 
 
-def fill_edits(exchange: "Exchange") -> None:
+def fill_edits(exchange: Exchange) -> None:
     """Fill the request's values into header changes that still lack them."""
     varying = exchange.edits.varying
     if varying is not None:
         exchange.replace_edits(varying.for_request(exchange.values()))
 
 
-def _edit(exchange: "Exchange") -> Edit | None:
+def _edit(exchange: Exchange) -> Edit | None:
     """Return the change of header fields for our own errors."""
     fill_edits(exchange)
     return exchange.edits.edit_error
 
 
-def by_function(exchange: "Exchange", status: int, fields: bytes, body: bytes) -> LocalReply:
+def by_function(exchange: Exchange, status: int, fields: bytes, body: bytes) -> LocalReply:
     """Return the `Reply` of a function. An error without a body or its type gets the configured page."""
     fill_edits(exchange)
     exchange.replace_edits(exchange.admission.changed(exchange.edits))  # a login service may have renewed its cookie
@@ -191,7 +191,7 @@ def by_function(exchange: "Exchange", status: int, fields: bytes, body: bytes) -
     return replace(with_status(exchange, status, fields), outcome=FUNCTION_REFUSED)
 
 
-def by_route(exchange: "Exchange", route: "RoutePlan") -> LocalReply:
+def by_route(exchange: Exchange, route: RoutePlan) -> LocalReply:
     """Return the response of a route's redirect or respond action. An error without a body gets the configured page.
     For other routes, return the answer to OPTIONS with `Max-Forwards: 0` (RFC 9110 section 7.6.2).
     """

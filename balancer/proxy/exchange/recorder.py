@@ -46,7 +46,7 @@ class Recorder:
         self._kept = self._traced = 0  # counted for this second
         self._skipped = self._untraced = 0  # counted since the last `take`
 
-    def add(self, exchange: "Exchange", seconds: float) -> None:
+    def add(self, exchange: Exchange, seconds: float) -> None:
         """Record an exchange that took `seconds`, if it is worth recording and the limits allow another record."""
         kept_as = _reason_to_keep(exchange, seconds)
         if kept_as and not self._may_keep(exchange, kept_as):
@@ -97,7 +97,7 @@ class Recorder:
         self._refusals[outcome.reason] = count
         return count <= EACH_REFUSAL_MAX
 
-    def _may_keep(self, exchange: "Exchange", kept_as: str) -> bool:
+    def _may_keep(self, exchange: Exchange, kept_as: str) -> bool:
         if exchange.outcome.reason in REFUSALS:
             return self._may_keep_refusal(exchange.outcome)
         route = exchange.route
@@ -125,7 +125,7 @@ class Recorder:
         return recorded
 
 
-def _reason_to_keep(exchange: "Exchange", seconds: float) -> str:
+def _reason_to_keep(exchange: Exchange, seconds: float) -> str:
     """Return the reason to keep this exchange for `balancer why`, or "".
 
     A stream is not kept just because it lasted long, or because its client ended it. That is normal for streams, and so
@@ -149,7 +149,7 @@ def _removed_upgrade(head: RequestHead) -> str:
     return b", ".join(head.field(b"upgrade"))[:TEXT_MAX].decode("ascii", "backslashreplace")
 
 
-def _record(exchange: "Exchange", seconds: float, kept_as: str, traced: bool) -> RequestRecord:
+def _record(exchange: Exchange, seconds: float, kept_as: str, traced: bool) -> RequestRecord:
     head, route, destination = exchange.head, exchange.route, exchange.destination
     journal = exchange.open_journal()
     journal.end_wait(exchange.started + seconds)

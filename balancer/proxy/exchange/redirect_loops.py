@@ -33,7 +33,7 @@ class RedirectLoops:
         self._counts: dict[str, int] = {}
         self._until = 0.0
 
-    def watch(self, exchange: "Exchange", head: ResponseHead) -> None:
+    def watch(self, exchange: Exchange, head: ResponseHead) -> None:
         """Call this for a response below 400."""
         destination = exchange.destination
         if exchange.route is None or destination is None or not _is_loop(exchange, head):
@@ -48,7 +48,7 @@ class RedirectLoops:
             log.warning(events.REDIRECT_LOOP, pool=pool, status=head.status, url=site + path_of(exchange.head.target))
 
 
-def _is_loop(exchange: "Exchange", head: ResponseHead) -> bool:
+def _is_loop(exchange: Exchange, head: ResponseHead) -> bool:
     request = exchange.head
     target = request.target
     found = _LOCATION.search(head.raw) if head.status in _FOLLOWED and request.method == b"GET" else None

@@ -53,7 +53,7 @@ class Refusals:
             )
 
 
-def log_refusal(refusals: Refusals, client: "ClientSide", head: "RequestHead", outcome: Outcome, detail: str) -> None:
+def log_refusal(refusals: Refusals, client: ClientSide, head: RequestHead, outcome: Outcome, detail: str) -> None:
     """Log why a request with a complete head is refused."""
     refusals.happened(
         listener=client.listener.name,

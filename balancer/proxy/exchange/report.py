@@ -38,7 +38,7 @@ _GIVES_UP_AFTER: Final = 0.5  # seconds; a client that leaves sooner has changed
 _BODY_HANGS_AFTER: Final = 3.0  # seconds after the head; by then, `long_responses` has recognised a stream
 
 
-def count_request(exchange: "Exchange", seconds: float) -> None:
+def count_request(exchange: Exchange, seconds: float) -> None:
     """Count a request by its status, and add `seconds` to the durations of its route."""
     route = exchange.route
     if route is not None:
@@ -59,7 +59,7 @@ def count_request(exchange: "Exchange", seconds: float) -> None:
         add(responses, 0)
 
 
-def _count_first_response(exchange: "Exchange", status: int) -> None:
+def _count_first_response(exchange: Exchange, status: int) -> None:
     if not status or exchange.head.minor < 0:  # a TCP connection has no status
         return
     route = exchange.route
@@ -69,7 +69,7 @@ def _count_first_response(exchange: "Exchange", status: int) -> None:
         route.keep_counter(status, responses)
 
 
-def _client_of(exchange: "Exchange") -> bytes:
+def _client_of(exchange: Exchange) -> bytes:
     """Return the client's address for a log. Behind a trusted proxy, it is the address that this proxy names."""
     downstream = exchange.downstream
     if not downstream.trusted:
@@ -77,14 +77,14 @@ def _client_of(exchange: "Exchange") -> bytes:
     return downstream.view(exchange.head).address.encode("ascii") or b"unix"
 
 
-def _plan_of(exchange: "Exchange") -> "Destination | RoutePlan | ListenerPlan":
+def _plan_of(exchange: Exchange) -> Destination | RoutePlan | ListenerPlan:
     route, destination = exchange.route, exchange.destination
     if route is None:
         return exchange.downstream.listener
     return route if destination is None else destination
 
 
-def report(exchange: "Exchange", seconds: float) -> None:
+def report(exchange: Exchange, seconds: float) -> None:
     """Count an exchange that ended, and log it. Its `status` is 0 if the client got no response."""
     downstream = exchange.downstream
     status = exchange.status
@@ -146,13 +146,13 @@ def report(exchange: "Exchange", seconds: float) -> None:
     access_log.append(with_protocol(line, head.minor) if head.minor >= 2 else line)
 
 
-def _count_call(exchange: "Exchange", status: int) -> None:
+def _count_call(exchange: Exchange, status: int) -> None:
     route = "-" if exchange.route is None else exchange.route.name
     pool = "-" if exchange.destination is None else exchange.destination.pool.name
     exchange.server.registry.cells(metrics.GRPC_CALLS, route, pool, grpc.NAMES[status])[0] += 1
 
 
-def _count_failure(exchange: "Exchange") -> None:
+def _count_failure(exchange: Exchange) -> None:
     registry, destination = exchange.server.registry, exchange.destination
     route = "-" if exchange.route is None else exchange.route.name
     pool = "-" if destination is None else destination.pool.name
@@ -168,7 +168,7 @@ def count_failure(registry: Registry, listener: str, route: str, pool: str, reas
         registry.cells(metrics.UNSERVED_REQUESTS, route, pool, metrics.ERROR)[0] += 1
 
 
-def _has_waited_in_vain(exchange: "Exchange", seconds: float) -> bool:
+def _has_waited_in_vain(exchange: Exchange, seconds: float) -> bool:
     outcome = exchange.outcome
     if outcome is errors.CLIENT_GONE or outcome is errors.CLIENT_GONE_IN_QUEUE:
         return not exchange.status and seconds >= _GIVES_UP_AFTER
@@ -178,7 +178,7 @@ def _has_waited_in_vain(exchange: "Exchange", seconds: float) -> bool:
     return seconds - exchange.attempt.first_byte_s >= _BODY_HANGS_AFTER
 
 
-def _count_given_up(exchange: "Exchange", seconds: float) -> None:
+def _count_given_up(exchange: Exchange, seconds: float) -> None:
     route = exchange.route
     head = exchange.head
     if route is None or asks_for_events(head.raw):
@@ -197,8 +197,8 @@ def count_termination(registry: Registry, listener: str, outcome: Outcome) -> No
 
 
 def report_refusal(
-    server: "WorkerContext",
-    listener: "ListenerPlan",
+    server: WorkerContext,
+    listener: ListenerPlan,
     client: bytes,
     outcome: Outcome,
     *,
@@ -249,7 +249,7 @@ def report_refusal(
 
 
 class _LoggedExchange(LoggedRequest):
-    def __init__(self, exchange: "Exchange", chosen: ChosenLog, status: int, seconds: float) -> None:
+    def __init__(self, exchange: Exchange, chosen: ChosenLog, status: int, seconds: float) -> None:
         head = exchange.head
         call = exchange.call
         self._exchange = exchange
@@ -324,7 +324,7 @@ class _LoggedExchange(LoggedRequest):
         return self._exchange.values()
 
 
-def append_chosen(server: "WorkerContext", chosen: ChosenLog, logged: LoggedRequest) -> None:
+def append_chosen(server: WorkerContext, chosen: ChosenLog, logged: LoggedRequest) -> None:
     """Write a line, unless the settings of the log exclude this request."""
     line = chosen.line(logged)
     if not line:

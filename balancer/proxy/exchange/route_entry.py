@@ -31,7 +31,7 @@ log: Final = get_logger()
 _unlogged: Final = LineLimit(5)  # lines per minute about broken gates; one traceback is enough to find the bug
 
 
-def find_route(exchange: "Exchange", view: ClientView) -> RoutePlan | None:
+def find_route(exchange: Exchange, view: ClientView) -> RoutePlan | None:
     """Call this if the choice needs more than the request's head and the peer."""
     downstream = exchange.downstream
     head = exchange.head
@@ -54,20 +54,20 @@ def find_route(exchange: "Exchange", view: ClientView) -> RoutePlan | None:
     return route
 
 
-def reroute(exchange: "Exchange") -> RoutePlan | None:
+def reroute(exchange: Exchange) -> RoutePlan | None:
     """Like `find_route`, but the request may take another reading of its path."""
     view = exchange.downstream.view(exchange.head)
     return follow_reroutes(exchange.head, partial(find_route, exchange, view))
 
 
-def route_for(exchange: "Exchange", reading: RequestHead) -> RoutePlan | None:
+def route_for(exchange: Exchange, reading: RequestHead) -> RoutePlan | None:
     """Return the route that the same client would get for another head."""
     view = exchange.downstream.view(exchange.head)
     table = exchange.downstream.listener.tables[view.scheme]
     return table.find(exchange.values().of_head(reading) if table.needs_values else reading, view.address)
 
 
-def route_at(exchange: "Exchange", listener: "ListenerPlan") -> RoutePlan | None:
+def route_at(exchange: Exchange, listener: ListenerPlan) -> RoutePlan | None:
     """Return the route that the request would get from a newer plan of its listener, or None if that is unclear."""
     head = exchange.head
     view = exchange.downstream.view(head)
@@ -81,12 +81,12 @@ def route_at(exchange: "Exchange", listener: "ListenerPlan") -> RoutePlan | None
         return None
 
 
-def _guards_for(exchange: "Exchange", reading: RequestHead) -> Guards | None:
+def _guards_for(exchange: Exchange, reading: RequestHead) -> Guards | None:
     route = route_for(exchange, reading)
     return None if route is None else route.guards
 
 
-def try_pass_gates(exchange: "Exchange", route: RoutePlan, first: int = 0) -> bool:
+def try_pass_gates(exchange: Exchange, route: RoutePlan, first: int = 0) -> bool:
     """Return True if the request has passed the gates from position `first` on. Otherwise it was refused, or it waits
     at a gate and `Exchange.act` is called later. Raises ProtocolError.
     """
@@ -113,7 +113,7 @@ def try_pass_gates(exchange: "Exchange", route: RoutePlan, first: int = 0) -> bo
 
 
 async def _await_gate(
-    exchange: "Exchange", route: RoutePlan, verdict: Awaitable[LocalReply | None], following: int
+    exchange: Exchange, route: RoutePlan, verdict: Awaitable[LocalReply | None], following: int
 ) -> Callable[[], None]:
     try:
         refusal = await verdict
@@ -126,7 +126,7 @@ async def _await_gate(
     return partial(pass_gates_and_act, exchange, route, following)
 
 
-def pass_gates_and_act(exchange: "Exchange", route: RoutePlan, first: int = 0) -> None:
+def pass_gates_and_act(exchange: Exchange, route: RoutePlan, first: int = 0) -> None:
     """Go on after a wait. Raises ProtocolError."""
     exchange.open_journal().end_wait(monotonic())
     if try_pass_gates(exchange, route, first):
@@ -134,7 +134,7 @@ def pass_gates_and_act(exchange: "Exchange", route: RoutePlan, first: int = 0) -
         exchange.act(monotonic())
 
 
-def _report_broken_gate(exchange: "Exchange", error: Exception) -> LocalReply:
+def _report_broken_gate(exchange: Exchange, error: Exception) -> LocalReply:
     unlogged = _unlogged.admit(repr(error)[:200], monotonic())
     if unlogged is not None:
         request_id = exchange.request_id.decode("ascii")

@@ -34,7 +34,7 @@ class Gate(Protocol):
 
     checks_login: bool
 
-    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
+    def check(self, exchange: Exchange) -> LocalReply | Awaitable[LocalReply | None] | None:
         """Return None if the request may pass, the response if it may not, or an awaitable if the result comes later.
 
         The awaitable must not raise exceptions. It is cancelled if the client is gone.
@@ -44,7 +44,7 @@ class Gate(Protocol):
 class Handler(Protocol):
     """Gets the requests of a route in place of a pool: a folder, or a cache."""
 
-    def begin(self, exchange: "Exchange") -> None:
+    def begin(self, exchange: Exchange) -> None:
         """Answer a request, or hand it over to a pool. Raises ProtocolError."""
 
 
@@ -53,14 +53,14 @@ class ResponseFilter:
 
     __slots__ = ("inner",)
 
-    def __init__(self, inner: "ResponseFilter | None") -> None:
+    def __init__(self, inner: ResponseFilter | None) -> None:
         self.inner = inner
 
-    def intercept(self, exchange: "Exchange", head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
+    def intercept(self, exchange: Exchange, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
         """Called from `on_head`. Return True if the filter sends the response itself."""
         return self.inner is not None and self.inner.intercept(exchange, head, content, last, trailers)
 
-    def before_tunnel(self, exchange: "Exchange") -> None:
+    def before_tunnel(self, exchange: Exchange) -> None:
         """Called for a response with the status 101."""
         if self.inner is not None:
             self.inner.before_tunnel(exchange)
@@ -160,14 +160,14 @@ class RoutePlan:
         else:
             self.responses[status] = cells
 
-    def divert(self, gate: Gate, handler: Handler | None = None, limits: tuple[Gate, ...] = ()) -> "RoutePlan":
+    def divert(self, gate: Gate, handler: Handler | None = None, limits: tuple[Gate, ...] = ()) -> RoutePlan:
         """Give a new plan only `limits` and `gate`. A `handler` replaces its answer, and applies `max_body` itself."""
         self.gates = (*limits, gate)
         if handler is not None:
             self.handler, self.answer, self.max_body = handler, None, sys.maxsize
         return self
 
-    def guarding(self, finder: "RoutePlan", handler: Handler) -> "RoutePlan":
+    def guarding(self, finder: RoutePlan, handler: Handler) -> RoutePlan:
         """Return a plan that applies this route's guards to a file that `finder` has found. `handler` serves it."""
         plan = RoutePlan(self.name, self.requests, self.duration, self.edits)
         plan.mark = self.mark

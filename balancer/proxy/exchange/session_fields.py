@@ -17,15 +17,15 @@ if TYPE_CHECKING:
 class SessionFields(ResponseFilter):
     __slots__ = ()
 
-    def before_tunnel(self, exchange: "Exchange") -> None:
+    def before_tunnel(self, exchange: Exchange) -> None:
         _add_session_code(exchange, TUNNEL)
 
-    def intercept(self, exchange: "Exchange", head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
+    def intercept(self, exchange: Exchange, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
         _add_session_code(exchange, head.status)
         return super().intercept(exchange, head, content, last, trailers)
 
 
-def _add_session_code(exchange: "Exchange", status: int) -> None:
+def _add_session_code(exchange: Exchange, status: int) -> None:
     """Add the edit that gives the client the code of its backend, if the response needs one."""
     destination, backend = exchange.destination, exchange.attempt.backend
     affinity = None if destination is None else destination.pool.affinity

@@ -24,7 +24,7 @@ PATH_BYTES: Final = 300
 _unlogged: Final = LineLimit(5)
 
 
-def try_replace(exchange: "Exchange", head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
+def try_replace(exchange: Exchange, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
     """Return True if a retry, an error page or a file replaces the response."""
     route = exchange.route
     assert route is not None
@@ -60,13 +60,13 @@ def try_replace(exchange: "Exchange", head: ResponseHead, content: bytes, last: 
     return head.names_file and _try_send_file(exchange, route, head)
 
 
-def keep_stored_directives(exchange: "Exchange", status: int) -> None:
+def keep_stored_directives(exchange: Exchange, status: int) -> None:
     """Keep the `private` of a login from replacing the Cache-Control that a browser has stored."""
     if status == 304 and exchange.route is not None and exchange.route.guards.is_personal:
         exchange.replace_edits(for_status(exchange.edits, status))
 
 
-def _try_show_page(exchange: "Exchange", route: RoutePlan, head: ResponseHead) -> bool:
+def _try_show_page(exchange: Exchange, route: RoutePlan, head: ResponseHead) -> bool:
     pages = route.error_pages
     if pages is None or not pages.replaces(head.status) or is_maintenance(exchange.destination, head.status):
         return False
@@ -77,7 +77,7 @@ def _try_show_page(exchange: "Exchange", route: RoutePlan, head: ResponseHead) -
     return True
 
 
-def _try_send_file(exchange: "Exchange", route: RoutePlan, head: ResponseHead) -> bool:
+def _try_send_file(exchange: Exchange, route: RoutePlan, head: ResponseHead) -> bool:
     """If the route does not allow such files, pass the response on without the internal path. Only a trusted proxy
     gets the path, because it may send the file itself.
     """

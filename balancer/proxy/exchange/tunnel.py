@@ -35,7 +35,7 @@ class Tunnel(ResponseSink):
     after_client: ClassVar[float] = HALF_CLOSED_IDLE  # the limit after the FIN of the client
 
     def __init__(
-        self, client: "ClientSide", attempt: Attempt, idle: float | None, on_end: Callable[[Outcome], None]
+        self, client: ClientSide, attempt: Attempt, idle: float | None, on_end: Callable[[Outcome], None]
     ) -> None:
         """The tunnel ends after `idle` seconds without data. None means no limit. `end` calls `on_end` once."""
         assert attempt.stream is not None

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from balancer.proxy.upstream.request import BackendRequest
 
 
-def translate_urls(exchange: "Exchange", request: "BackendRequest", backend: "BackendState") -> None:
+def translate_urls(exchange: Exchange, request: BackendRequest, backend: BackendState) -> None:
     if exchange.route is None or not exchange.route.translates:
         return
     site = (b"http://" if backend.connections.tls is None else b"https://") + request.host
@@ -23,7 +23,7 @@ def translate_urls(exchange: "Exchange", request: "BackendRequest", backend: "Ba
     request.edit_fields(partial(with_backend_urls, client=client, backend=site, path_for=partial(_path_for, exchange)))
 
 
-def copies_elsewhere(exchange: "Exchange", route: "RoutePlan") -> bool:
+def copies_elsewhere(exchange: Exchange, route: RoutePlan) -> bool:
     """Whether a COPY or MOVE request must be refused.
 
     This is the case if `route` rewrites paths, but does not serve the destination path. The backend would get that path
@@ -36,7 +36,7 @@ def copies_elsewhere(exchange: "Exchange", route: "RoutePlan") -> bool:
     return None in [_path_for(exchange, path) for path in paths]
 
 
-def _path_for(exchange: "Exchange", target: bytes) -> bytes | None:
+def _path_for(exchange: Exchange, target: bytes) -> bytes | None:
     """Translate a path of the client to a path at the backend. Return None if another route serves the path, because
     that route may have other rules for access.
     """

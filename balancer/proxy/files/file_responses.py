@@ -71,7 +71,7 @@ class ReadyForms:
 
     __slots__ = ("_found", "_replies")
 
-    def __init__(self, found: Found, edit: "Edit | None", *, is_filtered: bool) -> None:
+    def __init__(self, found: Found, edit: Edit | None, *, is_filtered: bool) -> None:
         self._found = found
         self._replies = {
             file.coding: ReadyFile(_before_date(found, file, edit), file.content)
@@ -91,7 +91,7 @@ def takes_ready(head: RequestHead) -> bool:
     return head.method in READING and head.minor > 0 and not has_field(head.raw, SELECTING)
 
 
-def _before_date(found: Found, file: StoredFile, edit: "Edit | None") -> bytes:
+def _before_date(found: Found, file: StoredFile, edit: Edit | None) -> bytes:
     """`edit` are the header changes of the route."""
     lines = _lines(found, file)
     return STATUS_LINE[200] + (lines if edit is None else edit(lines))[2:] + b"\r\nDate: "
@@ -107,7 +107,7 @@ def form_for(head: RequestHead, found: Found) -> StoredFile:
     return found.file
 
 
-def respond(head: RequestHead, found: Found, rng: "Random", more: bytes = b"") -> FileResponse | Refusal:
+def respond(head: RequestHead, found: Found, rng: Random, more: bytes = b"") -> FileResponse | Refusal:
     """Return the response to a GET or HEAD request for a file. `rng` generates the multipart boundary. `more` are
     additional field lines, each preceded by CRLF.
     """

@@ -34,7 +34,7 @@ class FileStream(LocalStream):
     __slots__ = ("_busy", "_file", "_last_byte", "_parts", "_sendfile", "_threads", "_zero_copy")
 
     def __init__(
-        self, wheel: "TimerWheel", threads: FileThreads, response: "FileResponse", zero_copy: bool = False
+        self, wheel: TimerWheel, threads: FileThreads, response: FileResponse, zero_copy: bool = False
     ) -> None:
         super().__init__(wheel)
         self._zero_copy = zero_copy

@@ -39,7 +39,7 @@ _READING_OR_POST: Final[tuple[bytes, ...]] = (*READING, b"POST")
 _WITHOUT_INDEX: Final = (Nothing.FORBIDDEN, Nothing.BARE_FOLDER)
 
 
-def _is_filtered(route: "RoutePlan", found: Found) -> bool:
+def _is_filtered(route: RoutePlan, found: Found) -> bool:
     """Compression leaves most images alone. The header changes of the route can give a file another type."""
     chain = route.filter
     if isinstance(chain, CallFilter):  # a request for a file is never a call
@@ -51,12 +51,12 @@ def _is_filtered(route: "RoutePlan", found: Found) -> bool:
     return chain.covers_type(lines if edit is None else edit(lines))
 
 
-def _has_route_edits(exchange: "Exchange") -> bool:
+def _has_route_edits(exchange: Exchange) -> bool:
     """Whether the response gets just those header changes of its route that need no values of a request."""
     return exchange.route is not None and exchange.edits.edit_response is exchange.route.edits.edit_response
 
 
-def _name(exchange: "Exchange", path: bytes) -> bytes:
+def _name(exchange: Exchange, path: bytes) -> bytes:
     """Return what to look up for a request with this path."""
     assert exchange.route is not None
     if exchange.route.rewrite is None:
@@ -90,12 +90,12 @@ class Folder:
     def __init__(
         self,
         action: FilesAction,
-        php: "Destination | None",
-        otherwise: "Destination | None",
-        through_cache: "Callable[[Exchange, Destination], None] | None" = None,
+        php: Destination | None,
+        otherwise: Destination | None,
+        through_cache: Callable[[Exchange, Destination], None] | None = None,
         guards: FileGuards | None = None,
         *,
-        first: "Folder | None" = None,
+        first: Folder | None = None,
     ) -> None:
         self._first: Folder | None = first
         self._second: Folder | None = None
@@ -120,7 +120,7 @@ class Folder:
         self._limit = LineLimit(LINES_PER_MINUTE)
         self._entries: Entries = {}  # by the path of the request, in its normal form
 
-    def begin(self, exchange: "Exchange") -> None:
+    def begin(self, exchange: Exchange) -> None:
         """Answer a request, or send it to a pool. Raises ProtocolError."""
         head = exchange.head
         # The cache key of a file is its normalised path. In nearly all requests, the target is exactly this path,
@@ -144,10 +144,10 @@ class Folder:
         else:
             self._search(exchange, path, _name(exchange, path))
 
-    def _may_name_script(self, exchange: "Exchange", path: bytes) -> bool:
+    def _may_name_script(self, exchange: Exchange, path: bytes) -> bool:
         return self._php is not None and b".php" in _name(exchange, path)
 
-    def _send_stub(self, exchange: "Exchange", path: bytes) -> bool:
+    def _send_stub(self, exchange: Exchange, path: bytes) -> bool:
         """Answer without a lookup, if the file has a stub."""
         files = exchange.server.files
         if not files.passes_over() or not _has_route_edits(exchange) or not takes_ready(exchange.head):
@@ -157,7 +157,7 @@ class Folder:
             exchange.reply_at_once(ReadyFile(parts[0], parts[1]))
         return parts is not None
 
-    def _search(self, exchange: "Exchange", key: bytes, name: bytes) -> None:
+    def _search(self, exchange: Exchange, key: bytes, name: bytes) -> None:
         """Look for the file `name`, and answer the request."""
         assert exchange.route is not None
         # The cache uses the path of the request. So after a rewrite, a result is valid only for this whole path.
@@ -172,7 +172,7 @@ class Folder:
     def _find(self, name: bytes, covered: bytes | None) -> Look:
         return self._lookup.find(name).covering(covered)
 
-    async def _load(self, exchange: "Exchange", key: bytes, find: Callable[[], Look]) -> Callable[[], None]:
+    async def _load(self, exchange: Exchange, key: bytes, find: Callable[[], Look]) -> Callable[[], None]:
         """Look for a file, and return the function that then answers the request."""
         try:
             entry = await exchange.server.files.load(self._entries, key, find)
@@ -181,7 +181,7 @@ class Folder:
             return partial(exchange.reply_with, 500)
         return partial(self._answer_new, exchange, key, entry)
 
-    def _answer_new(self, exchange: "Exchange", key: bytes, entry: Entry) -> None:
+    def _answer_new(self, exchange: Exchange, key: bytes, entry: Entry) -> None:
         if entry.problem:
             self._log(key, entry.problem)
         self._answer(exchange, entry, last=key == FALLBACK)
@@ -192,7 +192,7 @@ class Folder:
             path = (key or b"fallback_file")[:PATH_BYTES].decode("ascii", "backslashreplace")
             log.warning(events.FILE_NOT_SENT, path=path, detail=detail, unlogged=unlogged)
 
-    def _answer(self, exchange: "Exchange", entry: Entry, *, last: bool = False) -> None:
+    def _answer(self, exchange: Exchange, entry: Entry, *, last: bool = False) -> None:
         """Answer a request with the file or script in `entry`. `last` means that this is the fallback file."""
         result = entry.result
         if not isinstance(result, Script) and b"%2F" in entry.key:  # no name of a file contains a slash
@@ -220,7 +220,7 @@ class Folder:
         else:
             self.answer_without_file(exchange, result, last)
 
-    def answer_without_file(self, exchange: "Exchange", result: Found | Nothing, last: bool) -> None:
+    def answer_without_file(self, exchange: Exchange, result: Found | Nothing, last: bool) -> None:
         if self._fallback is not None and isinstance(result, Nothing) and not last:
             self._fall_back(exchange, self._fallback)
         elif self._otherwise is not None:
@@ -228,7 +228,7 @@ class Folder:
         else:
             self._refuse(exchange, result)
 
-    def _takes_detour(self, exchange: "Exchange", entry: Entry, guards: FileGuards) -> bool:
+    def _takes_detour(self, exchange: Exchange, entry: Entry, guards: FileGuards) -> bool:
         """Return False if the file in `entry` can have no guards that the request has not passed."""
         result = entry.result
         # As in nginx, a POST for a folder needs the guards of its index, although the pool answers it.
@@ -251,7 +251,7 @@ class Folder:
         pass_guards(exchange, guards, path, partial(self._answer_guarded, exchange, entry), is_fallback=is_fallback)
         return True
 
-    def _answer_guarded(self, exchange: "Exchange", entry: Entry) -> None:
+    def _answer_guarded(self, exchange: Exchange, entry: Entry) -> None:
         """Such a file gets no prepared response, because `begin` would send that to everybody."""
         result = entry.result
         if isinstance(result, Script):
@@ -263,7 +263,7 @@ class Folder:
         elif isinstance(result, Found):
             self._stream(exchange, result)
 
-    async def _open_again(self, exchange: "Exchange", file: bytes) -> Callable[[], None]:
+    async def _open_again(self, exchange: Exchange, file: bytes) -> Callable[[], None]:
         key = b"?" + file  # no request has such a path
         try:
             entry = await exchange.server.files.load(self._entries, key, partial(self._find, file, key))
@@ -275,7 +275,7 @@ class Folder:
             return partial(self._stream, exchange, result)
         return partial(exchange.reply_with, 404)
 
-    async def _list(self, exchange: "Exchange", listing: FolderListing) -> Callable[[], None]:
+    async def _list(self, exchange: Exchange, listing: FolderListing) -> Callable[[], None]:
         try:
             entry = await listing.load(exchange, below_root(exchange).rstrip(b"/") + b"/")
         except OSError as error:
@@ -283,14 +283,14 @@ class Folder:
             return partial(exchange.reply_with, 500)
         return partial(listing.send, exchange, entry)
 
-    def _fall_back(self, exchange: "Exchange", path: bytes) -> None:
+    def _fall_back(self, exchange: Exchange, path: bytes) -> None:
         entry = exchange.server.files.get(self._entries, FALLBACK, exchange.started)
         if entry is not None:
             self._answer(exchange, entry, last=True)
         else:
             self._search(exchange, FALLBACK, path)
 
-    def _refuse(self, exchange: "Exchange", result: Found | Nothing) -> None:
+    def _refuse(self, exchange: Exchange, result: Found | Nothing) -> None:
         """Answer a request that neither a file nor a pool can serve. nginx answers with the same status."""
         if isinstance(result, Found) or exchange.head.method not in _READING_OR_POST:
             exchange.reply_with(405, b"Allow: GET, HEAD\r\n")
@@ -299,18 +299,18 @@ class Folder:
         else:
             exchange.reply_with(403 if result is Nothing.FORBIDDEN else 404)
 
-    def _add_slash(self, exchange: "Exchange") -> None:
+    def _add_slash(self, exchange: Exchange) -> None:
         """Redirect to the same path with a slash at its end. Relative links on the page of a folder need this slash."""
         head = exchange.head
         query = b"?" + head.query if head.query else b""
         exchange.reply_with(301, b"Location: " + head.path_with_parameters + b"/" + query + b"\r\n")
 
-    def _run(self, exchange: "Exchange", script: Script) -> None:
+    def _run(self, exchange: Exchange, script: Script) -> None:
         assert self._php is not None
         exchange.run_script(ScriptFile(self._lookup.root, script.path, script.path_info))
         pass_on(exchange, self._php, self._through_cache)
 
-    def _send(self, exchange: "Exchange", entry: Entry, found: Found) -> None:
+    def _send(self, exchange: Exchange, entry: Entry, found: Found) -> None:
         head = exchange.head
         is_first = entry.ready is None
         if is_first:
@@ -326,14 +326,14 @@ class Folder:
             return
         self._stream(exchange, found)
 
-    def _stream(self, exchange: "Exchange", found: Found) -> None:
+    def _stream(self, exchange: Exchange, found: Found) -> None:
         response = respond(exchange.head, found, exchange.server.rng)
         if isinstance(response, Refusal):
             exchange.reply_with(response.status, response.fields)
         else:
             exchange.answer(FileStream(exchange.server.wheel, exchange.server.files.threads, response, self._sendfile))
 
-    def _pass_on(self, exchange: "Exchange", destination: "Destination") -> None:
+    def _pass_on(self, exchange: Exchange, destination: Destination) -> None:
         if self._guards is not None and destination.pool.is_fastcgi:
             GuardedScripts(self._guards, self._through_cache).send(exchange, destination)
         else:

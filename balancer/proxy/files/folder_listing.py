@@ -40,7 +40,7 @@ class FolderListing:
         self._entries: Entries = {}
         self._scans: dict[bytes, asyncio.Future[Entry]] = {}
 
-    async def load(self, exchange: "Exchange", path: bytes) -> Entry:
+    async def load(self, exchange: Exchange, path: bytes) -> Entry:
         """Return the page that a request wants of the folder at `path` below the root. Raises OSError."""
         head, files = exchange.head, exchange.server.files
         as_json = self._format == "json" or (self._format == "auto" and _wants_json(_ACCEPT.findall(head.raw)))
@@ -57,11 +57,11 @@ class FolderListing:
                 files.scans.release()
         return known if isinstance(known, Entry) else await asyncio.shield(known)
 
-    def _known(self, key: bytes, asked: float) -> "Entry | asyncio.Future[Entry] | None":
+    def _known(self, key: bytes, asked: float) -> Entry | asyncio.Future[Entry] | None:
         entry = self._entries.get(key)
         return entry if entry is not None and entry.is_fresh(asked) else self._scans.get(key)
 
-    def _scan(self, files: FileCache, key: bytes, wanted: Wanted) -> "asyncio.Future[Entry]":
+    def _scan(self, files: FileCache, key: bytes, wanted: Wanted) -> asyncio.Future[Entry]:
         """A scan goes on if its client leaves. It counts until its end, or leaving clients could fill all threads."""
 
         def ended(_: object) -> None:
@@ -73,7 +73,7 @@ class FolderListing:
         scan.add_done_callback(ended)
         return scan
 
-    def send(self, exchange: "Exchange", entry: Entry) -> None:
+    def send(self, exchange: Exchange, entry: Entry) -> None:
         page = entry.result
         if not isinstance(page, Found):
             exchange.reply_with(404)

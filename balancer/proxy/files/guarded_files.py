@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 ThroughCache = Callable[["Exchange", "Destination"], None]
 
 
-def below_root(exchange: "Exchange") -> bytes:
+def below_root(exchange: Exchange) -> bytes:
     """Return the decoded path of a request after the route's rewrite."""
     assert exchange.route is not None
     head, rewrite = exchange.head, exchange.route.rewrite
@@ -32,7 +32,7 @@ def below_root(exchange: "Exchange") -> bytes:
     return unquote_to_bytes(normalise_path(split_query(target)[0]))
 
 
-def pass_on(exchange: "Exchange", destination: "Destination", through_cache: ThroughCache | None) -> None:
+def pass_on(exchange: Exchange, destination: Destination, through_cache: ThroughCache | None) -> None:
     assert exchange.route is not None
     if through_cache is None or exchange.route.on_uncached is None:  # the plan of a detour has no cache
         exchange.hand_over(destination)
@@ -40,7 +40,7 @@ def pass_on(exchange: "Exchange", destination: "Destination", through_cache: Thr
         through_cache(exchange, destination)
 
 
-def guarded_path(exchange: "Exchange", guards: FileGuards, file: bytes) -> bytes:
+def guarded_path(exchange: Exchange, guards: FileGuards, file: bytes) -> bytes:
     """Return the own path of `file` if that may have further guards. Otherwise return b""."""
     assert exchange.route is not None
     if exchange.route.rewrite is None:
@@ -57,7 +57,7 @@ def guarded_path(exchange: "Exchange", guards: FileGuards, file: bytes) -> bytes
 
 
 def pass_guards(
-    exchange: "Exchange", guards: FileGuards, path: bytes, serve: Callable[[], None], *, is_fallback: bool
+    exchange: Exchange, guards: FileGuards, path: bytes, serve: Callable[[], None], *, is_fallback: bool
 ) -> None:
     """Call `serve` when the request has passed the guards of `path`. Raises ProtocolError."""
     request = exchange.values()
@@ -76,11 +76,11 @@ class GuardedScripts:
         self._guards = guards
         self._through_cache = through_cache
 
-    def begin(self, exchange: "Exchange") -> None:
+    def begin(self, exchange: Exchange) -> None:
         assert exchange.route is not None
         self.send(exchange, exchange.chosen_pool(exchange.route))
 
-    def send(self, exchange: "Exchange", destination: "Destination") -> None:
+    def send(self, exchange: Exchange, destination: Destination) -> None:
         serve = partial(pass_on, exchange, destination, self._through_cache)
         index = destination.pool.index_script
         script, _ = script_of(below_root(exchange), index)
@@ -93,7 +93,7 @@ class GuardedScripts:
 class _Detour:
     """Takes one request through the guards of `other`. It is the handler that follows these guards."""
 
-    def __init__(self, exchange: "Exchange", other: RoutePlan, serve: Callable[[], None]) -> None:
+    def __init__(self, exchange: Exchange, other: RoutePlan, serve: Callable[[], None]) -> None:
         assert exchange.route is not None
         self._own = exchange.route
         self._other = other
@@ -102,7 +102,7 @@ class _Detour:
         self._edits = exchange.edits
         self._admission = exchange.admission
 
-    def start(self, exchange: "Exchange", path: bytes) -> None:
+    def start(self, exchange: Exchange, path: bytes) -> None:
         route = self._other.guarding(self._own, self)
         admission = self._admission.with_changes(())
         if route.ask_function is not None:
@@ -110,7 +110,7 @@ class _Detour:
         exchange.switch_route(route, self._head.read_as(path), route.edits, admission)
         pass_gates_and_act(exchange, route)
 
-    def begin(self, exchange: "Exchange") -> None:
+    def begin(self, exchange: Exchange) -> None:
         """Return to the client's request. After a login or a function, the second route stays."""
         assert exchange.route is not None
         before = self._admission

@@ -91,7 +91,7 @@ class InternalFiles:
         ]
         self._limit = LineLimit(LINES_PER_MINUTE)
 
-    def send(self, exchange: "Exchange", head: ResponseHead) -> None:
+    def send(self, exchange: Exchange, head: ResponseHead) -> None:
         """Answer with the file that is named in `head`. The attempt at the backend has ended."""
         wanted = _Wanted(exchange, head, self._limit)
         places = [place for name in wanted.readings() if (place := self._place_of(name, by_place=wanted.by_place))]
@@ -124,7 +124,7 @@ class _Wanted:
 
     __slots__ = ("_exchange", "_limit", "_lines", "by_place", "name")
 
-    def __init__(self, exchange: "Exchange", head: ResponseHead, limit: LineLimit) -> None:
+    def __init__(self, exchange: Exchange, head: ResponseHead, limit: LineLimit) -> None:
         self._exchange = exchange
         self._limit = limit
         self._lines = remaining_lines(head.raw, head.line_end, head.cuts)

@@ -39,7 +39,7 @@ class Link:
         self._places = Budget(QUEUE_MAX)
         self._timer: asyncio.TimerHandle | None = None
 
-    def submit(self, call: "Call") -> None:
+    def submit(self, call: Call) -> None:
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(self._timeout, self._expire)
         if len(self._busy) < self._concurrency and not self._queues:
@@ -49,17 +49,17 @@ class Link:
         else:
             call.fail(FUNCTION_BUSY, "too many requests are already waiting")
 
-    def withdraw(self, call: "Call") -> None:
+    def withdraw(self, call: Call) -> None:
         queue = self._queues.get(call.client, {})
         if queue.pop(call, None) is not None:
             self._places.give_back(call.client, 1)
             if not queue:
                 del self._queues[call.client]
 
-    def _queued(self) -> dict["Call", float]:
+    def _queued(self) -> dict[Call, float]:
         return {call: deadline for queue in self._queues.values() for call, deadline in queue.items()}
 
-    def _send(self, call: "Call") -> None:
+    def _send(self, call: Call) -> None:
         try:
             connection = self._idle.pop() if self._idle else _Connection(self, self._address)
         except ConnectionRefusedError:
@@ -79,13 +79,13 @@ class Link:
             self.withdraw(call)
             self._send(call)
 
-    def release(self, connection: "_Connection") -> None:
+    def release(self, connection: _Connection) -> None:
         del self._busy[connection]
         self._idle.append(connection)
         if self._queues:
             self._send_queued()
 
-    def lost(self, connection: "_Connection", problem: str, *, is_unread: bool = False) -> None:
+    def lost(self, connection: _Connection, problem: str, *, is_unread: bool = False) -> None:
         call = connection.close()
         if call is None:
             self._idle.remove(connection)
@@ -136,7 +136,7 @@ class _Connection:
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(self._socket.fileno(), self.read)
 
-    def send(self, call: "Call") -> None:
+    def send(self, call: Call) -> None:
         self._call = call
         message = call.message()
         try:
@@ -186,7 +186,7 @@ class _Connection:
         self._link.release(self)
         call.answered(answer)
 
-    def close(self) -> "Call | None":
+    def close(self) -> Call | None:
         """Return the call that has no answer."""
         self._loop.remove_reader(self._socket.fileno())
         self._loop.remove_writer(self._socket.fileno())

@@ -80,7 +80,7 @@ class Reading(msgspec.Struct, frozen=True):
     values: bytes
     headers: bytes
 
-    def differs(self, other: "Reading", unread: frozenset[str]) -> bool:
+    def differs(self, other: Reading, unread: frozenset[str]) -> bool:
         return any(getattr(self, name) != getattr(other, name) for name in self.__struct_fields__ if name not in unread)
 
     def pack(self, *, watch: bool) -> bytes:

@@ -17,11 +17,11 @@ class OtherHead(NamedTuple):
     head: RequestHead
     control: RequestHead | None = None
 
-    def with_method(self, method: bytes) -> "OtherHead":
+    def with_method(self, method: bytes) -> OtherHead:
         control = None if self.control is None else self.control.with_method(method)
         return OtherHead(self.head.with_method(method), control)
 
-    def with_host(self, host: bytes) -> "OtherHead":
+    def with_host(self, host: bytes) -> OtherHead:
         return OtherHead(self.head.with_host(host), None if self.control is None else self.control.with_host(host))
 
 

@@ -43,7 +43,7 @@ class RequestView:
         self._is_strict = listener.ambiguous_path == "reject"
         self._edits = with_hosts(listener.hosts, route.match.hosts, partial(_visible_edits, listener, route, captures))
 
-    def describe(self, exchange: "Exchange") -> list[Question]:
+    def describe(self, exchange: Exchange) -> list[Question]:
         """Return the request as routes read it, and then its other readings. Raises ProtocolError."""
         request = exchange.values()
         heads = other_heads(request.head, request.view.host, strict=self._is_strict)
@@ -54,13 +54,13 @@ class RequestView:
             questions.append(Question(reading, control))
         return questions
 
-    def _describe(self, exchange: "Exchange", request: RequestValues) -> messages.Reading:
+    def _describe(self, exchange: Exchange, request: RequestValues) -> messages.Reading:
         if request.user is None:
             request.log_in(b"", None)  # otherwise {user} is a name that the client claims
         values = {name: text.fill(request).decode(errors="replace") for name, text in self._texts.items()}
         return messages.describe(request, exchange.head.target, values, self._field_lines(exchange, request))
 
-    def _field_lines(self, exchange: "Exchange", request: RequestValues) -> bytes:
+    def _field_lines(self, exchange: Exchange, request: RequestValues) -> bytes:
         head = exchange.head
         lines = remaining_lines(head.raw, head.line_end, head.cuts)
         for start, end in head.cuts:

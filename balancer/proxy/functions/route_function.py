@@ -50,7 +50,7 @@ class RouteFunction:
             if name not in values:
                 raise ValueError(f"`rewrite.to` needs {{python.{name}}}; return Decision(values={{{name!r}: ...}})")
 
-    def ask(self, exchange: "Exchange") -> None:
+    def ask(self, exchange: Exchange) -> None:
         """Raises ProtocolError."""
         call = Call(self, exchange)
         if self.settings.body is not None and exchange.head.length:
@@ -82,7 +82,7 @@ class Call:
         "client",
     )
 
-    def __init__(self, function: RouteFunction, exchange: "Exchange") -> None:
+    def __init__(self, function: RouteFunction, exchange: Exchange) -> None:
         self.client = client_identity(exchange.client_address())
         self._function = function
         self._exchange: Exchange | None = exchange
@@ -94,7 +94,7 @@ class Call:
         self._began = monotonic()
         self._sends = 0
 
-    def collect_body(self, exchange: "Exchange", limit: int) -> None:
+    def collect_body(self, exchange: Exchange, limit: int) -> None:
         # The call begins in a later turn, because the connection cannot take a refusal while it delivers the body.
         on_complete = partial(exchange.server.loop.call_soon, self._body_arrived)
         self._body = HeldBody(self._function.link.bodies, self.client, on_complete)
@@ -106,7 +106,7 @@ class Call:
             self._note_wait(self._exchange, UPLOAD)
             self._function.link.submit(self)
 
-    def _note_wait(self, exchange: "Exchange", kind: str) -> None:
+    def _note_wait(self, exchange: Exchange, kind: str) -> None:
         now = monotonic()
         if now - self._began >= NOTED_AFTER:
             journal = exchange.open_journal()
@@ -150,7 +150,7 @@ class Call:
         self._note_wait(exchange, FUNCTION)
         exchange.resume(step)
 
-    def _next_step(self, exchange: "Exchange", answer: bytes) -> Callable[[], None]:
+    def _next_step(self, exchange: Exchange, answer: bytes) -> Callable[[], None]:
         """Raises ValueError."""
         if answer == messages.GO_ON:
             self._check_values({})
@@ -169,7 +169,7 @@ class Call:
                 raise ValueError(f"the pool {result.pool[:80]!r} is not in `python.pools` of the route")
         return partial(self._go_on, exchange, Decided(destination, result.checked_values()), result.unread)
 
-    def _after_refusal(self, exchange: "Exchange", refusal: Callable[[], None]) -> Callable[[], None]:
+    def _after_refusal(self, exchange: Exchange, refusal: Callable[[], None]) -> Callable[[], None]:
         control = self._described[0].control
         if control is not None:
             self._refusal = refusal
@@ -185,7 +185,7 @@ class Call:
         if self._decided is None:  # those for further readings are not used
             self._function.check_values(values)
 
-    def _go_on(self, exchange: "Exchange", decided: Decided, unread: frozenset[str] = frozenset()) -> None:
+    def _go_on(self, exchange: Exchange, decided: Decided, unread: frozenset[str] = frozenset()) -> None:
         if self._refusal is not None:
             self._refusal()
             return
@@ -195,7 +195,7 @@ class Call:
             self._described = [each for each in self._described if each.reading.differs(passed, unread)]
         self._ask_next(exchange)
 
-    def _ask_next(self, exchange: "Exchange") -> None:
+    def _ask_next(self, exchange: Exchange) -> None:
         assert self._decided is not None
         if not self._described:
             exchange.follow(self._decided)
@@ -205,10 +205,10 @@ class Call:
         exchange.wait_for(self)
         self._function.link.submit(self)
 
-    def _refuse(self, exchange: "Exchange", outcome: Outcome, problem: str) -> None:
+    def _refuse(self, exchange: Exchange, outcome: Outcome, problem: str) -> None:
         exchange.open_journal().note_function_error(f"{self._function.settings.label}: {problem[-ERROR_MAX:]}")
         exchange.reply_at_once(exchange.refusal(outcome))
 
 
-def _reply(exchange: "Exchange", status: int, fields: bytes, body: bytes) -> None:
+def _reply(exchange: Exchange, status: int, fields: bytes, body: bytes) -> None:
     exchange.reply_at_once(local_replies.by_function(exchange, status, fields, body))

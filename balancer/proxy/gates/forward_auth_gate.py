@@ -75,7 +75,7 @@ class _Service:
         "user_field",
     )
 
-    def __init__(self, settings: model.ForwardAuth, pool: "PoolPlan", identity: "IdentityGate | None") -> None:
+    def __init__(self, settings: model.ForwardAuth, pool: PoolPlan, identity: IdentityGate | None) -> None:
         self._identity = identity
         pairs = [name.partition(">") for name in settings.copy_headers]
         names = [(source, target or source) for source, _, target in pairs]
@@ -90,8 +90,8 @@ class _Service:
         self._timeout = settings.timeout
 
     def ask(
-        self, exchange: "Exchange", described: bytes, earlier: "list[_Service]", copied: bytes
-    ) -> "Awaitable[OwnResponse | Outcome]":
+        self, exchange: Exchange, described: bytes, earlier: list[_Service], copied: bytes
+    ) -> Awaitable[OwnResponse | Outcome]:
         """`described` are the fields about the client's request, and `copied` those of the `earlier` services."""
         head, host = exchange.head, self._destination.pool.host
         if host is None and head.rare.host_from_target:
@@ -116,8 +116,8 @@ class _Service:
         return without_fields(earlier, self.replaced) + b"".join(own)
 
     def refuse(
-        self, exchange: "Exchange", answer: OwnResponse, lines: bytes, cookies: bytes, earlier_cookies: bytes
-    ) -> "LocalReply":
+        self, exchange: Exchange, answer: OwnResponse, lines: bytes, cookies: bytes, earlier_cookies: bytes
+    ) -> LocalReply:
         """Return the response to a request that may not pass. `lines` are the field lines of the answer."""
         status = answer.head.status
         to = b""
@@ -149,8 +149,8 @@ class ForwardAuthGate:
     def __init__(
         self,
         settings: model.ForwardAuth,
-        pools: "Mapping[str, PoolPlan]",
-        identity: "IdentityGate | None",
+        pools: Mapping[str, PoolPlan],
+        identity: IdentityGate | None,
         *,
         strict: bool,
     ) -> None:
@@ -164,7 +164,7 @@ class ForwardAuthGate:
         self._replaced = _lines_named([*settings.copied, *(USUAL_FIELDS if is_only_source else ())])
         self._user_position = settings.user_position
 
-    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None]":
+    def check(self, exchange: Exchange) -> LocalReply | Awaitable[LocalReply | None]:
         """Ask the services. Raises ProtocolError if the path of the request is invalid or ambiguous."""
         head = exchange.head
         if head.rare is not PLAIN and exchange.downstream.forwarder.loops(head):
@@ -176,14 +176,14 @@ class ForwardAuthGate:
                 return self._verdict_on_readings(exchange, path)
         return self._verdict(exchange, path)
 
-    def skip(self, exchange: "Exchange") -> None:
+    def skip(self, exchange: Exchange) -> None:
         """Called when the client needs no login. Remove the fields that only the services may set, because a client
         could otherwise pretend to be any user.
         """
         if self._replaced is not None:
             exchange.change_fields(partial(self._extend, b"", b""))
 
-    async def _verdict_on_readings(self, exchange: "Exchange", path: bytes) -> "LocalReply | None":
+    async def _verdict_on_readings(self, exchange: Exchange, path: bytes) -> LocalReply | None:
         head = exchange.head
         received = head.unusual_path
         forms = readings(received, Reader.LOGIN_SERVICE)
@@ -207,7 +207,7 @@ class ForwardAuthGate:
             cookies = answer.cookies
         return await self._verdict(exchange, path, cookies)
 
-    async def _verdict(self, exchange: "Exchange", path: bytes, cookies: bytes = b"") -> "LocalReply | None":
+    async def _verdict(self, exchange: Exchange, path: bytes, cookies: bytes = b"") -> LocalReply | None:
         """Return None if the client's request may pass, and otherwise the response for the client."""
         answer = await self._ask(exchange, path, cookies)
         if not isinstance(answer, _Admission):
@@ -216,7 +216,7 @@ class ForwardAuthGate:
             exchange.change_fields(partial(self._extend, answer.copied, answer.cookies))
         return None
 
-    async def _ask(self, exchange: "Exchange", path: bytes, cookies: bytes = b"") -> "LocalReply | _Admission":
+    async def _ask(self, exchange: Exchange, path: bytes, cookies: bytes = b"") -> LocalReply | _Admission:
         """Ask each service about `path`. `cookies` has the lines that earlier answers have set."""
         described = _description(exchange.values(), path)
         copied = b""
@@ -258,7 +258,7 @@ class ForwardAuthGate:
         )
 
 
-def _has_other_route(exchange: "Exchange", path: bytes) -> bool:
+def _has_other_route(exchange: Exchange, path: bytes) -> bool:
     try:
         return route_for(exchange, exchange.head.with_path(path)) is not route_for(exchange, exchange.head)
     except ProtocolError:
@@ -270,11 +270,11 @@ def _lines_named(names: list[str]) -> Names:
     return field_names([name.lower().replace("_", "-") for name in names])
 
 
-def _sign_in_of(text: str | None) -> "SignInUrl | str | None":
+def _sign_in_of(text: str | None) -> SignInUrl | str | None:
     return SignInUrl(text) if text is not None and text != LOCATION else text
 
 
-def _description(values: "RequestValues", path: bytes) -> bytes:
+def _description(values: RequestValues, path: bytes) -> bytes:
     """Return the fields that describe the request of the client, with the normalised `path`."""
     head = values.head
     uri = path + b"?" + head.query if head.query else path

@@ -43,9 +43,9 @@ class Login(Protocol):
 
     checks_login: bool
 
-    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None] | None": ...
+    def check(self, exchange: Exchange) -> LocalReply | Awaitable[LocalReply | None] | None: ...
 
-    def skip(self, exchange: "Exchange") -> None:
+    def skip(self, exchange: Exchange) -> None:
         """Called instead of `check` if the client needs no login for this request."""
 
 
@@ -53,5 +53,5 @@ class GateSources(msgspec.Struct, frozen=True):
     """What gates may need. `files` are the contents of the files that the configuration names, by path."""
 
     files: Mapping[str, bytes]
-    pools: "Mapping[str, PoolPlan]"
-    logins: "LoginPlans | None" = None
+    pools: Mapping[str, PoolPlan]
+    logins: LoginPlans | None = None

@@ -22,7 +22,7 @@ class NetworkGate:
         self.checks_login = False
         self._clients = clients
 
-    def check(self, exchange: "Exchange") -> "LocalReply | None":
+    def check(self, exchange: Exchange) -> LocalReply | None:
         return None if self._clients.admits(exchange.client_address()) else exchange.refusal(CLIENT_DENIED)
 
 
@@ -31,12 +31,12 @@ class LoginGate:
 
     __slots__ = ("_clients", "_gate", "checks_login")
 
-    def __init__(self, clients: AccessList, gate: "Login") -> None:
+    def __init__(self, clients: AccessList, gate: Login) -> None:
         self.checks_login = True
         self._clients = clients
         self._gate = gate
 
-    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
+    def check(self, exchange: Exchange) -> LocalReply | Awaitable[LocalReply | None] | None:
         if self._clients.admits(exchange.client_address()):
             exchange.log_in(b"")  # the user is empty, because any name that the client sent was not verified
             self._gate.skip(exchange)

@@ -29,11 +29,11 @@ class Users(NamedTuple):
     as long as checking the hash of the first user.
     """
 
-    hashes: "Mapping[bytes, bytes]"
+    hashes: Mapping[bytes, bytes]
     decoy: bytes
 
 
-def users_of(login: model.BasicAuth, files: "Mapping[str, bytes]") -> Users:
+def users_of(login: model.BasicAuth, files: Mapping[str, bytes]) -> Users:
     """Return all users with a password. If a name is in the configuration and in the file, the line in the file wins. A
     new list of 10,000 users takes about 50 ms, so call this in a thread first.
     """
@@ -59,7 +59,7 @@ class PasswordGate:
         self._decoy = users.decoy
         self._ask = challenge(realm)
 
-    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
+    def check(self, exchange: Exchange) -> LocalReply | Awaitable[LocalReply | None] | None:
         """Return None if the client sent the name and the password of a user."""
         name, password = credentials_of(exchange.head)
         if not name:
@@ -74,19 +74,19 @@ class PasswordGate:
         check = checks.begin(name, password, stored, exchange.client_address())
         return exchange.refusal(LOGINS_BUSY) if check is None else self._wait(exchange, name, check)
 
-    def skip(self, exchange: "Exchange") -> None:
+    def skip(self, exchange: Exchange) -> None:
         """Called when the client needs no login. In this case, `{user}` is empty."""
 
-    async def _wait(self, exchange: "Exchange", name: bytes, check: "Check") -> "LocalReply | None":
+    async def _wait(self, exchange: Exchange, name: bytes, check: Check) -> LocalReply | None:
         return self._decide(exchange, name, right=await asyncio.shield(check))
 
-    def _decide(self, exchange: "Exchange", name: bytes, *, right: bool) -> "LocalReply | None":
+    def _decide(self, exchange: Exchange, name: bytes, *, right: bool) -> LocalReply | None:
         if not right or name not in self._users:
             return self._refusal(exchange)
         exchange.log_in(name)
         return None
 
-    def _refusal(self, exchange: "Exchange") -> "LocalReply":
+    def _refusal(self, exchange: Exchange) -> LocalReply:
         return exchange.refusal(LOGIN_REQUIRED, self._ask)
 
 
@@ -95,7 +95,7 @@ def challenge(realm: str) -> bytes:
     return b'WWW-Authenticate: Basic realm="%b", charset="UTF-8"\r\n' % quoted
 
 
-def credentials_of(head: "RequestHead") -> tuple[bytes, bytes]:
+def credentials_of(head: RequestHead) -> tuple[bytes, bytes]:
     """Return the name and the password that a client sent. Both are b"" if there are none, or if the password is too
     long. If there are two Authorization fields, both are ignored, because we and the backend might read different ones.
     """

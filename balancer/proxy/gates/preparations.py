@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from balancer.proxy.exchange.route_plan import Gate
 
 
-def preparations_of(route: model.Route, pools: Sequence[PoolPlan]) -> Iterator["Gate"]:
+def preparations_of(route: model.Route, pools: Sequence[PoolPlan]) -> Iterator[Gate]:
     """They precede the other gates, because a login answers a request for a tunnel without a redirect."""
     if route.upgrades:
         yield AllowUpgrades(route.upgrades)
@@ -30,7 +30,7 @@ class AllowUpgrades:
     def __init__(self, protocols: Sequence[str]) -> None:
         self._protocols = protocols
 
-    def check(self, exchange: "Exchange") -> None:
+    def check(self, exchange: Exchange) -> None:
         exchange.head.allow_upgrades(self._protocols)
 
 
@@ -42,7 +42,7 @@ class RemoveSessionCode:
     def __init__(self, header: SessionHeader) -> None:
         self._header = header
 
-    def check(self, exchange: "Exchange") -> None:
+    def check(self, exchange: Exchange) -> None:
         if exchange.head.field(self._header.name):
             exchange.change_fields(self._change)
 

@@ -29,7 +29,7 @@ class ClientLimit:
         self.limit = limit
         self._meter: Meter | None = None
 
-    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
+    def check(self, exchange: Exchange) -> LocalReply | Awaitable[LocalReply | None] | None:
         meter = self._meter
         if meter is None:
             meter = self._meter = exchange.server.rate_limits.meter(self.limit)
@@ -49,7 +49,7 @@ class TextLimit:
         self._text = Text(limit.by, unescaped, known=is_known, getter_of=key_getter)
         self._meter: Meter | None = None
 
-    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
+    def check(self, exchange: Exchange) -> LocalReply | Awaitable[LocalReply | None] | None:
         meter = self._meter
         if meter is None:
             meter = self._meter = exchange.server.rate_limits.meter(self.limit)
@@ -68,7 +68,7 @@ class ConcurrencyLimit:
         self._text = Text(limit.by, unescaped, known=is_known, getter_of=key_getter)
         self._meter: Meter | None = None
 
-    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
+    def check(self, exchange: Exchange) -> LocalReply | Awaitable[LocalReply | None] | None:
         meter = self._meter
         if meter is None:
             meter = self._meter = exchange.server.rate_limits.meter(self.limit)
@@ -91,7 +91,7 @@ def key_getter(name: str) -> Callable[[RequestValues], bytes]:
     return getter(name)
 
 
-def _judge(exchange: "Exchange", meter: Meter, tag: bytes) -> "LocalReply | Awaitable[LocalReply | None] | None":
+def _judge(exchange: Exchange, meter: Meter, tag: bytes) -> LocalReply | Awaitable[LocalReply | None] | None:
     """Count a request of the client `tag`, and return the verdict of the gate. With the tag b"", nothing is counted."""
     delay = _take(meter.cells, meter.plan, tag, exchange.started) if tag else 0
     if meter.shared_use is not None and tag and delay <= meter.patience:
@@ -107,7 +107,7 @@ def _judge(exchange: "Exchange", meter: Meter, tag: bytes) -> "LocalReply | Awai
     return _over_limit(exchange, meter, max(seconds, 1))
 
 
-def _over_limit(exchange: "Exchange", meter: Meter, retry_after: int) -> "LocalReply | None":
+def _over_limit(exchange: Exchange, meter: Meter, retry_after: int) -> LocalReply | None:
     downstream = exchange.downstream
     proxied = bool(exchange.head.rare.forwarding) and not downstream.trusted and "{client}" in meter.limit.by
     if exchange.server.rate_limits.exceeded(meter, downstream.listener.name, exchange.client_address(), proxied):

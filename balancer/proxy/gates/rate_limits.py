@@ -93,7 +93,7 @@ class PerClient:
         self.limit = limit
         self.meter: Meter | None = None
 
-    def begin(self, limits: "RateLimits") -> Meter:
+    def begin(self, limits: RateLimits) -> Meter:
         self.meter = limits.meter(self.limit)
         return self.meter
 

@@ -165,7 +165,7 @@ def gates_of(listener: model.Listener, route: model.Route, sources: GateSources)
 def _login_gate(
     settings: LoginSettings,
     sources: GateSources,
-    identity: "IdentityGate | None",
+    identity: IdentityGate | None,
     listener: model.Listener,
     route: model.Route,
 ) -> Login:

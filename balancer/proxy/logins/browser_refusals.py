@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _WITH_ACCOUNT_CHOICE: Final = ("accounts.google.com", "login.microsoftonline.com")
 
 
-def answer_browser(exchange: "Exchange", identity: Identity, flow: CodeFlow) -> "LocalReply | Awaitable[LocalReply]":
+def answer_browser(exchange: Exchange, identity: Identity, flow: CodeFlow) -> LocalReply | Awaitable[LocalReply]:
     exchange.log_in(identity.user, identity)
     request = exchange.values()
     is_get = request.head.method == b"GET"  # a redirect would lose a form
@@ -43,7 +43,7 @@ def answer_browser(exchange: "Exchange", identity: Identity, flow: CodeFlow) -> 
     return pages.page(exchange, USER_DENIED, "No access", text, links=links, lines=cookie)
 
 
-def _session_ended(exchange: "Exchange", identity: Identity, flow: CodeFlow) -> "LocalReply":
+def _session_ended(exchange: Exchange, identity: Identity, flow: CodeFlow) -> LocalReply:
     exchange.open_journal().note_login(identity.reason)
     if _has_custom_page(exchange, TOKEN_REQUIRED):
         return exchange.refusal(TOKEN_REQUIRED, b"WWW-Authenticate: Bearer\r\n")
@@ -52,7 +52,7 @@ def _session_ended(exchange: "Exchange", identity: Identity, flow: CodeFlow) -> 
     return pages.page(exchange, TOKEN_REQUIRED, "Your session has ended", text, links=links, new_tab=True)
 
 
-def _has_custom_page(exchange: "Exchange", outcome: Outcome) -> bool:
+def _has_custom_page(exchange: Exchange, outcome: Outcome) -> bool:
     configured = None if exchange.route is None else exchange.route.error_pages
     return configured is not None and configured.has_custom_page(outcome.status)
 

@@ -81,7 +81,7 @@ class CodeFlow:
         query = {"rd": _shortened(target), "client_id": self.login.client_id, "prompt": prompt}
         return _with_query(self.login.login_path, query)
 
-    async def begin(self, exchange: "Exchange", target: str, prompt: str = "") -> "LocalReply":
+    async def begin(self, exchange: Exchange, target: str, prompt: str = "") -> LocalReply:
         await self._verifier.prepare()
         request = exchange.values()
         view = request.view
@@ -140,7 +140,7 @@ class CodeFlow:
     def state_of(self, request: RequestValues, answer: Mapping[str, str]) -> State | None:
         return self.cookies.seal("state", request.view).open(answer.get("state", "").encode(), State)
 
-    async def finish(self, exchange: "Exchange", state: State | None, answer: Mapping[str, str]) -> "LocalReply":
+    async def finish(self, exchange: Exchange, state: State | None, answer: Mapping[str, str]) -> LocalReply:
         """`answer` has the parameters of the callback."""
         request, target = exchange.values(), "/" if state is None else state.target
         try:

@@ -41,7 +41,7 @@ class OwnPath:
         found = ((flow, hosts.find(head, "")) for flow, hosts in self._hosts.items())
         return [flow for flow, position in found if position is not None and (last is None or position <= last)]
 
-    async def check(self, exchange: "Exchange") -> "LocalReply":
+    async def check(self, exchange: Exchange) -> LocalReply:
         raise NotImplementedError
 
 
@@ -57,11 +57,11 @@ class Start(OwnPath):
         table = self._admitted.setdefault(flow, {}).setdefault(clients, RoutingTable())
         table.add(Match(hosts=tuple(hosts)), True)
 
-    def _admits(self, flow: CodeFlow, exchange: "Exchange") -> bool:
+    def _admits(self, flow: CodeFlow, exchange: Exchange) -> bool:
         lists = (clients for clients, hosts in self._admitted[flow].items() if hosts.find(exchange.head, ""))
         return any(clients is None or clients.admits(exchange.values().view.address) for clients in lists)
 
-    async def check(self, exchange: "Exchange") -> "LocalReply":
+    async def check(self, exchange: Exchange) -> LocalReply:
         flows = [flow for flow in self.flows_for(exchange.head) if self._admits(flow, exchange)]
         if not flows:
             return exchange.refusal(CLIENT_DENIED)
@@ -81,7 +81,7 @@ class Callback(OwnPath):
             super().add(flow, [flow.login.callback_host], -1)
         super().add(flow, hosts, position)
 
-    async def check(self, exchange: "Exchange") -> "LocalReply":
+    async def check(self, exchange: Exchange) -> LocalReply:
         request = exchange.values()
         flows = self.flows_for(exchange.head)
         answer = _query(exchange.head)
@@ -95,7 +95,7 @@ class Callback(OwnPath):
 
 
 class Logout(OwnPath):
-    async def check(self, exchange: "Exchange") -> "LocalReply":
+    async def check(self, exchange: Exchange) -> LocalReply:
         request = exchange.values()
         flows = self.flows_for(exchange.head)
         lines = b"".join(dict.fromkeys(flow.without_cookies(request) for flow in flows))

@@ -33,12 +33,12 @@ def own_url(view: ClientView, target: str) -> str:
     return f"{view.scheme.decode()}://{authority.decode('latin-1')}{target}"
 
 
-def redirect(exchange: "Exchange", url: str, cookies: bytes = b"") -> "LocalReply":
+def redirect(exchange: Exchange, url: str, cookies: bytes = b"") -> LocalReply:
     return passed_on(exchange, COMPLETED, 302, b"\r\nLocation: " + url.encode("latin-1") + _PRIVATE + cookies, b"")
 
 
 def page(
-    exchange: "Exchange",
+    exchange: Exchange,
     outcome: Outcome,
     title: str,
     text: str,
@@ -46,7 +46,7 @@ def page(
     links: Mapping[str, str],
     lines: bytes = b"",
     new_tab: bool = False,
-) -> "LocalReply":
+) -> LocalReply:
     """`links` has the target of each label."""
     values = exchange.values()
     tab = ' target="_blank"' if new_tab else ""
@@ -56,6 +56,6 @@ def page(
     return passed_on(exchange, outcome, outcome.status or 200, _HTML + _PRIVATE + lines, body)
 
 
-def failure(exchange: "Exchange", outcome: Outcome, cause: str, target: str = "/") -> "LocalReply":
+def failure(exchange: Exchange, outcome: Outcome, cause: str, target: str = "/") -> LocalReply:
     exchange.open_journal().note_login(cause)
     return page(exchange, outcome, "The login did not work", f"The cause: {cause}.", links={"Try again": target})

@@ -92,7 +92,7 @@ class Providers:
     def is_renewing(self, provider: Provider) -> bool:
         return WantProvider(provider, renew=True) in self._asking
 
-    def ask(self, provider: Provider, *, renew: bool = False) -> "asyncio.Future[None]":
+    def ask(self, provider: Provider, *, renew: bool = False) -> asyncio.Future[None]:
         """Bring `state` up to date. All who wait share one question."""
         question = WantProvider(provider, renew)
         if question not in self._asking:

@@ -38,7 +38,7 @@ def cookies_of(head: RequestHead, start: bytes) -> list[bytes]:
 
 
 class Sessions:
-    def __init__(self, login: Oidc, cookies: "Cookies", identities: Identities, named: Collection[str]) -> None:
+    def __init__(self, login: Oidc, cookies: Cookies, identities: Identities, named: Collection[str]) -> None:
         self._login = login
         self._cookies = cookies
         self._identities = identities

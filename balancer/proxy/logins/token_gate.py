@@ -31,7 +31,7 @@ _CHALLENGES: Final = {  # RFC 6750 section 3
 class TokenGate:
     """`sessions` and `flow` come together."""
 
-    def __init__(self, tokens: BearerTokens | None, sessions: Sessions | None, flow: "CodeFlow | None") -> None:
+    def __init__(self, tokens: BearerTokens | None, sessions: Sessions | None, flow: CodeFlow | None) -> None:
         self.checks_login = True
         self._tokens = tokens
         self._sessions = sessions

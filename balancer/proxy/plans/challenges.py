@@ -51,9 +51,9 @@ class ChallengeTable:
 
     def __init__(
         self,
-        table: "AnyTable",
+        table: AnyTable,
         texts: Mapping[bytes, str],
-        answer: "Callable[[str], RoutePlan]",
+        answer: Callable[[str], RoutePlan],
     ) -> None:
         self._table = table
         self._texts = texts
@@ -61,7 +61,7 @@ class ChallengeTable:
         self.needs_values = table.needs_values
         self.allowed_methods = table.allowed_methods
 
-    def find(self, request: RequestHead | RequestValues, client: str) -> "RoutePlan | None":
+    def find(self, request: RequestHead | RequestValues, client: str) -> RoutePlan | None:
         """Raises ProtocolError, as RoutingTable does."""
         if self._texts:
             target = (request.head if isinstance(request, RequestValues) else request).target

@@ -72,7 +72,7 @@ class ClaimTable:
         request.log_in(identity.user, identity.claims)
         return self._table.find(request, client) or (None if identity.refusal is None else self._unrouted)
 
-    async def check(self, exchange: "Exchange") -> "LocalReply | None":
+    async def check(self, exchange: Exchange) -> LocalReply | None:
         identity = await self._gate.verify(exchange)
         if identity.until:  # `find` now knows the token
             return None
@@ -81,7 +81,7 @@ class ClaimTable:
         route = self._table.find(request, request.view.address)
         return None if route is not None and route.name in self._exempt else self._gate.apply(exchange, identity)
 
-    def begin(self, exchange: "Exchange") -> None:
+    def begin(self, exchange: Exchange) -> None:
         exchange.route_again()
 
 
@@ -131,7 +131,7 @@ class _SiteLimit:
         self._gate = limit_gate(limit)
         self._by_host = by_host
 
-    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
+    def check(self, exchange: Exchange) -> LocalReply | Awaitable[LocalReply | None] | None:
         limits = self._by_host.find(exchange.head, "") or ()
         return self._gate.check(exchange) if self._gate.limit in limits else None
 

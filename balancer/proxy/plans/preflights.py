@@ -26,7 +26,7 @@ class PreflightTable:
     __slots__ = ("_routes", "_table", "_unrouted", "allowed_methods", "needs_values")
 
     def __init__(
-        self, table: "RoutingTable[RoutePlan]", routes: "PreflightRoutes[RoutePlan]", unrouted: "RoutePlan | None"
+        self, table: RoutingTable[RoutePlan], routes: PreflightRoutes[RoutePlan], unrouted: RoutePlan | None
     ) -> None:
         self._routes = routes
         self._table = table
@@ -34,7 +34,7 @@ class PreflightTable:
         self.needs_values = table.needs_values
         self.allowed_methods = table.allowed_methods
 
-    def find(self, request: RequestHead | RequestValues, client: str) -> "RoutePlan | None":
+    def find(self, request: RequestHead | RequestValues, client: str) -> RoutePlan | None:
         """Raises ProtocolError, as RoutingTable does."""
         head = request.head if isinstance(request, RequestValues) else request
         if requested_method(head):

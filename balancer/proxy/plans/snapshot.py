@@ -44,5 +44,5 @@ class Snapshot(msgspec.Struct, frozen=True):
     templates: Templates = {}
     gate_files: Mapping[str, bytes] = {}
     guards: Mapping[str, object] = {}  # by listener; its routes with files are reused only while these stay equal
-    logins: "LoginPlans | None" = None
+    logins: LoginPlans | None = None
     files: Mapping[str, bytes] = {}

@@ -104,11 +104,11 @@ class SnapshotBuilder:
         draining: Mapping[BackendKey, BackendState],
         loads: LoadTable,
         registry: Registry,
-        rng: "Random",
+        rng: Random,
         connect: Connect,
         challenges: Challenges | None = None,
         tickets: TicketSecret | None = None,
-        providers: "Providers | None" = None,
+        providers: Providers | None = None,
     ) -> None:
         self._providers = providers
         self._logins: LoginPlans | None = None

@@ -103,7 +103,7 @@ class UdpPorts:
         while port.sessions:
             await asyncio.sleep(LOOK_EVERY)
 
-    def _closed(self, task: "asyncio.Task[None]") -> None:
+    def _closed(self, task: asyncio.Task[None]) -> None:
         del self._tasks[task]
         if not self._tasks and self._poller is not None:
             self._poller.close()

@@ -59,7 +59,7 @@ class Session(Watched):
         "started",
     )
 
-    def __init__(self, port: "UdpPort", key: object, client: Peer, own: bytes, now: float) -> None:
+    def __init__(self, port: UdpPort, key: object, client: Peer, own: bytes, now: float) -> None:
         super().__init__()
         self.port = port
         self.plan = port.plan
@@ -299,7 +299,7 @@ class Query(Session):
 
     __slots__ = ("_answers",)
 
-    def __init__(self, port: "UdpPort", key: object, client: Peer, own: bytes, now: float) -> None:
+    def __init__(self, port: UdpPort, key: object, client: Peer, own: bytes, now: float) -> None:
         super().__init__(port, key, client, own, now)
         self._answers = 0
 

@@ -38,7 +38,7 @@ def count_time(plan: UdpPlan, seconds: float) -> None:
     observe(plan.route.duration, seconds)
 
 
-def ended(session: "Session", outcome: Outcome, now: float) -> None:
+def ended(session: Session, outcome: Outcome, now: float) -> None:
     plan, server, seconds = session.plan, session.port.server, now - session.started
     status = TUNNEL if session.is_counted or outcome is COMPLETED else outcome.status
     if not session.is_counted:
@@ -77,7 +77,7 @@ def ended(session: "Session", outcome: Outcome, now: float) -> None:
 
 
 class LoggedSession(LoggedRequest):
-    def __init__(self, session: "Session", chosen: ChosenLog, outcome: Outcome, status: int, seconds: float) -> None:
+    def __init__(self, session: Session, chosen: ChosenLog, outcome: Outcome, status: int, seconds: float) -> None:
         self._session = session
         self.now = wall()
         self.request_id = session.port.server.next_request_id()

@@ -59,7 +59,7 @@ class UdpAttempt(Reader):
     backend: BackendState
     _cells: BackendCells
 
-    def __init__(self, session: "Session", backend: BackendState, sock: socket.SocketType, now: float) -> None:
+    def __init__(self, session: Session, backend: BackendState, sock: socket.SocketType, now: float) -> None:
         self.session = session
         self.sock = sock
         self.started = now

@@ -122,7 +122,7 @@ class Attempt(ResponseReceiver):
 
     _pool: PoolPlan
 
-    def __init__(self, requester: "Requester", replay: Replay, context: UpstreamContext) -> None:
+    def __init__(self, requester: Requester, replay: Replay, context: UpstreamContext) -> None:
         self.state = IDLE
         self.requester = requester
         self.account = Account(context.reports)
@@ -744,15 +744,15 @@ class Attempt(ResponseReceiver):
 
     # Several attempts at the same time, and the access log.
 
-    def move_to(self, requester: "Requester") -> None:
+    def move_to(self, requester: Requester) -> None:
         self.requester = requester
 
-    def count_after(self, other: "Attempt") -> None:
+    def count_after(self, other: Attempt) -> None:
         """Continue the count of `other`, which has sent the same request."""
         self.number = other.number
         self.may_be_processed = True
 
-    def show(self, other: "Attempt", now: float) -> None:
+    def show(self, other: Attempt, now: float) -> None:
         """Copy the values for the access log from `other`. No attempt is running."""
         self.number = other.number
         self.backend = other.backend

@@ -58,7 +58,7 @@ class Backoffs:
         self._count = 0.0  # the value of `backoff_count` in the shared tables at the last read
         self._timer: Deadline | None = None
 
-    def rebind(self, plans: "Mapping[str, PoolPlan]") -> None:
+    def rebind(self, plans: Mapping[str, PoolPlan]) -> None:
         """Apply the backoffs to the pools of a new generation. Backoffs end in pools without `respect_retry_after`."""
         self._plans = {name: plan for name, plan in plans.items() if plan.backoff_max}
         for plan in plans.values():
@@ -66,7 +66,7 @@ class Backoffs:
                 _apply(plan, [0.0] * len(plan.state.backends))
         self._read()
 
-    def update_pool(self, plan: "PoolPlan") -> None:
+    def update_pool(self, plan: PoolPlan) -> None:
         """Apply the backoffs of backends that have returned to a pool."""
         now, backends = monotonic(), plan.state.backends
         if not plan.backoff_max:
@@ -79,7 +79,7 @@ class Backoffs:
         if self._plans and self._tables.backoff_count() != self._count:
             self._read()
 
-    def obey(self, backend: BackendState, head: "ResponseHead", registry: "Registry", now: float) -> bool:
+    def obey(self, backend: BackendState, head: ResponseHead, registry: Registry, now: float) -> bool:
         """If the response has Retry-After, pause the traffic to `backend`, and return True."""
         plan = self._plans.get(backend.pool) if head.status in STATUSES else None
         if plan is None or backend not in plan.state.backends:
@@ -110,7 +110,7 @@ class Backoffs:
         self._timer = self._deadlines.at(min(ends), self._read) if ends else None
 
 
-def _apply(plan: "PoolPlan", ends: list[float]) -> None:
+def _apply(plan: PoolPlan, ends: list[float]) -> None:
     """Set `backoff_until` for each backend of a pool. The queue notices the change at its next periodic check."""
     backends = plan.state.backends
     if ends != [backend.backoff_until for backend in backends]:
@@ -119,7 +119,7 @@ def _apply(plan: "PoolPlan", ends: list[float]) -> None:
         plan.state.rebuild()
 
 
-def _report(registry: "Registry", backend: BackendState, status: int, seconds: float) -> None:
+def _report(registry: Registry, backend: BackendState, status: int, seconds: float) -> None:
     registry.cells(metrics.BACKEND_RESTS, backend.pool, backend.name)[0] += 1
     log.warning(
         events.BACKEND_RESTS,

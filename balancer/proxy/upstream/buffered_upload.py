@@ -117,7 +117,7 @@ class BufferedUpload:
         missing = self._length - self._buffer.size
         return self.is_auto and not self._chunked and self._buffer.waiting + missing <= TAIL_BYTES
 
-    async def collect(self, pool: "PoolPlan") -> None:
+    async def collect(self, pool: PoolPlan) -> None:
         """Wait until a backend of `pool` may get the request. Raises OSError if it never may."""
         if self.is_auto:
             await self._collect_for_auto(pool.name)

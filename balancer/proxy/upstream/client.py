@@ -32,7 +32,7 @@ class Client(Watched):
         """The address to which the client connected, and the port of the client. Both are "" for a Unix socket."""
         raise NotImplementedError
 
-    def ends_for(self, head: RequestHead) -> "ConnectionEnds | None":
+    def ends_for(self, head: RequestHead) -> ConnectionEnds | None:
         """Return the addresses for the PROXY protocol, or None if the address of the client of `head` is unknown."""
         raise NotImplementedError
 
@@ -72,7 +72,7 @@ class DetachedClient(Client):
 
     def __init__(
         self,
-        reported: "ConnectionEnds | None" = None,
+        reported: ConnectionEnds | None = None,
         ends: tuple[str, str] = ("", ""),
         logins: LoginConnections | None = None,
         connection_id: int = NO_OWNER,
@@ -87,5 +87,5 @@ class DetachedClient(Client):
     def ends(self) -> tuple[str, str]:
         return self._ends
 
-    def ends_for(self, head: RequestHead) -> "ConnectionEnds | None":
+    def ends_for(self, head: RequestHead) -> ConnectionEnds | None:
         return self._reported

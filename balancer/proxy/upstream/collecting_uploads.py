@@ -21,13 +21,13 @@ class CollectingUploads:
     def __init__(self) -> None:
         self._uploads: dict[StartStreaming, tuple[Requester, Destination]] = {}
 
-    def add(self, start_streaming: StartStreaming, requester: "Requester", destination: "Destination") -> None:
+    def add(self, start_streaming: StartStreaming, requester: Requester, destination: Destination) -> None:
         self._uploads[start_streaming] = requester, destination
 
     def discard(self, start_streaming: StartStreaming) -> None:
         self._uploads.pop(start_streaming, None)
 
-    def before_reload(self, routes: Sequence[model.Route], next_route: Callable[["Requester"], str | None]) -> None:
+    def before_reload(self, routes: Sequence[model.Route], next_route: Callable[[Requester], str | None]) -> None:
         """Stream each upload that would no longer go to its pool. `next_route` names its route among `routes`."""
         if not self._uploads:
             return

@@ -116,7 +116,7 @@ class Dispatch:
         "state",
     )
 
-    def __init__(self, requester: "Requester", context: UpstreamContext) -> None:
+    def __init__(self, requester: Requester, context: UpstreamContext) -> None:
         self.state = IDLE
         self.requester = requester
         self.replay = Replay()
@@ -130,7 +130,7 @@ class Dispatch:
         self._queued_at = 0.0
         self._retry_reason = ""  # of a retry that waits in the queue
 
-    def reuse_for(self, requester: "Requester") -> "Dispatch":
+    def reuse_for(self, requester: Requester) -> Dispatch:
         self.clear()
         self.move_to(requester)
         return self
@@ -696,7 +696,7 @@ class Dispatch:
         if destination.hedge is not None and self.attempt.number == 1 and backend.eligible:
             self.hedge = destination.hedge.watch(requester, now)
 
-    def repeat(self, first: "Dispatch", backend: BackendState, now: float) -> None:
+    def repeat(self, first: Dispatch, backend: BackendState, now: float) -> None:
         """Send a copy of the request of `first` to `backend`. `first` goes on."""
         self._timeouts = first._timeouts
         self.replay.copy_from(first.replay)
@@ -705,21 +705,21 @@ class Dispatch:
         self.replay.write_number(self.attempt.number)
         self._start_again(backend, now)
 
-    def count_copy(self, copy: "Dispatch") -> None:
+    def count_copy(self, copy: Dispatch) -> None:
         """Count a finished copy of the request as one of our earlier attempts."""
         self.picker.failover().merge(copy.picker.failover())
         self.attempt.count_after(copy.attempt)
 
-    def move_to(self, requester: "Requester") -> None:
+    def move_to(self, requester: Requester) -> None:
         self.requester = requester
         self.attempt.move_to(requester)
 
-    def set_hedge(self, hedge: "Hedge | None") -> None:
+    def set_hedge(self, hedge: Hedge | None) -> None:
         self.hedge = hedge
 
     # Decisions of the supervisor.
 
-    def is_at(self, slots: "Collection[int]") -> bool:
+    def is_at(self, slots: Collection[int]) -> bool:
         return self.attempt.running and self.attempt.backend is not None and self.attempt.backend.slot in slots
 
     def leave_former_role(self) -> None:
@@ -781,5 +781,5 @@ def _wake(queue: WaitQueue | None, now: float) -> None:
         queue.wake(now)
 
 
-def _leave_outage(outage: Outage, _task: "asyncio.Task[None]") -> None:
+def _leave_outage(outage: Outage, _task: asyncio.Task[None]) -> None:
     outage.leave()

@@ -55,7 +55,7 @@ class HedgePlan:
     def __init__(self, setting: Literal["on"] | float) -> None:
         self.delay = HedgeDelay(None if isinstance(setting, str) else setting)
 
-    def watch(self, requester: Requester, now: float) -> "Hedge | None":
+    def watch(self, requester: Requester, now: float) -> Hedge | None:
         """Watch the first attempt of `requester`, which begins now. Return None if the request must not be copied."""
         destination = requester.destination
         if destination is None or not _may_copy(requester, destination):
@@ -74,7 +74,7 @@ def rescue(dispatch: Dispatch) -> None:
         hedge.rescue()
 
 
-def _may_copy(requester: Requester, destination: "Destination") -> bool:
+def _may_copy(requester: Requester, destination: Destination) -> bool:
     head = requester.head
     if head.method not in SAFE and not destination.repeatable:
         return False
@@ -104,7 +104,7 @@ class Hedge:
         "is_passing",
     )
 
-    def __init__(self, requester: Requester, destination: "Destination", delay: HedgeDelay, now: float) -> None:
+    def __init__(self, requester: Requester, destination: Destination, delay: HedgeDelay, now: float) -> None:
         self._requester = requester
         self._destination = destination
         self._delay = delay
@@ -271,7 +271,7 @@ class Hedge:
             self.copy_ended("failed" if self._is_failure(head.status) else "lost")
             held.on_head(head, content, last, trailers)
 
-    def _hold(self, holder: Requester, head: ResponseHead, now: float) -> "HeldResponse":
+    def _hold(self, holder: Requester, head: ResponseHead, now: float) -> HeldResponse:
         holder.open_journal().decide(self._requester.attempt.number, _HELD)
         self._held = held = HeldResponse(holder, self, head, now)
         return held
@@ -296,7 +296,7 @@ class Hedge:
         held.pass_to(requester, now)
         return True
 
-    def _usable(self, outcome: Outcome | None) -> "HeldResponse | None":
+    def _usable(self, outcome: Outcome | None) -> HeldResponse | None:
         """After the timeout of the route, there is no time to wait for the rest of a body."""
         held = self._held
         if held is None or self._requester.client.closed or (outcome is EXCHANGE_TIMEOUT and not held.is_complete):
@@ -343,7 +343,7 @@ class Copy(Requester):
     def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
         self._hedge.copy_ended("failed")
 
-    def values(self) -> "RequestValues":
+    def values(self) -> RequestValues:
         return self._original.values()
 
     def translate_urls(self, request: BackendRequest, backend: BackendState) -> None:

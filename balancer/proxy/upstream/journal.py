@@ -47,7 +47,7 @@ class Journal:
         "waits",
     )
 
-    def __init__(self, started: float, trace: Trace | None = None, rng: "Random | None" = None) -> None:
+    def __init__(self, started: float, trace: Trace | None = None, rng: Random | None = None) -> None:
         self.trace = trace
         self.waits: list[Wait] = []
         self.left_pool = ""
@@ -66,7 +66,7 @@ class Journal:
         self._connect_s = -1.0  # the value of `Attempt.connect_s` that is left over from an earlier attempt
         self._span_id = self._path = ""
 
-    def for_copy(self) -> "Journal":
+    def for_copy(self) -> Journal:
         """Return a journal for a second attempt that runs at the same time. Both journals share their notes."""
         other = Journal(self._started, self.trace, self._rng)
         other.waits, other.left_pool, other.queued = self.waits, self.left_pool, self.queued
@@ -100,7 +100,7 @@ class Journal:
     def left_queue(self, seconds: float) -> None:
         self.queued += seconds
 
-    def begin_attempt(self, request: "BackendRequest", now: float) -> None:
+    def begin_attempt(self, request: BackendRequest, now: float) -> None:
         """In a traced exchange, let `request` name the attempt's span as its parent."""
         self.end_wait(now)
         self._began = now
@@ -113,7 +113,7 @@ class Journal:
         request.replace_lines(old, new)
 
     def end_attempt(
-        self, attempt: "Attempt", outcome: Outcome, status: int, detail: str = "", *, until: float = 0.0
+        self, attempt: Attempt, outcome: Outcome, status: int, detail: str = "", *, until: float = 0.0
     ) -> None:
         """Record the attempt that has just ended, or a running one up to the time `until`. A second call for the same
         attempt does nothing.
@@ -167,7 +167,7 @@ def milliseconds(seconds: float) -> float:
     return int(seconds * 1_000_000) / 1000
 
 
-def new_id(rng: "Random", bits: int) -> str:
+def new_id(rng: Random, bits: int) -> str:
     """Return the id of a trace or a span. An id must not be zero."""
     return (rng.getrandbits(bits) or 1).to_bytes(bits // 8, "big").hex()
 

@@ -37,7 +37,7 @@ class LocalStream(BackendStream):
         self._head, self._first, self._trailers = head, first, trailers
         self._left = 0 if whole else head.length - len(first) if head.length >= 0 else -1
 
-    def compressed(self, coding: "Coding") -> bytes | None:
+    def compressed(self, coding: Coding) -> bytes | None:
         """Return the whole body with this coding, or None if the stream does not have it."""
         return None
 

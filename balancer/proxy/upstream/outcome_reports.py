@@ -44,7 +44,7 @@ class OutcomeReports:
         self._last = 0.0
         self.send: SendReports | None = None
 
-    def failed(self, backend: "BackendState", reason: str) -> None:
+    def failed(self, backend: BackendState, reason: str) -> None:
         """Report a failed attempt that counts against `backend`."""
         if self.send is None or len(self._failures) >= FAILURES_MAX:
             return
@@ -52,7 +52,7 @@ class OutcomeReports:
         self._failures.append((backend.slot, reason, backend.counters.take_successes()[0]))
         self._send_soon(now)
 
-    def failing(self, backend: "BackendState", url: int) -> None:
+    def failing(self, backend: BackendState, url: int) -> None:
         """Let the other workers know at once that `backend` has failed a request."""
         if self.send is None:
             return
@@ -66,7 +66,7 @@ class OutcomeReports:
             self._failing.append((backend.slot, url))
             self._send_soon(now)
 
-    def answered(self, backend: "BackendState") -> None:
+    def answered(self, backend: BackendState) -> None:
         """Let the supervisor know at once that an ejected backend has answered a request successfully."""
         self._answered.append(backend.slot)
         self._send_soon(monotonic())
@@ -86,7 +86,7 @@ class OutcomeReports:
             else:
                 self._loop.call_soon(self._send_failures)
 
-    def succeeded(self, backends: "Iterable[BackendState]") -> None:
+    def succeeded(self, backends: Iterable[BackendState]) -> None:
         """Report the successes at these backends since the last report. O(backends)."""
         if self.send is None:
             return

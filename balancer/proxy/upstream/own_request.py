@@ -48,7 +48,7 @@ class OwnRequest(Requester):
 
     _response: ResponseHead
 
-    def __init__(self, waiting: Requester, head: RequestHead, destination: "Destination") -> None:
+    def __init__(self, waiting: Requester, head: RequestHead, destination: Destination) -> None:
         client = waiting.client
         is_private = destination.pool.reports_clients
         ends = client.ends_for(waiting.head) if is_private else None

@@ -44,7 +44,7 @@ class Picker:
     def clear(self) -> None:
         self.history = None
 
-    def copy_from(self, other: "Picker") -> None:
+    def copy_from(self, other: Picker) -> None:
         self.pool = other.pool
         self.session = other.session
         self.history = other.failover().fork()

@@ -147,7 +147,7 @@ class PoolPlan:
         self.may_store_bodies = pool.buffer_requests_is_auto and not self.is_http2
         self.events_idle = 0.0 if pool.body_idle_is_written else pool.tunnel_idle or math.inf
 
-    def attach(self, budget: RetryBudget | None, queue: "WaitQueue | None", backoffs: "Backoffs | None" = None) -> None:
+    def attach(self, budget: RetryBudget | None, queue: WaitQueue | None, backoffs: Backoffs | None = None) -> None:
         """Attach the retry budget, the queue and the backoffs. These objects survive a reload."""
         self.policy.attach(budget, queue)
         self.queue = queue
@@ -191,12 +191,12 @@ class Destination:
         *,
         route: str = "",
         call_timeouts: AttemptTimeouts | None = None,
-        hedge: "HedgePlan | None" = None,
-        fallback: "Destination | None" = None,
+        hedge: HedgePlan | None = None,
+        fallback: Destination | None = None,
         is_fallback: bool = False,
         passes_on: bool = False,
         repeatable: bool = False,
-        priority: "Text | None" = None,
+        priority: Text | None = None,
         side: Side | None = None,
     ) -> None:
         self.pool: Final = pool
@@ -213,7 +213,7 @@ class Destination:
         self.priority: Final = priority
         self.side: Final = side
 
-    def at(self, side: Side) -> "Destination":
+    def at(self, side: Side) -> Destination:
         """Return this destination for one version. It has no hedges, because the other version could win them."""
         return Destination(
             self.pool,
@@ -230,7 +230,7 @@ class Destination:
             side=side,
         )
 
-    def in_split(self, fallback: "Destination | None", *, passes_on: bool, is_fallback: bool) -> "Destination":
+    def in_split(self, fallback: Destination | None, *, passes_on: bool, is_fallback: bool) -> Destination:
         """Return this destination as a link in a chain of fallbacks."""
         return Destination(
             self.pool,
@@ -254,7 +254,7 @@ class Destination:
             return False
         return bool(other.pool.state.eligible) or other.can_pass_on()
 
-    def with_call_timeouts(self) -> "Destination":
+    def with_call_timeouts(self) -> Destination:
         """Return this destination for a stream that is no call of gRPC, but may be as quiet."""
         return Destination(
             self.pool,

@@ -35,7 +35,7 @@ class PoolShares:
         self._chains = [_chain(each, self._plain) for each in self._plain]
         self._point = -1.0  # drawn at the first request, so that workers and reloads do not all begin with one pool
 
-    def choose(self, head: RequestHead, values: Callable[[], RequestValues], rng: "Random") -> Destination:
+    def choose(self, head: RequestHead, values: Callable[[], RequestValues], rng: Random) -> Destination:
         destinations = self._chains
         weights = [self._weights[place] if _serves(each.pool, head) else 0.0 for place, each in enumerate(destinations)]
         if not any(weights):

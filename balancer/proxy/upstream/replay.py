@@ -56,7 +56,7 @@ class Replay:
     def discard(self) -> None:
         self.request = None
 
-    def copy_from(self, other: "Replay") -> None:
+    def copy_from(self, other: Replay) -> None:
         assert other.request is not None
         self.request = other.request.copy()
         self.resent = other.resent
@@ -93,7 +93,7 @@ class Replay:
     def count_resend(self) -> None:
         self.resent += 1
 
-    def is_resent_after(self, outcome: Outcome, requester: "Requester") -> bool:
+    def is_resent_after(self, outcome: Outcome, requester: Requester) -> bool:
         if self.dropped:
             return True
         if self.request is None:

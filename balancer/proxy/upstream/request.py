@@ -29,7 +29,7 @@ class ScriptFile(NamedTuple):
 class ScriptClient(NamedTuple):
     """What FastCGI tells a script about the client. The address and the port are "" for a Unix socket."""
 
-    values: "RequestValues"
+    values: RequestValues
     own_address: str
     peer_port: str
 
@@ -82,7 +82,7 @@ class BackendRequest:
         self.script: ScriptFile | None = None
         self.client: ScriptClient | None = None
 
-    def copy(self) -> "BackendRequest":
+    def copy(self) -> BackendRequest:
         other = BackendRequest(self.method, self.target, self.fields, self.proxy_fields, self.length)
         other.lacks_length, other.upgrade, other.wants_trailers = self.lacks_length, self.upgrade, self.wants_trailers
         other.is_tcp, other.logs_in, other.script, other.client = self.is_tcp, self.logs_in, self.script, self.client
@@ -101,7 +101,7 @@ class BackendRequest:
         """Replace the Host OF_BACKEND. Any other Host stays."""
         self.fields = self.fields.replace(_UNNAMED, b"\r\nHost: " + host, 1)
 
-    def edit_fields(self, edit: "Callable[[bytes], bytes]") -> None:
+    def edit_fields(self, edit: Callable[[bytes], bytes]) -> None:
         self.fields = edit(self.fields)
 
     def replace_lines(self, old: re.Pattern[bytes], new: bytes = b"") -> None:

@@ -87,11 +87,11 @@ class Requester(ResponseSink):
 
     # The request.
 
-    def values(self) -> "RequestValues":
+    def values(self) -> RequestValues:
         """Return the request values that templates in the configuration can use."""
         raise NotImplementedError
 
-    def request_for(self, destination: "Destination") -> BackendRequest:
+    def request_for(self, destination: Destination) -> BackendRequest:
         """Return the head for another pool. Only a requester whose destination has a fallback needs this."""
         raise NotImplementedError
 
@@ -106,7 +106,7 @@ class Requester(ResponseSink):
         """Whether waiting out a restart of the backends is better than an error."""
         return self.retries
 
-    def redirect(self, destination: "Destination") -> None:
+    def redirect(self, destination: Destination) -> None:
         self.destination = destination
 
     def holds_body(self) -> bool:
@@ -118,7 +118,7 @@ class Requester(ResponseSink):
             self.journal = Journal(self.started)
         return self.journal
 
-    def adopt(self, other: "Requester") -> None:
+    def adopt(self, other: Requester) -> None:
         """Continue with the dispatch of `other`, which has the same request. Our own attempt must have ended."""
         ended = self.attempt
         self.dispatch = other.dispatch

@@ -118,7 +118,7 @@ class ResponseBuffer:
         self._file_size += BLOCK
         return True
 
-    def _was_written(self, offsets: list[int], growth: int, writing: "asyncio.Future[None]") -> None:
+    def _was_written(self, offsets: list[int], growth: int, writing: asyncio.Future[None]) -> None:
         if writing.cancelled():  # the worker ends
             return
         error = writing.exception()
@@ -174,7 +174,7 @@ class ResponseBuffer:
         reading = self._loop.run_in_executor(THREADS, self._file.read_blocks, offsets, BLOCK)
         reading.add_done_callback(partial(self._was_read, offsets))
 
-    def _was_read(self, offsets: list[int], reading: "asyncio.Future[bytes]") -> None:
+    def _was_read(self, offsets: list[int], reading: asyncio.Future[bytes]) -> None:
         if reading.cancelled():
             return
         error = reading.exception()

@@ -68,7 +68,7 @@ class SessionCodes:
         self._registry = registry
         self._results: dict[BackendState, dict[str, Cells]] = {}
 
-    def join(self, partners: "list[SessionCodes]", cookies: set[bytes]) -> None:
+    def join(self, partners: list[SessionCodes], cookies: set[bytes]) -> None:
         """All pools of a group get the same two objects. Each adds the names of its cookies."""
         self._partners = partners
         self._head = None
@@ -101,7 +101,7 @@ class SessionCodes:
         issuer = self._issuer_of(code)
         return None if issuer is None else self._by_address.get(issuer._homes[code].address)
 
-    def _issuer_of(self, code: bytes) -> "SessionCodes | None":
+    def _issuer_of(self, code: bytes) -> SessionCodes | None:
         """O(pools of the group)."""
         if code in self._homes:
             return self

@@ -254,5 +254,5 @@ def cookie_values(head: RequestHead, name: bytes) -> list[bytes]:
     return values
 
 
-def _ends_value(byte: "i64") -> bool:
+def _ends_value(byte: i64) -> bool:
     return byte in (_SEMICOLON, _SPACE, _TAB)

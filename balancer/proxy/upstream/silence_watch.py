@@ -34,16 +34,16 @@ NAMES_LOGGED = 10
 
 @dataclass(slots=True)
 class _Pool:
-    plan: "PoolPlan"
+    plan: PoolPlan
     watch: PoolWatch
     looked_at: float = -math.inf
     suspension_logged_at: float = -math.inf
     held: set[BackendState] = field(default_factory=set)
     logged_at: dict[BackendState, float] = field(default_factory=dict)  # that it fell silent
     hangs: HangReports = field(default_factory=HangReports)
-    detection: "model.OutlierDetection | None" = None
+    detection: model.OutlierDetection | None = None
 
-    def configure(self, settings: "model.Pool") -> None:
+    def configure(self, settings: model.Pool) -> None:
         recent = monotonic() - LOG_EVERY
         self.logged_at = {key: time for key, time in self.logged_at.items() if time > recent}
         self.watch.configure(settings)
@@ -60,7 +60,7 @@ class SilenceWatch:
     def __init__(
         self,
         registry: Registry,
-        limit_changed: "Callable[[PoolPlan], None]",
+        limit_changed: Callable[[PoolPlan], None],
         limits_elsewhere: Callable[[float], bool],
         touched: dict[str, None],
     ) -> None:
@@ -76,7 +76,7 @@ class SilenceWatch:
         self._backends = 0  # in `_awake`
         self._has_work = asyncio.Event()
 
-    def rebind(self, pools: "Sequence[model.Pool]", plans: "Mapping[str, PoolPlan]") -> None:
+    def rebind(self, pools: Sequence[model.Pool], plans: Mapping[str, PoolPlan]) -> None:
         """Watch the pools of a new generation."""
         before = {pool.plan.state: pool for pool in self._pools.values()}
         self._pools, self._adaptive = {}, {}
@@ -93,7 +93,7 @@ class SilenceWatch:
         self._awake = deque(pool for pool in self._pools.values() if pool.plan.state.is_awake)
         self.update_pools(pools)
 
-    def update_pools(self, pools: "Iterable[model.Pool]") -> None:
+    def update_pools(self, pools: Iterable[model.Pool]) -> None:
         """These pools have other backends."""
         for settings in pools:
             pool = self._pools[settings.name]
@@ -159,7 +159,7 @@ class SilenceWatch:
             for state in self._adaptive.values():
                 state.wake()
 
-    def _is_needed(self, plan: "PoolPlan") -> bool:
+    def _is_needed(self, plan: PoolPlan) -> bool:
         if plan.queue is not None and len(plan.queue):
             return True
         return self._overloads.follows(plan.name) or (self._follows_limits and plan.name in self._adaptive)

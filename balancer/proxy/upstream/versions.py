@@ -27,7 +27,7 @@ _FILE: Final = re.compile(rb"\.(?!html?$|php$|aspx?$|jsp$)\w{1,12}$", re.IGNOREC
 class Side:
     """The backends of one version. `cache_key` keeps their responses apart from those of other versions."""
 
-    def __init__(self, versions: "Versions", cache_key: bytes, *, is_new: bool, is_lender: bool = False) -> None:
+    def __init__(self, versions: Versions, cache_key: bytes, *, is_new: bool, is_lender: bool = False) -> None:
         self.cache_key = cache_key
         self.is_new = is_new
         self.is_lender = is_lender
@@ -61,7 +61,7 @@ class Side:
         rng.shuffle(working)
         return next((each for each in working if state.claim(each, rng)), None)
 
-    def lender(self) -> "Side":
+    def lender(self) -> Side:
         other = self._versions.old if self.is_new else self._versions.new
         return Side(self._versions, other.cache_key, is_new=other.is_new, is_lender=True)
 

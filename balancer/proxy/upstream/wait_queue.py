@@ -72,7 +72,7 @@ class WaitQueue:
         "seconds",
     )
 
-    def __init__(self, pool: "PoolPlan", deadlines: Deadlines, board: QueueBoard, bounds: QueueBounds) -> None:
+    def __init__(self, pool: PoolPlan, deadlines: Deadlines, board: QueueBoard, bounds: QueueBounds) -> None:
         self._deadlines = deadlines
         self._board = board
         self._order: QueueOrder[Dispatch] = QueueOrder(partial(_due, board.tables, bounds.seconds))
@@ -89,7 +89,7 @@ class WaitQueue:
         self._was_stalled = False  # at the last check, all backends were silent behind a backlog
         self.configure(pool, bounds)
 
-    def configure(self, pool: "PoolPlan", bounds: QueueBounds) -> None:
+    def configure(self, pool: PoolPlan, bounds: QueueBounds) -> None:
         """Apply a new configuration. Its queue timeout also applies to waiting requests."""
         self._pool = pool
         self._bounds = bounds
@@ -156,7 +156,7 @@ class WaitQueue:
 
     def join(
         self,
-        request: "Dispatch",
+        request: Dispatch,
         now: float,
         *,
         lane: object = None,
@@ -188,7 +188,7 @@ class WaitQueue:
         self._keep_ticking(now)  # check at once: a backend may have become free before other workers saw this request
         return True
 
-    def leave(self, request: "Dispatch") -> None:
+    def leave(self, request: Dispatch) -> None:
         self._displaced.pop(request, None)
         ticket = self._order.remove(request)
         if ticket is None:
@@ -198,11 +198,11 @@ class WaitQueue:
         if not len(self):
             self._publish(now)
 
-    def _note_loss(self, ticket: "Ticket[Dispatch]", now: float, *, was_late: bool) -> None:
+    def _note_loss(self, ticket: Ticket[Dispatch], now: float, *, was_late: bool) -> None:
         fresh_first = self._pool.state.limiter.serves_fresh_first
         self._patience.left(now - ticket.since, now, was_late=was_late, fresh_first=fresh_first)
 
-    def attempt_ended(self, attempt: "Attempt", outcome: Outcome, status: int, now: float) -> bool:
+    def attempt_ended(self, attempt: Attempt, outcome: Outcome, status: int, now: float) -> bool:
         """Update the queue's statistics after an attempt. Return whether the caller must call `wake`."""
         if 0 < status < 400:  # errors are often faster than real work
             seconds = attempt.latency
@@ -214,7 +214,7 @@ class WaitQueue:
                 self.turn_wasted(attempt, now)
         return self.is_busy(now)
 
-    def turn_wasted(self, attempt: "Attempt", now: float) -> None:
+    def turn_wasted(self, attempt: Attempt, now: float) -> None:
         """Record that the client of `attempt` has given up before the response began."""
         started = attempt.requester.started
         self._patience.wasted(attempt.started - started, now - started, now)
@@ -267,7 +267,7 @@ class WaitQueue:
             self._declined.clear()  # these requests could have used the backends, but another worker was faster
         return False
 
-    def _start(self, ticket: "Ticket[Dispatch]", now: float) -> bool:
+    def _start(self, ticket: Ticket[Dispatch], now: float) -> bool:
         if not ticket.request.start_from_queue(self._pool, now):
             return False
         self._order.remove(ticket.request)
@@ -276,7 +276,7 @@ class WaitQueue:
             self._board.tables.note_turn(ticket.client, now)
         return True
 
-    def _has_other_backends(self, ticket: "Ticket[Dispatch]", now: float) -> bool:
+    def _has_other_backends(self, ticket: Ticket[Dispatch], now: float) -> bool:
         """Whether a request may start although all backends in use are full: as a trial, at a backup, or at the
         drained backend of its session.
         """
@@ -314,7 +314,7 @@ class WaitQueue:
             if not waits_on and self._order.remove(ticket.request) is not None:
                 ticket.request.got_no_backend(self._pool.state.explain(now), now)
 
-    def _firsts(self, now: float) -> "list[Ticket[Dispatch]]":
+    def _firsts(self, now: float) -> list[Ticket[Dispatch]]:
         fresh_first = self._pool.state.limiter.serves_fresh_first
         late = self._patience.late(self._duration, now, fresh_first=fresh_first)
         return self._order.firsts(late, stale_before=self._patience.stale_before(self.seconds, now))
@@ -344,7 +344,7 @@ class WaitQueue:
         """Whether the last request of a client is probably still in flight."""
         return now - self._board.tables.last_turn(client) < self._usual_duration(now)
 
-    def _keeps_last_place(self, ticket: "Ticket[Dispatch]", free: list[BackendState], now: float) -> bool:
+    def _keeps_last_place(self, ticket: Ticket[Dispatch], free: list[BackendState], now: float) -> bool:
         """Whether to delay a request that would fill the pool, because its client already has a request in flight.
 
         Suppose that one client fills the whole pool at once, with requests of equal duration. These requests then
@@ -363,7 +363,7 @@ class WaitQueue:
         return has_modest_clients and self._pool.state.is_nearly_full(free[0])
 
 
-def _due(tables: "QueueTables", queue_timeout: float, client: int) -> float:
+def _due(tables: QueueTables, queue_timeout: float, client: int) -> float:
     """Return the lowest rank that a request of `client` can get: the time when the client was last served, plus a
     delay. All workers must use the same delay.
     """

@@ -47,10 +47,10 @@ class Owner(Protocol):
     tasks: set[asyncio.Task[Any]]
     """The tasks that answer requests."""
 
-    def admit(self, connection: "Connection") -> None:
+    def admit(self, connection: Connection) -> None:
         """Called when a connection was opened."""
 
-    def forget(self, connection: "Connection") -> None:
+    def forget(self, connection: Connection) -> None:
         """Called when a connection was closed."""
 
 

@@ -59,7 +59,7 @@ class BodyStream:
         self._ended = True
         self._wake()
 
-    def __aiter__(self) -> "BodyStream":
+    def __aiter__(self) -> BodyStream:
         return self
 
     async def __anext__(self) -> bytes:

@@ -49,7 +49,7 @@ class Received(Generic[M]):
 
     __slots__ = ("_channel", "_id", "descriptors", "message")
 
-    def __init__(self, channel: "Channel[M]", message: M, request: int, descriptors: list[int]) -> None:
+    def __init__(self, channel: Channel[M], message: M, request: int, descriptors: list[int]) -> None:
         self._channel = channel
         self._id = request
         self.message = message

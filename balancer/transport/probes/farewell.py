@@ -41,7 +41,7 @@ _READ: Final = 64 * 1024
 class _Leaving:
     sock: socket.socket
     due: int  # the number of missing bytes of the answer, or negative if it is unknown
-    http2: "Http2Check | None"
+    http2: Http2Check | None
     left: int = REST_BYTES
     until: float = 0.0
 
@@ -70,7 +70,7 @@ class Farewells:
     def __len__(self) -> int:
         return len(self._open)
 
-    def take(self, sock: socket.socket, due: int, http2: "Http2Check | None" = None) -> None:
+    def take(self, sock: socket.socket, due: int, http2: Http2Check | None = None) -> None:
         """End a connection, with or without TLS. Before this call, the event loop must stop watching the socket.
 
         `due` is the number of bytes of the answer that are missing, or negative if it is unknown.

@@ -405,7 +405,7 @@ class _Probe:
         else:
             self._read_content(self._search, data)
 
-    def _read_frames(self, sock: socket.socket, http2: "Http2Check", data: bytes) -> None:
+    def _read_frames(self, sock: socket.socket, http2: Http2Check, data: bytes) -> None:
         out, passed = http2.receive(data)
         if passed:
             self._pass(passed)

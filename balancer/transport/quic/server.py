@@ -72,7 +72,7 @@ class Counters(NamedTuple):
     send_errors: int
 
 
-def certificates(pairs: Iterable[tuple[bytes, bytes]]) -> "Certificates":
+def certificates(pairs: Iterable[tuple[bytes, bytes]]) -> Certificates:
     """Take a chain and its key in PEM for each key type, the preferred type first. Raises ValueError or OSError."""
     libraries.versions()
     from balancer.transport.quic._quic import Certificates
@@ -89,8 +89,8 @@ class QuicServer:
         index: int,
         secret: bytes,
         limits: Limits,
-        choose: "Callable[[str], Certificates | None]",
-        admit: "Callable[[Connection], Receiver | None]",
+        choose: Callable[[str], Certificates | None],
+        admit: Callable[[Connection], Receiver | None],
     ) -> None:
         """Begin to serve a bound socket, which the caller closes after `close`. Raises OSError.
 
@@ -200,7 +200,7 @@ class QuicServer:
                 self._loop.call_soon(self._deliver)
                 raise
 
-    def _welcome(self, connection: "Connection") -> Receiver | None:
+    def _welcome(self, connection: Connection) -> Receiver | None:
         receiver = None if connection.over else self._admit(connection)
         if receiver is None:
             connection.close(_ENHANCE_YOUR_CALM)

@@ -18,7 +18,7 @@ async def repeat(step: Callable[[], float | None], *, after: float) -> None:
     await ended
 
 
-def _run_step(step: Callable[[], float | None], ended: "asyncio.Future[None]") -> None:
+def _run_step(step: Callable[[], float | None], ended: asyncio.Future[None]) -> None:
     if ended.cancelled():
         return
     try:

@@ -190,7 +190,7 @@ class Deadline:
 
     __slots__ = ("_args", "_callback", "_owner", "when")
 
-    def __init__(self, owner: "Deadlines", when: float, callback: Callable[..., object], args: tuple[Any, ...]) -> None:
+    def __init__(self, owner: Deadlines, when: float, callback: Callable[..., object], args: tuple[Any, ...]) -> None:
         self._owner: Deadlines | None = owner
         self.when = when
         self._callback: Callable[..., object] | None = callback

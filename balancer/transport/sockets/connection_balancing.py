@@ -207,7 +207,7 @@ class ConnectionBalancing:
         if is_rung and self.rung is not None:
             self.rung()
 
-    def _accept(self, message: "_Message") -> None:
+    def _accept(self, message: _Message) -> None:
         if message.connection is None:
             self._count(message.giver)
             return

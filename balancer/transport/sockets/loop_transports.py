@@ -24,7 +24,7 @@ Target = tuple[str, int, str]
 class LoopTransports:
     """Accepted sockets must be non-blocking, and have TCP_NODELAY from their listening socket."""
 
-    accept: "Callable[[int], Transport | None] | None" = None
+    accept: Callable[[int], Transport | None] | None = None
     """Accepts a connection without a socket object and a task, if that is possible."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -36,7 +36,7 @@ class LoopTransports:
         """
         return False
 
-    def tls_layer(self) -> "LayerTransports | None":
+    def tls_layer(self) -> LayerTransports | None:
         """Return the socket layer if it can encrypt. Otherwise, clients with TLS need `serve_tls`."""
         return None
 

@@ -28,7 +28,7 @@ class Sendfile:
 
     __slots__ = ("_awaits_drain", "_thread_fd", "_transport", "_wanted", "_works", "_zero_copy")
 
-    def __init__(self, transport: "Transport", zero_copy: bool) -> None:
+    def __init__(self, transport: Transport, zero_copy: bool) -> None:
         self._zero_copy = zero_copy
         self._wanted = 0
         self._transport = transport

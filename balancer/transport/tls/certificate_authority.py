@@ -67,7 +67,7 @@ class Authority:
         self._key = key
 
     @classmethod
-    def create(cls, now: datetime) -> "Authority":
+    def create(cls, now: datetime) -> Authority:
         key = _new_key()
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "balancer cluster authority")])
         builder = _builder(name, name, key, now, now + AUTHORITY_LIFE)
@@ -76,7 +76,7 @@ class Authority:
         return cls(builder.sign(key, hashes.SHA256()), key)
 
     @classmethod
-    def load(cls, certificates: bytes, key: bytes) -> "Authority":
+    def load(cls, certificates: bytes, key: bytes) -> Authority:
         """Return the authority in `certificates` to which `key` belongs. `certificates` may also contain other
         authorities.
 

@@ -217,7 +217,7 @@ def load_authorities(context: ssl.SSLContext, path: str, files: Files) -> None:
         raise UnusableFileError(path, f"is no usable PEM file of authorities: {reason}") from error
 
 
-def hold_unread(transport: "asyncio.BaseTransport") -> None:
+def hold_unread(transport: asyncio.BaseTransport) -> None:
     """Prevent the loss of data while reading is paused. Call this in `connection_made`. Without TLS, it does nothing.
 
     A peer may send its last bytes and close the connection while reading is paused. uvloop 0.23 then drops up to 256

@@ -64,7 +64,7 @@ async def _data(connection: socket.socket, seconds: float) -> bool:
     return True
 
 
-def _wake(waiting: "asyncio.Future[None]") -> bool:
+def _wake(waiting: asyncio.Future[None]) -> bool:
     if not waiting.done():
         waiting.set_result(None)
     return False

@@ -19,7 +19,7 @@ _LENGTH = re.compile(rb"\r\ncontent-length: (\d+)", re.IGNORECASE)
 class Call:
     """A request that a backend has received. Health checks have no `number`."""
 
-    backend: "Backend"
+    backend: Backend
     path: str
     number: str
     writer: asyncio.StreamWriter

@@ -124,7 +124,7 @@ class Site:
 
     def _start_server(
         self, pool: model.Pool, name: str, not_found: set[float], timeline: Timeline, rng: Random
-    ) -> "Server":
+    ) -> Server:
         server = Server(self, name, not_found, timeline, rng, connect_timeout=pool.timeouts.connect)
         other_pool = model.Pool(name="neighbour", backends=pool.backends[:1], health_check=pool.health_check)
         for _ in range(self.neighbours):

@@ -71,7 +71,7 @@ class ServerView:
         """Return what the server has sent on a stream so far."""
         return self.streams.setdefault(number, StreamView())
 
-    def read(self, received: bytes | bytearray) -> "ServerView":
+    def read(self, received: bytes | bytearray) -> ServerView:
         """Read the frames that have arrived completely. `received` has all bytes of the connection so far."""
         while len(received) - self._at >= 9:
             length = int.from_bytes(received[self._at : self._at + 3], "big")

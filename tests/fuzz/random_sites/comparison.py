@@ -56,7 +56,7 @@ class Outcome:
     transcript: Transcript = field(default_factory=Transcript)
     log: Counter[bytes] = field(default_factory=Counter)
 
-    def differences(self, new: "Outcome") -> Iterator[str]:
+    def differences(self, new: Outcome) -> Iterator[str]:
         yield from self.transcript.differences(new.transcript)
         yield from (f"only in the old log: {line!r}" for line in self.log - new.log)
         yield from (f"only in the new log: {line!r}" for line in new.log - self.log)

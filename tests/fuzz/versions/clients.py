@@ -30,7 +30,7 @@ _last_chunk = re.compile(rb"(?:\A|(?<=\r\n))0+(?:;last)?\r\n(?:[^\r]+\r\n)*\r\n\
 class Call:
     """A request on its way. `unsent` has the pieces that are left; an empty piece stands for a FIN."""
 
-    def __init__(self, request: Request, client: "Client", cookie: bytes) -> None:
+    def __init__(self, request: Request, client: Client, cookie: bytes) -> None:
         self.request = request
         self.client = client
         self.lines = [b"Cookie: " + cookie if line == COOKIE else line for line in request.lines]

@@ -35,7 +35,7 @@ class Transcript:
     stalled: bool = False
     exact_sizes: set[str] = field(default_factory=set)
 
-    def differences(self, other: "Transcript") -> Iterator[str]:
+    def differences(self, other: Transcript) -> Iterator[str]:
         """Describe each place at which `other`, the new version, differs."""
         for place in sorted(self.seen.keys() | other.seen.keys()):
             old, new = self.seen.get(place, b"(nothing)"), other.seen.get(place, b"(nothing)")

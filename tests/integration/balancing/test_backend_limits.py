@@ -27,7 +27,7 @@ class CountingServers:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._run, name="counting-servers")
 
-    def __enter__(self) -> "CountingServers":
+    def __enter__(self) -> CountingServers:
         self._thread.start()
         assert self._started.wait(60.0)
         return self

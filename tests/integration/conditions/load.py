@@ -67,7 +67,7 @@ class Load:
                     await asyncio.sleep(0.001)
                 await after_a_third()
 
-    async def _connect(self) -> "_Connection":
+    async def _connect(self) -> _Connection:
         _, connection = await asyncio.get_running_loop().create_connection(_Connection, "127.0.0.1", self.port)
         return connection
 

@@ -40,7 +40,7 @@ class Relays:
         self._news = asyncio.Condition()
 
     @classmethod
-    async def open(cls, names: Sequence[str]) -> "Relays":
+    async def open(cls, names: Sequence[str]) -> Relays:
         """Create the relays and let them listen."""
         made = cls(names)
         for name in names:

@@ -83,7 +83,7 @@ def three(running: Three) -> Iterator[Three]:
     assert everywhere(running), running.said()
 
 
-def command(daemon: Daemon, *arguments: str) -> "subprocess.CompletedProcess[str]":
+def command(daemon: Daemon, *arguments: str) -> subprocess.CompletedProcess[str]:
     line = [sys.executable, "-m", "balancer", *arguments, "--admin", daemon.admin]
     return subprocess.run(line, capture_output=True, text=True, timeout=PATIENCE, check=False)
 

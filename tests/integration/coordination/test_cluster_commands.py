@@ -76,7 +76,7 @@ def run(etcd: Etcd, *words: str, stdin: bytes = b"", environ: dict[str, str] | N
 
 
 @contextmanager
-def started(etcd: Etcd, *words: str) -> Iterator["subprocess.Popen[bytes]"]:
+def started(etcd: Etcd, *words: str) -> Iterator[subprocess.Popen[bytes]]:
     """Start a command in a separate process, which is killed at the end."""
     process = subprocess.Popen(
         [sys.executable, "-m", "balancer", "cluster", *words],
@@ -94,17 +94,17 @@ def started(etcd: Etcd, *words: str) -> Iterator["subprocess.Popen[bytes]"]:
         process.communicate()
 
 
-def line(process: "subprocess.Popen[bytes]") -> str:
+def line(process: subprocess.Popen[bytes]) -> str:
     assert process.stdout is not None
     return process.stdout.readline().decode().strip()
 
 
-def error_line(process: "subprocess.Popen[bytes]") -> str:
+def error_line(process: subprocess.Popen[bytes]) -> str:
     assert process.stderr is not None
     return process.stderr.readline().decode().strip()
 
 
-def ended(process: "subprocess.Popen[bytes]") -> tuple[int, str, str]:
+def ended(process: subprocess.Popen[bytes]) -> tuple[int, str, str]:
     """Wait for the end of a process. Returns its exit status, the rest of its output, and its errors."""
     out, err = process.communicate(timeout=PATIENCE)
     return process.returncode, out.decode(), err.decode()

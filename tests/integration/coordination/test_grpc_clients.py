@@ -65,7 +65,7 @@ class Member:
             assert wait_until(lambda: daemon.events("member.became_ready"), PATIENCE), daemon.stderr
             yield daemon
 
-    def _start(self, words: str, **streams: Any) -> "subprocess.Popen[str]":
+    def _start(self, words: str, **streams: Any) -> subprocess.Popen[str]:
         command = [PROGRAM, f"--command-timeout={TIMEOUT}s", f"--dial-timeout={TIMEOUT}s", *self._options]
         environ = {**os.environ, "ETCDCTL_API": "3"}
         return subprocess.Popen([*command, *words.split()], env=environ, cwd=self.folder, text=True, **streams)

@@ -229,7 +229,7 @@ def test_unreadable_files_of_a_member_are_logged_but_not_treated_as_corrupt_data
         assert not any("exception" in event for event in daemon.events())
 
 
-def command(client: int, *arguments: str) -> "subprocess.CompletedProcess[str]":
+def command(client: int, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run `balancer cluster ...` at the member with this port for clients."""
     line = [sys.executable, "-m", "balancer", "cluster", "--endpoints", f"http://127.0.0.1:{client}", *arguments]
     return subprocess.run(line, capture_output=True, text=True, timeout=PATIENCE, check=False)

@@ -16,7 +16,7 @@ from tests.support.network.ports import free_ports
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
 
-def command(client: int, *arguments: str) -> "subprocess.CompletedProcess[str]":
+def command(client: int, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run `balancer cluster ...` at the member with this port for clients."""
     line = [sys.executable, "-m", "balancer", "cluster", "--endpoints", f"http://127.0.0.1:{client}", *arguments]
     return subprocess.run(line, capture_output=True, text=True, timeout=PATIENCE, check=False)

@@ -15,7 +15,7 @@ from tests.support.network.ports import free_ports
 pytestmark = pytest.mark.ci
 
 
-def run_command(daemon: Daemon, *words: str) -> "subprocess.CompletedProcess[str]":
+def run_command(daemon: Daemon, *words: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "balancer", *words]
     return subprocess.run(command, capture_output=True, text=True, check=False, cwd=daemon.folder)
 

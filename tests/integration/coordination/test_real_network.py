@@ -148,7 +148,7 @@ async def cut_relays() -> None:
         await network.close()
 
 
-async def silent(coming: "asyncio.Future[bytes] | object") -> None:
+async def silent(coming: asyncio.Future[bytes] | object) -> None:
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(SILENCE):
             await coming  # type: ignore[misc]

@@ -91,7 +91,7 @@ class Result:
 class _Connection(asyncio.Protocol):
     """Sends one request at a time, and reports how it ended."""
 
-    def __init__(self, load: "Load") -> None:
+    def __init__(self, load: Load) -> None:
         self.load = load
         self.port = 0
         self.buffer = bytearray()

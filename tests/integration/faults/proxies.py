@@ -101,7 +101,7 @@ def _program(name: str) -> str:
 @contextmanager
 def _running(
     argv: Sequence[str], folder: Path, listener: socket.socket, more: dict[str, str]
-) -> Iterator["subprocess.Popen[bytes]"]:
+) -> Iterator[subprocess.Popen[bytes]]:
     """Start another product with a listening socket that it inherits."""
     said = folder / "stderr"
     with said.open("wb") as stderr:
@@ -130,7 +130,7 @@ def _running(
                 os.kill(pid, signal.SIGKILL)
 
 
-def _wait_accepting(process: "subprocess.Popen[bytes]", address: tuple[str, int], said: Path) -> None:
+def _wait_accepting(process: subprocess.Popen[bytes], address: tuple[str, int], said: Path) -> None:
     """Wait for an answer, even for an error. A connection is not enough, because the kernel alone accepts it."""
     until = time.monotonic() + _START_SECONDS
     while time.monotonic() < until and process.poll() is None:

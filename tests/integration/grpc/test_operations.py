@@ -34,7 +34,7 @@ class Service:
     """The servers, the daemon and the client. Each server writes the numbers of its calls into a journal."""
 
     daemon: Daemon
-    client: "subprocess.Popen[str]"
+    client: subprocess.Popen[str]
 
     def __init__(self, folder: Path, stack: ExitStack) -> None:
         self._folder = folder

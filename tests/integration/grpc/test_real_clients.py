@@ -72,7 +72,7 @@ def test_grpcurl_makes_all_kinds_of_calls(daemon: Daemon, way: str) -> None:
     command = [str(require_program("grpcurl")), *(["-cacert", ca] if ca else ["-plaintext"])]
     command += ["-import-path", str(FOLDER), "-proto", "grpc_echo.proto", "-d", "@", target]
 
-    def call(method: str, *words: str) -> "subprocess.CompletedProcess[str]":
+    def call(method: str, *words: str) -> subprocess.CompletedProcess[str]:
         messages = "".join(json.dumps({"words": [word]}) for word in words)
         return subprocess.run(
             [*command, f"test.Echo/{method}"], input=messages, capture_output=True, text=True, timeout=120, check=False

@@ -158,7 +158,7 @@ def test_a_client_of_http2_that_pauses_again_and_again_gets_everything(tmp_path:
             assert received == 2 * MIB
 
 
-def _same(client: "Stalled") -> "Stalled":
+def _same(client: Stalled) -> Stalled:
     return client
 
 

@@ -89,7 +89,7 @@ class Ends:
     def close_backend(self) -> None:
         self._over.set()
 
-    def __enter__(self) -> "Ends":
+    def __enter__(self) -> Ends:
         return self
 
     def __exit__(self, *_: object) -> None:

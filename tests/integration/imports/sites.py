@@ -42,7 +42,7 @@ class Asked:
     is_chunked: bool = False
 
     @property
-    def slashed(self) -> "Asked":
+    def slashed(self) -> Asked:
         """The same request with a slash at the end of its path."""
         path, mark, query = self.target.partition("?")
         return replace(self, target=f"{path}/{mark}{query}")

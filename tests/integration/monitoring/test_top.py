@@ -45,7 +45,7 @@ def top(url: str, *words: str) -> Result:
 class Terminal:
     """The other end of the terminal in which `process` runs."""
 
-    def __init__(self, descriptor: int, process: "subprocess.Popen[bytes]") -> None:
+    def __init__(self, descriptor: int, process: subprocess.Popen[bytes]) -> None:
         self.descriptor = descriptor
         self.process = process
 

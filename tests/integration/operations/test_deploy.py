@@ -137,7 +137,7 @@ class BlueGreen:
         assert wait_until(lambda: not any(map(is_alive, processes)), READY_SECONDS)
         self.daemon = self._stack.enter_context(Daemon(self._settings, self.daemon.folder))
 
-    def deploy_until(self, stage: str) -> "subprocess.Popen[bytes]":
+    def deploy_until(self, stage: str) -> subprocess.Popen[bytes]:
         """Start a command that stays at `stage`: for a server that is down, for a verdict, or for sessions."""
         self.versions()  # these clients get sessions
         words = [f"127.0.0.1:{free_ports(1)[0]}" if stage == "start" else self.idle]

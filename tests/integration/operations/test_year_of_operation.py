@@ -103,7 +103,7 @@ class Visitors:
             for sent, listener, new in product((None, BODY), ("plain", "secure"), (False, True))
         }
 
-    def __enter__(self) -> "Visitors":
+    def __enter__(self) -> Visitors:
         for load in self.loads.values():
             self._stack.enter_context(load)
         return self

@@ -45,7 +45,7 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         scene.close()
 
 
-def answering(*parts: bytes, keep: bool = True) -> "partial[bool]":
+def answering(*parts: bytes, keep: bool = True) -> partial[bool]:
     """A script for the backend, which sends these parts as its answer."""
 
     def script(parts: tuple[bytes, ...], talk: Talk, _: Message) -> bool:

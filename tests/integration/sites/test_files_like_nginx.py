@@ -185,7 +185,7 @@ class Pair:
             self.theirs = self._connect()
         return theirs, ours
 
-    def __enter__(self) -> "Pair":
+    def __enter__(self) -> Pair:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -17,7 +17,7 @@ run out first, and clients also ask former members.
 """
 
 
-def heal(world: "World") -> None:
+def heal(world: World) -> None:
     """End the faults, and wait until the cluster works. Raises BrokenLawError if this takes too long."""
     world.healing = True
     for member in list(world.members.values()):
@@ -49,7 +49,7 @@ def heal(world: "World") -> None:
     raise BrokenLawError(f"healed for {BOUND} s: {served}; {'; '.join(words)}")
 
 
-def _core(world: "World") -> list[int]:
+def _core(world: World) -> list[int]:
     """Return the members that heal: enough for a majority in every membership that a member may use. If that is
     impossible, all members that still have their disk heal.
     """
@@ -64,7 +64,7 @@ def _core(world: "World") -> list[int]:
     return sorted(chosen + extra)
 
 
-def _memberships(world: "World") -> list[set[int]]:
+def _memberships(world: World) -> list[set[int]]:
     """Return the voters of each membership that a member may use: the newest one, the one before it if a disk does not
     have the newest one, and those that are not applied yet.
     """
@@ -79,7 +79,7 @@ def _memberships(world: "World") -> list[set[int]]:
     return ways
 
 
-def _leave(world: "World", member: "Member") -> None:
+def _leave(world: World, member: Member) -> None:
     """Keep a member out of the healed part: it is down, or it receives no messages, or its own messages are lost."""
     how = world.rng.choice(("down", "deaf", "mute"))
     member.left = True
@@ -95,7 +95,7 @@ def _leave(world: "World", member: "Member") -> None:
         member.start()
 
 
-def _of_one_mind(world: "World", core: list[int]) -> bool:
+def _of_one_mind(world: World, core: list[int]) -> bool:
     """Whether the healed members of the cluster run, have a leader, and have applied nearly the same entries."""
     members = [world.members[id] for id in core if id in world.membership.voters]
     if not all(each.up for each in members):

@@ -51,7 +51,7 @@ def outcome_is_known(answer: object) -> bool:
 class Clients:
     """All clients of a history."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self.world = world
         self.operations: list[Operation] = []
         self.crowds: list[RangeResponse] = []  # the results of reading all keys with the prefix CROWD
@@ -67,7 +67,7 @@ class Clients:
         """Send a request to a random member."""
         return (yield ask(self._somebody(), kind, argument, seconds))
 
-    def _somebody(self) -> "Member":
+    def _somebody(self) -> Member:
         """Return a random member. After the faults, it must belong to the cluster, because removed members may not know
         that they were removed.
         """
@@ -196,7 +196,7 @@ class Clients:
             if rng.random() < 0.7:
                 yield from self._ask("submit", LeaseRevokeRequest(lease))
 
-    def _hold(self, name: bytes, lease: int, keeper: "_Keeper") -> Doing:
+    def _hold(self, name: bytes, lease: int, keeper: _Keeper) -> Doing:
         rng, laws = self.world.rng, self.world.lock_laws
         member = self._somebody()
         answer = yield ask(member, "lock", (name, lease), 5.0)

@@ -18,7 +18,7 @@ REFUSED = object()
 Answer = Callable[[object], None]
 
 
-def ask(member: "Member", kind: str, argument: Any, seconds: float) -> Wait:
+def ask(member: Member, kind: str, argument: Any, seconds: float) -> Wait:
     """Wait for the answer to a request: REFUSED, None if the outcome is unknown (timeout or reset), or the answer of
     the service.
 
@@ -48,13 +48,13 @@ def ask(member: "Member", kind: str, argument: Any, seconds: float) -> Wait:
     return wait
 
 
-def _submit(member: "Member", request: Any, seconds: float, done: Answer) -> None:
+def _submit(member: Member, request: Any, seconds: float, done: Answer) -> None:
     now = member.local()
     assert member.replica is not None
     member.replica.submit(request, now, now + seconds, done)
 
 
-def _read(member: "Member", request: Any, seconds: float, done: Answer) -> None:
+def _read(member: Member, request: Any, seconds: float, done: Answer) -> None:
     replica, now = member.replica, member.local()
     assert replica is not None
 
@@ -67,13 +67,13 @@ def _read(member: "Member", request: Any, seconds: float, done: Answer) -> None:
     replica.read(now, now + seconds, turn)
 
 
-def _keep(member: "Member", lease: int, seconds: float, done: Answer) -> None:
+def _keep(member: Member, lease: int, seconds: float, done: Answer) -> None:
     now = member.local()
     assert member.replica is not None
     member.replica.keep_alive(lease, now, now + seconds, done)
 
 
-def _lock(member: "Member", argument: tuple[bytes, int], seconds: float, done: Answer) -> None:
+def _lock(member: Member, argument: tuple[bytes, int], seconds: float, done: Answer) -> None:
     """Do the same as `CoordinationService.lock`. The answer has the claim and its state."""
     name, lease = argument
     replica = member.replica
@@ -95,7 +95,7 @@ def _lock(member: "Member", argument: tuple[bytes, int], seconds: float, done: A
     _submit(member, locks.acquire(name, lease), seconds, acquired)
 
 
-def _give_up(member: "Member", argument: tuple[bytes, int], seconds: float, done: Answer) -> None:
+def _give_up(member: Member, argument: tuple[bytes, int], seconds: float, done: Answer) -> None:
     """Do the same as the service when a waiting client cancels its request."""
     key = locks.owner_key(*argument)
     for claim in [each for each in member.claims if each.key == key]:

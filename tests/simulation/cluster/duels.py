@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 class Duels:
     """Causes duels in two of three histories, until the world heals. A history without faults has no duels."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         if world.rng.random() < 2 / 3 and world.dials.fault_mean < world.dials.span:
             Process(world, self._strike)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 class Faults:
     """Causes faults until the world heals."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._deeds = {
             "crash": self._crash,
@@ -58,12 +58,12 @@ class Faults:
             else:
                 self._do(deed, leader)
 
-    def _do(self, deed: str, member: "Member | None") -> None:
+    def _do(self, deed: str, member: Member | None) -> None:
         if member is not None:
             self._world.step(deed, member.id, ())
             self._deeds[deed](member)
 
-    def _victim(self) -> "Member | None":
+    def _victim(self) -> Member | None:
         """Return a random member that is up, and the leader more often than others."""
         world = self._world
         leaders = [each for each in world.members.values() if each.leads]
@@ -72,7 +72,7 @@ class Faults:
         up = [each for each in world.members.values() if each.up]
         return world.rng.choice(up) if up else None
 
-    def _crash(self, member: "Member") -> None:
+    def _crash(self, member: Member) -> None:
         """Crash a member at once, or during one of the next operations of its disk."""
         rng = self._world.rng
         dice = rng.random()
@@ -83,21 +83,21 @@ class Faults:
         else:
             member.disk.crash_at(member.disk.operations + rng.randrange(4))
 
-    def _restart(self, member: "Member") -> None:
+    def _restart(self, member: Member) -> None:
         member.stop()
 
-    def _pause(self, member: "Member") -> None:
+    def _pause(self, member: Member) -> None:
         """Pause a member, sometimes for longer than an election or a lease."""
         rng = self._world.rng
         member.pause(rng.choice((rng.uniform(0.1, 0.5), rng.uniform(0.5, 1.5), rng.uniform(1.0, 4.0))))
 
-    def _slow(self, member: "Member") -> None:
+    def _slow(self, member: Member) -> None:
         member.slow_until = self._world.timeline.now + self._world.rng.uniform(0.2, 2.0)
 
-    def _fail(self, member: "Member") -> None:
+    def _fail(self, member: Member) -> None:
         member.plan_failure(self._world.rng)
 
-    def _wipe(self, member: "Member") -> None:
+    def _wipe(self, member: Member) -> None:
         """Replace a member's disk with an empty one. The member must not return with the same id."""
         world = self._world
         if not world.may_lose_disk(member):
@@ -108,7 +108,7 @@ class Faults:
         check_kept_out(world, member)
         world.counts["disks lost"] += 1
 
-    def _partition(self, member: "Member") -> None:
+    def _partition(self, member: Member) -> None:
         world = self._world
         ids = [id for id, each in world.members.items() if each.state in ("up", "down")]
         links, what = partition(world.rng, member.id, ids)

@@ -47,23 +47,23 @@ class Laws(ABC):
     # ---- what each engine must keep in its own way
 
     @abstractmethod
-    def look(self, member: "Member") -> None:
+    def look(self, member: Member) -> None:
         """Check the state of a member after a step."""
 
     @abstractmethod
-    def writes(self, member: "Member", ready: Ready) -> None:
+    def writes(self, member: Member, ready: Ready) -> None:
         """Check what a member wants to write."""
 
     @abstractmethod
-    def sends(self, member: "Member", message: Envelope) -> None:
+    def sends(self, member: Member, message: Envelope) -> None:
         """Check a message of the engine. Everything in it must be on the sender's disk."""
 
     @abstractmethod
-    def is_committed(self, member: "Member", index: int, term: int) -> bool:
+    def is_committed(self, member: Member, index: int, term: int) -> bool:
         """Whether the entry that `member` applies is committed."""
 
     @abstractmethod
-    def changes_in_log(self, member: "Member", after: int) -> list[Entry]:
+    def changes_in_log(self, member: Member, after: int) -> list[Entry]:
         """Return the entries with memberships that a running member has after this index, committed or not."""
 
     def _leads(self, id: NodeId, term: int) -> None:
@@ -72,7 +72,7 @@ class Laws(ABC):
             raise BrokenLawError(f"members {other} and {id} both lead term {term}")
         self._counts["elections"] += 1
 
-    def _votes_for(self, member: "Member", term: int, candidate: NodeId) -> None:
+    def _votes_for(self, member: Member, term: int, candidate: NodeId) -> None:
         disk = member.durable
         if (disk.term, disk.vote) != (term, candidate) and disk.term <= term:
             raise BrokenLawError(f"member {member.id} votes for {candidate} in {term}, its disk for {disk.vote}")
@@ -81,7 +81,7 @@ class Laws(ABC):
 
     # ---- what is applied
 
-    def applies(self, member: "Member", machine: StateMachine, index: int, term: int, data: bytes) -> Applied:
+    def applies(self, member: Member, machine: StateMachine, index: int, term: int, data: bytes) -> Applied:
         """Let `machine` apply an entry, and compare the result with the result at other members."""
         if not self.is_committed(member, index, term):
             raise BrokenLawError(f"member {member.id} applies ({index}, {term}), which is not committed")
@@ -104,7 +104,7 @@ class Laws(ABC):
             raise BrokenLawError(f"member {member.id} came to something else by entry {index}")
         return applied
 
-    def installed(self, member: "Member", machine: StateMachine, mark: SnapshotMark) -> None:
+    def installed(self, member: Member, machine: StateMachine, mark: SnapshotMark) -> None:
         """Check that a snapshot has the state after the entry that it names."""
         index = mark.index
         if machine.applied_index != index or index > len(self._applied):

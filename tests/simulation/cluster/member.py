@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 class Member:
     """A member, which is also the `Outlet` of its replica. `state` is up, down, lost (without its disk) or removed."""
 
-    def __init__(self, world: "World", id: NodeId, membership: Membership) -> None:
+    def __init__(self, world: World, id: NodeId, membership: Membership) -> None:
         self.world = world
         self.id = id
         self.pace = Random(world.seed * 100 + id)  # decides when postponed work is done; no answer may depend on it

@@ -16,7 +16,7 @@ LATE = 0.3
 class Network:
     """Directed links between members. A cut link loses new messages, but earlier messages still arrive."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._cuts: list[frozenset[Link]] = []
         self._closed: frozenset[Link] = frozenset()

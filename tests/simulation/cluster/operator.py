@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 class Operator:
     """Changes the membership until the faults end."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._asked: set[int] = set()  # all members of all proposed memberships
         Process(world, self._watch)
@@ -36,11 +36,11 @@ class Operator:
             if leader is not None and not leader.paused and (weight or self._lost(leader)):
                 leader.happen(leader.life, "change", self._change, leader)
 
-    def _lost(self, leader: "Member") -> list[int]:
+    def _lost(self, leader: Member) -> list[int]:
         membership = leader.status.membership
         return [id for id in membership.voters if self._world.members[id].state == "lost"]
 
-    def _change(self, leader: "Member") -> None:
+    def _change(self, leader: Member) -> None:
         world, rng, status = self._world, self._world.rng, leader.status
         voters, learners = set(status.membership.voters), set(status.membership.learners)
         may_remove = not world.dials.weights["wipe"]
@@ -65,7 +65,7 @@ class Operator:
             return
         self._propose(leader, Membership(tuple(sorted(voters)), tuple(sorted(learners))), added)
 
-    def _propose(self, leader: "Member", membership: Membership, added: int) -> None:
+    def _propose(self, leader: Member, membership: Membership, added: int) -> None:
         world = self._world
         assert leader.replica is not None
         try:
@@ -76,7 +76,7 @@ class Operator:
         if added:
             world.add(added, Membership()).start()
 
-    def _transfer(self, leader: "Member", to: int) -> None:
+    def _transfer(self, leader: Member, to: int) -> None:
         assert leader.replica is not None
         try:
             leader.replica.node.transfer_leadership(to)
@@ -103,5 +103,5 @@ class Operator:
                 world.counts["members removed"] += 1
 
 
-def _term(member: "Member") -> int:
+def _term(member: Member) -> int:
     return member.status.term

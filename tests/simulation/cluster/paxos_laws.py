@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from tests.simulation.cluster.member import Member
 
 
-def state_of(member: "Member") -> State:
+def state_of(member: Member) -> State:
     assert member.replica is not None
     return member.replica.node._state  # type: ignore[attr-defined, no-any-return]
 
@@ -25,7 +25,7 @@ class PaxosLaws(Laws):
         super().__init__(now, counts)
         self._ledger: Ledger | None = None
 
-    def _checked(self, member: "Member") -> Ledger:
+    def _checked(self, member: Member) -> Ledger:
         """Check the member, and return the ledger. An engine can learn a value and use it within one step."""
         if self._ledger is None:
             world = member.world
@@ -34,22 +34,22 @@ class PaxosLaws(Laws):
         self._ledger.look(state_of(member))
         return self._ledger
 
-    def look(self, member: "Member") -> None:
+    def look(self, member: Member) -> None:
         self._checked(member)
 
-    def writes(self, member: "Member", ready: Ready) -> None:
+    def writes(self, member: Member, ready: Ready) -> None:
         self._checked(member).accepts(member.id, ready.slots)
 
-    def sends(self, member: "Member", message: Envelope) -> None:
+    def sends(self, member: Member, message: Envelope) -> None:
         self._checked(member).sends(message, member.durable.term)
         if isinstance(message, Prepare | Promise):
             self._votes_for(member, message.term, message.to if isinstance(message, Promise) else member.id)
 
-    def is_committed(self, member: "Member", index: int, term: int) -> bool:
+    def is_committed(self, member: Member, index: int, term: int) -> bool:
         chosen = self._checked(member).committed
         return index in chosen and chosen[index].term == term
 
-    def changes_in_log(self, member: "Member", after: int) -> list[Entry]:
+    def changes_in_log(self, member: Member, after: int) -> list[Entry]:
         state = state_of(member)
         entries = [*map(state.log.entry, state.log.membership_indexes), *(s.entry for s in state.accepted.values())]
         return [entry for entry in entries if entry.kind is EntryKind.MEMBERSHIP and entry.index > after]

@@ -23,7 +23,7 @@ class Process:
 
     __slots__ = ("_doing", "_turn", "rate", "world")
 
-    def __init__(self, world: "World", doing: Callable[["Process"], Doing]) -> None:
+    def __init__(self, world: World, doing: Callable[[Process], Doing]) -> None:
         self.world = world
         self.rate = world.rng.uniform(1 / MAX_RATE, MAX_RATE) if world.dials.drift else 1.0
         self._turn = 0

@@ -25,7 +25,7 @@ SWEEP_EVERY = 16
 """The number of steps between two checks of a member's own invariants. Such a check takes longer than a step."""
 
 
-def core_of(member: "Member") -> Core:
+def core_of(member: Member) -> Core:
     assert member.replica is not None
     return member.replica.node._core  # type: ignore[attr-defined, no-any-return]
 
@@ -38,18 +38,18 @@ class RaftLaws(Laws):
         self._committed_in: list[int] = []  # the terms whose leaders committed them
         self._steps = 0
 
-    def is_committed(self, member: "Member", index: int, term: int) -> bool:
+    def is_committed(self, member: Member, index: int, term: int) -> bool:
         if index > len(self._committed_terms):
             self._count_committed(member, core_of(member))  # a core can commit and return an entry in the same step
         return index <= len(self._committed_terms) and self._committed_terms[index - 1] == term
 
-    def changes_in_log(self, member: "Member", after: int) -> list[Entry]:
+    def changes_in_log(self, member: Member, after: int) -> list[Entry]:
         log = core_of(member).log
         return [log.entry(index) for index in log.membership_indexes if index > after]
 
     # ---- one member, after a step
 
-    def look(self, member: "Member") -> None:
+    def look(self, member: Member) -> None:
         """Check the state of a member after a step. O(1 + newly committed entries)."""
         core = core_of(member)
         if core.commit < member.commit_seen:
@@ -75,7 +75,7 @@ class RaftLaws(Laws):
         if index > core.log.base_index and core.log.term_at(index) != self._committed_terms[index - 1]:
             raise BrokenLawError(f"leader {core.id} of term {core.term} lacks the committed entry {index}")
 
-    def _count_committed(self, member: "Member", core: Core) -> None:
+    def _count_committed(self, member: Member, core: Core) -> None:
         world = member.world
         for index in range(len(self._committed_terms) + 1, core.commit + 1):
             term = core.log.term_at(index)
@@ -90,7 +90,7 @@ class RaftLaws(Laws):
 
     # ---- what is written and sent
 
-    def writes(self, member: "Member", ready: Ready) -> None:
+    def writes(self, member: Member, ready: Ready) -> None:
         """Check the law of log matching. By induction, it is enough to compare each entry, and the term of the entry
         before it.
         """
@@ -104,7 +104,7 @@ class RaftLaws(Laws):
                 raise BrokenLawError(f"two entries are ({entry.index}, {entry.term})")
             before = entry.term
 
-    def sends(self, member: "Member", message: Envelope) -> None:
+    def sends(self, member: Member, message: Envelope) -> None:
         """Check that everything in the message is on the sender's disk."""
         disk = member.durable
         match message:

@@ -15,7 +15,7 @@ CLUSTER = 7
 TRIES = 4
 
 
-def check_kept_out(world: "World", member: "Simulated") -> None:
+def check_kept_out(world: World, member: Simulated) -> None:
     """Let `member` ask some of the running members, a few times. Raises BrokenLawError if it would take part in a
     cluster.
     """
@@ -36,7 +36,7 @@ def _name(id: int) -> str:
     return f"n{id}"
 
 
-def _answer(world: "World", id: int, listed: tuple[Listed, ...]) -> Answer:
+def _answer(world: World, id: int, listed: tuple[Listed, ...]) -> Answer:
     """Return the answer of a running member. It contains the membership that this member uses."""
     status = world.members[id].status
     ids = sorted({*status.membership.voters, *status.membership.learners})

@@ -28,7 +28,7 @@ Save = tuple[SnapshotMark, int, Iterator[bytes]]
 class Writer:
     """The writer of a member. Each start of the member creates a new one."""
 
-    def __init__(self, member: "Member", storage: Storage, saved_index: int) -> None:
+    def __init__(self, member: Member, storage: Storage, saved_index: int) -> None:
         self.storage = storage
         self.saved_index = saved_index
         self._member = member
@@ -81,7 +81,7 @@ class Writer:
             seconds = seconds * 20 + world.rng.random() * 0.2
         world.timeline.after(seconds, member.happen, member.life, "disk", self._write, member)
 
-    def _write(self, member: "Member") -> None:
+    def _write(self, member: Member) -> None:
         job, replica = self._doing, member.replica
         assert replica is not None
         if isinstance(job, list):

@@ -20,7 +20,7 @@ SHARED, LOCK = PREFIX + b"shared", PREFIX + b"lock"
 class Clients:
     """The clients begin operations while `active` is set. `operations` are those on the key SHARED."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self.active = asyncio.Event()
         self.operations: list[Operation] = []
         self.restored = False  # the key SHARED has gone back, so its history ends

@@ -27,7 +27,7 @@ class BackupFile(io.BytesIO):
 
 
 class Commands:
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
 
     async def status(self, at: Machine | None = None) -> int:

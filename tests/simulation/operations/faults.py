@@ -25,7 +25,7 @@ _OPERATIONS: tuple[Operation, ...] = ("write", "sync", "any")
 class Faults:
     """`over_at` is the time at which all faults that have begun or are planned for a certain time have ended."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self.over_at = 0.0
         self._world = world
         self._rng = world.rng

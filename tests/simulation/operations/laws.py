@@ -36,7 +36,7 @@ POSITION = PREFIX + b"position"
 class Laws:
     """Checks the laws. `roles` has the roles by name in the newest membership that any member has applied."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self.roles: dict[str, Role] = {}
         self.revision = 0  # the newest that any member has applied
         self.acknowledged: dict[bytes, int] = {}  # the revision of each key; no key is written twice
@@ -87,7 +87,7 @@ class Laws:
             if self.role(name) not in allowed:
                 self._world.broken(f"{problem}: {name} is {self.role(name)}, not {' or '.join(sorted(allowed))}")
 
-    def ended(self, machine: "Machine", status: int) -> None:
+    def ended(self, machine: Machine, status: int) -> None:
         """Called when a member has ended by itself."""
         if status == EXIT_REMOVED and self.role(machine.name) != "absent":
             self._world.broken(f"{machine.name} ended as removed, but is a {self.role(machine.name)}")
@@ -96,7 +96,7 @@ class Laws:
 
     # ---- keys
 
-    def applied(self, machine: "Machine", changes: Changes, revision: int) -> None:
+    def applied(self, machine: Machine, changes: Changes, revision: int) -> None:
         """Called when a member has made the changes of a revision."""
         if revision > self.revision:
             self._check_position(changes)

@@ -27,7 +27,7 @@ class TimedDisk(SimulatedDisk):
     An event loop cannot wait in the middle of a call. So its operations on a hung disk are done, and it pauses then.
     """
 
-    def __init__(self, machine: "Machine") -> None:
+    def __init__(self, machine: Machine) -> None:
         super().__init__()
         self.slow = False
         self.power_left: int | None = None  # the number of operations before the machine loses its power
@@ -88,7 +88,7 @@ class Machine:
     by itself. `serves` means that the present member has opened its API.
     """
 
-    def __init__(self, world: "World", name: str, host: int, *, join: bool = False) -> None:
+    def __init__(self, world: World, name: str, host: int, *, join: bool = False) -> None:
         self.world = world
         self.name = name
         self.host = host

@@ -38,7 +38,7 @@ class Listener:
 
     family = socket.AF_INET
 
-    def __init__(self, network: "Network", process: Process, port: int) -> None:
+    def __init__(self, network: Network, process: Process, port: int) -> None:
         self.process = process
         self.open = True
         self._port = port
@@ -47,7 +47,7 @@ class Listener:
         process.listeners.append(self)
         network.listeners[process.host, port] = self
 
-    def arrived(self, end: "End") -> None:
+    def arrived(self, end: End) -> None:
         self._backlog.append(end)
         self.process.run(self._report)
 
@@ -60,7 +60,7 @@ class Listener:
         while self._backlog and self._readable is not None:
             self._readable()
 
-    def accept(self) -> "tuple[End, tuple[str, int]]":
+    def accept(self) -> tuple[End, tuple[str, int]]:
         if not self._backlog:
             raise BlockingIOError
         end = self._backlog.popleft()
@@ -87,9 +87,9 @@ class Listener:
 class End(asyncio.Transport):
     """One end of a connection: first an accepted socket, and after `attach` a transport."""
 
-    other: "End"
+    other: End
 
-    def __init__(self, network: "Network", process: Process, port: int) -> None:
+    def __init__(self, network: Network, process: Process, port: int) -> None:
         self.process = process
         self.port = port
         self.closed = False

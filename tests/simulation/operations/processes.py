@@ -37,7 +37,7 @@ class _Task(asyncio.Task[Any]):
 class Process(WorkerLoop):
     """The event loop of one process on the machine `host`. `failed` gets each exception that is a bug."""
 
-    def __init__(self, timeline: Timeline, network: "Network", host: int, failed: Callable[[BaseException], None]):
+    def __init__(self, timeline: Timeline, network: Network, host: int, failed: Callable[[BaseException], None]):
         super().__init__(timeline, cast("Any", None))  # `create_connection` is replaced
         self.host = host
         self.threads: list[Thread] = []
@@ -91,7 +91,7 @@ class Process(WorkerLoop):
 
     # ---- the interface of an event loop
 
-    def create_task(self, coro: Any, *, name: str | None = None) -> "asyncio.Task[Any]":
+    def create_task(self, coro: Any, *, name: str | None = None) -> asyncio.Task[Any]:
         task = _Task.__new__(_Task)
         task.number = next(self._numbers)
         task.__init__(coro, loop=cast("Any", self), name=name)  # type: ignore[misc]
@@ -99,7 +99,7 @@ class Process(WorkerLoop):
         task.add_done_callback(self._ended)
         return task
 
-    def _ended(self, task: "asyncio.Task[Any]") -> None:
+    def _ended(self, task: asyncio.Task[Any]) -> None:
         del self._tasks[task]
         error = None if task.cancelled() else task.exception()
         if self.alive and error is not None and not isinstance(error, BalancerError | OSError):
@@ -112,7 +112,7 @@ class Process(WorkerLoop):
     def call_soon_threadsafe(self, callback: Callable[..., object], *args: Any) -> Planned:
         return self.call_soon(callback, *args)
 
-    def run_in_executor(self, _: None, work: Callable[..., object], *args: Any) -> "asyncio.Future[Any]":
+    def run_in_executor(self, _: None, work: Callable[..., object], *args: Any) -> asyncio.Future[Any]:
         done = self.create_future()
 
         def finish(set_outcome: Callable[[Any], None], outcome: object) -> None:
@@ -132,10 +132,10 @@ class Process(WorkerLoop):
         end = await self._network.connect(self, host, port)
         return end, end.attach(protocol_factory())
 
-    async def connect_accepted_socket(self, protocol_factory: Any, end: "End") -> None:
+    async def connect_accepted_socket(self, protocol_factory: Any, end: End) -> None:
         end.attach(protocol_factory())
 
-    async def create_server(self, protocol_factory: Any, *, sock: "Listener", backlog: int) -> "Listener":
+    async def create_server(self, protocol_factory: Any, *, sock: Listener, backlog: int) -> Listener:
         sock.watch(lambda: sock.accept()[0].attach(protocol_factory()))
         return sock
 
@@ -149,7 +149,7 @@ class Process(WorkerLoop):
 class Thread:
     """Replaces `threading.Thread`. `running` is the thread that runs now, or None while an event loop runs."""
 
-    running: ClassVar["Thread | None"] = None
+    running: ClassVar[Thread | None] = None
 
     def __init__(self, *, target: Callable[[], None], name: str = "", daemon: bool = True) -> None:
         self.process = cast("Process", asyncio.get_running_loop())

@@ -44,7 +44,7 @@ _decoder, _encoder = cache(json.Decoder), cache(json.Encoder)
 
 
 @contextmanager
-def connected(world: "World") -> Iterator[None]:
+def connected(world: World) -> Iterator[None]:
     """Let all members and clients that run inside the block use the parts of `world`."""
     dials, numbers = world.dials, dict[int, tuple[int, object]]()
 
@@ -88,13 +88,13 @@ def connected(world: "World") -> Iterator[None]:
         yield
 
 
-def _machine(world: "World") -> "Machine | None":
+def _machine(world: World) -> Machine | None:
     """Return the machine whose code runs now, or None if this code is dead or belongs to no member."""
     process: Any = asyncio.get_running_loop() if Thread.running is None else Thread.running.process
     return world.machines.get(process.host) if process.alive else None
 
 
-def _observers(world: "World") -> list[tuple[object, str, object]]:
+def _observers(world: World) -> list[tuple[object, str, object]]:
     """Return methods for the driver that also report to the laws and to the faults."""
     changed, membership, write = Driver.changed, Driver.membership, Driver.write
 
@@ -123,7 +123,7 @@ def _observers(world: "World") -> list[tuple[object, str, object]]:
     ]
 
 
-def _logged(world: "World", _logger: object, _level: str, event: Any) -> Any:
+def _logged(world: World, _logger: object, _level: str, event: Any) -> Any:
     if machine := _machine(world):
         if event["event"] == events.MEMBER_FAILED:
             machine.last_error = event["error"]

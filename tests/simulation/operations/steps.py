@@ -38,7 +38,7 @@ def _has_begun(machine: Machine) -> bool:
 class Operator:
     """Changes `world.members`, the members that the cluster should have."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._rng = world.rng
         self._commands = Commands(world)

@@ -82,7 +82,7 @@ class CallClient(FrameClient):
             self.send(b"".join(batch))
         return reply
 
-    def send(self, data: bytes) -> "CallClient":
+    def send(self, data: bytes) -> CallClient:
         if self._batch is None:
             super().send(data)
         else:

@@ -64,7 +64,7 @@ class FrameClient:
             talk.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.talk.send(PREFACE + frame(SETTINGS, payload=struct.pack(">HI", INITIAL_WINDOW_SIZE, window)))
 
-    def send(self, data: bytes) -> "FrameClient":
+    def send(self, data: bytes) -> FrameClient:
         self.talk.send(data)
         return self
 
@@ -162,7 +162,7 @@ class FrameClient:
             self.talk.sock.shutdown(socket.SHUT_RDWR)
         self.talk.close()
 
-    def __enter__(self) -> "FrameClient":
+    def __enter__(self) -> FrameClient:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

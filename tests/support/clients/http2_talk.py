@@ -61,7 +61,7 @@ class Http2Client:
         self.flush()
 
     @classmethod
-    def connect(cls, address: tuple[str, int], tls: ssl.SSLContext | None = None, name: str = "a") -> "Http2Client":
+    def connect(cls, address: tuple[str, int], tls: ssl.SSLContext | None = None, name: str = "a") -> Http2Client:
         """A new connection, in clear text or with TLS for the server `name`."""
         sock = socket.create_connection(address, PATIENCE)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -204,7 +204,7 @@ class Http2Client:
         """Close the connection without a GOAWAY."""
         self.sock.close()
 
-    def __enter__(self) -> "Http2Client":
+    def __enter__(self) -> Http2Client:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

@@ -93,7 +93,7 @@ class LongLoad:
         self.crash: BaseException | None = None
         self._ports: dict[str, int] = {}
 
-    def __enter__(self) -> "LongLoad":
+    def __enter__(self) -> LongLoad:
         self._thread.start()
         return self
 

@@ -57,7 +57,7 @@ class Pulse:
         return True
 
 
-def _wake(waiter: "asyncio.Future[None]") -> None:
+def _wake(waiter: asyncio.Future[None]) -> None:
     if not waiter.done():
         waiter.set_result(None)
 
@@ -108,7 +108,7 @@ class Wire:
         self._tls = tls.wrap_bio(self._inward, self._outward, server_hostname=name) if tls else None
 
     @classmethod
-    async def connect(cls, address: tuple[str, int], pulse: Pulse, tls: ssl.SSLContext | None = None) -> "Wire":
+    async def connect(cls, address: tuple[str, int], pulse: Pulse, tls: ssl.SSLContext | None = None) -> Wire:
         """A connection to `address`, the TLS handshake done."""
         sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         sock.setblocking(False)

@@ -33,7 +33,7 @@ class _Member:
     name: str
     client: str
     peer: str
-    process: "subprocess.Popen[bytes] | None" = None
+    process: subprocess.Popen[bytes] | None = None
 
 
 class Etcd:
@@ -122,7 +122,7 @@ class Etcd:
         """Let it go on."""
         resume(self._process(number).pid)
 
-    def _process(self, number: int) -> "subprocess.Popen[bytes]":
+    def _process(self, number: int) -> subprocess.Popen[bytes]:
         process = self._members[number].process
         assert process is not None
         return process

@@ -94,7 +94,7 @@ class Own:
         """Let it go on."""
         resume(self._processes[number].pid)
 
-    def _run(self, number: int) -> "subprocess.Popen[bytes]":
+    def _run(self, number: int) -> subprocess.Popen[bytes]:
         own = {"MEMBER_DATA": str(self._folder / f"n{number}"), "MEMBER_ELECTION": str(self._election)}
         if self._superuser is not None:
             own |= {"MEMBER_ZOOKEEPER": self.zookeeper_addresses[number], "MEMBER_SUPERUSER": self._superuser}

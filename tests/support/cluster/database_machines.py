@@ -282,7 +282,7 @@ class DatabaseMachines:
         asyncio.run(self.network.close())
         shutil.rmtree(self.folder, ignore_errors=True)
 
-    def __enter__(self) -> "DatabaseMachines":
+    def __enter__(self) -> DatabaseMachines:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

@@ -89,7 +89,7 @@ class Roles:
             found += at > 0 and not changes[at - 1][1] and use.time > changes[at - 1][0] + GRACE
         return found
 
-    def __enter__(self) -> "Roles":
+    def __enter__(self) -> Roles:
         for thread in self._threads:
             thread.start()
         return self

@@ -77,7 +77,7 @@ class _Fault:
 class SimulatedFile:
     """An open file of a SimulatedDisk. Useless after a crash or kill."""
 
-    def __init__(self, disk: "SimulatedDisk", inode: _Inode, name: str) -> None:
+    def __init__(self, disk: SimulatedDisk, inode: _Inode, name: str) -> None:
         self._disk = disk
         self._inode = inode
         self._name = name
@@ -263,7 +263,7 @@ class SimulatedDisk:
         self.kill()
         self._names, self._durable_names, self._changes = {}, {}, []
 
-    def copy(self) -> "SimulatedDisk":
+    def copy(self) -> SimulatedDisk:
         """Another disk with the same content, durable and not; without faults and open files."""
         twin = SimulatedDisk()
         inodes = {id(inode): inode for names in (self._names, self._durable_names) for inode in names.values()}
@@ -284,7 +284,7 @@ class SimulatedDisk:
         """Sectors and names that a crash may lose."""
         return sum(len(inode.dirty) for inode in self._names.values()) + len(self._changes)
 
-    def step(self, operation: Operation, name: str, effect: "Callable[[Random], None] | None" = None) -> None:
+    def step(self, operation: Operation, name: str, effect: Callable[[Random], None] | None = None) -> None:
         """One operation begins: raise what was planned for it. `effect`: what it does though it fails."""
         if self.watch is not None:
             self.watch()
@@ -298,7 +298,7 @@ class SimulatedDisk:
             if fault.operation in (operation, "any") and name.startswith(fault.name):
                 self._fail(fault, name, effect)
 
-    def _fail(self, fault: _Fault, name: str, effect: "Callable[[Random], None] | None") -> None:
+    def _fail(self, fault: _Fault, name: str, effect: Callable[[Random], None] | None) -> None:
         if fault.left:
             fault.left -= 1
         elif fault.times:

@@ -49,7 +49,7 @@ class ContainerApi:
             stream.put(None)
         self._streams.clear()
 
-    def follow(self) -> "queue.SimpleQueue[bytes | None]":
+    def follow(self) -> queue.SimpleQueue[bytes | None]:
         """The lines of a new stream of events; None is its end."""
         stream: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._streams.append(stream)

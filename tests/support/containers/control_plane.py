@@ -41,7 +41,7 @@ class ControlPlane:
         )
         self.call("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE}})
 
-    def _start(self, program: str, *arguments: str) -> "subprocess.Popen[bytes]":
+    def _start(self, program: str, *arguments: str) -> subprocess.Popen[bytes]:
         argv = [str(require_program(program)), *arguments]
         return self._stack.enter_context(
             running(argv, core=None, folder=self._folder, stdout=subprocess.DEVNULL, env={})

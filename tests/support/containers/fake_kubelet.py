@@ -81,7 +81,7 @@ class Pod:
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(self.command(*self.container["command"]), stdout=log, stderr=log)
 
-    def run(self, *argv: str) -> "subprocess.CompletedProcess[str]":
+    def run(self, *argv: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(self.command(*argv), capture_output=True, text=True, timeout=PATIENCE, check=False)
 
     def probe(self, kind: str = "readinessProbe") -> bool:

@@ -53,7 +53,7 @@ class BareSystem:
             path.mkdir(parents=True)
 
     @classmethod
-    def new(cls, folder: Path) -> "BareSystem":
+    def new(cls, folder: Path) -> BareSystem:
         """Create the system whose `python3` has the same minor version as the Python of the tests."""
         suite = _SUITES.get(sys.version_info[:2])
         if suite is None:
@@ -65,7 +65,7 @@ class BareSystem:
         system.run("apt-get update")
         return system
 
-    def another(self, folder: Path) -> "BareSystem":
+    def another(self, folder: Path) -> BareSystem:
         """Create a system that has the files of this one. Do not change this one afterwards."""
         return BareSystem(folder, self._changes, *self._below)
 

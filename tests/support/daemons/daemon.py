@@ -242,7 +242,7 @@ class Daemon:
             ]
             assert not errors, errors[0].decode()
 
-    def __enter__(self) -> "Daemon":
+    def __enter__(self) -> Daemon:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

@@ -82,7 +82,7 @@ class Installation:
             staged._share_byte_code(_BYTE_CODE / commit)
 
     @contextmanager
-    def _replacement(self) -> Iterator["Installation"]:
+    def _replacement(self) -> Iterator[Installation]:
         """Swap the package by renaming. A running daemon may import just now, and so write byte code into it."""
         with TemporaryDirectory(dir=self.folder) as folder:
             staged = Installation(Path(folder))

@@ -130,7 +130,7 @@ class RealSystemd:
                 self._process.wait()
         shutil.rmtree(self.folder, ignore_errors=True)
 
-    def __enter__(self) -> "RealSystemd":
+    def __enter__(self) -> RealSystemd:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

@@ -80,7 +80,7 @@ class Talk:
         self.number = 0
         sock.settimeout(patience)
 
-    def send(self, data: bytes | str) -> "Talk":
+    def send(self, data: bytes | str) -> Talk:
         self.sock.sendall(data.encode("latin-1") if isinstance(data, str) else data)
         return self
 
@@ -186,7 +186,7 @@ class Talk:
             self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
         self.sock.close()
 
-    def __enter__(self) -> "Talk":
+    def __enter__(self) -> Talk:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
@@ -291,7 +291,7 @@ class Origin:
             with suppress(OSError):
                 talk.sock.shutdown(socket.SHUT_RDWR)
 
-    def __enter__(self) -> "Origin":
+    def __enter__(self) -> Origin:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

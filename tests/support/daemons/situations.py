@@ -38,7 +38,7 @@ class Application(Origin):
         time.sleep(self.delay)
         return bool(talk.send(ok(status=f"{next(self.statuses)} Status")))
 
-    def answers(self, path: str, status: int) -> "Application":
+    def answers(self, path: str, status: int) -> Application:
         self.on(path, lambda talk, _: bool(talk.send(ok(status=f"{status} Status"))))
         return self
 

@@ -42,7 +42,7 @@ class StalledOutput:
     def events(self, name: str) -> list[dict[str, Any]]:
         return [json.loads(line) for line in self.read() if f'"event": "{name}"' in line]
 
-    def __enter__(self) -> "StalledOutput":
+    def __enter__(self) -> StalledOutput:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

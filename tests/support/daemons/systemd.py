@@ -69,7 +69,7 @@ class Systemd:
                 for descriptor in descriptors:  # of a barrier, too
                     os.close(descriptor)
 
-    def __enter__(self) -> "Systemd":
+    def __enter__(self) -> Systemd:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

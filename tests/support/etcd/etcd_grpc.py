@@ -29,7 +29,7 @@ def framed(message: Any) -> bytes:
 class RawCall:
     """One stream. `status` is None while it is open. A reset without a status gives (-1, the code)."""
 
-    def __init__(self, client: "RawClient", number: int) -> None:
+    def __init__(self, client: RawClient, number: int) -> None:
         self.number = number
         self.status: tuple[int, str] | None = None
         self.messages: deque[bytes] = deque()

@@ -75,7 +75,7 @@ class EtcdHttp:
         finally:
             writer.close()
 
-    async def stream(self, path: str, *requests: Any, fields: Sequence[tuple[str, str]] = ()) -> "EtcdStream":
+    async def stream(self, path: str, *requests: Any, fields: Sequence[tuple[str, str]] = ()) -> EtcdStream:
         """Open a stream with these requests, all at once."""
         reader, writer = await asyncio.open_connection(*self._address, limit=_LIMIT)
         body = b"".join(json.dumps(request).encode() for request in requests)

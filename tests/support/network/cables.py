@@ -24,7 +24,7 @@ class Cable:
         """Alters every piece on its way to the target."""
 
     @classmethod
-    async def to(cls, target: str) -> "Cable":
+    async def to(cls, target: str) -> Cable:
         """A cable to `host:port`."""
         cable = cls(target)
         cable._server = await asyncio.start_server(cable._connected, "127.0.0.1", 0, limit=4096)

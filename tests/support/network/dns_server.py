@@ -27,7 +27,7 @@ class DnsServer:
         self.address = f"127.0.0.1:{self._socket.getsockname()[1]}"
         self._thread = threading.Thread(target=self._serve, daemon=True)
 
-    def __enter__(self) -> "DnsServer":
+    def __enter__(self) -> DnsServer:
         self._thread.start()
         return self
 

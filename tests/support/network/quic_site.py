@@ -36,7 +36,7 @@ def bound_socket(host: str = "127.0.0.1") -> socket.socket:
 class QuicSite:
     """Records all events, and answers `/NUMBER` with so many bytes. Other requests are left to the test."""
 
-    connection: "Connection"  # the latest one
+    connection: Connection  # the latest one
 
     def __init__(self, bound: socket.socket | None = None, index: int = 0, **limits: Any) -> None:
         pair = issued("localhost")
@@ -67,14 +67,14 @@ class QuicSite:
         self.socket.close()
         assert not self.errors
 
-    def choose(self, name: str) -> "Certificates | None":
+    def choose(self, name: str) -> Certificates | None:
         return self.shown.get(name)
 
-    def _admit(self, connection: "Connection") -> partial[None]:
+    def _admit(self, connection: Connection) -> partial[None]:
         self.connection = connection
         return partial(self.serve, connection)
 
-    def serve(self, connection: "Connection", events: list[Event]) -> None:
+    def serve(self, connection: Connection, events: list[Event]) -> None:
         self.events += events
         for kind, number, head in events:
             if kind == REQUEST and (size := head.split(b" ")[1][1:]).isdigit():

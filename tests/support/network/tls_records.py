@@ -58,7 +58,7 @@ class Records13:
         self._count += 1
         return (self._iv ^ self._count).to_bytes(12)
 
-    def updated(self) -> "Records13":
+    def updated(self) -> Records13:
         """Return the records behind a key update."""
         return Records13(self._derived(b"traffic upd", 48))
 

@@ -27,7 +27,7 @@ class User(asyncio.Protocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, **on: Callable[["User"], object]) -> None:
+    def __init__(self, **on: Callable[[User], object]) -> None:
         self.on = on
         self.calls: list[str] = []
         self.data = bytearray()
@@ -99,7 +99,7 @@ class Link:
     """`reported` has the exceptions that the event loop was told of, and `refusals` those of a handshake."""
 
     peer: WirePeer
-    opening: "asyncio.Task[Any]"
+    opening: asyncio.Task[Any]
 
     def __init__(self, case: Case, user: User, listener: socket.socket, stack: ExitStack) -> None:
         self.case, self.user, self.listener, self._stack = case, user, listener, stack
@@ -114,7 +114,7 @@ class Link:
     def transport(self) -> asyncio.Transport:
         return self.user.transport
 
-    def connect(self, header: bytes = b"") -> "asyncio.Task[asyncio.Protocol]":
+    def connect(self, header: bytes = b"") -> asyncio.Task[asyncio.Protocol]:
         """Let the transports connect to `listener`."""
         address = self.listener.getsockname()
         target: Target = ("", 0, address) if isinstance(address, str) else (address[0], address[1], "")

@@ -54,7 +54,7 @@ class Plan:
     rate: float = 0.0  # 0 = as fast as it comes
 
     @classmethod
-    def of(cls, target: str) -> "Plan":
+    def of(cls, target: str) -> Plan:
         """From the query of a target; absent parameters keep their defaults."""
         query = dict(parse_qsl(target.partition("?")[2]))
         return cls(

@@ -28,7 +28,7 @@ class Received:
 
 
 class _Recording(StreamRequestHandler):
-    server: "Origin"
+    server: Origin
 
     def handle(self) -> None:
         while line := self.rfile.readline():

@@ -61,7 +61,7 @@ def body_of(number: str) -> bytes:
 class _Connection(asyncio.Protocol):
     """Requests one after the other; what comes while one is being answered waits."""
 
-    def __init__(self, server: "_Server") -> None:
+    def __init__(self, server: _Server) -> None:
         self.server = server
         self.buffer = bytearray()
         self.busy = False

@@ -34,7 +34,7 @@ def message(content: bytes) -> bytes:
 class Call:
     """One request, as far as it has arrived. `reset_code` is None until the balancer resets the stream."""
 
-    def __init__(self, connection: "Connection", number: int, fields: dict[str, str]) -> None:
+    def __init__(self, connection: Connection, number: int, fields: dict[str, str]) -> None:
         self.connection = connection
         self.number = number
         self.fields = fields
@@ -52,13 +52,13 @@ class Call:
         self.wait(lambda: self.ended)
         return self.body
 
-    def head(self, *fields: Field, status: int = 200, end: bool = False) -> "Call":
+    def head(self, *fields: Field, status: int = 200, end: bool = False) -> Call:
         """Send a head. Without `fields`, it has the content type of gRPC."""
         head = [(":status", str(status)), *(fields or [GRPC])]
         self.connection.do(lambda h2: h2.send_headers(self.number, head, end_stream=end))
         return self
 
-    def send(self, content: bytes) -> "Call":
+    def send(self, content: bytes) -> Call:
         """Send content, and wait for credit where necessary."""
         while content:
             self.wait(self.credit)
@@ -98,7 +98,7 @@ class Call:
 class Connection:
     """One connection from the balancer. `changed` guards `h2` and the calls. `error` is a mistake of the balancer."""
 
-    def __init__(self, origin: "Http2Origin", sock: socket.socket) -> None:
+    def __init__(self, origin: Http2Origin, sock: socket.socket) -> None:
         self._origin = origin
         self._sock = sock
         self.changed = threading.Condition()
@@ -241,7 +241,7 @@ class Http2Origin:
         for connection in self.connections:
             connection.close()
 
-    def __enter__(self) -> "Http2Origin":
+    def __enter__(self) -> Http2Origin:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

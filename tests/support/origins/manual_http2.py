@@ -19,7 +19,7 @@ Fields = Sequence[tuple[bytes, bytes]]
 class Http2Call:
     """One stream. `trailers` is None until the request is complete. `reset` is the code of the balancer's reset."""
 
-    def __init__(self, peer: "Http2Peer", number: int, fields: Fields) -> None:
+    def __init__(self, peer: Http2Peer, number: int, fields: Fields) -> None:
         self.peer, self.number = peer, number
         self.fields = dict(fields)
         self.body = bytearray()
@@ -88,7 +88,7 @@ class Http2Peer(asyncio.Protocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, origin: "Http2Origin") -> None:
+    def __init__(self, origin: Http2Origin) -> None:
         self._origin = origin
         self.h2 = H2Connection(
             H2Configuration(client_side=False, validate_outbound_headers=False, normalize_outbound_headers=False)

@@ -64,7 +64,7 @@ class Reply:
 class OriginConnection:
     """One accepted connection: its bytes are in `wire.received`."""
 
-    def __init__(self, origin: "RawOrigin", wire: Wire) -> None:
+    def __init__(self, origin: RawOrigin, wire: Wire) -> None:
         self.origin = origin
         self.wire = wire
         self.parsed = 0  # offset up to which requests were taken

@@ -63,7 +63,7 @@ class UdpClient:
         self.sock.settimeout(PATIENCE)
         self.port: int = self.sock.getsockname()[1]
 
-    def send(self, datagram: bytes = b"?") -> "UdpClient":
+    def send(self, datagram: bytes = b"?") -> UdpClient:
         self.sock.send(datagram)
         return self
 

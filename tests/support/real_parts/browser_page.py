@@ -58,7 +58,7 @@ class Page:
         for domain in ("Page", "Network", "Runtime"):
             self._call(f"{domain}.enable")
 
-    def new_tab(self) -> "Page":
+    def new_tab(self) -> Page:
         """Another page with the same cookies. It ends with this one."""
         target = self._call("Target.createTarget", url="about:blank")["targetId"]
         tab = copy.copy(self)
@@ -208,7 +208,7 @@ class Page:
         if url.startswith(self._site) and url != f"{self._site}/favicon.ico":
             self.failures.append(f"{url}: {reason}")
 
-    def __enter__(self) -> "Page":
+    def __enter__(self) -> Page:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

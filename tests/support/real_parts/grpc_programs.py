@@ -20,7 +20,7 @@ def grpc_js(folder: Path) -> tuple[str, ...]:
 
 
 @contextmanager
-def started(program: Sequence[str], function: str, **arguments: object) -> Iterator["subprocess.Popen[str]"]:
+def started(program: Sequence[str], function: str, **arguments: object) -> Iterator[subprocess.Popen[str]]:
     command = [*program, function, json.dumps(arguments)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         try:
@@ -29,7 +29,7 @@ def started(program: Sequence[str], function: str, **arguments: object) -> Itera
             process.kill()
 
 
-def printed(process: "subprocess.Popen[str]") -> Any:
+def printed(process: subprocess.Popen[str]) -> Any:
     """Wait for the line of a program."""
     assert process.stdout is not None
     line = process.stdout.readline()

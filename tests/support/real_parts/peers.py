@@ -72,7 +72,7 @@ class TargetError(Exception):
 class _Process:
     """A child with its output in files."""
 
-    process: "subprocess.Popen[bytes] | None" = None
+    process: subprocess.Popen[bytes] | None = None
     log: Path = field(default_factory=lambda: Path(os.devnull))
 
     def run(self, command: list[str], folder: Path, fds: Sequence[int] = (), env: dict[str, str] | None = None) -> Path:

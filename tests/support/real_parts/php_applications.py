@@ -158,7 +158,7 @@ class PhpApplications:
         self._start([require_program("mariadbd"), *options, *settings], "mariadb.log")
         assert wait_until(socket.exists, 60), (self._folder / "mariadb.log").read_text()
 
-    def __enter__(self) -> "PhpApplications":
+    def __enter__(self) -> PhpApplications:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

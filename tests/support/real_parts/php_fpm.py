@@ -71,7 +71,7 @@ class PhpFpm:
         self.process.terminate()
         self.process.wait(30)
 
-    def __enter__(self) -> "PhpFpm":
+    def __enter__(self) -> PhpFpm:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

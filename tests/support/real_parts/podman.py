@@ -102,7 +102,7 @@ class Podman:
         done = subprocess.run(command, env=self._environ, capture_output=True, timeout=_PATIENCE, check=False)
         assert done.returncode == 0, done.stderr.decode()
 
-    def __enter__(self) -> "Podman":
+    def __enter__(self) -> Podman:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

@@ -40,7 +40,7 @@ class Postgres:
         log.close()
         assert wait_until(lambda: b"ready to accept" in (self.folder / "log").read_bytes(), 60)
 
-    def __enter__(self) -> "Postgres":
+    def __enter__(self) -> Postgres:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

@@ -63,7 +63,7 @@ class SshServer:
             self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=log)
         assert wait_until(lambda: b"listening on" in self._log.read_bytes(), 30), self._log.read_text()
 
-    def session(self, address: tuple[str, int]) -> "EchoSession":
+    def session(self, address: tuple[str, int]) -> EchoSession:
         """Log in at `address`."""
         host, port = address
         options = ("UserKnownHostsFile=/dev/null", "StrictHostKeyChecking=no", "IdentitiesOnly=yes", "LogLevel=ERROR")
@@ -72,7 +72,7 @@ class SshServer:
         user = getpwuid(os.geteuid()).pw_name
         return EchoSession([*command, f"{user}@{host}", "cat"])
 
-    def __enter__(self) -> "SshServer":
+    def __enter__(self) -> SshServer:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

@@ -71,7 +71,7 @@ class Summary:
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         self._seconds.update(getattr(report, "cpu_times", {}))
 
-    def pytest_terminal_summary(self, terminalreporter: "pytest.TerminalReporter") -> None:
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.write_sep("=", f"costliest files, of {self._seconds.total():.0f}s of CPU time")
         for name, seconds in self._seconds.most_common(self._rows or None):
             terminalreporter.write_line(f"{seconds:7.1f}s CPU {name}")

@@ -17,7 +17,7 @@ class _Selector(selectors.PollSelector):
         super().__init__()
         self.now = 0.0
 
-    def select(self, timeout: float | None = None) -> "list[tuple[selectors.SelectorKey, int]]":
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         if timeout is None:
             raise RuntimeError("everybody waits, and nothing will ever happen")
         self.now += max(0.0, timeout)
@@ -48,7 +48,7 @@ class _WaitingSelector(selectors.DefaultSelector):
         super().__init__()
         self.now = 1000.0  # the product reads a time of 0 as "never"
 
-    def select(self, timeout: float | None = None) -> "list[tuple[selectors.SelectorKey, int]]":
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         events = super().select(timeout)
         self.now += _TURN if events or not timeout else timeout
         return events

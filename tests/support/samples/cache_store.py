@@ -14,7 +14,7 @@ from balancer.daemon.cache.open_store import OpenStore
 MIB = 1024 * 1024
 DEADLINE = 20.0
 
-_waiting: list["asyncio.Task[None]"] = []
+_waiting: list[asyncio.Task[None]] = []
 
 
 def open_store(size: int = 64 * MIB, largest: int = 0) -> OpenStore:
@@ -34,7 +34,7 @@ def start(size: int = 8 * MIB, largest: int = 0) -> tuple[OpenStore, list[Store]
     supervisor = open_store(size, largest)
     workers = [connect(supervisor) for _ in range(4)]
 
-    def close(task: "asyncio.Task[None]") -> None:
+    def close(task: asyncio.Task[None]) -> None:
         _waiting.remove(task)
         for worker in workers:
             worker.close()

@@ -54,11 +54,11 @@ class FakeRequest:
         self.touched.add("field")
         return list(self._fields.get(name, ()))
 
-    def with_path(self, path: bytes) -> "FakeRequest":
+    def with_path(self, path: bytes) -> FakeRequest:
         """The same with another path."""
         return FakeRequest(path, method=self.method, host=self.host, fields=self._fields)
 
-    def with_method(self, method: bytes) -> "FakeRequest":
+    def with_method(self, method: bytes) -> FakeRequest:
         """The same with another method."""
         return FakeRequest(self._target, method=method, host=self.host, fields=self._fields)
 

@@ -47,7 +47,7 @@ class Backend:
     def targets(self) -> list[str]:
         return [request.target for request in self.requests]
 
-    def take(self) -> "Served":
+    def take(self) -> Served:
         """Wait for the next request whose reply is HOLD, and return its connection."""
         assert self._loop.run_until(lambda: self.held, PATIENCE), f"no request reaches {self.address}"
         return self.held.popleft()
@@ -64,14 +64,14 @@ class Backend:
             self.connections.append(served)
             served.number = len(self.connections)
 
-    def work(self, served: "Served", reply: Reply) -> None:
+    def work(self, served: Served, reply: Reply) -> None:
         if self._busy >= self.capacity:
             self._waiting.append((served, reply))
         elif reply.after < math.inf:
             self._busy += 1
             self._loop.call_later(reply.after, self._done, served, reply)
 
-    def _done(self, served: "Served", reply: Reply) -> None:
+    def _done(self, served: Served, reply: Reply) -> None:
         self._busy -= 1
         served.answer(reply)
         while self._waiting and self._busy < self.capacity:

@@ -86,7 +86,7 @@ class SteppedLoop(asyncio.SelectorEventLoop):
         else:
             self.now = self._limit if timeout is None else min(self.now + timeout, self._limit)
 
-    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> "asyncio.Future[Any]":  # type: ignore[override]
+    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
         """Call `func` in the loop, because virtual time would not wait for a thread."""
 
         async def call() -> Any:

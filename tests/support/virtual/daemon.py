@@ -219,7 +219,7 @@ class VirtualDaemon:
         return task.result()
 
     def _background(self, work: Coroutine[Any, Any, object]) -> None:
-        def ended(task: "asyncio.Task[object]") -> None:
+        def ended(task: asyncio.Task[object]) -> None:
             self._tasks.discard(task)
             if not task.cancelled():
                 task.result()

@@ -26,7 +26,7 @@ GOAWAY = 7
 class Link(Http2Peer):
     """A backend's end of a connection. If it `is_lost`, it drops what arrives. `controls` counts SETTINGS and PINGs."""
 
-    def __init__(self, backend: "Http2Backend") -> None:
+    def __init__(self, backend: Http2Backend) -> None:
         super().__init__(backend.origin)
         self.is_lost = False
         self.controls = 0

@@ -26,7 +26,7 @@ OWN_HOST = "192.0.2.1"
 class MemorySocket(socket.socket):
     """One end of a socket pair, with the addresses and the resets of TCP."""
 
-    other: "MemorySocket"
+    other: MemorySocket
     address: Address = (OWN_HOST, 50000)
     _resets = False
 

@@ -66,7 +66,7 @@ class LocalWorker(worker_main.Worker):
     def server(self) -> ProxyServer:
         return self._serving()
 
-    def _exited(self, task: "asyncio.Task[int]") -> None:
+    def _exited(self, task: asyncio.Task[int]) -> None:
         os.close(self._alive)
         self._channel.close()
         if not task.cancelled():

@@ -54,7 +54,7 @@ class Reports:
 class Site:
     """A pool in one worker. Its backends are named a, b, c and so on."""
 
-    def __init__(self, count: int = 3, *, fallback: "Site | None" = None, **settings: Any) -> None:
+    def __init__(self, count: int = 3, *, fallback: Site | None = None, **settings: Any) -> None:
         self.pool = model.Pool(name="p", **{"strategy": "round_robin", **settings})
         self.backends, self.rng, self.reports = make_backends([1] * count), Random(1), Reports()
         loads, registry = make_loads(count), Registry()

@@ -77,7 +77,7 @@ def lock_of(client: Coordination, limit: float) -> Lock:
     return client.lock("l", shared=True) if limit == inf else client.semaphore("l", int(limit))
 
 
-async def enqueue(lock: Lock) -> "asyncio.Task[Grant]":
+async def enqueue(lock: Lock) -> asyncio.Task[Grant]:
     task = asyncio.create_task(lock.acquire())
     await until(lambda: task.done() or lock.ahead)
     return task
@@ -314,7 +314,7 @@ def test_a_waiter_whose_renewal_is_stuck_at_its_turn_keeps_the_lock() -> None:
     run(scenario)
 
 
-async def crowd(client: Coordination, limit: float = 3) -> "list[asyncio.Task[Grant]]":
+async def crowd(client: Coordination, limit: float = 3) -> list[asyncio.Task[Grant]]:
     """Start more waiters than a client admits to a queue."""
     tasks = [asyncio.create_task(lock_of(client, limit).acquire()) for _ in range(2 * WAITERS_MAX + 1)]
     await asyncio.sleep(0.1)

@@ -14,7 +14,7 @@ from balancer.client import Grant, Lock, LockLostError, put
 from tests.unit.daemon.cluster.virtual_store import Store, run
 
 
-def acquire_in_another_task(lock: Lock) -> "asyncio.Task[Grant]":
+def acquire_in_another_task(lock: Lock) -> asyncio.Task[Grant]:
     async def acquire() -> Grant:
         return await lock.acquire()
 

@@ -30,7 +30,7 @@ def pause():
 
 
 @contextmanager
-def paused(script: str, errors: int) -> Iterator["subprocess.Popen[bytes]"]:
+def paused(script: str, errors: int) -> Iterator[subprocess.Popen[bytes]]:
     """Run `script` up to its call of `pause`. It continues when the test closes its standard input."""
     command = [sys.executable, "-c", _BEGINNING + script]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors) as process:

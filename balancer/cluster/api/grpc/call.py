@@ -39,7 +39,7 @@ class Call:
     """The call on the stream `number`. It calls `queued` whenever it has given the session something to send."""
 
     def __init__(
-        self, session: Session, number: int, request: Request, budget: Budget, queued: Callable[["Call"], None]
+        self, session: Session, number: int, request: Request, budget: Budget, queued: Callable[[Call], None]
     ) -> None:
         self.number = number
         self.request = request

@@ -29,7 +29,7 @@ class _Body:
         self._first: bytes | None = first
         self._parts = parts
 
-    def __aiter__(self) -> "_Body":
+    def __aiter__(self) -> _Body:
         return self
 
     async def __anext__(self) -> bytes:

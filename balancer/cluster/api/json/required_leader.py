@@ -46,7 +46,7 @@ class _Pieces:
         self._whole = True  # whether the last piece completed a message
         self._over = False
 
-    def __aiter__(self) -> "_Pieces":
+    def __aiter__(self) -> _Pieces:
         return self
 
     async def __anext__(self) -> bytes:

@@ -262,7 +262,7 @@ class _Pieces:
         self._close = close
         self._over = False
 
-    def __aiter__(self) -> "_Pieces":
+    def __aiter__(self) -> _Pieces:
         return self
 
     async def __anext__(self) -> bytes:

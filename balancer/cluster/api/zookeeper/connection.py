@@ -40,7 +40,7 @@ _LEFT_OUT: Final = (Op.RECONFIG, Op.SASL)
 class Connection(asyncio.Protocol):
     """`held` is the number of bytes that wait here, in both directions."""
 
-    def __init__(self, port: "ZooKeeperPort") -> None:
+    def __init__(self, port: ZooKeeperPort) -> None:
         self._port = port
         self._loop = asyncio.get_running_loop()
         self._unread = bytearray()

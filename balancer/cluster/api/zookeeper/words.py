@@ -31,7 +31,7 @@ class Traffic:
         self.answered += 1
 
 
-async def answer(word: str, port: "ZooKeeperPort") -> bytes:
+async def answer(word: str, port: ZooKeeperPort) -> bytes:
     if word == "ruok":
         text = "imok"
     elif word == "envi":
@@ -49,7 +49,7 @@ async def answer(word: str, port: "ZooKeeperPort") -> bytes:
     return text.encode()
 
 
-async def _lines(word: str, port: "ZooKeeperPort") -> list[str]:
+async def _lines(word: str, port: ZooKeeperPort) -> list[str]:
     settings, status = port.settings, await port.service.status()
     tree = port.service.machine.tree
     mode = "leader" if status.leader == status.header.member_id else "observer" if status.isLearner else "follower"

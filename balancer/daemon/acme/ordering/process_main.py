@@ -54,7 +54,7 @@ def _answer(question: Question, publish: Callable[[Challenge], None]) -> Answer:
             return orders.when_to_renew(question)
 
 
-def _read(questions: BinaryIO, lines: "SimpleQueue[bytes]") -> None:
+def _read(questions: BinaryIO, lines: SimpleQueue[bytes]) -> None:
     with suppress(OSError):  # the input is a socket, which is reset if the supervisor ends with an unread answer
         for line in questions:
             lines.put(line)

@@ -91,7 +91,7 @@ class Inspected(msgspec.Struct, frozen=True):
         mode = self.host_config.network_mode
         return mode.removeprefix(_SHARES_NETWORK) if mode.startswith(_SHARES_NETWORK) else ""
 
-    def container(self, network_owner: "Inspected | None" = None) -> Container:
+    def container(self, network_owner: Inspected | None = None) -> Container:
         """Return the container. `network_owner` is the container whose network this container uses, if any."""
         settings = (network_owner or self).network_settings
         published = {}

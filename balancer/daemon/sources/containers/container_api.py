@@ -71,7 +71,7 @@ class ContainerApi:
         return b"podman" not in answer.body.lower()
 
     @asynccontextmanager
-    async def events(self) -> AsyncIterator["Events"]:
+    async def events(self) -> AsyncIterator[Events]:
         """Receive all events that happen from now on."""
         self._prefix = None  # the API can have another version after its restart
         path = f"{await self._paths()}/events?filters={_OF_INTEREST}"

@@ -22,7 +22,7 @@ LIFETIME = 5.0
 def look_up_service(service: str, servers: Sequence[str]) -> Answer:
     """Look up the SRV records of `service`. Blocks. If `servers` is empty, ask the DNS servers in /etc/resolv.conf."""
 
-    def ask(resolver: "Resolver") -> list[str]:
+    def ask(resolver: Resolver) -> list[str]:
         found = resolver.resolve(service, "SRV", search=True, lifetime=LIFETIME)
         return [record for record in map(str, found) if _is_server(record)]
 
@@ -32,7 +32,7 @@ def look_up_service(service: str, servers: Sequence[str]) -> Answer:
 def look_up_host(host: str, servers: Sequence[str]) -> Answer:
     """Ask the DNS servers in `servers` for the IP addresses of `host`. Blocks."""
 
-    def ask(resolver: "Resolver") -> list[str]:
+    def ask(resolver: Resolver) -> list[str]:
         found = resolver.resolve_name(host, socket.AF_UNSPEC, search=True, lifetime=LIFETIME)
         return list(found.addresses())
 
@@ -48,7 +48,7 @@ def _is_server(record: str) -> bool:
     return True
 
 
-def _answer(ask: Callable[["Resolver"], list[str]], servers: Sequence[str]) -> Answer:
+def _answer(ask: Callable[[Resolver], list[str]], servers: Sequence[str]) -> Answer:
     import dns.exception
     import dns.resolver
 
@@ -61,7 +61,7 @@ def _answer(ask: Callable[["Resolver"], list[str]], servers: Sequence[str]) -> A
     return Answer(tuple(dict.fromkeys(found)), "" if found else "no SRV record names a server")
 
 
-def _resolver(servers: Sequence[str]) -> "Resolver":
+def _resolver(servers: Sequence[str]) -> Resolver:
     """Create a resolver that asks `servers`.
 
     Each lookup gets a new resolver, so that changes of /etc/resolv.conf take effect.

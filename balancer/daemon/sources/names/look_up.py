@@ -85,7 +85,7 @@ class _Job(NamedTuple):
     """Work for a thread, and the future that gets the result."""
 
     work: Callable[[], Any]
-    result: "asyncio.Future[Any]"
+    result: asyncio.Future[Any]
 
 
 class LookUpThreads:
@@ -129,7 +129,7 @@ class LookUpThreads:
                         job.result.get_loop().call_soon_threadsafe(_settle, job.result, done)
 
 
-def _settle(result: "asyncio.Future[Any]", done: list[Any]) -> None:
+def _settle(result: asyncio.Future[Any], done: list[Any]) -> None:
     if result.cancelled():
         return
     if done:

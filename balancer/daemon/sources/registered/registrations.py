@@ -222,7 +222,7 @@ class Registrations:
 
     # ---- data for the next start
 
-    def to_saved(self) -> "SavedPool":
+    def to_saved(self) -> SavedPool:
         """Return the backends to use, in the form in which they are saved. O(keys)."""
         keys = [key for key, _ in self._good()[:BACKENDS_MAX]]
         return SavedPool(
@@ -241,7 +241,7 @@ class Registrations:
         return self._encoded[1]
 
     @classmethod
-    def from_saved(cls, saved: "SavedPool") -> "Registrations":
+    def from_saved(cls, saved: SavedPool) -> Registrations:
         """Create the registrations from the result of `to_saved`. Leave out entries that have become invalid."""
         made = cls(saved.prefix)
         made.replace(

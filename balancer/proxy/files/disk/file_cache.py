@@ -72,7 +72,7 @@ class Entry:
         "size",
     )
 
-    def __init__(self, owner: "Entries", path: bytes, look: Look, now: float) -> None:
+    def __init__(self, owner: Entries, path: bytes, look: Look, now: float) -> None:
         self.owner = owner
         # `covered` is percent-decoded, but `path` is not. So use `covered` as the key only if it is literally a prefix
         # of `path`.
@@ -177,7 +177,7 @@ class FileCache:
         is_full = self._size + self.stubs.size + COPIED_MAX > BYTES_MAX or len(self._all) >= ENTRIES_MAX
         return is_full and self._passed_over < ADMITTED_ONE_IN
 
-    def load(self, entries: Entries, path: bytes, find: Callable[[], Look]) -> "asyncio.Future[Entry]":
+    def load(self, entries: Entries, path: bytes, find: Callable[[], Look]) -> asyncio.Future[Entry]:
         """Return a new entry for `path`. `find` runs in a thread, once for all requests that wait for the same path.
         `find` may raise OSError.
         """

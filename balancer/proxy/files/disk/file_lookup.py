@@ -106,11 +106,11 @@ class Look:
         self.problem = problem
         self.targets: dict[bytes, Inode | None] | None = None
 
-    def through(self, targets: dict[bytes, Inode | None]) -> "Look":
+    def through(self, targets: dict[bytes, Inode | None]) -> Look:
         self.targets = targets
         return self
 
-    def covering(self, covered: bytes | None) -> "Look":
+    def covering(self, covered: bytes | None) -> Look:
         if covered is not None:
             self.covered = covered
         return self

@@ -59,7 +59,7 @@ def _chunks(content: bytes, last: bool, trailers: bytes) -> bytes:
 class Http1Upstream(Upstream):
     __slots__ = ("_body", "_length", "_method", "_partial", "_upgrade")
 
-    def __init__(self, connections: "BackendConnections", age_limit: float) -> None:
+    def __init__(self, connections: BackendConnections, age_limit: float) -> None:
         super().__init__(connections, age_limit)
         self._method = b""
         self._length = 0  # of the request

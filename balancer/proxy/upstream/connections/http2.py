@@ -78,7 +78,7 @@ class Http2Upstream(Watched):
 
     transport: asyncio.Transport
 
-    def __init__(self, pool: "Http2Connections", server_name: str | None, age_limit: float) -> None:
+    def __init__(self, pool: Http2Connections, server_name: str | None, age_limit: float) -> None:
         super().__init__()
         self._pool = pool
         self.server_name = server_name

@@ -107,7 +107,7 @@ class Http2Stream(BackendStream):
         "number",
     )
 
-    def __init__(self, pool: "Http2Connections", connection: "Http2Upstream") -> None:
+    def __init__(self, pool: Http2Connections, connection: Http2Upstream) -> None:
         super().__init__(pool.wheel)
         self._pool = pool
         self._connection = connection

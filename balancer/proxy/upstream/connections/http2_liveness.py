@@ -37,7 +37,7 @@ class Liveness(Watched):
 
     __slots__ = ("_has_doubt", "_heard_at", "_is_unreachable", "_pool", "_quiet_since", "_reads", "_test")
 
-    def __init__(self, pool: "Http2Connections") -> None:
+    def __init__(self, pool: Http2Connections) -> None:
         super().__init__()
         self._pool = pool
         self._reads = pool.reads

@@ -51,7 +51,7 @@ class _Opening:
 
     __slots__ = ("server_name", "task", "waiting")
 
-    def __init__(self, server_name: str | None, task: "asyncio.Task[ConnectError | None]") -> None:
+    def __init__(self, server_name: str | None, task: asyncio.Task[ConnectError | None]) -> None:
         self.server_name = server_name
         self.task = task
         self.waiting = 0
@@ -216,7 +216,7 @@ class Http2Connections(BackendConnections):
         found[0].join()
         return found[0]
 
-    def _opened(self, owner: int, task: "asyncio.Task[ConnectError | None]") -> None:
+    def _opened(self, owner: int, task: asyncio.Task[ConnectError | None]) -> None:
         left = [each for each in self._openings.pop(owner) if each.task is not task]
         if left:
             self._openings[owner] = left

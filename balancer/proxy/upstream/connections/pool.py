@@ -106,10 +106,10 @@ class BackendConnections:
         backend: BackendState,
         *,
         keepalive: Keepalive,
-        tls: "Tls | None",
+        tls: Tls | None,
         registry: Registry,
         wheel: TimerWheel,
-        factory: "Callable[[BackendConnections], Upstream]",
+        factory: Callable[[BackendConnections], Upstream],
         fastcgi: FastCgi | None = None,
         proxy_protocol: Literal["off", "v1", "v2"] = "off",
     ) -> None:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 _WRONG_NAME: Final = (62, 64)  # X509_V_ERR_HOSTNAME_MISMATCH and X509_V_ERR_IP_ADDRESS_MISMATCH of OpenSSL
 
 
-def newest_first(idle: "list[Upstream]", server_name: str | None) -> bool:
+def newest_first(idle: list[Upstream], server_name: str | None) -> bool:
     """Move the newest connection with this server name to the end of `idle`. Return False if there is none."""
     for place in range(len(idle) - 1, -1, -1):
         if idle[place].server_name == server_name:

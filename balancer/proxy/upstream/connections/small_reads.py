@@ -20,7 +20,7 @@ class SmallReads(asyncio.BufferedProtocol):
 
     __slots__ = ("_connection",)
 
-    def __init__(self, connection: "Upstream") -> None:
+    def __init__(self, connection: Upstream) -> None:
         self._connection = connection
 
     def get_buffer(self, sizehint: int) -> bytearray:

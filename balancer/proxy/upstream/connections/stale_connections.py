@@ -86,7 +86,7 @@ class IdleClosings:
         return self._count <= COUNTED_MAX
 
 
-def dropped_request(upstream: "Upstream", error: Exception | None, size: int, sent_at: float) -> bool:
+def dropped_request(upstream: Upstream, error: Exception | None, size: int, sent_at: float) -> bool:
     """Whether the backend ended the connection after it had received a part of the request. This counts as a failure.
     `error` is None after a FIN. `size` is the number of request bytes so far.
     """

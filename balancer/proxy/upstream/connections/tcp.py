@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 15, socket.TCP_KEEPCNT: 4}
 
 
-def keep_alive(transport: "asyncio.BaseTransport") -> None:
+def keep_alive(transport: asyncio.BaseTransport) -> None:
     """Let the kernel find out whether the peer of a quiet connection still exists."""
     sock = transport.get_extra_info("socket")
     if sock is not None and sock.family != socket.AF_UNIX:
@@ -35,13 +35,13 @@ def keep_alive(transport: "asyncio.BaseTransport") -> None:
 class TcpUpstream(Upstream):
     __slots__ = ("_early", "_ended_early", "_error", "_lost_early")
 
-    def __init__(self, connections: "BackendConnections") -> None:
+    def __init__(self, connections: BackendConnections) -> None:
         super().__init__(connections, -1.0)
         self._early = b""
         self._ended_early = self._lost_early = False
         self._error: Exception | None = None
 
-    def connection_made(self, transport: "asyncio.BaseTransport") -> None:
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         keep_alive(transport)
         allow_half_close(self.transport)
@@ -82,7 +82,7 @@ class TcpUpstream(Upstream):
     def send_data(self, content: bytes) -> None:
         self._write(content)
 
-    def splice_from(self, source: "asyncio.Transport", most: int) -> int:
+    def splice_from(self, source: asyncio.Transport, most: int) -> int:
         return self._splice_request(source, most)
 
     def send_end(self, content: bytes, trailers: bytes) -> None:

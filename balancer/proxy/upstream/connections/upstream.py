@@ -110,7 +110,7 @@ class Upstream(BackendStream):
 
     transport: asyncio.Transport
 
-    def __init__(self, connections: "BackendConnections", age_limit: float) -> None:
+    def __init__(self, connections: BackendConnections, age_limit: float) -> None:
         super().__init__(connections.wheel)
         self.connections = connections
         self.age_limit = age_limit  # negative if the connection must not be reused
@@ -451,7 +451,7 @@ class Upstream(BackendStream):
         fd = descriptor_of(self.transport)  # each POST comes here, and `has_unread_input` would look it up again
         return fd < 0 or readable(fd)
 
-    def reserve_for(self, logins: "LoginConnections") -> None:
+    def reserve_for(self, logins: LoginConnections) -> None:
         self.logins = logins
 
     def reserve_for_host(self, server_name: str | None) -> None:

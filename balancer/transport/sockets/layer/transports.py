@@ -55,7 +55,7 @@ class LayerTransports(LoopTransports):
     async def serve(self, connection: socket.socket, factory: Factory) -> None:
         self.adopt(connection).start(factory())
 
-    def tls_layer(self) -> "LayerTransports | None":
+    def tls_layer(self) -> LayerTransports | None:
         return None if TLS_MISSING else self
 
     def server_handshake(self, context: ssl.SSLContext) -> Handshake:

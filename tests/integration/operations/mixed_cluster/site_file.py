@@ -31,7 +31,7 @@ class Pool:
     cookie: str = ""
     absent_port: int = 0
 
-    def edited(self, rng: Random) -> "Pool":
+    def edited(self, rng: Random) -> Pool:
         """Change two settings. Each has few values, so that former names return."""
         stem = self.name.removesuffix("-b")
         values: dict[str, Sequence[object]] = {

@@ -267,7 +267,7 @@ class _RandomUse:
         oldest = self.removed.get(key, 0)
         self.asked += 1
 
-        def answered(future: "asyncio.Future[Entry | Fill | str]") -> None:
+        def answered(future: asyncio.Future[Entry | Fill | str]) -> None:
             answer = future.result()
             self.answered += 1
             if isinstance(answer, Entry):

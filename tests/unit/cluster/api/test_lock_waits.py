@@ -47,7 +47,7 @@ class Queue:
         (changes,) = state.space.log.between(state.revision, state.revision + 1)
         self.turns.changed(changes)
 
-    def asks(self) -> "asyncio.Task[Verdict]":
+    def asks(self) -> asyncio.Task[Verdict]:
         return asyncio.create_task(self.turns.of(self.claims[1], held=False))
 
 
@@ -59,7 +59,7 @@ def run(scenario: Callable[[Queue], Awaitable[None]]) -> None:
     asyncio.run(bounded())
 
 
-async def gone(task: "asyncio.Task[Verdict]") -> None:
+async def gone(task: asyncio.Task[Verdict]) -> None:
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task

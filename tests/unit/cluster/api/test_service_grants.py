@@ -114,7 +114,7 @@ def run(scenario: Callable[[Services], Awaitable[None]]) -> None:
     asyncio.run(bounded())
 
 
-async def waiting(services: Services, ask: Ask) -> "asyncio.Task[msgspec.Struct]":
+async def waiting(services: Services, ask: Ask) -> asyncio.Task[msgspec.Struct]:
     """Let one client hold the lock at member 1, and return the task of another client that waits at member 3."""
     await services.leases()
     await services.had(ask(services, 1, HOLDER))

@@ -55,7 +55,7 @@ class Snapshots:
 class Member:
     """The outlet of one replica. While `held` is True, its disk writes nothing, and the Readys wait in `unwritten`."""
 
-    def __init__(self, trio: "Trio", id: NodeId, membership: Membership) -> None:
+    def __init__(self, trio: Trio, id: NodeId, membership: Membership) -> None:
         self.trio = trio
         self.id = id
         self.held = False

@@ -98,7 +98,7 @@ class Site:
                     async with asyncio.timeout(0.01):
                         await self.news.wait()
 
-    def knows(self, *others: "Site | Member") -> None:
+    def knows(self, *others: Site | Member) -> None:
         members = [self.member, *(other.member if isinstance(other, Site) else other for other in others)]
         self.peers.set_members({member.node_id: member for member in members})
 

@@ -45,7 +45,7 @@ class OneWorker:
     def is_up(self, slot: int) -> bool:
         return True
 
-    def ready(self) -> list["OneWorker"]:
+    def ready(self) -> list[OneWorker]:
         return [self]
 
     living = ready
@@ -68,7 +68,7 @@ class Scene:
         *answers: Pair | Failed,
         hosts: str = "a.com",
         more: str = "",
-        parts: "ClusterParts | None" = None,
+        parts: ClusterParts | None = None,
     ) -> None:
         self.folder = folder
         text = f"""

@@ -121,7 +121,7 @@ def test_the_key_contains_the_author_and_the_time_of_a_change(tmp_path: Path) ->
     run(scenario)
 
 
-def late_writes(wire: Wire) -> "Callable[..., Awaitable[Response]]":
+def late_writes(wire: Wire) -> Callable[..., Awaitable[Response]]:
     """Return the `exchange` of the wire with a delay for transactions."""
     exchange = wire.exchange
 
@@ -245,7 +245,7 @@ def test_a_shared_change_is_refused_without_the_cluster_and_old_changes_stay(tmp
     run(scenario)
 
 
-def losing_answers(wire: Wire, path: str, times: int) -> "Callable[..., Awaitable[Response]]":
+def losing_answers(wire: Wire, path: str, times: int) -> Callable[..., Awaitable[Response]]:
     """Return the `exchange` of the wire without the first `times` answers to `path`. The requests have an effect."""
     exchange, left = wire.exchange, times
 

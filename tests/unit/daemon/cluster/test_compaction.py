@@ -28,7 +28,7 @@ OFTEN = Bounds(interval=INTERVAL, revisions=MUCH, growth=MUCH, look=1.0)
 @asynccontextmanager
 async def duty(
     store: Store, bounds: Bounds = OFTEN, guard: Compare = ALWAYS
-) -> AsyncIterator[tuple["asyncio.Task[None]", Wire]]:
+) -> AsyncIterator[tuple[asyncio.Task[None], Wire]]:
     """Run the duty."""
     client, wire = store.client()
     task = asyncio.create_task(Compaction(client, bounds).work(guard))

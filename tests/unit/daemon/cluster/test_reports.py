@@ -31,7 +31,7 @@ class Balancer:
     def change(self, **fields: object) -> None:
         self.report = replace(self.report, **fields)
 
-    def knows(self, other: "Balancer") -> bool:
+    def knows(self, other: Balancer) -> bool:
         return self.reports.of_live().get(other.link.name) == other.report
 
 

@@ -57,7 +57,7 @@ class Wire:
     def close(self) -> None:
         self.snap()
 
-    def __copy__(self) -> "Wire":
+    def __copy__(self) -> Wire:
         """Like the copy of a server, this one is open."""
         return Wire(self._gateway)
 
@@ -79,7 +79,7 @@ class Wire:
     @asynccontextmanager
     async def stream(
         self, path: str, body: bytes, *, timeout: float, headers: Headers = ()
-    ) -> AsyncIterator[tuple[int, "_Stream"]]:
+    ) -> AsyncIterator[tuple[int, _Stream]]:
         try:
             async with asyncio.timeout(timeout):
                 await self._whole.wait()

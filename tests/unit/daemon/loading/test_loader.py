@@ -132,7 +132,7 @@ def test_a_process_that_died_idle_is_replaced(tmp_path: Path) -> None:
 
 
 def other_command(loader: Loader, script: str) -> Loader:
-    def spawn(channel: int, errors: int) -> "subprocess.Popen[bytes]":
+    def spawn(channel: int, errors: int) -> subprocess.Popen[bytes]:
         return subprocess.Popen([sys.executable, "-c", script], stdin=channel, stdout=channel, stderr=errors)
 
     vars(loader)["_spawn"] = spawn

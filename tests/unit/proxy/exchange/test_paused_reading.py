@@ -39,7 +39,7 @@ BACKENDS = 3
 class FakeUpstream(FakeStream):
     """Its write buffer becomes full when the test wants it, or at the first write."""
 
-    def __init__(self, connections: "Connections") -> None:
+    def __init__(self, connections: Connections) -> None:
         super().__init__()
         self.connections = connections
 
@@ -89,7 +89,7 @@ class Connections:
 class UploadingExchange(Exchange):
     """An exchange whose request ends only when the test wants it."""
 
-    def __init__(self, scene: "Scene") -> None:
+    def __init__(self, scene: Scene) -> None:
         self.client = FakeClient()
         super().__init__(self.client, cast("Any", SimpleNamespace(upstream=scene.context)))
         self.destination = scene.destination

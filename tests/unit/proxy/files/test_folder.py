@@ -182,7 +182,7 @@ async def test_cached_files_are_served_while_all_threads_wait_for_a_disk(
         answers.wait()
         return -errno.ENOENT
 
-    def ask(target: str) -> "asyncio.Future[str]":
+    def ask(target: str) -> asyncio.Future[str]:
         exchange = Exchange("GET", target)
         exchange.server.files = files
         folder.begin(exchange)  # type: ignore[arg-type]

@@ -46,7 +46,7 @@ class Answer(NamedTuple):
 class Exchange:
     """Records the answer of a folder."""
 
-    def __init__(self, site: "Site", line: str, fields: str) -> None:
+    def __init__(self, site: Site, line: str, fields: str) -> None:
         self.admission = ANONYMOUS
         self.head = parse_request_head(f"{line} HTTP/1.1\r\nHost: a\r\n{fields}\r\n".encode(), ListenerLimits())
         self.started = monotonic()

@@ -85,19 +85,19 @@ class Scene:
         self.pool.attach(None, self.queue)
         self.destination = Destination(self.pool, AttemptTimeouts(model.PoolTimeouts(), {}), [], b"")
 
-    def exchange(self, now: float = 0.0, method: bytes = b"GET") -> "WaitingExchange":
+    def exchange(self, now: float = 0.0, method: bytes = b"GET") -> WaitingExchange:
         """Return an exchange that has just begun."""
         exchange = WaitingExchange(self, method)
         assert exchange.dispatch.enter_pool(self.destination, BackendRequest(b"GET", b"/"), now) is None
         return exchange
 
-    def retry(self, exchange: "WaitingExchange", now: float = 0.0) -> bool:
+    def retry(self, exchange: WaitingExchange, now: float = 0.0) -> bool:
         """Let the backend answer with 500, so that the exchange may try another backend."""
         response: Any = SimpleNamespace(status=500, length=0, keep_alive=True)
         with patch.object(dispatch_module, "monotonic", lambda: now):
             return exchange.dispatch.replace_response(response, b"", True, b"")
 
-    def other(self, exchange: "WaitingExchange") -> BackendState:
+    def other(self, exchange: WaitingExchange) -> BackendState:
         """Return the other one of two backends."""
         [other] = [backend for backend in self.backends if backend is not exchange.backend]
         return other

@@ -30,7 +30,7 @@ STEP = 0.001
 class Worker:
     """A worker that is `stopped` does nothing."""
 
-    def __init__(self, machine: "Machine", number: int, pool: model.Pool, places: list[int]) -> None:
+    def __init__(self, machine: Machine, number: int, pool: model.Pool, places: list[int]) -> None:
         rows = machine.loads
         self.loads = LoadTable(rows[number], rows[:number] + rows[number + 1 :])
         self.backends = make_backends([1] * len(places))
@@ -49,7 +49,7 @@ class Worker:
 class Request:
     """An exchange and its attempt. It cannot use the backends in the slots `avoids`."""
 
-    def __init__(self, machine: "Machine", worker: Worker, name: object, avoids: Collection[int]) -> None:
+    def __init__(self, machine: Machine, worker: Worker, name: object, avoids: Collection[int]) -> None:
         self.machine, self.worker, self.name = machine, worker, name
         self.avoided = {worker.backends[slot] for slot in avoids}
         self.arrived = machine.now

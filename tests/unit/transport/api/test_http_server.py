@@ -554,7 +554,7 @@ class Pieces:
     def __init__(self) -> None:
         self.closed = asyncio.Event()
 
-    def __aiter__(self) -> "Pieces":
+    def __aiter__(self) -> Pieces:
         return self
 
     async def __anext__(self) -> bytes:
@@ -636,7 +636,7 @@ class Crowd:
         self.budget = Budget(size_max)
         self.writers: list[asyncio.StreamWriter] = []
 
-    async def __aenter__(self) -> "Crowd":
+    async def __aenter__(self) -> Crowd:
         async def handler(request: Request) -> Response:
             return Response(200, b"a" * (int(request.path[1:]) * KIB))
 
