@@ -3,6 +3,9 @@
 General tests of upgrades take `LAST_RELEASE`, so a new row moves them all. A test of an old quirk names its release.
 """
 
+BASELINE = "4a5e11bbe"
+"""The oldest commit that `balancer upgrade` starts from. Comparisons and tests of upgrades run its code."""
+
 RELEASES = {
     "0.1.0": "4896d45",
     "0.2.0": "dbb73f4",
