@@ -20,14 +20,14 @@ jobs:
       # Podman and the tests of cached files need a file system that is no overlay.
       volumes: [/tmp]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # tests run the code of earlier releases
           persist-credentials: false
       - name: Let git read a checkout that belongs to the runner's user
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - if: inputs.wheels
-        uses: actions/download-artifact@v4
+        uses: actions/download-artifact@v8
         with:
           name: release
           path: ${{ inputs.wheels }}
@@ -39,7 +39,7 @@ jobs:
         if: inputs.step == 'tests'
         run: .venv/bin/pytest -n 4 -m 'ci(unlisted=True)' --ignore=tests/integration --ignore=tests/conformance
       - if: inputs.step == 'package'
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: release
           path: .venv/release
