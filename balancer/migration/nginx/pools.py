@@ -178,9 +178,10 @@ def _collects(scope: Scope, prefix: str, plan: Plan) -> bool:
     version = scope.value("proxy_http_version")
     is_off = scope.choice("proxy_request_buffering", "on", "off") == "off"
     if prefix == "proxy" and is_off and version in ("", "1.0"):
+        condition = "With HTTP/1.0 to backends" if version else "Before version 1.29.7, which made HTTP/1.1 the default"
         plan.remark(
-            "With HTTP/1.0 to backends, nginx collects chunked bodies despite `proxy_request_buffering off`. Here they "
-            "stay chunked. Add `buffer_requests` to the pool if its backends need Content-Length."
+            f"{condition}, nginx collects chunked bodies despite `proxy_request_buffering off`. Here they stay "
+            "chunked. Add `buffer_requests` to the pool if its backends need Content-Length."
         )
     return prefix == "proxy" and not is_off and version != "2"
 

@@ -56,6 +56,22 @@ def test_a_location_that_streams_uploads_gets_its_own_pool(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize(
+    ("directive", "conditions"),
+    [
+        ("", ["Before version 1.29.7"]),
+        ("proxy_http_version 1.0;", ["With HTTP/1.0 to backends"]),
+        ("proxy_http_version 1.1;", []),
+    ],
+)
+def test_the_remark_on_chunked_uploads_says_which_nginx_collects_them(
+    tmp_path: Path, directive: str, conditions: list[str]
+) -> None:
+    streams = f"location /up/ {{ proxy_request_buffering off; {directive} proxy_pass http://u; }}"
+    made = imported(NGINX.format(ONE, streams), tmp_path, "site.conf")
+    assert [text.partition(",")[0] for text in made.remarks.splitlines() if "chunked bodies" in text] == conditions
+
+
+@pytest.mark.parametrize(
     ("directives", "size"),
     [
         ("proxy_pass http://a;", "1GiB"),
