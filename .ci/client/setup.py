@@ -30,6 +30,7 @@ SHARED = {
     "balancer.text_encoding": "text_encoding",
     "balancer.transport.api.http_client": "http_client",
     "balancer.transport.tls.key_pairs": "key_pairs",
+    "balancer.transport.tls.system_cas": "system_cas",
     "balancer.transport.tls.x509": "x509",
 }
 """The modules that client and server share, with their names in `balancer_client._shared`."""

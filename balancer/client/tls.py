@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from balancer.transport.tls.key_pairs import Files, UnusableFileError, content, load_pair
+from balancer.transport.tls.system_cas import attach_system_cas
 from balancer.transport.tls.x509 import certificate_blocks
 
 
@@ -70,7 +71,7 @@ class Tls:
         context.options |= ssl.OP_NO_RENEGOTIATION
         context.set_alpn_protocols(["http/1.1"])
         if self._ca is None:
-            context.load_default_certs()
+            attach_system_cas(context)
         else:
             _trust(context, self._ca, files)
         if self._cert is not None and self._key is not None:

@@ -1,16 +1,13 @@
 """Lets a reload notice that the system's certificate authorities have changed.
 
-OpenSSL loads them itself. So the configuration's files have only a digest, which is part of each TLS context's key.
+Each process loads them itself. So the configuration's files have only a digest, which is in each TLS context's key.
 """
 
 import hashlib
-import os
-import ssl
-from contextlib import suppress
-from pathlib import Path
 
 from balancer.config.model import Config
 from balancer.config.model.tokens import all_logins
+from balancer.transport.tls.system_cas import system_ca_files
 
 
 def are_used(config: Config) -> bool:
@@ -23,13 +20,4 @@ def are_used(config: Config) -> bool:
 
 
 def digest() -> bytes:
-    defaults = ssl.get_default_verify_paths()
-    paths = [Path(defaults.cafile)] if defaults.cafile else []
-    for folder in filter(None, os.environ.get(defaults.openssl_capath_env, defaults.openssl_capath).split(":")):
-        with suppress(OSError):  # OpenSSL also skips what it cannot read
-            paths += sorted(Path(folder).glob("????????.[0-9]*"))  # the names that `openssl rehash` makes
-    contents = hashlib.sha256()
-    for path in paths:
-        with suppress(OSError):
-            contents.update(path.read_bytes())
-    return contents.digest()
+    return hashlib.sha256(b"".join(system_ca_files().values())).digest()

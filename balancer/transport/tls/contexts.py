@@ -1,4 +1,4 @@
-"""TLS contexts, made from the configuration and the content of its files. This module reads no files.
+"""TLS contexts, made from the configuration and the content of its files. Only the system's CAs are read here.
 
 Creating a context takes about a millisecond, mostly for reading the key. So contexts of unchanged certificates are
 reused.
@@ -17,6 +17,7 @@ from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.transport.tls.key_pairs import Files, KeyPair, UnusableFileError, content, load_pair, prove
 from balancer.transport.tls.listener_context import ListenerContext, ShownCertificates
 from balancer.transport.tls.session_tickets import TicketSecret, with_ticket_keys
+from balancer.transport.tls.system_cas import load_system_cas
 from balancer.transport.tls.x509 import Certificate, certificate_blocks
 
 if TYPE_CHECKING:  # the process that checks the configuration uses this module without asyncio
@@ -182,7 +183,7 @@ def client_context(tls: model.PoolTls, files: Files) -> ssl.SSLContext:
         load_authorities(context, tls.ca, files)
         context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
     elif tls.verify:
-        context.load_default_certs(ssl.Purpose.SERVER_AUTH)
+        load_system_cas(context)
     if not tls.verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

@@ -25,7 +25,7 @@ import dns.update
 from balancer.config.model.dns_providers import KEY_ALGORITHMS, PROVIDERS
 from balancer.config.schema.addresses import name_server, server_with_port
 from balancer.daemon.acme.messages import DnsAccess
-from balancer.daemon.acme.ordering import dns_lookups
+from balancer.daemon.acme.ordering import default_cas, dns_lookups
 
 CALL_WITHIN: Final = 60.0
 """The maximum number of seconds to create or remove a record. dns-lexicon itself would wait for ever."""
@@ -137,6 +137,7 @@ class Record:
         if answer.rcode() != dns.rcode.NOERROR:
             raise RecordError(f"the server answered {dns.rcode.to_text(answer.rcode())}; check what the key may change")
 
+    @default_cas.in_environment()
     def _call_api(self, create: bool) -> None:
         from lexicon.client import Client
         from lexicon.config import ConfigResolver

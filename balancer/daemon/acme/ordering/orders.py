@@ -28,6 +28,7 @@ from requests.adapters import HTTPAdapter
 
 from balancer import __version__
 from balancer.daemon.acme.messages import Account, Advice, Authority, Challenge, Failed, Issued, Order, WhenToRenew
+from balancer.daemon.acme.ordering import default_cas
 from balancer.daemon.acme.ordering.dns_records import Record, RecordError
 from balancer.daemon.acme.ordering.keys import new_key, validation_certificate
 from balancer.daemon.outgoing_proxy import without_proxy_logins
@@ -157,7 +158,7 @@ class _Connection:
             user_agent=f"balancer/{__version__}",
             timeout=_ANSWER_WITHIN,
         )
-        if trusted:
+        if authority.trusted:
             self.net.session.mount("https://", _PartialChains())
         self.net.session.hooks["response"].append(self._note_retry_after)
 
@@ -174,10 +175,7 @@ class _Connection:
 
 @contextmanager
 def _connection(authority: Authority) -> Iterator[_Connection]:
-    if not authority.trusted:
-        yield _Connection(authority, None)
-        return
-    with memory_file(authority.trusted.encode()) as path:
+    with memory_file(authority.trusted.encode()) if authority.trusted else default_cas.bundle() as path:
         yield _Connection(authority, path)
 
 

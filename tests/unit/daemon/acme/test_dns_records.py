@@ -2,8 +2,10 @@
 
 import argparse
 import json
+import os
 import re
 import socket
+import ssl
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
@@ -23,6 +25,7 @@ from balancer.config.model.dns_providers import PROVIDERS
 from balancer.daemon.acme.messages import DnsAccess
 from balancer.daemon.acme.ordering import dns_lookups, dns_records
 from balancer.daemon.acme.ordering.dns_records import Record, RecordError
+from tests.support.network.certificates import authority, issued
 from tests.support.network.dns_server import DnsServer
 
 NAME = "_acme-challenge.home.site.test"
@@ -158,6 +161,26 @@ def test_a_refusal_is_reported_without_the_secret(api: Api, provider: str, capfd
         assert SECRET not in str(refused.value)
     second.remove()
     assert SECRET not in "".join(capfd.readouterr())
+
+
+@pytest.mark.parametrize("provider", SETTINGS)
+def test_providers_are_verified_with_the_cas_of_the_system(
+    api: Api, provider: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pair, context = issued("127.0.0.1"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pair.cert_path, pair.key_path)
+    monkeypatch.setattr(api, "get_request", lambda: (context.wrap_socket(api.socket.accept()[0], True), ("", 0)))
+    api.url = api.url.replace("http:", "https:")
+    monkeypatch.setenv("AWS_ENDPOINT_URL_ROUTE_53", api.url)
+    monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")
+    for name in ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "AWS_CA_BUNDLE"):
+        monkeypatch.delenv(name, raising=False)
+    with pytest.raises(RecordError, match="certificate verify failed"):
+        api.record(provider).create()
+    monkeypatch.setenv("SSL_CERT_FILE", str(authority().cert_path))
+    api.record(provider).create()
+    assert api.values == ["other", "value"]
+    assert "REQUESTS_CA_BUNDLE" not in os.environ  # a later `dns_program` would inherit it
 
 
 def test_a_provider_that_hangs_is_interrupted(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:

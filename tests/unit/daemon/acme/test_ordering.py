@@ -149,6 +149,19 @@ def test_an_untrusted_or_unreachable_authority_is_reported(server: ThreadingHTTP
     assert "certificate verify failed" in failed(Authority(where.url, stranger)).reason
 
 
+@pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE"])
+def test_without_authority_ca_the_cas_of_the_system_count(
+    server: ThreadingHTTPServer, monkeypatch: pytest.MonkeyPatch, variable: str
+) -> None:
+    for name in ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"):
+        monkeypatch.delenv(name, raising=False)
+    where = Authority(place(server).url, "")
+    assert "certificate verify failed" in failed(where).reason
+    monkeypatch.setenv(variable, str(authority().cert_path))
+    assert isinstance(orders.when_to_renew(WhenToRenew(where, issued("a.com").cert.decode())), Advice)
+    assert "certificate verify failed" in failed(Authority(where.url, authority("strangers").cert.decode())).reason
+
+
 def test_an_authority_can_be_verified_without_its_root(server: ThreadingHTTPServer) -> None:
     url, trusted = place(server).url, authority(ISSUING).cert.decode()
     assert isinstance(orders.when_to_renew(WhenToRenew(Authority(url, trusted), issued("a.com").cert.decode())), Advice)
