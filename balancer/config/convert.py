@@ -11,6 +11,7 @@ from balancer.config.model.pools import REQUEST_BUFFER
 from balancer.config.model.tcp_routes import for_tcp
 from balancer.config.model.value_names import named
 from balancer.config.schema import addresses
+from balancer.config.schema.access import without_off
 from balancer.config.schema.access_log import listener_log, log_path, plain_access_log
 from balancer.config.schema.base import same
 from balancer.config.schema.cache import plain_cache, plain_store
@@ -133,7 +134,10 @@ def _route(route: Route, file: File, base: str) -> model.Route:
         cache=plain_cache(route.cache),
         unlimited=route.exempt,
         rate_limits=plain_limits(route.rate_limits, file.rate_limits),
-        forward_auth=plain_services(route.forward_auth),
+        lifted=route.lifted,
+        allow=without_off(route.allow),
+        deny=without_off(route.deny),
+        forward_auth=plain_services([service for service in route.forward_auth if service.pool is not None]),
         python=plain_function(route.python, base),
         jwt=plain_jwt(route.jwt, base),
         oidc=plain_oidc(route.oidc, base),

@@ -136,7 +136,7 @@ def _repair_part(sections: Sections, steps: Steps, problem: Problem, plan: Plan)
         advice, loss = f"`{path_text(removed)}` cannot be written", Loss.DETAIL
     elif section == "listeners" and key in ACCESS:
         part.settings = {**{each: value for each, value in settings.items() if each not in ACCESS}, "deny": ["all"]}
-        for route in sections["routes"].values():  # a route's own networks would override the listener's `deny`
+        for route in sections["routes"].values():  # a route's own lists may lift or contradict this `deny`
             if {"allow", "deny"} & route.settings.keys():
                 route.settings[_HIDDEN] = True
     elif section == "routes" and key in ACCESS:

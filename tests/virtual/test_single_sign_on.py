@@ -264,7 +264,7 @@ def test_the_cookies_of_a_release_stay_valid(
 def test_a_refused_network_cannot_begin_a_login(sites: Sites, provider: VirtualProvider) -> None:
     sites.listener |= {"allow": "10.0.0.0/8", "oidc": provider.oidc()}
     part = {"match": {"hosts": "mixed.test", "path": "/guests"}, "allow": "all"}
-    sites.serve(shop={}, part=part, mixed={}, near={"allow": "198.51.100.0/24"}, either={"satisfy": "any"})
+    sites.serve(shop={}, part=part, mixed={}, near={"allow": ["off", "198.51.100.0/24"]}, either={"satisfy": "any"})
     for path in "/oauth2/start", "/oauth2/sign_in":
         statuses = [sites.ask(f"http://{name}.test{path}").status for name in ("shop", "mixed", "near", "either")]
         assert statuses == [403, 302, 302, 302]

@@ -30,7 +30,7 @@ from balancer.cache.rules.fingerprint import fingerprint
 from balancer.cache.rules.logins import is_login
 from balancer.cache.rules.urls import ANY_QUERY, normal_escapes, origin, url_of
 from balancer.config import model
-from balancer.config.model.listeners import logins_of
+from balancer.config.model.listeners import forward_auth_of, logins_of
 from balancer.config.model.pools import VERSION_COOKIE
 from balancer.config.model.tokens import token_logins
 from balancer.config.model.value_names import named
@@ -111,7 +111,7 @@ class Keys:
         cors = listener.cors if route.cors is None else route.cors
         self._by_origin = (cors is None or not cors.origins) and b"origin" not in self.replaced
 
-        forward_auth = route.forward_auth or listener.forward_auth
+        forward_auth = forward_auth_of(listener, route)
         tokens = token_logins(listener, route)
         tls = listener.tls
         has_certificates = tls is not None and tls.client_ca is not None

@@ -8,6 +8,7 @@ from balancer.config.checks.tokens import logins_of
 from balancer.config.model.network_lists import FILE, is_file
 from balancer.config.model.value_names import named
 from balancer.config.reading.source import KEY, Path, Source
+from balancer.config.schema.access import OFF, without_off
 from balancer.config.schema.file import File
 from balancer.config.schema.listeners import Listener
 from balancer.config.schema.routes import Route
@@ -15,6 +16,7 @@ from balancer.config.schema.scalars import shown
 from balancer.errors import Problem
 
 _WORDS = ("all", "unix")
+_ENTRIES_SHOWN = 8
 _NETWORKS_REMEMBERED = 4096  # each route is compared with the same bans
 
 
@@ -28,8 +30,7 @@ def check_access(file: File, source: Source) -> Iterator[Problem]:
     for index, route in enumerate(file.routes):
         place = ("routes", index)
         yield from _networks(route, place, source)
-        yield from _ended_allow(route, file, place, source)
-        yield from _ended_bans(route, file, place, source)
+        yield from _beside_listeners(route, file, place, source)
         yield from _passwords(route, place, source)
         if route.satisfy == "any":
             for listener in file.listeners.values():
@@ -41,7 +42,7 @@ def check_access(file: File, source: Source) -> Iterator[Problem]:
 
 def _networks(part: Listener | Route, place: Path, source: Source) -> Iterator[Problem]:
     """Report networks that are both allowed and denied, and routes whose network settings refuse every client."""
-    allowed = {network: index for index, network in enumerate(part.allow)}
+    allowed = {network: index for index, network in enumerate(part.allow) if network != OFF}
     for index, network in enumerate(part.deny):
         other = allowed.get(network)
         if other is not None:
@@ -49,68 +50,73 @@ def _networks(part: Listener | Route, place: Path, source: Source) -> Iterator[P
             yield source.problem(
                 (*place, "deny", index), f"{network} is also allowed in {line}; keep it in one of the two lists"
             )
-    if "all" in part.deny and not part.allow and isinstance(part, Route) and part.satisfy != "any":
+    if "all" in part.deny and not without_off(part.allow) and isinstance(part, Route):
         yield source.problem(
             (*place, "deny"), "no client may use this route; add `allow` with the networks that may", warning=True
         )
 
 
-def _ended_allow(route: Route, file: File, place: Path, source: Source) -> Iterator[Problem]:
-    """Warn if a route's `deny`, which looks stricter, admits the clients that its listener refuses."""
-    if not route.deny or route.allow or "all" in route.deny or source.damaged((*place, "allow")):
+def _beside_listeners(route: Route, file: File, place: Path, source: Source) -> Iterator[Problem]:
+    """Report entries of a route's `allow` whose clients never arrive, because each of its listeners refuses them."""
+    if not route.allow and "deny" not in route.model_fields_set:
         return
-    for name, listener in file.listeners.items():
-        if not listener.is_http or not listener.serves(route.name) or not listener.allow or "all" in listener.allow:
-            continue
-        if (route.satisfy or listener.satisfy) != "any" or not has_login(route, listener):
+    listeners = {name: each for name, each in file.listeners.items() if each.serves(route.name)}
+    if not listeners or not route.enabled or source.damaged(place) or source.damaged(("listeners",)):
+        return
+    first = shown(next(iter(listeners)))
+    if not route.allow and not route.deny and any(each.deny for each in listeners.values()):
+        message = "has no effect without `allow`; to admit the clients that the listener denies, write deny: off"
+        yield source.problem((*place, "deny"), message, warning=True)
+    for entry in without_off(route.allow):
+        if "allow" not in route.lifted and all(_is_outside(entry, each, route) for each in listeners.values()):
             message = (
-                f"replaces the `allow` of listener {shown(name)}, so all other clients may use this route; repeat "
-                "that `allow` here, or write allow: all"
+                f"{entry} is not in the `allow` of listener {first}, and clients must pass both lists; add it there, "
+                f"or write allow: {_with_off(route.allow)} to use only the list of this route"
             )
-            yield source.problem((*place, "deny", KEY), message, warning=True)
+            yield source.problem((*place, "allow", KEY), message)
+            return
+        # Only a warning, because a new ban must never keep a file from loading.
+        if "deny" not in route.lifted and all(_is_banned(entry, each) for each in listeners.values()):
+            message = (
+                f"{entry} is in the `deny` of listener {first}, so it stays refused; to lift that list here, write "
+                f"deny: {_with_off(route.deny)}"
+            )
+            yield source.problem((*place, "allow", KEY), message, warning=True)
             return
 
 
-def _ended_bans(route: Route, file: File, place: Path, source: Source) -> Iterator[Problem]:
-    """Warn if a route's lists admit clients that its listener denies. `allow: all` and `deny: []` ask for that."""
-    is_deliberate = "all" in route.allow or ("deny" in route.model_fields_set and not route.deny)
-    if is_deliberate or not (route.allow or route.deny) or source.damaged(place):
-        return
-    key, advice = "deny", "here, or write allow: all"
-    if route.allow:
-        key, advice = "allow", "to its `deny`"
-    if not route.deny:
-        advice += ", or write deny: []"
-    for name, listener in file.listeners.items():
-        if not listener.is_http or not listener.serves(route.name):
-            continue
-        if ban := next((ban for ban in listener.deny if _lifts(route, ban)), None):
-            entry = f"{{file: {ban.removeprefix(FILE)}}}" if is_file(ban) else ban
-            message = (
-                f"replaces the `deny` of listener {shown(name)}, so its banned clients may use this route; add "
-                f"{entry} {advice}"
-            )
-            yield source.problem((*place, key, KEY), message, warning=True)
+def _with_off(entries: list[str]) -> str:
+    if len(entries) > _ENTRIES_SHOWN:
+        return f"[{OFF}, ...]"
+    written = [f"{{file: {entry.removeprefix(FILE)}}}" if is_file(entry) else entry for entry in entries]
+    quoted = [f'"{entry}"' if ":" in entry and not entry.startswith("{") else entry for entry in written]
+    return f"[{', '.join((OFF, *quoted))}]" if entries else OFF
 
 
-def _lifts(route: Route, ban: str) -> bool:
-    """Whether the route may admit a client that it would refuse with `ban` in its own `deny`."""
-    if ban in _WORDS or ban in route.deny or ban in route.allow:
+def _is_outside(entry: str, listener: Listener, route: Route) -> bool:
+    """Whether it is certain that the allowlist of `listener` admits no client of `entry`."""
+    if not listener.allow:
+        return "all" in listener.deny and "deny" not in route.lifted
+    if "all" in listener.allow or entry in listener.allow or is_file(entry):
         return False
-    if not route.allow:
-        return "all" not in route.deny
-    return any(_may_surround(allowed, ban) for allowed in route.allow if allowed not in _WORDS)
-
-
-def _may_surround(allowed: str, ban: str) -> bool:
-    """The smaller network decides, so one that is allowed inside a ban is an exception anyway."""
-    if is_file(allowed):
+    if entry == "unix":
         return True
-    outer = _network(allowed)
-    if is_file(ban):
-        return outer.num_addresses > 1
-    inner = _network(ban)
-    return inner.prefixlen > outer.prefixlen and inner.network_address in outer
+    others = [each for each in listener.allow if each != "unix"]
+    return not any(is_file(each) or _network(each).overlaps(_network(entry)) for each in others)
+
+
+def _is_banned(entry: str, listener: Listener) -> bool:
+    """Whether `entry` lies in a denied network to which `listener` makes no exception."""
+    if entry in _WORDS or is_file(entry):
+        return entry != "all" and entry in listener.deny
+    own = _network(entry)
+    bans = [ban.prefixlen for ban in _overlapping(listener.deny, own) if ban.prefixlen <= own.prefixlen]
+    return bool(bans) and all(each.prefixlen < max(bans) for each in _overlapping(listener.allow, own))
+
+
+def _overlapping(entries: list[str], network: IPv4Network | IPv6Network) -> Iterator[IPv4Network | IPv6Network]:
+    networks = (_network(entry) for entry in entries if entry not in _WORDS and not is_file(entry))
+    return (each for each in networks if each.overlaps(network))
 
 
 @lru_cache(maxsize=_NETWORKS_REMEMBERED)
@@ -128,7 +134,7 @@ def _passwords(part: Listener | Route, place: Path, source: Source) -> Iterator[
 
 def _one_is_enough(part: Listener | Route, listener: Listener, place: Path, source: Source) -> Iterator[Problem]:
     """Warn if `satisfy: any` has no effect, because there are no allowed networks or no login."""
-    networks = part.allow if part.allow or part.deny else listener.allow
+    networks = without_off(part.allow) if part.allow else listener.allow
     login = has_login(part, listener)
     missing = "a login (basic_auth, forward_auth, jwt or oidc)" if not login else "" if networks else "allowed networks"
     if missing and not source.damaged(place):
@@ -138,7 +144,9 @@ def _one_is_enough(part: Listener | Route, listener: Listener, place: Path, sour
 
 def has_login(part: Listener | Route, listener: Listener) -> bool:
     """Whether clients need a login for `part`, which is `listener` or one of its routes. `off` means no login."""
-    password, services = part.basic_auth or listener.basic_auth, part.forward_auth or listener.forward_auth
+    password = part.basic_auth or listener.basic_auth
+    is_lifted = isinstance(part, Route) and "forward_auth" in part.lifted
+    services = [*part.forward_auth, *(() if is_lifted else listener.forward_auth)]
     by_password = password is not None and bool(password.file or password.users)
     return by_password or any(service.pool is not None for service in services) or bool(logins_of(part, listener))
 

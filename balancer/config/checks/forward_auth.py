@@ -12,7 +12,7 @@ from balancer.config.schema.file import File
 from balancer.config.schema.forward_auth import ForwardAuth
 from balancer.config.schema.headers import HeaderEdits
 from balancer.config.schema.routes import Route
-from balancer.config.schema.scalars import shown
+from balancer.config.schema.scalars import is_off, shown
 from balancer.errors import Problem
 
 OF_REQUEST = (*model.SET_ONLY_FIELDS, "via", "cdn-loop")
@@ -41,7 +41,9 @@ def _services(services: list[ForwardAuth], place: Path, file: File, source: Sour
     for index, login in enumerate(services):
         spot = (*place, index) if is_list else place
         earlier = services[:index]
-        if login.pool is None and len(services) > 1 and not source.names(spot) and not source.damaged(spot):
+        is_empty = login.pool is None and not source.names(spot) and not source.damaged(spot)
+        lifts = place[0] == "routes" and index == 0 and is_off(source.written(spot))
+        if is_empty and len(services) > 1 and not lifts:
             yield source.problem(spot, "names no service, but all services of a list must agree; remove this item")
         if login.user is not None and any(other.user is not None for other in earlier):
             yield source.problem((*spot, "user"), "an earlier service already names the user; remove one of the two")
@@ -94,11 +96,9 @@ def _sign_in(login: ForwardAuth, place: Path, source: Source) -> Iterator[Proble
 
 def _logins_of(route: Route, file: File) -> list[ForwardAuth]:
     """Return the login services for `route`. Each listener can set a different service."""
-    if route.forward_auth:
-        found = route.forward_auth
-    else:
-        listeners = file.listeners.values()
-        found = [login for one in listeners if one.serves(route.name) for login in one.forward_auth]
+    listeners = () if "forward_auth" in route.lifted else file.listeners.values()
+    inherited = [login for one in listeners if one.serves(route.name) for login in one.forward_auth]
+    found = [*inherited, *route.forward_auth]
     return [login for login in found if login.pool is not None]
 
 

@@ -28,10 +28,10 @@ def ip_allow_list(draft: Draft, _name: str, options: Options) -> None:
     if options.number("rejectstatuscode", 403) != 403:
         raise LabelError("rejectstatuscode is always 403 here")
     allowed = [network(each) for each in networks]
-    draft.route["allow"] = _in_both(draft.route["allow"], allowed) if "allow" in draft.route else allowed
+    draft.route["allow"] = in_both(draft.route["allow"], allowed) if "allow" in draft.route else allowed
 
 
-def _in_both(first: list[str], second: list[str]) -> list[str]:
+def in_both(first: list[str], second: list[str]) -> list[str]:
     """Return the networks that two lists allow. Raises LabelError for none, because an empty list allows all."""
     if first == second:
         return first

@@ -80,26 +80,16 @@ class Surroundings(msgspec.Struct, frozen=True):
 def _guarded(listener: model.Listener) -> dict[str, str]:
     if listener.satisfy == "any":
         return dict.fromkeys(("allow", "basic_auth", "forward_auth"), "satisfy: any")
-    password, service = listener.basic_auth, listener.forward_auth
-    has = {
-        "allow": bool(listener.allow or listener.deny),
-        "basic_auth": password is not None and password.is_on,
-        "forward_auth": service is not None and service.pool is not None,
-    }
-    return {key: key for key, is_set in has.items() if is_set}
+    password = listener.basic_auth  # `allow` and `forward_auth` of a router add to those of the listener
+    return {"basic_auth": "basic_auth"} if password is not None and password.is_on else {}
 
 
 def _repeatable(listener: model.Listener) -> dict[str, Any]:
     """Return the guards of the listener in the form that labels give them. Repeating one of these changes nothing."""
-    if listener.satisfy == "any":
-        return {}
-    written: dict[str, Any] = {}
-    if listener.allow and not listener.deny:  # `allow` of a route would also lift the bans
-        written["allow"] = list(listener.allow)
     password = listener.basic_auth
-    if password is not None and password.file is None:
-        written["basic_auth"] = {"users": list(password.users), "realm": password.realm}
-    return written
+    if listener.satisfy == "any" or password is None or password.file is not None:
+        return {}
+    return {"basic_auth": {"users": list(password.users), "realm": password.realm}}
 
 
 class Placed(msgspec.Struct, frozen=True):

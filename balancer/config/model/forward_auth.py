@@ -1,5 +1,7 @@
 """Logins by another service, as plain structures."""
 
+from msgspec.structs import replace
+
 from balancer.config.model.base import Struct
 from balancer.config.model.headers import HeaderEdits
 
@@ -43,3 +45,24 @@ class ForwardAuth(Struct, frozen=True, kw_only=True):
         explicit = [position for position, service in enumerate(self.chain) if service.user is not None]
         copying = [position for position, service in enumerate(self.chain) if service.copy_headers]
         return (explicit or copying or [0])[0]
+
+    @property
+    def question(self) -> tuple[str | None, str, HeaderEdits]:
+        """What the verdict of this one service depends on."""
+        return self.pool, self.path, self.headers
+
+    def after(self, earlier: ForwardAuth) -> ForwardAuth:
+        """Return a chain of the services of `earlier` and of these. A service that both have is asked only here.
+
+        If one of these services names the user, it still does.
+        """
+        own = [replace(service, later=()) for service in self.chain]
+        asked = [service.question for service in own]
+        first = [replace(service, later=()) for service in earlier.chain if service.question not in asked]
+        if not first:
+            return self
+        naming = own[self.user_position]
+        if naming.user is not None or naming.copy_headers:
+            first = [replace(service, user=None) for service in first]
+            own[self.user_position] = replace(naming, user=naming.user or naming.copy_headers[0].partition(">")[0])
+        return replace(first[0], later=(*first[1:], *own))

@@ -7,6 +7,7 @@ from msgspec import Struct
 from msgspec.structs import astuple, replace
 
 from balancer.config.model import Config, Listener, Route, TokenLogins
+from balancer.config.model.listeners import forward_auth_of
 from balancer.config.model.tokens import token_logins
 from balancer.config.model.value_names import named, needed_values, needs_login
 
@@ -45,7 +46,7 @@ def fields_by_pool(config: Config) -> dict[str, set[str]]:
 
 def receiving_pools(listener: Listener, route: Route) -> list[str]:
     """A function counts as a pool, because it believes the same fields."""
-    service = route.forward_auth or listener.forward_auth
+    service = forward_auth_of(listener, route)
     pools = [*route.answering_pools, *(mirror.pool for mirror in route.mirror), *(service.pools if service else ())]
     return pools if route.python is None else [*pools, f"{route.python.file}:{route.python.name}"]
 

@@ -142,13 +142,20 @@ class Listener(Struct, frozen=True, kw_only=True):
         return self.tcp is None and self.udp is None
 
 
+def forward_auth_of(listener: Listener, route: Route) -> ForwardAuth | None:
+    """Return the services that must agree to a request: those of the listener, and then those of the route."""
+    inherited = None if "forward_auth" in route.lifted else listener.forward_auth
+    own = route.forward_auth
+    services = own.after(inherited) if own is not None and inherited is not None else own or inherited
+    return services if services is not None and services.pool is not None else None
+
+
 def logins_of(listener: Listener, route: Route) -> list[LoginSettings]:
     """Return the logins that are on for a route, in the order in which they are checked."""
     password = route.basic_auth or listener.basic_auth
-    service = route.forward_auth or listener.forward_auth
     possible: list[LoginSettings | None] = [
         token_logins(listener, route),
         password if password is not None and password.is_on else None,
-        service if service is not None and service.pool is not None else None,
+        forward_auth_of(listener, route),
     ]
     return [login for login in possible if login is not None]

@@ -116,8 +116,9 @@ class Route(Struct, frozen=True, kw_only=True):
     rewrite_responses: Literal["auto", "on", "off", "https"] = (
         "auto"  # whether URLs in responses of backends are translated
     )
-    # If one of the following settings is None or empty, the setting of the listener applies. `rate_limits` are an
-    # exception: the rate limits of the listener apply in addition to those of the route.
+    # If one of the following settings is None or empty, the setting of the listener applies. The listener's `allow`,
+    # `deny`, `rate_limits` and `forward_auth` apply in addition to those of the route.
+    lifted: tuple[Literal["allow", "deny", "forward_auth"], ...] = ()  # these settings of the listener do not apply
     unlimited: bool = False  # not even the rate limits of the listener apply
     allow: tuple[str, ...] = ()
     deny: tuple[str, ...] = ()

@@ -1,12 +1,14 @@
 """The schema of networks and of logins with a password."""
 
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any, ClassVar, Final
 
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, OneOrMany, key
 from balancer.config.schema.fields import FilePath, HeaderValue, Kind, networks
 from balancer.config.schema.password_lines import read_line
 from balancer.config.schema.scalars import is_off, is_on, shown
+
+OFF: Final = "off"  # in a list of a route: the list of the listener does not apply
 
 
 def _clients(text: str) -> str:
@@ -21,7 +23,16 @@ def _clients(text: str) -> str:
     return addresses.network(text)
 
 
+def _clients_or_off(text: str) -> str:
+    return OFF if is_off(text) else _clients(text)
+
+
+def without_off(entries: list[str]) -> list[str]:
+    return [entry for entry in entries if entry != OFF]
+
+
 Clients = Annotated[str, networks("CIDR, all, unix", _clients)]
+RouteClients = Annotated[str, networks("CIDR, all, unix, off", _clients_or_off)]
 
 
 def _user(text: str) -> str:

@@ -8,7 +8,7 @@ from pydantic import model_validator
 from balancer.config.model.routes import PRIORITY_MAX, SHARES_MAX
 from balancer.config.model.value_names import PLACEHOLDER, named
 from balancer.config.schema import addresses
-from balancer.config.schema.access import BasicAuth, Clients
+from balancer.config.schema.access import OFF, BasicAuth, RouteClients
 from balancer.config.schema.access_log import AccessLog
 from balancer.config.schema.base import DERIVED, Base, OneOrMany, OrOff, key
 from balancer.config.schema.cache import Cache
@@ -357,16 +357,18 @@ class Route(Base):
     max_body: Annotated[int, size("1B", "1024TiB")] | None = key(
         None, description="Size of the request body on this route. Unset: the limit of the listener applies."
     )
-    allow: Annotated[list[Clients], OneOrMany()] = key(
+    allow: Annotated[list[RouteClients], OneOrMany()] = key(
         list,
         description="IP allowlist: networks whose clients are allowed; `all` means every client, and `unix` those of "
         "Unix sockets. The most specific network in `allow` and `deny` that contains the client decides. Other "
-        "clients get 403, unless `allow` is empty. Empty: the settings of the listener apply.",
+        "clients get 403, unless `allow` is empty. Clients must pass the lists of the listener too. `all` or `off` "
+        "lifts its `allow`, but not its `deny`: [off, 192.0.2.0/24] admits this network instead. Empty: only the "
+        "listener's lists apply.",
     )
-    deny: Annotated[list[Clients], OneOrMany()] = key(
+    deny: Annotated[list[RouteClients], OneOrMany()] = key(
         list,
-        description="IP denylist: networks whose clients get 403, as in `allow`. If a route has one of the two lists, "
-        "those of the listener do not apply. Empty: the settings of the listener apply.",
+        description="IP denylist: networks whose clients get 403, as in `allow`. They add to the `deny` of the "
+        "listener. `off` lifts that list, and so does [] beside `allow`. Empty: only the listener's lists apply.",
     )
     rate_limits: Annotated[list[Reference], OneOrMany()] = key(
         list,
@@ -382,8 +384,8 @@ class Route(Base):
     forward_auth: Services = key(
         list,
         description="Let another service authenticate requests: its pool, or a mapping, or off. With a list, all "
-        "services must agree, one after the other. They replace all services of the listener. Empty: the setting of "
-        "the listener.",
+        "services must agree, one after the other. The services of the listener are asked first, unless `off` lifts "
+        "them: [off, POOL] asks only this service. Empty: only those of the listener.",
     )
     jwt: Issuers = key(
         list,
@@ -480,6 +482,17 @@ class Route(Base):
     @property
     def function_pools(self) -> list[str]:
         return [] if self.python is None else self.python.pools
+
+    @property
+    def lifted(self) -> tuple[str, ...]:
+        """The keys of the listener that would add to those of this route, but do not apply."""
+        has_empty_deny = "deny" in self.model_fields_set and not self.deny
+        by_key = {
+            "allow": OFF in self.allow or "all" in self.allow,
+            "deny": OFF in self.deny or (has_empty_deny and bool(self.allow)),
+            "forward_auth": any(service.pool is None for service in self.forward_auth),
+        }
+        return tuple(name for name, is_lifted in by_key.items() if is_lifted)
 
     @property
     def exempt(self) -> bool:

@@ -42,11 +42,12 @@ class ProblemView:
 
     def configure(self, config: Config) -> None:
         shared = [*{pool for each in config.listeners if each.forward_auth for pool in each.forward_auth.pools}]
-        self._logins = {
-            route.name: shared if own is None else own.pools
-            for route in config.routes
-            if (own := route.forward_auth) or shared
-        }
+        self._logins = {}
+        for route in config.routes:
+            inherited = [] if "forward_auth" in route.lifted else shared
+            own = route.forward_auth
+            if own is not None or inherited:
+                self._logins[route.name] = inherited if own is None else [*dict.fromkeys((*inherited, *own.pools))]
 
     def is_due(self) -> bool:
         """Whether `listed` should be called now, so that problems get their `since` although no program asks."""

@@ -15,9 +15,10 @@ from balancer.diagnosis.explaining.secrecy import HIDDEN
 from balancer.diagnosis.explaining.tokens import kind_of, token_gate
 from balancer.errors import BODY_TOO_LARGE, LOGIN_REQUIRED, TOKEN_REQUIRED
 from balancer.proxy.gates.gate import AccessRule
+from balancer.proxy.gates.network_rules import Exemption
 from balancer.proxy.gates.password_gate import challenge, credentials_of
 from balancer.proxy.gates.rate_limit_gate import key_getter
-from balancer.proxy.gates.route_gates import Networks, gate_order
+from balancer.proxy.gates.route_gates import gate_order
 from balancer.routing.readings import remove_dot_segments
 from balancer.routing.values import RequestValues, Text, unescaped
 
@@ -40,8 +41,8 @@ class RouteGates:
         """
         exemption = "a CORS preflight request needs no login" if preflight else None
         for settings in self._order:
-            if isinstance(settings, Networks) and settings.replace_login:
-                if settings.allow and not preflight and self._passes(settings, request):
+            if isinstance(settings, Exemption):
+                if not preflight and self._passes(settings, request):
                     exemption = "a client in an allowed network needs no login"
             elif isinstance(settings, AccessRule):
                 self._passes(settings, request)

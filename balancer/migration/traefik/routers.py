@@ -2,18 +2,19 @@
 
 import re
 from collections.abc import Iterator
-from copy import copy, deepcopy
+from contextlib import suppress
+from copy import copy
 from fractions import Fraction
 from typing import Any, Final
 
 from msgspec import convert
 from msgspec.structs import replace
 
-from balancer.config.labels.access_middlewares import USERS_FILE
+from balancer.config.labels.access_middlewares import USERS_FILE, in_both
 from balancer.config.labels.checked import Checker
 from balancer.config.labels.container import Container
 from balancer.config.labels.definitions import Definition, Definitions, LabelProblem, Settings
-from balancer.config.labels.draft import CLIENT, in_a_row
+from balancer.config.labels.draft import CLIENT
 from balancer.config.labels.file_names import with_file_names
 from balancer.config.labels.options import LabelError
 from balancer.config.labels.rules import conditions_of
@@ -66,7 +67,7 @@ class Routers:
     def add(self) -> None:
         """Add the rules of all routers to their listeners.
 
-        A router and its entry point may have different passwords or networks. The router then answers 403, but only at
+        A router and its entry point may have different passwords. The router then answers 403, but only at
         this entry point.
         """
         routers = self._found["http.routers"]
@@ -79,9 +80,9 @@ class Routers:
                     rule.headers.response.pop(field, None)
                 if CLIENT[0] in shared.get("request", {}):
                     _without_client(rule)
-                if "forward_auth" in rule.settings:  # it replaces the services of the listener, so it repeats them
-                    first = deepcopy(point.listener.settings.get("forward_auth"))
-                    rule.settings["forward_auth"] = in_a_row(first, rule.settings["forward_auth"])
+                if "allow" in rule.settings and "allow" in point.listener.settings:
+                    with suppress(LabelError):  # `check` refuses networks that the listener lacks, and the route closes
+                        rule.settings["allow"] = in_both(rule.settings["allow"], point.listener.settings["allow"])
                 point.listener.rules.append(rule)
         for entry in routers.values():
             if not any(point.serves(entry) for point in self._points.values()):
@@ -123,7 +124,7 @@ class Routers:
             self._known.routers[name] = _definition(name, options)
             yield from self._unreadable(entry)
         problems: list[LabelProblem] = []
-        around = self._around(Containers(entry_points={place: place}), joined="forward_auth")
+        around = self._around(Containers(entry_points={place: place}))
         for router in list(written_routers(self._known, around, self._checker, problems)):
             entry = routers[router.container]
             used = [entry]
@@ -253,15 +254,13 @@ class Routers:
         routes: list[dict[str, Any]] = parts["routes"]
         return routes
 
-    def _around(self, settings: Containers, joined: str = "") -> Surroundings:
-        """Describe the listeners in the form that the package `labels` needs. Routers may add to the key `joined`."""
+    def _around(self, settings: Containers) -> Surroundings:
+        """Describe the listeners in the form that the package `labels` needs."""
         points = []
         for each in (point.listener for point in self._points.values()):
-            guards: dict[str, str] = {key: key for key in ACCESS if key in each.settings and key != joined}
+            guards: dict[str, str] = {"basic_auth": "basic_auth"} if "basic_auth" in each.settings else {}
             proxied = "trusted_proxies" in each.settings
-            # The daemon cannot compare the login service of a container with that of a listener, so only files may
-            # repeat it.
-            written = {key: each.settings[key] for key in guards if joined or key != "forward_auth"}
+            written = {key: each.settings[key] for key in guards}
             points.append(EntryPoint(each.name, tls=each.secure, proxied=proxied, guarded=guards, written=written))
         return Surroundings(settings, tuple(points))
 

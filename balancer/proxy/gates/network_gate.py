@@ -27,17 +27,18 @@ class NetworkGate:
 
 
 class LoginGate:
-    """Asks clients for a login, except the clients in a list."""
+    """Asks clients for a login, except those that are in all of the lists."""
 
-    __slots__ = ("_clients", "_gate", "checks_login")
+    __slots__ = ("_gate", "_lists", "checks_login")
 
-    def __init__(self, clients: AccessList, gate: Login) -> None:
+    def __init__(self, lists: tuple[AccessList, ...], gate: Login) -> None:
         self.checks_login = True
-        self._clients = clients
+        self._lists = lists
         self._gate = gate
 
     def check(self, exchange: Exchange) -> LocalReply | Awaitable[LocalReply | None] | None:
-        if self._clients.admits(exchange.client_address()):
+        client = exchange.client_address()
+        if all(clients.admits(client) for clients in self._lists):
             exchange.log_in(b"")  # the user is empty, because any name that the client sent was not verified
             self._gate.skip(exchange)
             return None

@@ -7,25 +7,23 @@ request that one gate refuses never reaches the later gates.
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 from balancer.config import model
-from balancer.config.model.listeners import LoginSettings, logins_of
+from balancer.config.model.listeners import LoginSettings, forward_auth_of, logins_of
 from balancer.config.model.value_names import needs_login
 from balancer.proxy.exchange.route_plan import Gate
 from balancer.proxy.gates.forward_auth_gate import ForwardAuthGate
-from balancer.proxy.gates.gate import AccessRule, GateSources, Login, Verdict
-from balancer.proxy.gates.network_gate import LoginGate, NetworkGate
+from balancer.proxy.gates.gate import AccessRule, GateSources, Login
+from balancer.proxy.gates.network_gate import LoginGate
+from balancer.proxy.gates.network_rules import Exemption, Networks, network_rules, one_is_enough
 from balancer.proxy.gates.password_gate import PasswordGate, users_of
 from balancer.proxy.gates.rate_limit_gate import limit_gate
 from balancer.routing.guards import Guards, depends_on_client, has_only_path_and_host
-from balancer.routing.networks import AccessList, access_list
-from balancer.routing.values import RequestValues
+from balancer.routing.networks import AccessList
 
 if TYPE_CHECKING:
     from balancer.proxy.logins.identity_gate import IdentityGate
-
-NETWORKS_MAX: Final = 4  # `explain` lists at most this number of networks for `allow`, and as many for `deny`
 
 GateSettings: TypeAlias = AccessRule | model.RateLimit | LoginSettings | model.Function
 
@@ -37,7 +35,7 @@ def gate_order(listener: model.Listener, route: model.Route) -> list[GateSetting
     maps = listener.maps if any(isinstance(login, model.TokenLogins) for login in logins) else {}
     limits = request_limits(listener, route)
     possible: list[GateSettings | None] = [
-        _networks(listener, route, has_login=bool(logins)),
+        *network_rules(listener, route, has_login=bool(logins)),
         *(limit for limit in limits if not needs_login(limit.by, maps)),
         *logins,
         *(limit for limit in limits if needs_login(limit.by, maps)),
@@ -49,9 +47,6 @@ def gate_order(listener: model.Listener, route: model.Route) -> list[GateSetting
 def guards_of(listener: model.Listener, route: model.Route, *, has_scripts: bool = False) -> Guards:
     """Return what a route demands of its clients, in a form that can be compared with that of other routes."""
     order = gate_order(listener, route)
-    # A login from which some networks are exempt is another check than the same login for everybody.
-    exempt = next((each for each in order if isinstance(each, Networks) and each.replace_login), None)
-    checks = [(each, exempt) if isinstance(each, LoginSettings) else each for each in order if each is not exempt]
     answers = isinstance(route.action, model.RespondAction | model.RedirectAction)
     by_client = answers and depends_on_client(route.match, listener.maps)
     refuses = _refuses(route, by_client)
@@ -60,13 +55,28 @@ def guards_of(listener: model.Listener, route: model.Route, *, has_scripts: bool
         match=route.match,
         action=route.action,
         rewrite=route.rewrite,
-        checks=tuple(checks),
+        checks=tuple(_checks(order)),
         has_files=has_scripts or isinstance(route.action, model.FilesAction),
         is_personal=any(isinstance(each, LoginSettings | model.Function) for each in order),
         answers=answers,
         refuses=refuses,
         refuses_all=refuses and has_only_path_and_host(route.match, listener.maps),
     )
+
+
+def _checks(order: list[GateSettings]) -> Iterator[object]:
+    """Yield each demand apart, so that a route that adds one has all checks of a route that does not."""
+    # A login from which some networks are exempt is another check than the same login for everybody.
+    exempt = next((each for each in order if isinstance(each, Exemption)), None)
+    for settings in order:
+        if isinstance(settings, Networks):
+            yield from settings.demands()
+        elif isinstance(settings, model.ForwardAuth):
+            yield from ((service.question, exempt) for service in settings.chain)
+        elif isinstance(settings, LoginSettings):
+            yield settings, exempt
+        elif settings is not exempt:
+            yield settings
 
 
 def _refuses(route: model.Route, by_client: bool) -> bool:
@@ -81,62 +91,16 @@ def request_limits(listener: model.Listener, route: model.Route) -> list[model.R
     return [limit for limit in limits if not limit.of_connections]
 
 
-class Networks(AccessRule, frozen=True):
-    """With `replace_login`, the lists refuse nobody, and the clients in `allow` need no login."""
-
-    kind = "networks"
-
-    allow: tuple[str, ...]
-    deny: tuple[str, ...]
-    replace_login: bool
-
-    @property
-    def clients(self) -> AccessList:
-        clients = access_list(self.allow, self.deny)
-        assert clients is not None
-        return clients
-
-    def gate(self) -> Gate:
-        return NetworkGate(self.clients)
-
-    def explain(self, request: RequestValues, route: model.Route) -> Verdict:
-        by_key = ("allow", self.allow), ("deny", self.deny)
-        lists = (f"{key} {_networks_text(items)}" for key, items in by_key if items)
-        source = f"{'route' if route.allow or route.deny else 'listener'}: {'; '.join(lists)}"
-        name = request.view.address or "unix"
-        if self.clients.admits(request.view.address):
-            return Verdict("passes", f"{name} is allowed ({source})")
-        if self.replace_login:
-            return Verdict("skipped", f"{name} is not allowed, but may log in ({source})")
-        return Verdict("refuses", f"{name} is not allowed ({source})")
-
-
-def _networks_text(networks: tuple[str, ...]) -> str:
-    more = len(networks) - NETWORKS_MAX
-    return ", ".join(networks[:NETWORKS_MAX]) + (f" and {more:,} more" if more > 0 else "")
-
-
-def _networks(listener: model.Listener, route: model.Route, *, has_login: bool) -> Networks | None:
-    part = route if route.allow or route.deny else listener
-    replace_login = has_login and _one_is_enough(listener, route)
-    return Networks(part.allow, part.deny, replace_login) if part.allow or part.deny else None
-
-
-def _one_is_enough(listener: model.Listener, route: model.Route) -> bool:
-    """Whether a client needs either an allowed network or a login for this route, instead of both."""
-    return (route.satisfy or listener.satisfy) == "any"
-
-
-def required_networks(listener: model.Listener, route: model.Route) -> AccessList | None:
-    """Return the clients that may log in at a route, or None if all may."""
-    networks = _networks(listener, route, has_login=True)
-    return None if networks is None or networks.replace_login else networks.clients
+def required_networks(listener: model.Listener, route: model.Route) -> tuple[AccessList, ...]:
+    """Return the lists that a client must pass before it may log in at a route."""
+    rules = network_rules(listener, route, has_login=True)
+    return tuple(each.clients for each in rules if isinstance(each, Networks))
 
 
 def has_hidden_login(listener: model.Listener, route: model.Route) -> bool:
     """Whether the route has a login that a request can pass without Authorization, unseen by a cache in front."""
     logins = logins_of(listener, route)
-    return any(_one_is_enough(listener, route) or not _needs_authorization(login) for login in logins)
+    return any(one_is_enough(listener, route) or not _needs_authorization(login) for login in logins)
 
 
 def _needs_authorization(login: LoginSettings) -> bool:
@@ -147,18 +111,18 @@ def _needs_authorization(login: LoginSettings) -> bool:
 
 def gates_of(listener: model.Listener, route: model.Route, sources: GateSources) -> tuple[Gate, ...]:
     gates: list[Gate] = []
-    exempt: AccessList | None = None
+    exempt: tuple[AccessList, ...] = ()
     identity = None if sources.logins is None else sources.logins.identity_gate(listener, route)
     for settings in gate_order(listener, route):
-        if isinstance(settings, Networks) and settings.replace_login:
-            exempt = settings.clients if settings.allow else None  # as in nginx, only `allow` replaces a login
+        if isinstance(settings, Exemption):
+            exempt = tuple(each.clients for each in settings.lists)
         elif isinstance(settings, AccessRule):
             gates.append(settings.gate())
         elif isinstance(settings, model.RateLimit):
             gates.append(limit_gate(settings))
         elif not isinstance(settings, model.Function):  # `Exchange.act` asks the function
             login = _login_gate(settings, sources, identity, listener, route)
-            gates.append(login if exempt is None else LoginGate(exempt, login))
+            gates.append(LoginGate(exempt, login) if exempt else login)
     return tuple(gates) if identity is None else (*gates, identity)
 
 
@@ -196,5 +160,5 @@ def gate_files(listener: model.Listener, route: model.Route) -> list[str]:
 
 def gate_pools(listener: model.Listener, route: model.Route) -> list[str]:
     """Return the names of the pools that the gates of a route use."""
-    service = route.forward_auth or listener.forward_auth
+    service = forward_auth_of(listener, route)
     return [] if service is None else service.pools

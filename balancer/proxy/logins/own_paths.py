@@ -50,16 +50,17 @@ class Start(OwnPath):
 
     def __init__(self, whole_hosts: RoutingTable[int]) -> None:
         super().__init__(whole_hosts)
-        self._admitted: dict[CodeFlow, dict[AccessList | None, RoutingTable[bool]]] = {}
+        self._admitted: dict[CodeFlow, dict[tuple[AccessList, ...], RoutingTable[bool]]] = {}
 
-    def admit(self, flow: CodeFlow, hosts: Sequence[str], clients: AccessList | None) -> None:
-        """None means all clients."""
-        table = self._admitted.setdefault(flow, {}).setdefault(clients, RoutingTable())
+    def admit(self, flow: CodeFlow, hosts: Sequence[str], lists: tuple[AccessList, ...]) -> None:
+        """Admit the clients that are in all `lists`."""
+        table = self._admitted.setdefault(flow, {}).setdefault(lists, RoutingTable())
         table.add(Match(hosts=tuple(hosts)), True)
 
     def _admits(self, flow: CodeFlow, exchange: Exchange) -> bool:
-        lists = (clients for clients, hosts in self._admitted[flow].items() if hosts.find(exchange.head, ""))
-        return any(clients is None or clients.admits(exchange.values().view.address) for clients in lists)
+        client = exchange.values().view.address
+        of_routes = (lists for lists, hosts in self._admitted[flow].items() if hosts.find(exchange.head, ""))
+        return any(all(clients.admits(client) for clients in lists) for lists in of_routes)
 
     async def check(self, exchange: Exchange) -> LocalReply:
         flows = [flow for flow in self.flows_for(exchange.head) if self._admits(flow, exchange)]

@@ -43,7 +43,7 @@ def problem(route: str, listener: str = "") -> Problem:
         ("allow: {path: a}", "write, for example, {file: banned.txt}", False),
         ("allow: 'file:/a'", "is not a network", False),
         ("deny: [/etc/denied]", "write {file: /etc/denied}", False),
-        ("deny: off", "to let in every client, write allow: all", False),
+        ("deny: none", "to let in every client, write allow: all", False),
         ("basic_auth: on", "is not a file with users", False),
         ("basic_auth: {path: a}", "write file", False),
         ("htpasswd: users", "write basic_auth for passwords", False),
@@ -93,53 +93,45 @@ def test_the_description_of_a_change_contains_no_hashes() -> None:
     assert difference(old, new).changes == ("route a: basic_auth.users changed",)
 
 
-@pytest.mark.parametrize("office", ["allow: 10.0.0.0/8", "allow: {file: office}"])
-def test_a_deny_that_ends_the_allow_of_the_listener_causes_a_warning(office: str) -> None:
-    assert "replaces the `allow` of listener `web`" in problem("deny: 10.0.0.6", office).message
-    assert not loaded(f"deny: 10.0.0.6, {office}", office).warnings
-    assert not loaded("deny: 10.0.0.6, allow: all", office).warnings
-
-
 def test_routes_are_compared_by_the_names_of_their_files() -> None:
     routes = "match: {client: {file: a}}}, {name: b, pool: a, match: {client: [{file: b}, 10.0.0.1]}"
     assert not loaded(routes).warnings
     assert not loaded("match: {client: {file: a}}}, {name: b, pool: a, match: {client: 10.0.0.1}").warnings
 
 
-def test_an_allowed_file_that_ends_the_bans_of_the_listener_causes_a_warning() -> None:
-    assert "add {file: bans} to its `deny`" in problem("allow: {file: country}", "deny: {file: bans}").message
-    assert not loaded("allow: {file: country}, deny: {file: bans}", "deny: {file: bans}").warnings
-
-
-def test_a_deny_that_ends_the_bans_of_the_listener_causes_a_warning() -> None:
-    assert "add {file: bans} here" in problem("deny: 10.0.0.6", "deny: {file: bans}").message
-    assert not loaded("deny: [10.0.0.6, {file: bans}]", "deny: {file: bans}").warnings
+@pytest.mark.parametrize(
+    ("route", "listener", "line", "warning"),
+    [
+        ("allow: [10.0.0.0/8, 192.0.2.1]", "allow: 10.0.0.0/8", "allow: [off, 10.0.0.0/8, 192.0.2.1/32]", False),
+        ("allow: ['fd00::/8']", "allow: 10.0.0.0/8", 'allow: [off, "fd00::/8"]', False),
+        ("allow: unix", "allow: 10.0.0.0/8", "allow: [off, unix]", False),
+        ("allow: 10.0.0.0/8", "deny: all", "allow: [off, 10.0.0.0/8]", False),
+        ("allow: 10.6.0.1", "deny: 10.6.0.0/16", "deny: off", True),
+        ("deny: []", "deny: 10.6.0.0/16", "deny: off", True),
+    ],
+)
+def test_a_list_that_its_listener_overrules_is_reported_with_the_line_to_write(
+    route: str, listener: str, line: str, warning: bool
+) -> None:
+    found = problem(route, listener)
+    assert (line in found.message, found.warning) == (True, warning)
+    is_replaced = line.partition(":")[0] == route.partition(":")[0]
+    assert not loaded(line if is_replaced else f"{route}, {line}", listener).warnings
 
 
 @pytest.mark.parametrize(
-    ("route", "ban"),
+    ("route", "listener"),
     [
-        ("allow: [unix, 10.0.0.0/8]", "{file: bans}"),
-        ("allow: 10.0.0.0/8", "10.6.0.0/16"),
-        ("allow: 10.0.0.0/8, deny: all", "10.6.0.0/16"),
-        ("allow: {file: country}", "10.6.0.0/16"),
-        ("deny: 192.0.2.1", "10.6.0.0/16"),
+        ("deny: 10.0.0.6", "allow: 10.0.0.0/8"),
+        ("allow: [10.1.0.0/16, 0.0.0.0/0]", "allow: 10.0.0.0/8"),
+        ("allow: 192.0.2.1", "allow: {file: office}"),
+        ("allow: {file: country}", "allow: 10.0.0.0/8, deny: {file: bans}"),
+        ("allow: 10.0.0.0/8", "deny: 10.6.0.0/16"),
+        ("allow: 10.6.0.1", "allow: [10.6.0.1, all], deny: 10.6.0.0/16"),
+        ("allow: 10.6.0.1, deny: []", "deny: 10.6.0.0/16"),
+        ("allow: off, deny: off", "allow: 10.0.0.0/8, deny: 10.6.0.0/16"),
+        ("allow: 192.0.2.1", "allow: 10.0.0.0/8}, public: {bind: '127.0.0.1:3'"),
     ],
 )
-def test_written_networks_that_lift_a_ban_cause_a_warning(route: str, ban: str) -> None:
-    found = problem(route, f"deny: {ban}")
-    assert found.warning
-    assert f"its banned clients may use this route; add {ban} " in found.message
-
-
-@pytest.mark.parametrize(
-    ("route", "ban"),
-    [
-        ("allow: 10.0.0.0/8, deny: []", "{file: bans}"),
-        ("allow: 10.0.0.1", "{file: bans}"),
-        ("allow: 10.0.0.0/8", "[192.0.2.1, '::a00:1', 10.0.0.0/8, 10.0.0.0/7, all]"),
-        ("allow: 10.0.0.0/8, deny: 10.6.0.0/16", "10.6.0.0/16"),
-    ],
-)
-def test_an_exception_or_an_untouched_ban_causes_no_warning(route: str, ban: str) -> None:
-    assert not loaded(route, f"deny: {ban}").warnings
+def test_lists_that_add_up_cause_no_warning(route: str, listener: str) -> None:
+    assert not loaded(route, listener).warnings

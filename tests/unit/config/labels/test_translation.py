@@ -376,10 +376,10 @@ SAFE = {
 @pytest.mark.parametrize(
     ("settings", "refused"),
     [
-        ({"allow": "10.0.0.0/8"}, ["allow"]),
-        ({"deny": "10.0.0.0/8"}, ["allow"]),
+        ({"allow": "10.0.0.0/8"}, []),
+        ({"deny": "10.0.0.0/8"}, []),
         ({"basic_auth": "users"}, ["basic_auth"]),
-        ({"forward_auth": "login"}, ["forward_auth"]),
+        ({"forward_auth": "login"}, []),
         ({"allow": "10.0.0.0/8", "basic_auth": "users", "satisfy": "any"}, list(SAFE)),
         ({"rate_limits": "each", "basic_auth": "off"}, []),
     ],
@@ -406,7 +406,7 @@ PASSWORD = {"users": [SAFE["basic_auth"].partition("=")[2]], "realm": "traefik"}
     [
         ({"allow": "10.0.0.0/8"}, OFFICE, True),
         ({"allow": ["10.0.0.1", "fd00::/8"]}, "ipallowlist.sourcerange=10.0.0.1/32,FD00::/8", True),
-        ({"allow": "10.0.0.0/8", "deny": "10.0.0.1"}, OFFICE, False),
+        ({"allow": "10.0.0.0/8", "deny": "10.0.0.1"}, OFFICE, True),
         ({"basic_auth": PASSWORD}, SAFE["basic_auth"], True),
         ({"basic_auth": PASSWORD}, SAFE["basic_auth"].replace("eve", "bob"), False),
         ({"basic_auth": PASSWORD | {"file": "users"}}, SAFE["basic_auth"], False),

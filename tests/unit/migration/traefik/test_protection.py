@@ -292,4 +292,4 @@ http:
 """)
     points = 'entryPoints: {web: {address: ":80", http: {middlewares: [bouncer@file]}}}'
     made = imported(f"{points}\nproviders: {{file: {{filename: sites.yml}}}}\n", tmp_path, "traefik.yml")
-    assert [each["path"] for each in made.route("a")["forward_auth"]] == ["/first", "/second"]
+    assert [part["forward_auth"]["path"] for part in (made.listeners["web"], made.route("a"))] == ["/first", "/second"]

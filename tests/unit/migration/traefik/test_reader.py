@@ -141,7 +141,6 @@ providers: {docker: {}, file: {filename: sites.yml}}
     [
         ("basic_auth", "basicAuth: {usersFile: /etc/users}", "basicAuth: {usersFile: /etc/admins}"),
         ("basic_auth", "basicAuth: {users: ['a:$apr1$H6uskkkW$IgXLP6ewTrSuBkTrqE8wj/']}", "basicAuth: {usersFile: /a}"),
-        ("allow", "ipAllowList: {sourceRange: [10.0.0.0/8]}", "ipAllowList: {sourceRange: [0.0.0.0/0]}"),
     ],
 )
 def test_a_router_may_repeat_the_middleware_of_its_entry_point(
@@ -163,6 +162,25 @@ http:
     made = with_router("other")
     assert made.route("shop-closed")["respond"] == {"status": "403"}
     assert f"the listener web has `{key}`, which `{key}` of this router would change" in made.omissions
+
+
+@pytest.mark.parametrize(
+    ("own", "allowed"),
+    [("0.0.0.0/0", ["10.0.0.0/8"]), ("10.1.0.0/16, 192.0.2.0/24", ["10.1.0.0/16"]), ("192.0.2.0/24", None)],
+)
+def test_a_client_must_pass_the_allowlists_of_router_and_entry_point(
+    tmp_path: Path, own: str, allowed: list[str] | None
+) -> None:
+    (tmp_path / "sites.yml").write_text(f"""
+http:
+  routers: {{shop: {{rule: "Host(`shop.example`)", service: shop, middlewares: [own]}}}}
+  services: {{shop: {{loadBalancer: {{servers: [{{url: "http://shop"}}]}}}}}}
+  middlewares: {{lan: {{ipAllowList: {{sourceRange: [10.0.0.0/8]}}}}, own: {{ipAllowList: {{sourceRange: [{own}]}}}}}}
+""")
+    points = "entryPoints: {web: {address: ':80', http: {middlewares: [lan@file]}}}\n"
+    made = imported(points + "providers: {file: {filename: sites.yml}}\n", tmp_path, "traefik.yml")
+    assert made.route("shop").get("allow") == allowed
+    assert made.order == (["shop"] if allowed else ["shop-closed", "shop"])
 
 
 def test_a_login_of_an_entry_point_is_imported(tmp_path: Path) -> None:

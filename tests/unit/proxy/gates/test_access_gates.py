@@ -50,10 +50,10 @@ def statuses(listener: dict[str, Any], route: dict[str, Any]) -> list[int]:
         ({"allow": ("10.0.0.0/8",), "satisfy": "any", "basic_auth": ANN}, {"basic_auth": OFF}, [200, 403, 200]),
         ({"allow": ("10.0.0.0/8",), "satisfy": "any"}, {"forward_auth": NO_SERVICE}, [200, 403, 200]),
         ({"deny": ("10.9.0.0/16",), "satisfy": "any"}, {}, [200, 200, 403]),
-        # Only networks in `allow` replace a login. nginx does the same.
-        ({"deny": ("10.9.0.0/16",), "satisfy": "any", "basic_auth": ANN}, {}, [401, 401, 401]),
+        # Only networks in `allow` replace a login. A `deny` refuses, unless it makes exceptions from that `allow`.
+        ({"deny": ("10.9.0.0/16",), "satisfy": "any", "basic_auth": ANN}, {}, [401, 401, 403]),
         ({"allow": ("all",), "deny": ("10.9.0.0/16",), "satisfy": "any", "basic_auth": ANN}, {}, [200, 200, 401]),
-        ({"allow": ("10.0.0.0/8",), "satisfy": "any", "basic_auth": ANN}, {"deny": ("10.9.0.0/16",)}, [401, 401, 401]),
+        ({"allow": ("10.0.0.0/8",), "satisfy": "any", "basic_auth": ANN}, {"deny": ("10.9.0.0/16",)}, [200, 401, 403]),
         ({"satisfy": "any", "basic_auth": ANN}, {}, [401, 401, 401]),
     ],
 )
