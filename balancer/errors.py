@@ -720,8 +720,8 @@ class ConfigError(BalancerError):
 class Problem(msgspec.Struct, frozen=True):
     """Something that is wrong with a configuration file. Lines and columns count from 1.
 
-    A `tolerated` problem is an error for `balancer check`, but only a warning for the daemon. Version 0.1.0 accepted
-    such files, so they must still load.
+    A `tolerated` problem is an error that lies in a shared configuration. The daemon treats it as a warning if the
+    cluster has stored that text already, because 0.9.0 accepted it.
     """
 
     file: str

@@ -20,9 +20,6 @@ RELEASE_AUTHORED = 1799428772
 A commit cannot contain its own hash. A rebase keeps the author time, and a merge cannot repeat it like a subject.
 """
 
-GUESSED_BY_DEFAULT = ("0.1.0", "0.3.0")
-"""What the programs of releases 0.1.0 to 0.4.0 call themselves. In them, slow start and the latency rule were on."""
-
 COMMIT = "$Format:%ct %H %at$"
 """The commit's time, hash and author time. `git archive` and setup.py fill them in. In a clone, we ask git instead."""
 
@@ -30,12 +27,11 @@ _ROOT = Path(__file__).resolve().parent.parent
 _BUILT = (".ci", "_balancer_command.py", "balancer", "config", "pyproject.toml", "setup.py")
 _PATIENCE = 10.0  # seconds for git, which normally needs milliseconds
 _HASH_DIGITS = 10
-_PREVIEW = "+gff1f140"  # the preview of 0.5.0 has no number of its own
 
 
 @cache
 def version() -> str:
-    """Return the version of the running code, for example 0.5.0 or 0.4.0.post20261219143005+g1a2b3c4d5e."""
+    """Return the version of the running code, for example 0.9.0 or 0.9.0.post20270109143005+g1a2b3c4d5e."""
     seconds, name, authored = commit().split()
     if authored == str(RELEASE_AUTHORED):
         return RELEASE
@@ -43,16 +39,6 @@ def version() -> str:
     local = name if name == "unknown" else f"g{name[:_HASH_DIGITS]}"
     changed = ".changed" if authored == "changed" else ""
     return f"{RELEASE}.post{moment}+{local}{changed}"
-
-
-def release_in(text: str) -> str:
-    """Return the release with which a version begins."""
-    return text.partition(".post")[0]
-
-
-def has_former_defaults(text: str) -> bool:
-    """Return whether this version had rules on by default that are now off."""
-    return release_in(text) in GUESSED_BY_DEFAULT or _PREVIEW in text
 
 
 @cache

@@ -106,9 +106,6 @@ class SupervisorView(Protocol):
     async def coordination(self) -> CoordinationStatus | None:
         """Return the state of the cluster, or None if this balancer belongs to no cluster."""
 
-    def restart_gains(self) -> list[str]:
-        """Return what an upgrade could not bring. These are no problems, because nothing is worse than before."""
-
     def generation(self) -> int:
         """Return the number of the configuration in use, or 0 early in the start."""
 
@@ -264,8 +261,6 @@ class AdminApi:
             known["removed"] = removed
         if overrides := self._changes.overrides():
             known["overrides"] = overrides
-        if gains := self._view.restart_gains():
-            known["restart_gains"] = gains
         if refusals := self._view.refusals():
             known["refusals"] = refusals
         if udp := self._view.udp_listeners():

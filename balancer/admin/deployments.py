@@ -9,7 +9,6 @@ import msgspec
 from balancer.admin.status import BackendStatus
 
 PATH = "/api/v1/pools/{pool}/deployment"
-# These are queries, because older daemons ignore a query, but refuse an unknown key in the body.
 RUNNING = "running=true"  # GET leaves out the balancers that do not run, and POST does not wait for their return
 IN_CLUSTER = "cluster=true"  # for POST: the command has --cluster
 

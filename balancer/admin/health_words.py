@@ -29,7 +29,7 @@ _WORST_FIRST: tuple[Tone, ...] = ("bad", "warning", "good", "unknown", "plain")
 
 
 def in_pool(backend: BackendStatus, pool: PoolStatus) -> Health:
-    word = backend.health or backend.state
+    word = backend.health
     if word == "unhealthy" and pool.role is not None:  # it is normal that a backend lacks the role
         return Health(word, "plain")
     return Health(word, _TONES.get(word, "bad"))

@@ -51,7 +51,6 @@ class History:
     def __init__(self) -> None:
         self.times: deque[float] = deque(maxlen=POINTS)
         self._count = 0  # the number of all points so far
-        self._has_inherited_total = False
         # For each curve: the value of `_count` at its last point with traffic, and its values up to that point.
         # The curve that has been idle longest comes first.
         self._curves: dict[tuple[Part, str], tuple[int, array[float]]] = {}
@@ -108,20 +107,6 @@ class History:
         if list(self.times) != piece.times[-POINTS:]:
             self.times = deque(piece.times, maxlen=POINTS)
             self._curves = {}
-            self._has_inherited_total = False
         for part in PARTS:
             for name, values in ((name, values) for kind, name, values in piece.curves if kind == part):
                 self._curves[part, name] = self._count, array("f", values)
-        listeners = [name for kind, name, _ in piece.curves if kind == "listener"]
-        self._has_inherited_total |= ALL_LISTENERS in listeners
-        if not self._has_inherited_total:
-            for name in listeners:
-                self._add_to_total(name)
-
-    def _add_to_total(self, listener: str) -> None:
-        """Releases up to 0.8.0 have no curve for all traffic. Percentiles do not add up, so the highest ones count."""
-        values = self._padded(("listener", ALL_LISTENERS))
-        for place, value in enumerate(self._padded(("listener", listener))):
-            is_rate = place % _VALUES < 2
-            values[place] = values[place] + value if is_rate else max(values[place], value)
-        self._curves["listener", ALL_LISTENERS] = self._count, values

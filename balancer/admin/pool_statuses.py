@@ -115,7 +115,7 @@ class PoolFacts(msgspec.Struct, frozen=True, kw_only=True):
     newest: RecentCounts = lambda pool, name: None
     failed: RecentCounts = lambda pool, name: None
     bytes: Callable[[str, str, str], list[float] | None] = lambda pool, name, direction: None
-    clients: Callable[[str], Lately | None] = lambda pool: None
+    clients: Callable[[str], Lately] = lambda pool: Lately()
     needed: Collection[str | None] = ()
     in_split: Collection[str | None] = ()
     buffering: Callable[[model.Pool], tuple[str, str]] = lambda pool: ("", "")

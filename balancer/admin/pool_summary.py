@@ -26,7 +26,7 @@ class PoolSummary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     client_errors: int = 0
 
     def with_backends(self, further: Sequence[BackendStatus]) -> PoolSummary:
-        words = [backend.word for backend in further]
+        words = [backend.health for backend in further]
         return replace(
             self,
             backends=self.backends + len(further),
@@ -48,7 +48,7 @@ class Excerpt(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def summary_of(pool: PoolStatus) -> PoolSummary:
-    clients = pool.last_minute or _attempts(pool.backends)  # an old daemon counts only attempts
+    clients = pool.last_minute
     summary = PoolSummary(
         name=pool.name,
         deployment=pool.deployment,
@@ -58,12 +58,3 @@ def summary_of(pool: PoolStatus) -> PoolSummary:
         client_errors=clients.client_errors,
     )
     return summary.with_backends(pool.backends)
-
-
-def _attempts(backends: Sequence[BackendStatus]) -> Lately:
-    return Lately(
-        requests=sum(backend.last_minute.requests for backend in backends),
-        per_second=sum(backend.last_minute.per_second for backend in backends),
-        errors=sum(backend.last_minute.errors for backend in backends),
-        client_errors=sum(backend.rejected for backend in backends),
-    )

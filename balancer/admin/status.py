@@ -102,7 +102,7 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     - `addresses`: the addresses that are in use for the backend now.
     - `state`: one word, such as "up" if the backend is in use.
     - `health`: the word that people are shown. It equals `state`, except that "up" needs evidence, and is otherwise
-      "unchecked" or "failing". Old daemons send "".
+      "unchecked" or "failing".
     - `since`: the time when this state began (RFC 3339, UTC).
     - `evidence`: the reason for the state.
     - `weight`: the weight in use.
@@ -127,7 +127,7 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     address: str
     addresses: tuple[str, ...] = ()
     state: str = UP
-    health: str = ""
+    health: str = UP
     since: str | None = None
     evidence: str = ""
     source: str = "file"  # the origin of the backend: file, api, cluster, container, kubernetes or REMOVED
@@ -147,18 +147,13 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     in_flight_elsewhere: dict[str, int | None] = {}
     requests: dict[str, int] = {}
     latency: Latency = Latency()
-    failed_attempts: int | None = None
+    failed_attempts: int = 0
     last_minute: Lately = Lately()
     rejected: int = 0
     kept_in_use: str = ""
     faults: Faults = NO_FAULTS
     last_check: LastCheck | None = None
     connections: Connections = Connections()
-
-    @property
-    def word(self) -> str:
-        """`health`, or `state` from an old daemon."""
-        return self.health or self.state
 
 
 class CertificateStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -182,7 +177,7 @@ class PoolStatus(msgspec.Struct, frozen=True, kw_only=True):
     are usable, so that the pool uses failing backends, too. `affinity` is true if sticky sessions or a hash choose the
     backend, so that the backends get different kinds of requests. `avoids_slow` is true if a slow backend gets fewer
     requests because of its response times. `queued` is the number of requests that wait in the queue now.
-    `last_minute` has the requests of clients, or None from an old daemon. `deployment` describes one under way.
+    `last_minute` has the requests of clients. `deployment` describes one under way.
     `buffers_requests` and `buffers_responses` say why these bodies are buffered, and are empty if they are not.
     `in_split` is true if the pool is needed only by routes that divide their requests, so others can take its share.
     """
@@ -200,7 +195,7 @@ class PoolStatus(msgspec.Struct, frozen=True, kw_only=True):
     deployment: str = ""
     buffers_requests: str = ""
     buffers_responses: str = ""
-    last_minute: Lately | None = None
+    last_minute: Lately = Lately()
     backends: tuple[BackendStatus, ...] = ()
 
 
@@ -233,9 +228,7 @@ def needed_pools(config: Config, *, despite_fallback: bool = False) -> set[str |
 
 
 def failures_of(codes: Sequence[float], failed: Sequence[float] | None) -> int:
-    """Return the failures, from the cells of a counter by status and those of its counter of failures. The workers of
-    older versions, which take part in an upgrade, report only the statuses.
-    """
+    """Return the failures, from the cells of a counter by status and those of its counter of failures."""
     return round(max(codes[CODES.index("5xx")], failed[0] if failed else 0.0))
 
 

@@ -31,7 +31,7 @@ def _errors(text: str, name: str) -> list[str]:
         problems = load(text.encode("utf-8"), name, os.environ, base=base, further=check_named_files).warnings
     except ConfigError as error:
         problems = error.problems
-    return [f"line {each.line}: {each.path}: {each.message}" for each in problems if each.tolerated or not each.warning]
+    return [f"line {each.line}: {each.path}: {each.message}" for each in problems if not each.warning]
 
 
 def _open_private(path: str, flags: int) -> int:

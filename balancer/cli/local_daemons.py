@@ -139,7 +139,6 @@ class LocalDaemons:
         for path in (DEFAULT_FILE, SYSTEM_FILE):
             if daemon := self._of_file(path, found):
                 yield daemon
-                yield from self._as_configured(path, daemon.folder)  # releases up to 0.7.0 leave no record
 
     def _default_folders(self) -> list[Path]:
         return [folder for base in self._bases for folder in sorted(base.glob("balancer*")) if self._trusts(folder)]
@@ -208,7 +207,7 @@ def _lies_here(path: str) -> bool:
 
 
 def _daemon_in(folder: Path) -> _Daemon:
-    """Raises OSError. Releases up to 0.7.0 write only the address, and do not remove the record of a later one."""
+    """Raises OSError. The record may be missing, or be that of a killed daemon."""
     content, author = _read(folder / ADMIN_URL)
     daemon = _Daemon(folder, DaemonRecord(content.decode("utf-8", "replace").strip()), author)
     with suppress(OSError, ValueError, msgspec.DecodeError):

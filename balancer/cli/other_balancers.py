@@ -16,9 +16,7 @@ _NONE = "-"
 
 def show_balancers(daemon: RunningDaemon, *, as_json: bool, only_problems: bool) -> int:
     """Return the exit status. With `only_problems`, it is 1 if a balancer is missing, not ready or has a problem."""
-    answer = daemon.ask(PATH, good=(200, 404))
-    if answer.status == 404:
-        raise RefusedError(f"{daemon.url} is older than 0.9.0, and does not know --cluster; run `balancer upgrade`")
+    answer = daemon.ask(PATH)
     cluster = daemon.decoded(answer, Balancers)
     if not cluster.enabled:
         raise RefusedError("this balancer belongs to no cluster: its file has no `coordination`. Leave out --cluster")
@@ -56,7 +54,7 @@ def _cells(row: BalancerStatus) -> dict[str, str]:
     no_fingerprint = "no listeners" if row.has_listeners is False else _NONE
     return {
         "balancer": row.name,
-        "version": row.version or ("older than 0.9.0" if row.state == "unknown" else _NONE),
+        "version": row.version or _NONE,
         "state": row.state.replace("_", " "),
         "fingerprint": row.fingerprint or no_fingerprint,
         "shared": ", ".join(f"{name} v{n}" if n else f"{name} none" for name, n in row.shared.items()) or _NONE,
@@ -87,9 +85,8 @@ def missing_balancers(daemon: RunningDaemon) -> list[str]:
 
 
 def _balancers(daemon: RunningDaemon) -> Balancers:
-    """A daemon without a cluster, or of an older release, knows none."""
-    answer = daemon.ask(PATH, good=(200, 404))
-    return daemon.decoded(answer, Balancers) if answer.status == 200 else Balancers()
+    """A daemon without a cluster knows none."""
+    return daemon.decoded(daemon.ask(PATH), Balancers)
 
 
 def note_unaffected(daemon: RunningDaemon) -> str:

@@ -2,7 +2,6 @@
 
 from balancer.admin.status import PARTLY, UP, BackendStatus, PoolStatus
 from balancer.cli.terminal import printable
-from balancer.config.model import IGNORE_WEIGHTS
 
 _SHOWN_MAX = 10
 
@@ -33,8 +32,7 @@ def shares_line(pool: PoolStatus, first: str) -> str:
 def _weight_of(backend: BackendStatus, pool: PoolStatus) -> int:
     """Each address of a host name is a server with the whole weight."""
     servers = len(backend.addresses) - len(backend.drained_addresses)
-    uses_weights = pool.uses_weights or pool.strategy not in IGNORE_WEIGHTS  # up to 0.7.0, only the strategy says so
-    return servers * (backend.weight if uses_weights else 1)
+    return servers * (backend.weight if pool.uses_weights else 1)
 
 
 def _why_idle(backend: BackendStatus) -> str:

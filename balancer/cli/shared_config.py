@@ -36,8 +36,8 @@ _LOOK_EVERY = 0.1  # seconds
 _ANSWER_WITHIN = 60.0  # seconds; the daemon answers slowly while it reloads a large configuration
 _STDIN = "-"
 _NO_CLUSTER = (
-    "this daemon has no shared configurations, because it has no `coordination`, or is older than 0.9.0. For its own "
-    "file, use `balancer check`, or `balancer reload --dry-run`"
+    "this daemon has no shared configurations, because it has no `coordination`. For its own file, use "
+    "`balancer check`, or `balancer reload --dry-run`"
 )
 
 _words = click.argument("words", nargs=-1, metavar="[NAME] [VERSION]")

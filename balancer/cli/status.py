@@ -39,11 +39,9 @@ class _Answer(msgspec.Struct, kw_only=True):
     """The part of /api/v1/pools that the table shows."""
 
     generation: int
-    version: str = ""  # "" if the daemon is so old that it does not report its version
+    version: str
     compiled_parts: dict[str, bool] = {}
-    restart_gains: list[str] = []
-    problems: list[Problem] | None = None  # None if the daemon is so old that it reports only `remarks`
-    remarks: list[Problem] = []
+    problems: list[Problem]
     certificates: list[CertificateStatus] = []
     cache: CacheStatus | None = None
     refusals: list[RefusalStatus] = []
@@ -91,8 +89,7 @@ def command(
     unknown = set(pools) - {pool.name for pool in chosen}
     if unknown:
         raise RefusedError(f"unknown pool {', '.join(sorted(unknown))}; `balancer status` lists all pools")
-    listed = _problems(known)
-    problems = [problem for problem in listed if not pools or any(part.pool in pools for part in problem.parts)]
+    problems = [problem for problem in known.problems if not pools or any(part.pool in pools for part in problem.parts)]
     if as_json:
         _show_json(answer.body, pools, problems)
         sys.exit(1 if only_problems and problems else 0)
@@ -100,10 +97,7 @@ def command(
         _show_problems(problems, every=every, margin="")
         sys.exit(1 if problems else 0)
     click.echo(f"{styled('balancer', bold=True)} at {daemon.url}, configuration generation {known.generation}")
-    if known.version:
-        click.echo(f"version {_version(known)}")
-    for gain in known.restart_gains:
-        click.echo(f"note: only after one restart, {printable(gain)}")
+    click.echo(f"version {_version(known)}")
     if problems:
         click.echo("\n" + styled("needs attention", fg="red", bold=True))
     _show_problems(problems, every=every)
@@ -138,16 +132,8 @@ def command(
         show_certificates(known.certificates, every=every)
 
 
-def _problems(known: _Answer) -> list[Problem]:
-    if known.problems is not None:
-        return known.problems
-    from balancer.admin.problems.current import current  # slow to import, and only old daemons need it
-
-    return current(known.remarks, known.pools)
-
-
 def _query(pools: Sequence[str], *, only_problems: bool, every: bool) -> str:
-    """Ask only for what is printed. An old daemon ignores the query, and sends everything."""
+    """Ask only for what is printed."""
     if pools:
         query = "?" + urlencode({"only": pools}, doseq=True, errors="surrogateescape")
         return query if len(query) <= _QUERY_MAX else ""

@@ -65,15 +65,15 @@ def _show_pool(console: Console, pool: PoolStatus, troubled: Collection[object],
         backends.sort(key=lambda backend: (pool.name, backend.name) not in troubled)
     console.print()
     print_table(console, _table(pool, backends[:rows_max], narrow=console.width < _WIDTH_FULL))
-    if pool.last_minute is not None:
+    if pool.strategy != REMOVED:
         queued = f"; {pool.queued:,} in the queue now" if pool.queued else ""
         click.echo(f"  clients: {clients_text(pool.last_minute)}{queued}")
     if buffering := _buffering(pool):
         click.echo(f"  buffered: {printable(buffering)}")
     for backend in backends[:rows_max]:
-        if (pool.name, backend.name) not in troubled and (backend.word not in (UP, UNCHECKED) or backend.share < 1):
+        if (pool.name, backend.name) not in troubled and (backend.health not in (UP, UNCHECKED) or backend.share < 1):
             console.print(f"  {escape(printable(_why(backend)))}", highlight=False, soft_wrap=True)
-    if any(backend.word == UNCHECKED for backend in backends[:rows_max]):
+    if any(backend.health == UNCHECKED for backend in backends[:rows_max]):
         console.print("  [dim]unchecked: in use, but without a `health_check` or an answer yet[/]", highlight=False)
 
 
@@ -142,27 +142,27 @@ def _certificates(certificates: Sequence[CertificateStatus], now: float) -> Tabl
 
 def _state(backend: BackendStatus, role: str | None) -> str:
     """Return the state of a backend. If the backend is not from the file, add its origin. `role` is the pool's role."""
-    style = _STATE_STYLES.get(backend.word, "yellow")
+    style = _STATE_STYLES.get(backend.health, "yellow")
     if role and backend.state == "unhealthy":
         style = "dim"  # a backend with another role is not a problem, so do not show it in red
     source = "deployed" if backend.deployed else backend.source
     marks = [word for word, holds in (("backup", backend.backup), (source, source != "file")) if holds]
     marks += ["terminating"] if backend.terminating else []
     marks += [] if backend.drained else [f"{address} drained" for address in backend.drained_addresses]
-    state = f"[{style}]{escape(backend.word)}[/]"
+    state = f"[{style}]{escape(backend.health)}[/]"
     return f"{state} [dim]({', '.join(marks)})[/]" if marks else state
 
 
 def _why(backend: BackendStatus) -> str:
     """Return a text for a backend without a problem: its state, the time when this state began, and the reason."""
-    if backend.word == FAILING:
+    if backend.health == FAILING:
         return f"{backend.name}: failing since {backend.faults.failing_since}: {backend.evidence}"
     since = f" since {backend.since}" if backend.since else ""
     if backend.drained:
         since = f" {_drained_by(backend)}{since}" + (", until its sessions end" if backend.keeps_sessions else "")
-    if backend.state == UP and backend.share < 1 and (not backend.evidence or backend.word == UNCHECKED):
+    if backend.state == UP and backend.share < 1 and (not backend.evidence or backend.health == UNCHECKED):
         less = "it gets less than its weight now: slow start, or slower than its pool"
-        return f"{backend.name}: {backend.word}{since}; {less}"
+        return f"{backend.name}: {backend.health}{since}; {less}"
     # If the operator has set the state, the backend's last event did not cause it. So do not show that event as a
     # reason.
     is_cause = backend.state in OUT or backend.share < 1 or backend.source == REMOVED
@@ -180,8 +180,6 @@ def _drained_by(backend: BackendStatus) -> str:
 def _cells(backend: BackendStatus) -> dict[str, str]:
     requests = sum(backend.requests.values())
     errors = backend.failed_attempts
-    if errors is None:  # an old daemon
-        errors = backend.requests.get("none", 0) + backend.requests.get("5xx", 0)
     lately = backend.last_minute
     weight = str(backend.weight)
     marks = ["cluster"] if backend.weight_by == "cluster" else []

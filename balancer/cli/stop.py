@@ -8,7 +8,6 @@ import os
 import signal
 import time
 from functools import partial
-from http import HTTPStatus
 
 import click
 import msgspec
@@ -52,13 +51,11 @@ def command(daemon: RunningDaemon) -> None:
 
 def _local_process(daemon: RunningDaemon) -> _Process:
     try:
-        answer = daemon.ask("/api/v1/process", good=(HTTPStatus.OK, HTTPStatus.NOT_FOUND))
+        answer = daemon.ask("/api/v1/process")
     except RefusedError as error:
         if error.code != NO_SUPERVISOR:
             raise
         return _Process(_keeper_at(daemon.url), pid_namespace(), stopping=False, stop_seconds=math.inf)
-    if answer.status == HTTPStatus.NOT_FOUND:
-        return _older_process(daemon)
     process = daemon.decoded(answer, _Process)
     if not process.namespace or process.namespace != pid_namespace():
         raise RefusedError(f"the daemon at {daemon.url} runs on another machine or in a container; stop it there")
@@ -68,23 +65,10 @@ def _local_process(daemon: RunningDaemon) -> _Process:
     return process
 
 
-def _older_process(daemon: RunningDaemon) -> _Process:
-    """Releases up to 0.6.0 name neither their process nor their grace times. Their supervisor has the admin socket."""
-    owners = owners_with_parents(daemon.url)
-    keeper = _only_daemon({parent for parent in owners.values() if parent not in owners}, daemon.url)
-    readiness = daemon.ask("/readyz", good=(HTTPStatus.OK, HTTPStatus.SERVICE_UNAVAILABLE))
-    is_stopping = readiness.status != HTTPStatus.OK and b"draining" in readiness.body
-    return _Process(keeper, pid_namespace(), is_stopping, stop_seconds=math.inf)
-
-
 def _keeper_at(url: str) -> int:
     """Without a supervisor, the keeper has the admin socket."""
     owners = owners_with_parents(url)
-    return _only_daemon({pid for pid, parent in owners.items() if parent not in owners}, url)
-
-
-def _only_daemon(pids: set[int], url: str) -> int:
-    daemons = list(filter(is_daemon, pids))
+    daemons = [pid for pid, parent in owners.items() if parent not in owners and is_daemon(pid)]
     if len(daemons) != 1:
         raise RefusedError(f"this user sees no process of {url} here; send SIGTERM to its `balancer run`")
     return daemons[0]

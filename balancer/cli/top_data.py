@@ -9,7 +9,7 @@ from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.history import Curves
 from balancer.admin.overview import Overview, Rows, Selection
 from balancer.admin.traffic import PARTS, Part
-from balancer.cli.running_daemon import RefusedError, RunningDaemon
+from balancer.cli.running_daemon import RunningDaemon
 from balancer.clock import monotonic
 from balancer.telemetry.last_minute import SECONDS
 from balancer.telemetry.recent_events import Value
@@ -67,20 +67,13 @@ class Camera:
         """Fetch the present state of the daemon. Raises NoDaemonError and RefusedError."""
         daemon = self._daemon
         query = {"match": selection.match, "sort": selection.order, "limit": selection.limit}
-        answer = daemon.ask(f"/api/v1/overview?{urlencode(query, errors='replace')}", good=(200, 404))
-        if answer.status == 404:
-            raise RefusedError(
-                f"{daemon.url} has no data for `balancer top`. If it is an older balancer, run `balancer upgrade`, or "
-                "use `balancer status`"
-            )
+        answer = daemon.ask(f"/api/v1/overview?{urlencode(query, errors='replace')}")
         overview = daemon.decoded(answer, Overview)
         if monotonic() >= self._curves_until:
             self._curves, self._curves_until = {}, monotonic() + SECONDS
         for part in PARTS:
             self._fetch_curves(part, rows_of(overview, part))
-        answer = daemon.ask(f"/api/v1/events?limit={EVENTS}&fold=1", good=(200, 400))
-        if answer.status == 400:  # an older daemon cannot fold
-            answer = daemon.ask(f"/api/v1/events?limit={EVENTS}")
+        answer = daemon.ask(f"/api/v1/events?limit={EVENTS}&fold=1")
         events = daemon.decoded(answer, _Events).events
         coordination = daemon.decoded(daemon.ask("/api/v1/cluster"), CoordinationStatus)
         return Picture(overview, dict(self._curves), events, coordination)

@@ -238,7 +238,7 @@ def _width_of(columns: Sequence[tuple[str, int, str]]) -> int:
 def _cells(row: Row) -> list[tuple[str, str]]:
     """Return the text and the style for each column."""
     lately = row.last_minute
-    state = (row.health or row.state).replace("_", " ")  # an older daemon has only `state`
+    state = row.health.replace("_", " ")
     if len(state) > _COLUMNS[0][1]:
         state = state.replace(" of ", "/").replace(" unchecked", " ?")
     in_flight = "" if row.in_flight is None else str(row.in_flight)

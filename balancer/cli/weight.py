@@ -77,6 +77,6 @@ def _print_shares(daemon: RunningDaemon, pool: str, backend: str) -> None:
     except BalancerError as error:  # the change was made, so the command must not fail
         print_notes([f"the resulting shares are not known: {error}"])
         return
-    for each in listed:  # an old daemon ignores the query
-        if each.name == pool and (line := shares_line(each, backend)):
+    for each in listed:
+        if line := shares_line(each, backend):
             click.echo(line)

@@ -38,7 +38,6 @@ from balancer.daemon.cluster.joining import join
 from balancer.daemon.cluster.member_process import member_of
 from balancer.daemon.functions.functions import Functions
 from balancer.daemon.handover import successor_member
-from balancer.daemon.handover.former_defaults import FormerDefaults
 from balancer.daemon.handover.metrics_relay import TOTALS, MetricsRelay
 from balancer.daemon.handover.takeover import Predecessor
 from balancer.daemon.handover.takeover_messages import Past, TakeOver
@@ -260,7 +259,6 @@ class Components:
 
     def _make_admin(self, opened: Opened) -> None:
         self._missing = MissingParts(self.config, opened.files)
-        self.former_defaults = FormerDefaults(opened.missing_lines)
         self.tokens = TokenFiles(self.config.admin, opened.tokens)
         self.stored_deployments = self._make_stored_deployments()
         self._shared = self._make_shared_config(opened)
@@ -315,7 +313,7 @@ class Components:
         )
         if relay is not None:
             relay.connect(self._deployments.obey, self.tokens.current)
-        further |= self.former_defaults.paths | self._deployments.paths | self._notifier.paths
+        further |= self._deployments.paths | self._notifier.paths
         further |= process_paths(lambda: self.config, lambda: self.view.draining)
         further |= self._own_report.paths
         if self.stored_deployments is not None:
@@ -397,9 +395,6 @@ class Components:
     def _abandoned_attempts(self, pool: str, name: str) -> int:
         last_minute = self.view.traffic.attempts.of(pool, name)
         return 0 if last_minute is None else round(last_minute[CODES.index("none")])
-
-    def downgrade_objection(self) -> str:
-        return self._deployments.downgrade_objection()
 
     def retire(self) -> None:
         """End the tasks that only one daemon may run, and leave the saved files to the next daemon."""

@@ -32,11 +32,10 @@ from balancer.daemon.admin.servers import AdminServers
 from balancer.daemon.components import Components
 from balancer.daemon.handover.heartbeat import Heartbeat
 from balancer.daemon.handover.keeper_link import KeeperLink
-from balancer.daemon.handover.socket_files import kept_files
 from balancer.daemon.handover.stop_request import ONE_STOP, SIGNALS, StopRequest
 from balancer.daemon.handover.successor_member import final_state
 from balancer.daemon.handover.takeover import Predecessor, Replaced, TakeoverError
-from balancer.daemon.handover.takeover_messages import Hello, KnownBackend
+from balancer.daemon.handover.takeover_messages import KnownBackend
 from balancer.daemon.handover.upgrade import Successor, UpgradeFailedError
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CRASHED, OK, UnableError
 from balancer.daemon.processes.process_setup import settle_memory
@@ -226,8 +225,7 @@ class Supervisor:
                 await self._components.stored_deployments.begin()
             await self._workers.start()
         else:
-            with kept_files(each.bind.path for each in self._admin_bindings.of_slot(0) if each.bind.path):
-                await self._replace_predecessor(self._predecessor)
+            await self._replace_predecessor(self._predecessor)
             await self._take_sole_resources()
             self._start_member()
 
@@ -272,7 +270,6 @@ class Supervisor:
                 folder=self._runtime.inherited, cache=self._workers.cache.is_inheriting
             )
             self._reload_pending |= wants_reload  # a signal may have set it during the wait
-            self._components.former_defaults.announce()
         self._workers.cache.end_inheriting()
 
     async def upgrade(self) -> str:
@@ -283,8 +280,7 @@ class Supervisor:
         if self._stop.in_order.is_set() or self._replaced.done():
             raise UpgradeFailedError("this daemon is stopping")
         log.info(events.UPGRADE_BEGAN, version=__version__)
-        member = self._components.member_upgrade
-        successor = Successor(self._keeper, self._workers.cache.offer, self._objection, self._bindings.http3.adopt)
+        successor = Successor(self._keeper, self._workers.cache.offer, self._bindings.http3.adopt)
         addresses, admin = self._bindings.heritage(), self._admin_bindings.heritage()
         report = InFlightReport(self._components.memory, self._view.backends, self._workers.living, successor.counted)
 
@@ -308,22 +304,16 @@ class Supervisor:
         self._components.metrics.connect(successor)
         self._admin.stop_accepting()  # the next command must wait for the successor, because we would refuse it
         self._replaced.set_result((successor, report))
-        if member is not None:
+        if self._member is not None:
             self._confirming = asyncio.create_task(self._failure_of_member(successor))
             if failure := await self._confirming:
                 log.error(events.UPGRADE_INCOMPLETE, error=failure)
                 raise RefusedChangeError(failure)
         return successor.version
 
-    async def _objection(self, hello: Hello) -> str:
-        member = self._components.member_upgrade
-        if member is not None and (reason := await member.objection(hello)):
-            return reason
-        return "" if hello.reads_state else self._components.downgrade_objection()
-
     async def _failure_of_member(self, successor: Successor) -> str:
         tokens = await self._components.tokens.current()
-        found = await final_state(self._admin_url, tokens.full, by_metrics=not successor.reports_member)
+        found = await final_state(self._admin_url, tokens.full)
         return found.failure(successor.version)
 
     async def _upgrade_by_signal(self) -> None:
@@ -435,8 +425,6 @@ class Supervisor:
         finishing = asyncio.ensure_future(self._stop.unless_at_once(finish(self._workers, grace, tunnel_grace)))
         await first_of(finishing, self._stop.in_order)
         if not finishing.done():
-            if self._stop.is_restart():
-                self._keeper.leave()  # keepers up to 0.8.0 do not send KEEPER_LEAVES
             for child in self._workers.ready():
                 child.send(Drain("finish", self._config.shutdown_grace, self._config.tunnel_grace))
         await finishing

@@ -44,7 +44,7 @@ def write(plan: Plan, environ: Mapping[str, str]) -> str:
             problems = load(_text(sections, plan).encode("utf-8"), "balancer.yaml", environ).warnings
         except ConfigError as error:
             problems = error.problems
-        if not repair(sections, [each for each in problems if each.tolerated or not each.warning], plan):
+        if not repair(sections, [each for each in problems if not each.warning], plan):
             break
     if not sections["listeners"] or not (not plan.listeners or sections["routes"] or "containers" in plan.settings):
         reason = f" ({min(reversed(plan.omissions), key=lambda each: each.loss)})" if plan.omissions else ""

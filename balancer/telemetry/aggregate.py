@@ -12,8 +12,8 @@ from itertools import count
 from typing import NamedTuple
 from weakref import ref
 
-from balancer.telemetry.metrics import BOUNDS, FAMILIES, SHOWN_BOUNDS, Kind
-from balancer.telemetry.registry import BACKEND_FAMILIES, CELL_COUNTS, EARLIER_BOUNDS, SLICE, Known, Sample, in_buckets
+from balancer.telemetry.metrics import FAMILIES, SHOWN_BOUNDS, Kind
+from balancer.telemetry.registry import BACKEND_FAMILIES, CELL_COUNTS, SLICE, Known, Sample
 
 SUPERVISOR = -1  # the worker number for gauges that the supervisor sets itself
 _numbers = count()
@@ -104,9 +104,7 @@ class Aggregate:
             family = FAMILIES.get(sample.family)
             changes = sample.values
             if family is None or len(changes) != CELL_COUNTS[family.kind]:
-                if family is None or family.kind is not Kind.HISTOGRAM or len(changes) != len(EARLIER_BOUNDS) + 2:
-                    raise ValueError(f"worker {worker} sent a sample that no family fits: {sample.family}")
-                changes = in_buckets(changes, EARLIER_BOUNDS, BOUNDS)
+                raise ValueError(f"worker {worker} sent a sample that no family fits: {sample.family}")
             series = self._at(sample.family, sample.labels)
             if family.kind is Kind.GAUGE:
                 series.set_gauge(worker, changes[0])

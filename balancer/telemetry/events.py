@@ -142,12 +142,6 @@ STEPPED_DOWN = _event(
     "version",
     "successor",
 )
-DEFAULTS_CHANGED = _event(
-    "daemon.defaults_changed",
-    "An upgrade has replaced a release in which more rules were on by default. To keep them, add the `lines` to the "
-    "pools that they name, and reload.",
-    "lines",
-)
 KEEPER_FAILED = _event("keeper.failed", "The keeper process has ended or does not respond.", "error")
 FORK_SERVER_LOST = _event(
     "daemon.fork_server_lost",
@@ -896,12 +890,3 @@ CONTAINERS_NOT_SAVED = _event(
 CONTAINERS_UNREADABLE = _event("containers.unreadable", "The saved containers cannot be read.", "path", "error")
 
 LIBRARY_LOGGED = _event("library.logged", "A library or the event loop wrote a message.", "logger", "message")
-
-RETIRED = (
-    _event("cluster.was_left", "No longer logged: after an internal error (`task.failed`), the work goes on."),
-    _event("checks.fell_back", "No longer logged: balancers do not share health checks any more.", "backends", "of"),
-    _event("checks.were_shared_again", "No longer logged: balancers do not share health checks any more.", "of"),
-)
-"""Events that an earlier release logged, and that are not logged any more. They stay in the table for readers of old
-logs.
-"""

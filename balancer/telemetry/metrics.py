@@ -508,12 +508,6 @@ CLUSTER_DISK_WAIT = _family(
     Kind.GAUGE,
     "Time for which the member has waited for the present write or sync of its disk. It grows while the disk hangs.",
 )
-_family(  # an earlier release had this metric, so its name stays reserved
-    "balancer_cluster_checks",
-    Kind.GAUGE,
-    "No longer reported: balancers do not share health checks any more.",
-    "how",
-)
 CLUSTER_SUSPECT = _family(
     "balancer_cluster_data_suspect",
     Kind.GAUGE,

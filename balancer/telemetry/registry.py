@@ -4,8 +4,7 @@ Periodic reports visit the series of a route or pool only after `Registry.touch`
 lost: each report has the whole difference since the last one, and the last report of a worker visits all series.
 """
 
-from bisect import bisect_left
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from operator import sub
 
@@ -16,18 +15,6 @@ from balancer.telemetry.cells import Cells
 from balancer.telemetry.metrics import BOUNDS, FAMILIES, MIRRORED, PROBLEM_EFFECTS, PROBLEMS, Kind
 
 CELL_COUNTS = {Kind.COUNTER: 1, Kind.GAUGE: 1, Kind.CODES: 6, Kind.HISTOGRAM: len(BOUNDS) + 2}
-
-EARLIER_BOUNDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 2.5, 10.0)
-"""The histogram bounds of version 0.1.0. They are still needed, because a process of version 0.1.0 may take part in an
-upgrade.
-"""
-
-_FAMILIES_OF_0_1_0 = """
-    requests_total request_duration_seconds terminations_total backend_requests_total backend_duration_seconds
-    retries_total upstream_connections upstream_connects_total stale_connections_total backend_silences_total
-    downstream_connections bytes_total limit_rejections_total access_log_dropped_total
-"""
-_FAMILIES_WITH_RATE_LIMITS = "http2_requests_total session_requests_total rate_limited_total"
 
 # The number of lists that are processed before the event loop can run again. This takes one or two milliseconds.
 SLICE = 1000
@@ -47,30 +34,6 @@ class Sample(msgspec.Struct, frozen=True, array_like=True):
     family: str
     labels: tuple[str, ...]
     values: list[float]
-
-
-def in_buckets(histogram: list[float], given: Sequence[float], wanted: Sequence[float]) -> list[float]:
-    """Convert the cells of a histogram from the bounds `given` to the bounds `wanted`.
-
-    Each old bucket is added to the new bucket that contains the old upper bound. So if a bound is in both `given` and
-    `wanted`, the number of values below this bound stays correct.
-    """
-    cells = [0.0] * (len(wanted) + 2)
-    for place, count in enumerate(histogram[:-1]):
-        cells[bisect_left(wanted, given[place]) if place < len(given) else len(wanted)] += count
-    cells[-1] = histogram[-1]
-    return cells
-
-
-def earlier_families(*, with_rate_limits: bool) -> frozenset[str]:
-    """Return the metric families that an old supervisor accepts. An old supervisor does not send this list to its
-    workers.
-
-    After the package was replaced, an old supervisor starts workers of this version. It kills a worker that reports an
-    unknown family.
-    """
-    names = _FAMILIES_OF_0_1_0 + (_FAMILIES_WITH_RATE_LIMITS if with_rate_limits else "")
-    return frozenset(f"balancer_{name}" for name in names.split())
 
 
 class Known:
@@ -119,10 +82,9 @@ def _group_of(family: str, labels: tuple[str, ...]) -> _Group:
 class Registry:
     """All series of one process. Their number is limited, because labels never come from traffic."""
 
-    def __init__(self, sent_bounds: Sequence[float] = BOUNDS, sent_families: Collection[str] = FAMILIES) -> None:
-        """The supervisor expects the histogram bounds `sent_bounds`, and knows only the families in `sent_families`."""
+    def __init__(self, sent_families: Collection[str] = FAMILIES) -> None:
+        """The supervisor knows only `sent_families`, because it can be one version behind."""
         self._sent_families = frozenset(sent_families)
-        self._sent_bounds = None if tuple(sent_bounds) == BOUNDS else sent_bounds
         # For each series: its list of cells, and a copy of that list from the last report. The copy is empty before the
         # first report.
         self._cells: dict[_Key, tuple[Cells, Cells]] = {}
@@ -234,6 +196,4 @@ class Registry:
             values = list(cells)
         else:
             values = list(map(sub, cells, last_sent, strict=False))
-        if self._sent_bounds is not None and kind is Kind.HISTOGRAM:
-            values = in_buckets(values, BOUNDS, self._sent_bounds)
         return Sample(family, labels, values)

@@ -6,7 +6,6 @@ from pathlib import Path
 
 from balancer.telemetry import metrics
 from balancer.telemetry.metrics import BOUNDS, FAMILIES, SHOWN_BOUNDS, Family, Kind
-from balancer.telemetry.registry import EARLIER_BOUNDS
 
 PROJECT = Path(__file__).resolve().parent.parent.parent
 SOURCES = sorted((PROJECT / "balancer").rglob("*.py"))
@@ -14,7 +13,8 @@ SOURCES = sorted((PROJECT / "balancer").rglob("*.py"))
 
 def test_the_shown_buckets_are_counted_and_include_the_released_ones() -> None:
     assert set(SHOWN_BOUNDS) < set(BOUNDS)
-    assert set(EARLIER_BOUNDS) < set(SHOWN_BOUNDS), "queries and alerts name them"
+    released = {0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 2.5, 10.0}
+    assert released < set(SHOWN_BOUNDS), "queries and alerts name them"
 
 
 def test_the_manual_names_only_metrics_that_exist() -> None:

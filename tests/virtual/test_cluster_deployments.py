@@ -204,12 +204,12 @@ def test_a_restored_backup_does_not_bring_an_older_deployment_back(fleet: Fleet)
         assert (first.problems(), first.addresses()) == (NOT_STORED, [RED])
 
 
-def test_a_deployment_during_a_downgrade_stays_and_must_be_stored(fleet: Fleet) -> None:
+def test_a_deployment_without_its_mark_stays_and_must_be_stored(fleet: Fleet) -> None:
     marks = fleet.folder / "n1/state/cluster-deployments.json"
     before = marks.read_bytes()
     with fleet.machine("n1") as first:
         assert first.deploy(RED) == 0
-    marks.write_bytes(before)  # 0.8.0 does not know this file
+    marks.write_bytes(before)  # as if the daemon was killed between its two saves
     with fleet.machine("n1") as first:
         assert (first.problems(), first.addresses()) == (NOT_STORED, [RED])
 

@@ -10,7 +10,7 @@ import pytest
 from balancer.admin.changes import NewBackend
 from balancer.config.session_labels import RESERVED_FOR
 from tests.released.interfaces import FOLDER
-from tests.support.daemons.releases import RELEASES
+from tests.support.virtual.backends import Reply
 from tests.support.virtual.daemon import virtual_daemon
 from tests.support.virtual.deploying import Terminal
 from tests.support.virtual.logged_in import User, host, ip, log_in, logouts, run_servers, serving, site
@@ -120,14 +120,29 @@ def test_balancers_with_other_files_or_pasts_accept_the_cookies(tmp_path):
     assert logouts_at("edited", named("efd")) == logouts_at("new after a swap", named("efd")) == 0
 
 
-@pytest.mark.parametrize("release", ["0.8.0", "0.9.0"])
+@pytest.mark.parametrize("release", ["ea6340d", "0d20618"])
 def test_cookies_from_before_a_rename_in_a_release_stay_valid(virtual, tmp_path, release):
-    released = FOLDER / RELEASES[release] / "sessions"
+    released = FOLDER / release / "sessions"
     shutil.copytree(released / "state", tmp_path / "state")
     (tmp_path / "state").chmod(0o700)
     start(virtual, shop=pool(named("xyz")))
     for server, cookies in json.loads((released / "cookies.json").read_text()).items():
         assert {virtual.ask("/", f"Cookie: {cookies}").body for _ in range(3)} == {server.encode()}
+
+
+@pytest.mark.parametrize("frozen", sorted(FOLDER.glob("*/state.json")), ids=lambda path: path.parent.name)
+def test_the_cookie_of_a_release_stays_valid(virtual, tmp_path, frozen):
+    state = json.loads(frozen.read_text())
+    (tmp_path / "state").mkdir(0o700)
+    [secret] = {text for name, text in state["files"].items() if name.endswith("session-secret")}
+    (tmp_path / "state/session-secret").write_text(secret)
+    virtual.start("""
+        routes: [{name: all, pool: web}]
+        pools: {web: {sticky: cookie, backends: [127.0.0.1:23532, 127.0.0.1:23533]}}
+    """)
+    _, home = virtual.backends()
+    home.reply = Reply(body=b"home")
+    assert {virtual.ask("/", f"Cookie: {state['cookie']}").body for _ in range(4)} == {b"home"}
 
 
 def test_a_damaged_history_is_reported_and_replaced(virtual, tmp_path):

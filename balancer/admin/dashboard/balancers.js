@@ -11,7 +11,7 @@ const lines = (texts) => texts.map((text) => element("small", {}, text));
 const sharedOf = (row) => Object.entries(row.shared).map(([name, n]) => (n ? `${name} v${n}` : `${name} none`));
 
 const COLUMNS = {
-  Version: (row) => (row.version ? shortVersion(row.version) : row.state === "unknown" && "older than 0.9.0"),
+  Version: (row) => row.version && shortVersion(row.version),
   State: (row) => [badge(row.state.replace("_", " "), TONES[row.state]), row.reason && lines([row.reason])],
   Fingerprint: (row) => (row.has_listeners === false ? "no listeners" : row.fingerprint),
   Shared: (row) => sharedOf(row).join(", "),

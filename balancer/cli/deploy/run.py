@@ -358,10 +358,9 @@ class Run:
         if pools := self._other_pools():
             return self._end("old_in_use", f"{text}, but other pools still use the old servers: {pools}")
         if absent := _joined(self._absent):
-            # If a running balancer is too old to store results, an absent one may be too old to apply them.
-            if not all(target.seen.is_stored for target in self._targets):
+            if not self._is_stored():
                 return self._end("unfinished", f"{text}, but not at {absent}; repeat the command when all members run")
-            self._note(f"{absent} will apply it on return, except with 0.8.0 or older; then repeat the command")
+            self._note(f"{absent} will apply it on return")
             text += f", but not yet at {absent}"
             old = old and f"{old}, unless clients still reach {absent}"
         if others := _joined(self._not_covered):
@@ -369,7 +368,7 @@ class Run:
         return self._end(result, f"{text}; you can stop {old}" if old else text)
 
     def _is_stored(self) -> bool:
-        """One balancer is enough for each pool. Those of 0.8.0 store nothing."""
+        """One balancer is enough for each pool."""
         stored = {target.pool for target in self._targets if target.seen.is_stored}
         return all(target.pool in stored for target in self._targets)
 

@@ -38,7 +38,7 @@ class Target:
 
     @property
     def looks_dead(self) -> bool:
-        return bool(self.seen.new) and all(each.word not in (UP, UNCHECKED) for each in self.new)
+        return bool(self.seen.new) and all(each.health not in (UP, UNCHECKED) for each in self.new)
 
     @property
     def lent_files(self) -> int:

@@ -25,12 +25,6 @@ def check_coordination(section: Coordination | None, source: Source) -> Iterator
         return
     if section.embedded is None and section.etcd is None and not source.damaged(_PLACE):
         yield source.problem(_PLACE, "is empty; write embedded: {...} or etcd: {...}, or remove it")
-    if source.given((*_PLACE, "share_checks")):
-        yield source.problem(
-            (*_PLACE, "share_checks"),
-            "has no effect: every balancer checks the health of its backends itself; remove it",
-            warning=True,
-        )
     if section.etcd is not None:
         if section.embedded is not None:
             yield source.problem((*_PLACE, "etcd"), "there is an embedded cluster, too; keep one of the two")

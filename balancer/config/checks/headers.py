@@ -29,20 +29,17 @@ def same_name(names: list[str], place: Path, source: Source) -> Iterator[Problem
 
 
 def values(text: str, place: Path, source: Source, captures: Collection[str] = ()) -> Iterator[Problem]:
-    """Check the placeholders in `text`. `captures` are the groups of the route's `path_regex`.
-
-    An unknown placeholder is an error, but the daemon starts anyway: in version 0.1.0, all braces were normal text.
-    """
+    """Check the placeholders in `text`. `captures` are the groups of the route's `path_regex`."""
     unknown = [name for name in named(text) if not is_known(name, captures)]
     foreign = hint(source.written(place), groups=bool(captures))
     if foreign:
-        yield source.problem(place, foreign, warning=True, tolerated=bool(unknown))
+        yield source.problem(place, foreign, warning=not unknown, may_be_stored=bool(unknown))
         return
     for name in unknown:
         message = (
             f"{{{name}}} is no value of the request; {nearest(name, captures)}; if it is text, write {{{{{name}}}}}"
         )
-        yield source.problem(place, message, tolerated=True)
+        yield source.problem(place, message, may_be_stored=True)
 
 
 def nearest(name: str, captures: Collection[str] = ()) -> str:

@@ -109,7 +109,7 @@ def _checked(parts: Parts) -> Plain | str:
         context = first.get("ctx", {}).get("error")
         return f"{place}: {first['msg'] if context is None else context}"
     source = _Labels(Document(_node(data), []), "labels", {})
-    problem = next((each for each in check(file, source, "") if not each.warning or each.tolerated), None)
+    problem = next((each for each in check(file, source, "") if not each.warning), None)
     if problem is not None:
         return f"{problem.path.partition('.')[2] or problem.path}: {problem.message}"
     config = convert(file, 1, "")

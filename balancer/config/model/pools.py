@@ -124,7 +124,7 @@ class Rollout(Struct, frozen=True, kw_only=True):
 class Pool(Struct, frozen=True, kw_only=True):
     name: str
     strategy: StrategyName = "round_robin"
-    # The file names no strategy, so round robin follows the weights. Processes of older releases know no other name.
+    # The file names no strategy, so round robin follows the weights.
     strategy_is_default: bool = False
     hash_by: str = "{client}"
     hash_balance_factor: int | None = None  # a percentage; None means off
@@ -150,7 +150,7 @@ class Pool(Struct, frozen=True, kw_only=True):
     # If the share of usable backends is below this value, failed health checks no longer exclude a backend. 0 means
     # off.
     panic_threshold: float = 0.5
-    # `panic_threshold: auto`. It has its own field, because processes of older releases read that one as a number.
+    # `panic_threshold: auto`. It has its own field, because the wire format has a number in that one.
     panic_is_auto: bool = True
     # Seconds that a request waits while all backends are full. None means that the request does not wait.
     queue_timeout: float | None = 5.0
@@ -164,7 +164,7 @@ class Pool(Struct, frozen=True, kw_only=True):
     fastcgi: FastCgi | None = None  # None means HTTP
     # A request body of at most this size is collected before a backend gets it; None means that no body is collected.
     buffer_requests: int | None = None
-    # Without a size, the kind of the backends decides. Processes of older releases read that field as a number.
+    # Without a size, the kind of the backends decides. The wire format has only a number in that field.
     buffer_requests_is_auto: bool = False
     buffer_responses: Literal["auto"] | int | None = "auto"  # bytes of one response on the disk; None means off
     # Only deployments set these two. `version` identifies the last one in the keys of the cache.

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from collections.abc import Mapping as Environ
 
 from balancer.config.hints.look_alikes import around_value, in_value
+from balancer.config.model.config import SCHEME
 from balancer.config.reading.yaml_nodes import Document, Mapping, Node, Scalar, Sequence, path_text
 from balancer.config.schema.addresses import normal_name
 from balancer.config.schema.scalars import NULLS, substitute, with_space
@@ -145,9 +146,12 @@ class Source:
         return node.text if isinstance(node, Scalar) else ""
 
     def problem(
-        self, path: Path, message: str, *, missing: str = "", warning: bool = False, tolerated: bool = False
+        self, path: Path, message: str, *, missing: str = "", warning: bool = False, may_be_stored: bool = False
     ) -> Problem:
-        """Describe a problem at `path`. `missing` is a key that is missing there. For `tolerated`, see `Problem`."""
+        """Describe a problem at `path`. `missing` is a key that is missing there.
+
+        An error that `may_be_stored` is `Problem.tolerated` in a shared configuration.
+        """
         wants_key = bool(missing) or path[-1:] == (KEY,)
         if path[-1:] == (KEY,):
             path = path[:-1]
@@ -157,6 +161,7 @@ class Source:
         if not warning and not missing and isinstance(spot, Scalar) and (sign := in_value(spot.text)):
             message = f"{message}; {sign}"
         file, own = self._in_file(shown_path)
+        tolerated = may_be_stored and file.startswith(SCHEME)
         return Problem(file, spot.line, spot.column, path_text(own), message, warning or tolerated, tolerated)
 
     def line(self, path: Path, *, seen_from: Path) -> str:

@@ -242,8 +242,3 @@ class Coordination(Base):
     etcd: Etcd | None = key(
         None, description="Use an existing etcd instead of an embedded cluster. Unset: `embedded` is used instead."
     )
-    share_checks: Boolean = key(
-        False,
-        description="This key has no effect, and is accepted only because earlier versions had it. false: every "
-        "balancer checks the health of its backends itself.",
-    )

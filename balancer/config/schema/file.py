@@ -300,6 +300,7 @@ INSTEAD: dict[tuple[str, ...], str] = {
         'write, for example, coordination: {embedded: {name: n1, members: {n1: "10.0.0.1:7001"}, '
         "data_dir: /var/lib/balancer}}",
     ),
+    ("coordination", "share_checks"): "remove it: every balancer checks the health of its backends itself",
     ("etcd",): 'write, for example, coordination: {etcd: {endpoints: ["http://10.0.0.9:2379"]}}',
     **{("coordination", name): "move it into `coordination.embedded`" for name in Embedded.model_fields},
     **{("coordination", name): "move it into `coordination.etcd`" for name in Etcd.model_fields},

@@ -71,7 +71,7 @@ from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.daemon.sources.source import Source
-from balancer.daemon.workers import backend_slots, lifeline
+from balancer.daemon.workers import backend_slots
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.protocols.http2 import session as http2
@@ -409,12 +409,6 @@ class AdminView:
 
     async def running_outside_cluster(self) -> list[str]:
         return [] if self._parts is None else await self._parts.survey.listening_without_balancer()
-
-    def restart_gains(self) -> list[str]:
-        # Keepers up to 0.7.0 close the lifeline.
-        if self._workers.lifeline >= 0 and lifeline.is_cut(self._workers.lifeline):
-            return ["traffic survives a crash of the supervisor"]
-        return []
 
     def generation(self) -> int:
         return self._generation

@@ -1,7 +1,7 @@
 """Stores the results of `deploy --cluster`, and applies those that this balancer has missed.
 
 A `Mark` for each pool says which deployment this balancer has dealt with. So a later local deployment, an edit of the
-file or `--discard-live` lasts. The marks have a file of their own, which 0.8.0 leaves alone after a downgrade.
+file or `--discard-live` lasts. The marks have a file of their own.
 
 Invariant: a stored deployment never moves traffic from servers that answer to servers that do not.
 """
@@ -31,6 +31,7 @@ from balancer.daemon.overrides.stored_deployment import Mark, StoredDeployment, 
 from balancer.daemon.reloading.deployed_pools import DeployedPools
 from balancer.daemon.reloading.gather import NEW_NAME_TIMEOUT
 from balancer.daemon.reloading.reload import Reloader
+from balancer.daemon.saved_state import old_formats
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 from balancer.daemon.saved_state.state_folder import StateFolder
@@ -241,7 +242,7 @@ class ClusterDeployments:
         return None if await self._leads_to_stopped_servers(record, pool) else record
 
     async def _leads_to_stopped_servers(self, record: Deployed, pool: Pool) -> bool:
-        """The stored deployment may be outdated, for example by one that a balancer of 0.8.0 has carried out."""
+        """The stored deployment may be outdated, for example by one that the cluster could not store."""
         present = regular(self._live.changes.pool_in_use(pool).backends)
         wanted = regular(record.applied_to(pool).backends)
         coming = tuple(entry for entry in wanted if entry.weight)
@@ -318,8 +319,8 @@ class ClusterDeployments:
         file, changes = self._state.deployment_marks, self._state.live_changes
         if changes.content is None or changes.was_damaged:
             return {}
-        if file.content is None:  # a stored deployment from before this upgrade may be the older one
-            return dict.fromkeys(self._live.changes.deployed, Mark(at=wall(), is_inherited=True))
+        if file.content is None:
+            return old_formats.marks_of(self._live.changes.deployed, wall())
         try:
             return decode(file.content, _Saved, VERSION).marks
         except UnreadableJsonError as error:

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
-from balancer import __version__
 from balancer.admin.api import Paths, json_response
 from balancer.admin.change_requests import BadRequestError, decoded_body
 from balancer.admin.changes import NewBackend, OutOfReachError, RefusedChangeError, UnknownBackendError
@@ -40,9 +39,8 @@ from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.reloading.deployed_pools import DeployedPools
 from balancer.daemon.reloading.lost_sessions import share_sessions
 from balancer.daemon.reloading.reload import Reloader
-from balancer.daemon.saved_state import session_secret
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
-from balancer.daemon.saved_state.state_folder import StateFolder, way_back_to
+from balancer.daemon.saved_state.state_folder import StateFolder, how_to_use
 from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.health.checks import Health
 from balancer.health.known_backend import State
@@ -125,24 +123,6 @@ class Deployments:
                 "make this folder writable, or make room on its disk, and upgrade again"
             )
 
-    def downgrade_objection(self) -> str:
-        """Return what 0.6.0 or an older release would lose, and the step against it, or ""."""
-        live = self._live.changes
-        steps = []
-        if pools := descriptions.replaced_pools(live, self._live.written_pools):
-            steps.append(f"write the deployed addresses into the file (pools: {', '.join(pools)})")
-        has_state = any(descriptions.words(live, self._live.written_pools)) or session_secret.is_needed(
-            self._view.config
-        )
-        if has_state and self._view.config.runtime_dir is None:
-            steps.append("set `runtime_dir` to a folder on a disk")
-        if not steps:
-            return ""
-        return (
-            f"the installed version is older, and would lose saved state. First {' and '.join(steps)}, "
-            f"and run `balancer upgrade` with version {__version__} installed"
-        )
-
     def problems(self) -> list[Problem]:
         now = monotonic()
         deployments = self._live.changes.deployments
@@ -170,7 +150,7 @@ class Deployments:
             found.append(NOT_SAVED.problem(f"the daemon has started without the saved state in {self._state.unread}"))
         if folder := self._state.left_behind():
             text = f"the daemon has started without the saved state in {folder}"
-            found.append(NOT_SAVED.problem(text, remedy=way_back_to(folder)))
+            found.append(NOT_SAVED.problem(text, remedy=how_to_use(folder)))
         unsaved = self._state.unsaved()
         reason = self._state.live_changes.problem
         if reason and any(each.in_use for each in self._live.changes.deployed.values()):

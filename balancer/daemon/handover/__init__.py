@@ -2,7 +2,7 @@
 
 The keeper process (`keeper`) keeps running when the supervisor changes. In an upgrade, the old supervisor uses
 `upgrade`, and the new supervisor uses `takeover`. `metrics_relay` carries the metrics from one to the other.
-`former_defaults` names the defaults that an upgrade has changed. `service_manager` sends messages to systemd.
+`upgrade_rule` says which versions may meet. `service_manager` sends messages to systemd.
 
 To replace a dead or frozen supervisor, the keeper uses `watchdog` and `replacement`. Supervisors use `heartbeat`,
 `held_sockets` and `vacancy_notice`.

@@ -44,7 +44,7 @@ PREDECESSOR_FD = "BALANCER_PREDECESSOR_FD"
 REPLACES = "BALANCER_REPLACES"
 """The environment variable of a replacement: JSON with the held `descriptors`, the `cause`, and its `number`."""
 ANNOUNCES_STOPS = "BALANCER_KEEPER_ANNOUNCES_STOPS"
-"""The environment variable that tells a supervisor that its keeper sends STOP_ASKED. Keepers up to 0.8.0 do not."""
+"""The environment variable that tells a supervisor that its keeper sends STOP_ASKED."""
 
 # Messages of a supervisor: {"kind": ..., ...}. Some of them come with descriptors.
 READY = "ready"  # the daemon serves; `status` is a text for the service manager

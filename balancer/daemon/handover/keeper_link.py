@@ -23,6 +23,7 @@ class KeeperLink:
 
     def __init__(self, sock: socket.socket | None, *, announces_stops: bool = False) -> None:
         self._sock = sock
+        self.announces_stops = announces_stops
         self._expects_stop = not announces_stops
         self._successor_ended: Callable[[str], None] = lambda how: None
 
@@ -55,7 +56,7 @@ class KeeperLink:
                 keeper.send(self._sock, keeper.HEARTBEAT, patience=patience)
 
     def open_lifeline(self) -> int:
-        """Return the descriptor for the workers. A keeper that replaces no supervisors closes the other end."""
+        """Return the descriptor for the workers."""
         ours, theirs = socket.socketpair()
         with theirs:
             self._send(keeper.LIFELINE, [theirs.fileno()])

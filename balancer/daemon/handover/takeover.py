@@ -38,6 +38,7 @@ from balancer.daemon.handover.takeover_messages import (
     UdpAddress,
     WorkerGone,
 )
+from balancer.daemon.handover.upgrade_rule import LEVEL
 from balancer.daemon.workers.http3_sockets import Group
 from balancer.daemon.workers.listening_sockets import InheritedAddress
 from balancer.errors import BalancerError
@@ -71,7 +72,7 @@ class Inheritance(msgspec.Struct):
     addresses: list[InheritedAddress] = msgspec.field(default_factory=list)
     admin: list[InheritedAddress] = msgspec.field(default_factory=list)
     folder: tuple[str, int] | None = None
-    state: str = ""  # the state folder, if the predecessor names it
+    state: str = ""  # the predecessor's state folder
     replaced: Replaced | None = None
 
 
@@ -145,7 +146,8 @@ class Predecessor:
         channel = self._new_channel(self._sock.dup(), received, lost)
         try:
             kinds = tuple(kind.__name__ for kind in (Past, CacheMemory, CacheIndex, UdpAddress, Http3Address))
-            channel.send(Hello(__version__, kinds, int(max(EntryKind)), get_args(EngineName), reads_state=True))
+            engines = get_args(EngineName)
+            channel.send(Hello(__version__, kinds, int(max(EntryKind)), engines, reads_state=True, level=LEVEL))
             async with asyncio.timeout(OFFER_TIMEOUT):
                 await done
         except TimeoutError, ChannelError:

@@ -1,5 +1,4 @@
-"""The messages between a supervisor and its successor. The successor may have any later version. It may also have an
-earlier version, if an upgrade is reverted.
+"""The messages between a supervisor and its successor. The successor may have a later version.
 
 So new versions may only add fields with a default value, and unknown fields are ignored. A supervisor sends new kinds
 of messages only if the `Hello` of the successor lists them. If the description of a message begins with "Successor:",
@@ -36,8 +35,8 @@ class Struct(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 class Hello(Struct, frozen=True, tag=True):
     """Successor: the first message, with its version. `kinds` lists the optional messages that it understands.
 
-    Its cluster member has these `engines`, and applies log entries up to `newest_kind`. Releases up to 0.4 omit both.
-    `reads_state` says that it understands `Folder.state`, which releases up to 0.6 do not.
+    `level` is that of `upgrade_rule`. Its cluster member has these `engines`, and applies log entries up to
+    `newest_kind`. A supervisor of 0.9.0 needs all fields but `level`. Without `kinds`, it withholds sockets.
     """
 
     version: str
@@ -45,6 +44,7 @@ class Hello(Struct, frozen=True, tag=True):
     newest_kind: int = 0
     engines: tuple[str, ...] = ()
     reads_state: bool = False
+    level: int = 1
 
 
 class Address(Struct, frozen=True, tag=True):
@@ -62,10 +62,7 @@ class Address(Struct, frozen=True, tag=True):
 
 
 class UdpAddress(Struct, frozen=True, tag=True):
-    """Like `Address`. The descriptor of each socket is followed by that of the pipe for its sessions.
-
-    Sent only if `Hello.kinds` lists this message.
-    """
+    """Like `Address`. The descriptor of each socket is followed by that of the pipe for its sessions."""
 
     listener: str
     bind: Bind
@@ -74,7 +71,7 @@ class UdpAddress(Struct, frozen=True, tag=True):
 class Http3Address(Struct, frozen=True, tag=True):
     """All UDP sockets for HTTP/3 at one address. The successor's workers must not use the indexes in `reserved`.
 
-    Sent only if `Hello.kinds` lists this message. A successor that adds sockets sends the group back.
+    A successor that adds sockets sends the group back.
     """
 
     bind: Bind
@@ -148,7 +145,7 @@ class Counted(Struct, frozen=True, tag=True):
 
 
 class Past(Struct, frozen=True, tag=True):
-    """A part of the last hour's traffic and events. It is sent only if `Hello.kinds` lists "Past".
+    """A part of the last hour's traffic and events.
 
     `history` is an `admin.history.Piece` in MessagePack.
     """
@@ -161,16 +158,13 @@ class Past(Struct, frozen=True, tag=True):
 
 
 class CacheMemory(Struct, frozen=True, tag=True):
-    """The memory of the cache, whose descriptor comes with the message.
-
-    Sent only if `Hello.kinds` lists this message.
-    """
+    """The memory of the cache, whose descriptor comes with the message."""
 
     format: int
 
 
 class CacheIndex(Struct, frozen=True, tag=True):
-    """A part of the cache's index, in the `format` of `CacheMemory`. Sent only if `Hello.kinds` lists this message."""
+    """A part of the cache's index, in the `format` of `CacheMemory`."""
 
     piece: bytes
     last_purge: str | None = None

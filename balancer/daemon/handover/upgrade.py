@@ -7,7 +7,7 @@ long, the old supervisor continues to serve and reports the reason.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
@@ -35,6 +35,7 @@ from balancer.daemon.handover.takeover_messages import (
     UdpAddress,
     WorkerGone,
 )
+from balancer.daemon.handover.upgrade_rule import objection_to_successor
 from balancer.daemon.privileges.runtime_dir import RuntimeDir
 from balancer.daemon.workers.listening_sockets import InheritedAddress
 from balancer.daemon.workers.ticket_secret import SharedTicketSecret
@@ -64,27 +65,23 @@ class Successor:
     """The process that replaces this supervisor. `hand_over` starts it.
 
     After the handover, the old workers finish their exchanges. This supervisor sends their counts to the successor.
-    `objection` returns why a successor must not take over, or "". `adopt` borrows its sockets for HTTP/3.
+    `adopt` borrows the successor's sockets for HTTP/3.
     """
 
     def __init__(
         self,
         keeper: KeeperLink,
         cache_memory: Callable[[], int | None] = lambda: None,
-        objection: Callable[[Hello], Awaitable[str]] | None = None,
         adopt: Callable[[Bind, Sequence[int]], None] = lambda bind, descriptors: None,
     ) -> None:
         self._adopt = adopt
-        self._objection = objection
         self._cache_memory = cache_memory
         self._keeper = keeper
         self._channel: Channel[Message] | None = None
         # The messages that have arrived from the successor. An item of type `str` describes how the successor ended.
         self._steps: asyncio.Queue[Message | str] = asyncio.Queue()
         self._ended = asyncio.Event()
-        self._kinds: tuple[str, ...] = ()  # the newer messages that the successor understands
         self.version = ""
-        self.reports_member = False  # whether its admin API has the state of its member
         self.has_folder = False
         self.has_cache = False
 
@@ -107,17 +104,13 @@ class Successor:
         try:
             self._keeper.start_successor(theirs, self._has_ended)
             theirs.close()
-            hello = await self._next(Hello, HELLO_TIMEOUT, "did not start")
-            self.version, self._kinds = hello.version, hello.kinds
-            self.reports_member = bool(hello.newest_kind)
-            await self._check(hello)
+            self._accept(await self._next(Hello, HELLO_TIMEOUT, "did not start"))
             self._offer(addresses, admin=False)
             self._offer(admin, admin=True)
             self._channel.send(Folder(str(runtime.path), str(state)), [runtime.lock])
             self._channel.send(Offered())
             await self._next(Prepared, PREPARE_TIMEOUT, "was not ready")
-            await self._check(hello)  # clients have written meanwhile
-            if CacheMemory.__name__ in self._kinds and (memory := self._cache_memory()) is not None:
+            if (memory := self._cache_memory()) is not None:
                 self._channel.send(CacheMemory(FORMAT), [memory])
             self._channel.send(TakeOver(tuple(backends()), tickets.message.secret, tickets.since))
             serving = await self._next(Serving, SERVE_TIMEOUT, "did not serve")
@@ -132,17 +125,17 @@ class Successor:
                     await self._ended.wait()
             raise UpgradeFailedError(str(error)) from error
 
-    async def _check(self, hello: Hello) -> None:
-        if self._objection is not None and (reason := await self._objection(hello)):
-            raise UpgradeFailedError(reason)
+    def _accept(self, hello: Hello) -> None:
+        if objection := objection_to_successor(hello):
+            raise UpgradeFailedError(objection)
+        self.version = hello.version
 
     def _offer(self, addresses: Iterable[InheritedAddress], *, admin: bool) -> None:
         assert self._channel is not None
         for one in addresses:
             if one.is_http3:
-                if Http3Address.__name__ in self._kinds:
-                    message = Http3Address(one.bind, one.secret, one.reserved)
-                    self._channel.send(message, [sock.fileno() for sock in one.sockets])
+                message = Http3Address(one.bind, one.secret, one.reserved)
+                self._channel.send(message, [sock.fileno() for sock in one.sockets])
                 continue
             if one.bind.udp:
                 self._offer_udp(one)
@@ -153,8 +146,6 @@ class Successor:
 
     def _offer_udp(self, address: InheritedAddress) -> None:
         assert self._channel is not None
-        if UdpAddress.__name__ not in self._kinds:
-            return
         descriptors = [each.fileno() for both in zip(address.sockets, address.pipes, strict=True) for each in both]
         most = FDS_MAX // 2 * 2
         for first in range(0, len(descriptors), most):
@@ -208,14 +199,12 @@ class Successor:
     # ---- after the successor serves
 
     async def pass_on(self, past: Iterable[Past]) -> None:
-        """Send the history and the events, if the successor's version supports them."""
-        for each in past if Past.__name__ in self._kinds else ():
+        for each in past:
             self._send(each)
             await self.flushed()
 
     async def pass_cache(self, index: Iterable[CacheIndex]) -> None:
-        """Send the index of the cache, if the successor's version supports it."""
-        for each in index if CacheIndex.__name__ in self._kinds else ():
+        for each in index:
             self._send(each)
             await self.flushed()
             await asyncio.sleep(0)

@@ -22,7 +22,7 @@ from balancer.transport.tls.key_pairs import UnusableFileError, load_pair
 _Content = TypeVar("_Content")
 
 
-# The class has another name now, but daemons of version 0.1.0 only know this tag.
+# The tag is part of the wire format, which the supervisor of the previous version reads too.
 class FileContents(msgspec.Struct, frozen=True, tag="TlsContents"):
     """The contents of files by path. If a file could not be used, it is missing, and `problems` has the reason."""
 

@@ -17,9 +17,7 @@ import msgspec
 
 from balancer.daemon.loading.file_contents import FileContents
 from balancer.daemon.loading.loader_messages import (
-    KNOWS_SHARED,
     LENGTH,
-    RUNS_FUNCTIONS,
     Answer,
     BadConfig,
     GoodConfig,
@@ -56,7 +54,6 @@ class Loader:
 
     async def load(self, sources: Sources | None = None) -> GoodConfig | BadConfig:
         """Read the configuration file again, and return the result. A busy machine can need minutes for this."""
-        # The installed release may be an older one, which knows only the empty question.
         question = b"" if sources in (None, Sources()) else msgspec.json.encode(sources)
         # The cast is safe, because only the question of `read_replaced` is answered with FileContents.
         return cast("GoodConfig | BadConfig", await self._answer(question))
@@ -130,8 +127,7 @@ class Loader:
 
     def _spawn(self, channel: int, errors: int) -> Child:
         streams = {0: channel, 1: channel, 2: errors}
-        environ = {RUNS_FUNCTIONS: "2", KNOWS_SHARED: "1"}
-        program = Program(ENTRY, self._path, "loader", streams=streams, environ=environ, privileged=True)
+        program = Program(ENTRY, self._path, "loader", streams=streams, privileged=True)
         return fork_server.spawn(program)
 
     async def _explain_end(self) -> str:

@@ -13,17 +13,14 @@ import os
 from typing import BinaryIO
 
 import msgspec
+from msgspec.structs import replace
 
-from balancer.config.model import Route
-from balancer.config.model.value_names import function_values
-from balancer.config.reading.shared_parts import shared_in
+from balancer.config.model.config import SCHEME
 from balancer.daemon.loading.config_file import UnusableFileError, included_in, load_texts, read_config
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.file_contents import read_replaced
 from balancer.daemon.loading.loader_messages import (
-    KNOWS_SHARED,
     LENGTH,
-    RUNS_FUNCTIONS,
     Answer,
     BadConfig,
     GoodConfig,
@@ -37,13 +34,6 @@ from balancer.errors import ConfigError
 
 _WANTED: msgspec.json.Decoder[Sources | list[TlsFiles | str]] = msgspec.json.Decoder(Sources | list[TlsFiles | str])
 _ONLY_FILES = Sources()
-
-
-def _supervisor_runs(route: Route) -> bool:
-    if route.python is None:
-        return True
-    has_values = route.python.values or (route.rewrite is not None and function_values(route.rewrite.to))
-    return int(os.environ.get(RUNS_FUNCTIONS, "0")) >= (2 if has_values else 1)
 
 
 def read(path: str, sources: Sources = _ONLY_FILES) -> Answer:
@@ -62,10 +52,8 @@ def read(path: str, sources: Sources = _ONLY_FILES) -> Answer:
         return BadConfig((str(error),))
     except FilesError as error:  # a file was removed or changed after `check_named_files` had checked it
         return BadConfig(tuple(str(error).splitlines()))
-    if not all(map(_supervisor_runs, loaded.config.routes)):
-        return BadConfig(("the running daemon is too old for `python` of routes; run `balancer upgrade`",))
-    if shared_in(loaded.texts) and KNOWS_SHARED not in os.environ:
-        return BadConfig(("the running daemon is too old for `cluster:`; first upgrade it with the former file",))
+    if mistakes := [each for each in loaded.warnings if each.tolerated and each.file == SCHEME + sources.pushed]:
+        return BadConfig(tuple(str(replace(each, warning=False)) for each in mistakes))
     warnings = tuple(str(problem) for problem in loaded.warnings)
     return GoodConfig(loaded.config, warnings, files, loaded.disabled, included_in(loaded), loaded.texts)
 

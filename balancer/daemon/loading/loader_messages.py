@@ -11,19 +11,17 @@ from balancer.config.reading.files import Texts
 from balancer.daemon.loading.file_contents import FileContents
 
 LENGTH = 4  # the number of bytes for the length at the beginning of each message (little-endian)
-RUNS_FUNCTIONS = "BALANCER_RUNS_FUNCTIONS"
-"""A supervisor sets this variable for the process. An older one would drop `python`, and so leave the route open.
-One that sets it to 1 knows neither `python.values` nor values in `rewrite.to`.
-"""
-KNOWS_SHARED = "BALANCER_KNOWS_SHARED"
-"""A supervisor sets this variable too. An older one would never send a shared configuration, and so serve nothing."""
 
 
 class Sources(msgspec.Struct, frozen=True):
-    """A question: load the files with these shared configurations, or else load `texts` and read no file for them."""
+    """A question: load the files with these shared configurations, or else load `texts` and read no file for them.
+
+    `pushed` names the shared configuration whose text the cluster has never stored, so that no mistake is tolerated.
+    """
 
     shared: dict[str, bytes] = {}
     texts: Texts | None = None
+    pushed: str = ""
 
 
 class Included(msgspec.Struct, frozen=True):

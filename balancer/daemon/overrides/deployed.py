@@ -43,13 +43,6 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """A and B."""
         return [entry for entry in self.written if entry.weight and self.in_use]
 
-    def serving_beside(self) -> tuple[Address, ...]:
-        """Return the addresses of the file that are neither replaced nor deployed."""
-        if not self.in_use or self.holds_back_file:
-            return ()
-        covered = set(addresses_of((*self.originals, *self.backends)))
-        return tuple(address for address in self.file if address not in covered)
-
     def is_contested(self, pool: Pool) -> bool:
         """Whether `reviewed` must know which servers answer."""
         return self.in_use and not self._is_listed_in(pool)

@@ -61,8 +61,8 @@ def overrides(live: LiveChanges, file: Mapping[str, model.Pool], now: float) -> 
     for (pool, name), change in live.changes.items():
         if not change.has_expired(now):
             drained = change.drained or bool(change.drained_addresses)
-            way_back = commands_to_end(pool, name, drained=drained, weight=change.weight)
-            yield Override(pool, f"backend {name}: {change}", way_back)
+            remedy = commands_to_end(pool, name, drained=drained, weight=change.weight)
+            yield Override(pool, f"backend {name}: {change}", remedy)
 
 
 def silent_servers(live: LiveChanges) -> list[str]:

@@ -24,7 +24,7 @@ class Mark(msgspec.Struct, frozen=True):
 
     id: str = ""
     at: float = 0.0
-    is_inherited: bool = False  # 0.8.0 or an older release has made it, at an unknown time before `at`
+    is_inherited: bool = False  # from `old_formats`: the deployment was made at an unknown time before `at`
 
 
 class StoredDeployment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -43,7 +43,7 @@ class StoredDeployment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
         return self.id != mark.id and self.at > mark.at
 
     def is_outdated_by(self, mark: Mark, own: Deployed) -> bool:
-        """Whether a later `deploy --cluster` is missing here. One under 0.8.0 has left no mark of its own."""
+        """Whether a later `deploy --cluster` is missing here. An inherited one has left no mark of its own."""
         if mark.is_inherited:
             is_other = addresses_of(own.backends) != addresses_of(self.record.backends)
             return is_other and not self.has_ended and not self.is_newer_than(mark)

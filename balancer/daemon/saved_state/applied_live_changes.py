@@ -15,7 +15,6 @@ from contextlib import suppress
 from typing import Protocol
 
 import msgspec
-from msgspec.structs import replace
 
 from balancer.admin.changes import LiveWeight, UnknownBackendError
 from balancer.admin.overrides import Override
@@ -30,7 +29,7 @@ from balancer.daemon.overrides.layers import Everywhere, Layers
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.overrides.trial import Trial
 from balancer.daemon.reloading.pool_table import PoolTable
-from balancer.daemon.saved_state import saved_changes
+from balancer.daemon.saved_state import old_formats, saved_changes
 from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.daemon.workers.backend_slots import Address, is_name
@@ -129,7 +128,6 @@ class AppliedLiveChanges:
         self.registered: set[tuple[str, str]] = set()
         """The pool and name of each registered backend that is in use."""
         self._trial: Trial | None = None
-        self._guessed: LivePlan | None = None  # the plan of the start, if the saved changes had no inventory
         self._file: PoolTable | None = None  # the `file` of the last plan that was used
         self._config: Config | None = None  # the configuration of the generation in use
         self._backends: Backends | None = None  # the backends of `_config`
@@ -164,8 +162,10 @@ class AppliedLiveChanges:
         `discard` ends all live changes.
         """
         extended = file if self._registrations is None else self._registrations.extend(file)
-        if self._file is None:
-            renames = saved_changes.renames_since(self.changes, file, extended, hosts)
+        if self._file is None and self.changes.inventory is not None:
+            renames = saved_changes.renames_since(self.changes.inventory, file, extended, hosts)
+        elif self._file is None:
+            renames = old_formats.guessed_renames(self.changes, file, hosts)
         elif self._trial is not None and edit == self.without_trial:
             renames = self._trial.renames(self._file.config, extended, hosts)
         else:
@@ -189,7 +189,6 @@ class AppliedLiveChanges:
             self._trial = Trial()
         elif self._trial is not None and plan.edit is None:
             self._trial.record(self.changes, kept, None if self._file is None else self._file.config)
-        self._guessed = plan if self._file is None and plan.before and plan.before.inventory is None else None
         self._file, self.registered = PoolTable(plan.file), set(plan.registered)
         self._switch_to(kept, ended)
         if plan.review is not None:
@@ -232,12 +231,7 @@ class AppliedLiveChanges:
 
     def inherit(self, renames: Renames) -> None:
         """Finish an upgrade. `renames` lead from the backends of the predecessor to those in use."""
-        if plan := self._guessed:
-            # The configuration is complete, so only drains and weights can still go to other backends.
-            before = replace(plan.kept, changes=plan.before.changes, addresses=plan.before.addresses)
-            kept, ended = self._carried(before, plan.file, replace(renames, heirs={}), None, plan.hosts, discard=False)
-            self._switch_to(kept, [words for words in ended if words not in plan.ended])
-        elif self.everywhere is not None and self._file is not None:
+        if self.everywhere is not None and self._file is not None:
             self._switch_to(*with_copies(self.changes, self.everywhere, self._file.config, renames))
 
     def _carried(
@@ -465,7 +459,7 @@ class AppliedLiveChanges:
         if self._saved.content is None:
             return LiveChanges()
         try:
-            return saved_changes.from_bytes(self._saved.content, pools)
+            return old_formats.live_changes(self._saved.content, pools)
         except UnreadableJsonError as error:
             kept_as = str(self._saved.set_aside())
             log.warning(events.LIVE_CHANGES_UNREADABLE, path=str(self._saved.path), error=str(error), kept_as=kept_as)

@@ -25,12 +25,20 @@ class _Version(msgspec.Struct, frozen=True):
     version: int
 
 
+def version_of(data: bytes) -> int:
+    """Raises UnreadableJsonError."""
+    return _decode(data, _Version).version
+
+
 def decode(data: bytes, kind: type[T], version: int) -> T:
     """Return the object in `data`. Raises UnreadableJsonError if the data is damaged or has another version."""
+    if (found := version_of(data)) != version:
+        raise UnreadableJsonError(f"it has version {found}, and this program reads version {version}")
+    return _decode(data, kind)
+
+
+def _decode(data: bytes, kind: type[T]) -> T:
     try:
-        found = msgspec.json.decode(data, type=_Version).version
-        if found != version:
-            raise UnreadableJsonError(f"it has version {found}, and this program reads version {version}")
         return msgspec.json.decode(data, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise UnreadableJsonError(str(error)) from None

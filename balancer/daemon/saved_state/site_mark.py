@@ -32,6 +32,6 @@ class SiteMark:
             if folder_problem(folder):
                 return False
             theirs = (folder / _FILE).read_bytes().splitlines()
-        except OSError:  # the folder is that of another account, or of an earlier release
+        except OSError:  # the folder is that of another account, or has no mark
             return False
         return not self._addresses.isdisjoint(theirs)

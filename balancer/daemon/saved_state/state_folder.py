@@ -15,7 +15,7 @@ from pathlib import Path
 
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges import runtime_dir
-from balancer.daemon.saved_state import earlier_files, given_path, saved_changes
+from balancer.daemon.saved_state import earlier_files, given_path, old_formats, saved_changes
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
 from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.saved_state.site_mark import SiteMark
@@ -48,7 +48,7 @@ def likely_places(default: Path, environ: Mapping[str, str], uid: int) -> Iterat
         yield from (Path(entry.path, default.name) for entry in islice(entries, _NEIGHBOURS_MAX))
 
 
-def way_back_to(folder: Path) -> str:
+def how_to_use(folder: Path) -> str:
     parent = shlex.quote(str(folder.parent))
     return f"To use this state, restart with STATE_DIRECTORY={parent}. Otherwise, delete {folder}."
 
@@ -103,7 +103,7 @@ class StateFolder:
             self.session_history,
         ]
         self._earlier: list[Path] = []  # the folders to clear when all files are saved
-        self._copies: list[Path] = []  # those of 0.6.0, which have no other purpose
+        self._copies: list[Path] = []  # these have no other purpose, so they are removed
 
     def _file(self, name: str) -> SavedFile:
         file = SavedFile(self.path / name, None if self.path == self._runtime else self._runtime / name)
@@ -112,8 +112,8 @@ class StateFolder:
 
     def restore(self, default: Path, others: Sequence[Path], predecessor: PredecessorFolders | None = None) -> None:
         """Load all files. `default` is the state folder without `runtime_dir`. `others` may have earlier files too."""
-        self._copies = earlier_files.copies_beside(default)
-        candidates = [self.path, self._runtime, *filter(None, predecessor or ()), *others, default, *self._copies]
+        self._copies = old_formats.copies_beside(default)
+        candidates = [self.path, self._runtime, *(predecessor or ()), *others, default, *self._copies]
         folders = [folder for folder in dict.fromkeys(candidates) if self._claim(folder)]
         self._earlier = [folder for folder in folders if os.path.realpath(folder) != os.path.realpath(self.path)]
         for file in self._files:
@@ -140,7 +140,7 @@ class StateFolder:
         others = (folder for folder in folders if folder != self.path)
         self._left_behind = next(filter(self._has_state, others), None)
         if self._left_behind is not None:
-            log.warning(events.STATE_LEFT_BEHIND, path=str(self._left_behind), remedy=way_back_to(self._left_behind))
+            log.warning(events.STATE_LEFT_BEHIND, path=str(self._left_behind), remedy=how_to_use(self._left_behind))
         elif former := self._folder_of_moved_file():
             # The status does not show this, because another site may have had the address.
             remedy = (

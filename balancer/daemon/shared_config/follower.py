@@ -155,7 +155,11 @@ class Follower:
     # ---- the orders of a push
 
     async def check(self, order: Order, text: str) -> Verdict:
-        result = await self._reload(lambda: Sources(self.wanted() | {order.name: text.encode()}), dry_run=True)
+        copy = self.current.copies.get(order.name)
+        is_stored = copy is not None and any(version.digest == order.digest for version in copy.history)
+        pushed = "" if is_stored else order.name
+        shared = {order.name: text.encode()}
+        result = await self._reload(lambda: Sources(self.wanted() | shared, pushed=pushed), dry_run=True)
         if not result.ok:
             return Verdict(problems=shortened(result.problems))
         return Verdict(warnings=shortened(result.problems), changes=shortened(result.changes))

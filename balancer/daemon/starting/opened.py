@@ -7,7 +7,6 @@ import msgspec
 from balancer.admin.tokens import Tokens
 from balancer.config.reading.files import Texts
 from balancer.daemon.cluster.early_member import EarlyMember
-from balancer.daemon.handover.former_defaults import Lines
 from balancer.daemon.loading.loader_messages import Included
 from balancer.daemon.loading.saved_shared import Copies
 from balancer.daemon.privileges.runtime_dir import RuntimeDir
@@ -26,6 +25,5 @@ class Opened(msgspec.Struct, frozen=True):
     source: str = ""
     member: EarlyMember | None = None
     included: Included = Included()
-    missing_lines: Lines = {}
     texts: Texts = Texts()
     shared: Copies = Copies()

@@ -26,9 +26,9 @@ from balancer.daemon.admin.servers import as_listeners
 from balancer.daemon.admin.token_files import token_in
 from balancer.daemon.cluster import early_member
 from balancer.daemon.cluster.early_member import EarlyMember
-from balancer.daemon.handover.former_defaults import Lines, missing_lines
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.takeover import Inheritance, Predecessor, Replaced, TakeoverError
+from balancer.daemon.handover.upgrade_rule import objection_to_predecessor
 from balancer.daemon.handover.vacancy_notice import answer_waiting
 from balancer.daemon.loading import saved_shared
 from balancer.daemon.loading.config_file import UnusableFileError, included_in, load_texts, read_config
@@ -115,8 +115,10 @@ def _supervise(
     inheritance: Inheritance,
     member: EarlyMember | None,
 ) -> int:
+    if predecessor is not None and (objection := objection_to_predecessor(keeper)):
+        raise UnableError(objection, BAD_CONFIGURATION)
     is_lenient = partial(_is_lenient, predecessor, inheritance)
-    config, included, lines, texts = _read(config_path, is_lenient, inheritance.replaced)
+    config, included, texts = _read(config_path, is_lenient, inheritance.replaced)
     lenient = is_lenient(config)
     source = early_member.identify(config_path, texts.main)
     logs.configure(config.log.level, config.log.format, sys.stderr, process="supervisor")
@@ -145,7 +147,7 @@ def _supervise(
     if predecessor is not None and config.coordination is not None and config.coordination.embedded is not None:
         from balancer.daemon.cluster.upgrade_check import check_member  # other starts do not load the member's code
 
-        records = [str(folder / runtime_dir.EARLIER_MEMBER) for folder in inherited or () if folder]
+        records = [str(folder / runtime_dir.EARLIER_MEMBER) for folder in inherited or ()]
         check_member(config.coordination.embedded, predecessor.pid, records)
     try:
         runtime = _runtime_folder(str(place), inheritance, keeper.pid)
@@ -171,7 +173,7 @@ def _supervise(
                 Supervisor,
                 config,
                 config_path,
-                Opened(bindings, admin, runtime, state, files, tokens, source, member, included, lines, texts, shared),
+                Opened(bindings, admin, runtime, state, files, tokens, source, member, included, texts, shared),
                 keeper=keeper,
                 predecessor=predecessor,
                 replaced=inheritance.replaced,
@@ -206,7 +208,7 @@ async def _serve(new: Callable[[], Supervisor]) -> int:
 
 def _read(
     config_path: str, is_lenient: Callable[[Config], bool], replaced: Replaced | None
-) -> tuple[Config, Included, Lines, Texts]:
+) -> tuple[Config, Included, Texts]:
     def check(loaded: Loaded) -> list[Problem]:
         return check_named_files(loaded, is_start=True, lenient=is_lenient(loaded.config))
 
@@ -218,7 +220,7 @@ def _read(
         raise UnableError(text, BAD_CONFIGURATION, verbatim=True) from error
     for problem in loaded.warnings:
         sys.stderr.write(f"{problem}\n")
-    return loaded.config, included_in(loaded), missing_lines(loaded), loaded.texts
+    return loaded.config, included_in(loaded), loaded.texts
 
 
 def _load(config_path: str, check: Callable[[Loaded], list[Problem]], replaced: Replaced | None) -> Loaded:
@@ -241,7 +243,7 @@ def _saved_texts(config_path: str, runtime_dir: str | None) -> Mapping[str, byte
 def _predecessor_folders(inheritance: Inheritance) -> PredecessorFolders | None:
     if inheritance.folder is None:
         return None
-    return PredecessorFolders(Path(inheritance.folder[0]), Path(inheritance.state) if inheritance.state else None)
+    return PredecessorFolders(Path(inheritance.folder[0]), Path(inheritance.state))
 
 
 def _runtime_folder(path: str, inheritance: Inheritance, pid: int) -> RuntimeDir:

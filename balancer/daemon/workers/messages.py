@@ -12,12 +12,11 @@ import msgspec
 
 from balancer.config.model import Bind, Config, Log, Pool, ResolvedBackend
 from balancer.health.latency_outliers import AnswerTimes
-from balancer.health.released_standing import ReleasedStanding
 from balancer.health.standing import Standing
 from balancer.health.streak import Streak
 from balancer.protocols.logins.messages import LoginMessage
 from balancer.telemetry.recent_events import LoggedEvent
-from balancer.telemetry.registry import EARLIER_BOUNDS, Sample
+from balancer.telemetry.registry import Sample
 from balancer.telemetry.request_record import Recorded
 
 PROTOCOL_VERSION = 1
@@ -30,13 +29,9 @@ class Struct(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 class Start(msgspec.Struct, frozen=True):
     """The command line argument of a worker, as JSON: its slot, the sizes of the shared memory, and its descriptors.
 
-    `bounds` are the limits of the buckets in the histograms that the worker reports. `limits` is the shared memory for
-    rate limits. A supervisor of version 0.1.0 sends neither `bounds` nor `limits`. Without `limits`, the worker cannot
-    see the rate limit counts of other workers.
-
-    `private` has the paths that must never be served to clients: the configuration file and the runtime folder.
-    `families` are the metrics that the supervisor knows. `queues` is the shared memory for queues. An older supervisor
-    does not send `queues`, and each worker then has its own queues.
+    `limits` and `queues` are the shared memories for rate limits and queues. `families` are the metrics that the
+    supervisor knows. `private` has the paths that must never be served to clients: the configuration file and the
+    runtime folder.
     """
 
     worker: int
@@ -48,11 +43,10 @@ class Start(msgspec.Struct, frozen=True):
     # One socket descriptor for each worker slot. The socket sends to the inbox of that slot's worker.
     outlets: tuple[int, ...]
     log: Log
-    bounds: tuple[float, ...] = EARLIER_BOUNDS
-    limits: int = -1
+    limits: int
+    queues: int
+    families: tuple[str, ...]
     private: tuple[str, ...] = ()
-    families: tuple[str, ...] = ()
-    queues: int = -1
     lifeline: int = -1
     needs_logs: bool = True  # as in an upgrade, where the old workers are better than new ones without a log
 
@@ -63,7 +57,7 @@ class Hello(Struct, frozen=True, tag=True):
     version: int
     worker: int
     pid: int
-    calls_functions: bool = False  # an older worker would ignore `python` of a route, and so leave the route open
+    calls_functions: bool = False  # only a supervisor of 0.9.0 reads it, and refuses `python` of routes without it
 
 
 class Ready(Struct, frozen=True, tag=True):
@@ -145,11 +139,6 @@ class BackendStates(Struct, frozen=True, tag=True):
     down: tuple[str, ...] = ()
     failing: tuple[tuple[int, int], ...] = ()
     generation: int = 0
-    released_changes: tuple[ReleasedStanding, ...] = msgspec.field(default=(), name="changes")
-
-    def standings(self) -> tuple[Standing, ...]:
-        """Return the changes, whichever version has sent them."""
-        return self.changes or tuple(change.convert() for change in self.released_changes)
 
 
 class Failure(msgspec.Struct, frozen=True, array_like=True):

@@ -86,8 +86,6 @@ class SharedMemory:
         self._strides: dict[Area, int] = {}
         at = 0
         for area in Area:
-            if area >= Area.STREAMS and at == len(self._cells):
-                break
             self._starts[area] = at
             self._strides[area] = _stride(area, rows, backend_columns)
             at += self._strides[area] * rows
@@ -108,10 +106,6 @@ class SharedMemory:
         memory.limits = limit_memory.create(rows, clients)
         memory.queues = queue_memory.create(rows, columns)
         return memory
-
-    def has(self, area: Area) -> bool:
-        """After the package was replaced, the supervisor may be older than STREAMS or a later table."""
-        return area in self._starts
 
     def row(self, area: Area, row: int) -> memoryview:
         if not 0 <= row < self.rows:

@@ -44,12 +44,8 @@ class SharedTicketSecret:
                 self._use(secrets.token_bytes(_SIZE), monotonic())
 
     def inherit(self, secret: bytes, since: float) -> None:
-        """Use the secret of the previous daemon.
-
-        The secret was made at `since`. `secret` is empty if that daemon has an old version.
-        """
-        if secret:
-            self._use(secret, since)
+        """Use the secret of the previous daemon, which was made at `since`."""
+        self._use(secret, since)
 
     def _use(self, secret: bytes, since: float) -> None:
         self.message, self.since = SessionTickets(secret), since

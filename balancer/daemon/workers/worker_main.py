@@ -78,7 +78,7 @@ from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.log_writer import QUEUE_FULL
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.recent_events import RECENT
-from balancer.telemetry.registry import Known, Registry, Sample, earlier_families
+from balancer.telemetry.registry import Known, Registry, Sample
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received
 from balancer.transport.scheduling.containment import (
     contained,
@@ -109,9 +109,9 @@ class Worker:
         self._loop = asyncio.get_running_loop()
         self._memory = SharedMemory(start.memory, rows=start.rows, backend_columns=start.backend_columns)
         self._tokens = self._memory.table(Area.RETRY_TOKENS, start.worker, ())
-        self._streams = self._memory.table(Area.STREAMS, start.worker, ()) if self._memory.has(Area.STREAMS) else None
-        self._queues = queue_memory.attach(start) if start.queues >= 0 else None
-        self._registry = Registry(start.bounds, start.families or earlier_families(with_rate_limits=start.limits >= 0))
+        self._streams = self._memory.table(Area.STREAMS, start.worker, ())
+        self._queues = queue_memory.attach(start)
+        self._registry = Registry(start.families)
         self._logs = AccessLogs(self._lines_dropped)
         self._log_limit = LineLimit(OPEN_MAX)
         self._last_lines_seconds = LAST_LINES_SECONDS
@@ -225,7 +225,7 @@ class Worker:
         if 0 < self._generation < states.generation:
             self._early_states.append(states)
         else:
-            self._server.apply_standings(states.standings(), states.down)
+            self._server.apply_standings(states.changes, states.down)
             self._server.live.failed_elsewhere(states.failing)
 
     async def _run_commands(self) -> None:
@@ -305,7 +305,7 @@ class Worker:
 
     def _new_server(self) -> ProxyServer:
         own = self._start.worker
-        abandoned = self._memory.table(Area.ABANDONED, own, ()) if self._memory.has(Area.ABANDONED) else None
+        abandoned = self._memory.table(Area.ABANDONED, own, ())
         server = ProxyServer(
             loads=self._memory.table(Area.IN_FLIGHT, own, (), streams=self._streams, abandoned=abandoned),
             connections=self._memory.table(Area.CONNECTIONS, own, ()),
@@ -314,22 +314,19 @@ class Worker:
             connection_budget=connection_budget(),
             retry_tokens=self._tokens,
             queue_tables=self._queues,
-            kinds=self._memory.kinds() if self._memory.has(Area.KINDS) else None,
+            kinds=self._memory.kinds(),
         )
         server.upstream.buffer_space.examine(body_buffer.folder())
-        if self._memory.has(Area.BUFFERED):
-            server.upstream.buffer_space.share(self._memory.table(Area.BUFFERED, own))
-        if self._start.limits >= 0:
-            server.rate_limits.share(*limit_memory.attach(self._start.limits, self._start.rows), self._start.worker)
-            server.rate_limits.shared_use.send = self._report_limit_use
+        server.upstream.buffer_space.share(self._memory.table(Area.BUFFERED, own))
+        server.rate_limits.share(*limit_memory.attach(self._start.limits, self._start.rows), self._start.worker)
+        server.rate_limits.shared_use.send = self._report_limit_use
         server.providers.channel = self._channel
         server.reports.send = self._report_outcomes
         self._begin(keep_running("silent backends", server.silence_watch.run))
         if self._start.rows > 1:
             server.handover = self._handover = self._new_handover(server)
             self._handover.rung = server.live.look_again
-            if self._queues is not None:
-                self._queues.ring = self._handover.ring
+            self._queues.ring = self._handover.ring
         return server
 
     def _new_handover(self, server: ProxyServer) -> ConnectionBalancing:
@@ -363,7 +360,7 @@ class Worker:
         early, self._early_states = self._early_states, []
         for states in early:
             if states.generation == generation:
-                server.live.store_standings(states.standings())
+                server.live.store_standings(states.changes)
         if isinstance(message, PreparePools):
             server.commit_pools(snapshot)
         else:
@@ -395,12 +392,10 @@ class Worker:
         own = self._start.worker
         self._read_loads_of_others(server)
         server.connections.others = self._memory.others(Area.CONNECTIONS, own, rows)
-        if self._streams is not None:
-            self._streams.others = self._memory.others(Area.STREAMS, own, rows)
+        self._streams.others = self._memory.others(Area.STREAMS, own, rows)
         self._tokens.others = self._memory.others(Area.RETRY_TOKENS, own, rows)
         server.rate_limits.use_tables(rows)
-        if self._queues is not None:
-            self._queues.use(rows)
+        self._queues.use(rows)
         if self._handover is not None:
             self._handover.use(rows)
             self._handover.giving = len(rows) > 1 and not server.closing

@@ -133,9 +133,6 @@ class WorkerProcess:
 
         Raises RefusedError, or WorkerError if the worker ends or hangs.
         """
-        has_functions = isinstance(plan, Prepare) and any(route.python for route in plan.config.routes)
-        if has_functions and not (await self.hello(idle)).calls_functions:
-            raise RefusedError(f"worker {self.slot} has an older version, which does not know `python` of routes")
         return await self._long_request(plan, (), idle, "hangs while it builds the configuration")
 
     async def set_up(self, message: Message, *, timeout: float, descriptors: Sequence[int] = ()) -> Message:

@@ -34,7 +34,7 @@ from balancer.daemon.workers.ticket_secret import SharedTicketSecret
 from balancer.daemon.workers.worker_process import IDLE_MAX, RefusedError, WorkerError, WorkerProcess, spawn
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.telemetry.metrics import BOUNDS, FAMILIES
+from balancer.telemetry.metrics import FAMILIES
 from balancer.transport.ipc.message_channel import ChannelError, Received
 from balancer.transport.scheduling.containment import keep_running, report_failure
 from balancer.transport.sockets import connection_balancing
@@ -268,7 +268,6 @@ class Workers:
             inbox=self._inboxes[slot][0].fileno(),
             outlets=tuple(outlet.fileno() for _, outlet in self._inboxes),
             log=config.log,
-            bounds=BOUNDS,
             families=tuple(FAMILIES),
             limits=self._memory.limits,
             queues=self._memory.queues,

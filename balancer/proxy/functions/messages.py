@@ -85,7 +85,6 @@ class Reading(msgspec.Struct, frozen=True):
 
     def pack(self, *, watch: bool) -> bytes:
         """Return the first part of a call. With `watch`, the answer names the fields that the function did not read."""
-        # An older process skips all that stands before the CRLF of the first field line.
         last = b"%b %b %b %b%b" % (self.scheme, self.target, b"watch" if watch else b"", self.values, self.headers)
         return b"\n".join((self.method, self.host, self.path, self.query, self.client, last))
 

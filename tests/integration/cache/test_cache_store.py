@@ -3,7 +3,6 @@
 import http.client
 import json
 import os
-import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -15,7 +14,6 @@ from click.testing import CliRunner, Result
 
 from balancer.cli.main import main
 from tests.support.daemons.daemon import Daemon, wait_until
-from tests.support.daemons.installation import Installation
 from tests.support.daemons.pausing import pause, resume
 from tests.support.daemons.queries import PATIENCE, get, metric
 from tests.support.daemons.reloads import by_request
@@ -25,7 +23,6 @@ from tests.support.monitoring.dashboard import open_dashboard
 from tests.support.origins.cached_site import FRESH, Held, Page, last_response
 from tests.support.real_parts.browser_page import Page as Browser
 
-WITHOUT_CACHE = "24526f0"  # a commit before release 0.2.0
 MIB = 1024 * 1024
 
 
@@ -243,26 +240,3 @@ def test_the_dashboard_shows_the_cache(daemon: Daemon, origin: Origin, tmp_path:
         assert "% from the cache (" in browser.wait_for("#cache", "1 response, ")
         reload(daemon, settings(origin, cache=None))
         assert wait_until(lambda: browser.run("document.getElementById('cache').hidden"), 3 * PATIENCE)
-
-
-@pytest.mark.full
-def test_upgrades_work_between_versions_with_and_without_a_cache(origin: Origin, tmp_path: Path) -> None:
-    installation, page = Installation(tmp_path / "site"), changing(origin)
-    installation.put_commit(WITHOUT_CACHE)
-    without = settings(origin, cache=None)
-    with Daemon(without, tmp_path, environ=installation.environ, current_folder=tmp_path) as daemon:
-        installation.put("2.0")
-        os.kill(daemon.workers()[0], signal.SIGKILL)
-        assert wait_until(lambda: len(daemon.events("worker.became_ready")) == 3, 6 * PATIENCE), daemon.stderr
-        assert len(bodies(daemon, page.path)) == 10
-        daemon.write(settings(origin))
-        assert upgrade(daemon)[0] == 200
-        assert wait_until(lambda: len(daemon.supervisors()) == 1, 6 * PATIENCE)  # the old workers have no cache
-        assert bodies(daemon, page.path) == {b"11"}
-        assert metric(daemon, "balancer_cache_entries") == 1
-        installation.put_commit(WITHOUT_CACHE)
-        daemon.write(without)
-        assert upgrade(daemon)[0] == 200
-        assert wait_until(lambda: len(daemon.supervisors()) == 1, 6 * PATIENCE)
-        assert len(bodies(daemon, page.path)) == 10
-        assert "Traceback" not in daemon.stderr, daemon.stderr

@@ -188,6 +188,12 @@ def test_one_refusal_changes_nothing_and_names_machine_file_and_line(three):
     assert (three.history(), [len(each.events("config.reloaded")) for each in three.daemons.values()]) == before
 
 
+def test_a_push_with_an_unknown_placeholder_is_refused(three):
+    refused = three.push('never, headers: {X-A: "{id}"}')
+    assert (refused.returncode, "if it is text, write {{id}}" in refused.stdout) == (1, True), refused.stdout
+    assert three.words() == {three.word}
+
+
 @pytest.mark.parametrize("mistake", [{"check": "/wrong"}, {"pool": "renamed", "port": 1, "check": "off"}], ids=str)
 def test_a_pool_that_loses_its_last_backend_rolls_the_push_back(three, mistake):
     before = three.history()

@@ -15,7 +15,7 @@ from tests.support.daemons.daemon import Daemon, is_alive, wait_until
 from tests.support.daemons.http3_site import announced, configuration, connect, listener, tls_for
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.queries import PATIENCE
-from tests.support.daemons.releases import RELEASES
+from tests.support.daemons.releases import BASELINE
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.systemd import Systemd
 from tests.support.daemons.upgrades import upgrade
@@ -25,7 +25,6 @@ from tests.support.origins.echo_origin import running_origins
 pytestmark = [needs_http3, pytest.mark.timeout(300)]
 PATIENT = {"body_idle": "5m", "keepalive_idle": "5m"}
 CONNECTION_REFUSED = 2
-WITHOUT_HTTP3 = RELEASES["0.4.0"]
 # The first successor dies when its workers serve. They keep their sockets for some seconds, and `sleep` for longer.
 DIES_LATE = """
 import os, pathlib, subprocess
@@ -173,16 +172,16 @@ def test_a_restart_by_systemd_fails_no_request(file: dict[str, Any], tmp_path: P
                 assert not any(client.goaways for client in clients)
 
 
-def test_an_upgrade_from_a_release_can_switch_http3_on_and_be_reverted(file: dict[str, Any], tmp_path: Path) -> None:
+def test_upgrades_can_switch_http3_on_and_off(file: dict[str, Any], tmp_path: Path) -> None:
     installation = Installation(tmp_path / "site")
-    installation.put_commit(WITHOUT_HTTP3)
+    installation.put_commit(BASELINE)
     before = {**file, "listeners": {"web": {"bind": "127.0.0.1:0", "tls": tls_for("localhost")}}}
     with Daemon(before, tmp_path, environ=installation.environ, current_folder=tmp_path) as daemon:
         installation.put("2.0")
         daemon.write(file)
         assert upgrade(daemon)[0] == 200
         with uploading(daemon):
-            installation.put_commit(WITHOUT_HTTP3)
+            installation.put("2.1")
             daemon.write(before)
             assert upgrade(daemon)[0] == 200
         assert wait_until(lambda: not udp_sockets(daemon), PATIENCE)

@@ -54,7 +54,6 @@ def test_an_excerpt_has_the_same_lines_and_problems(tmp_path: Path) -> None:
             assert wait_until(lambda: answer("?summary=1").shown() == answer("").shown(), PATIENCE)
             assert answer("?summary=1").pools == answer("?only=").pools == []
             assert [pool.name for pool in answer("?only=dead&only=p0").pools] == ["p0", "dead"]
-            assert len(answer("?brief=1").pools) == len(ports), "the command of 0.6.0 asks this"
             assert re.search(r"\np0 +1/1 up .*\np2 +0/1 up, 1 unchecked", status(), re.DOTALL)
             assert "clients: 1 request, 0 failed" in status("p0")
             assert "pool p1: " in status("--problems")

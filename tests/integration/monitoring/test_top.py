@@ -15,8 +15,6 @@ import pytest
 from click.testing import CliRunner, Result
 
 from balancer.cli.top import command
-from balancer.transport.api.http_server import Request, Response, error_response
-from tests.support.daemons.admin_address import served
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import get
 from tests.support.network.ports import free_ports
@@ -94,13 +92,7 @@ def test_without_a_terminal_the_state_is_printed_once_in_the_chosen_order(daemon
     assert (routes(), routes("--match", "RAR")) == (["rare", "often"], ["rare"])
 
 
-def test_an_older_daemon_and_a_missing_daemon_are_reported() -> None:
-    async def older(_: Request) -> Response:
-        return error_response(404, "not_found", "unknown path")
-
-    with served(older) as url:
-        result = top(url)
-    assert (result.exit_code, "`balancer upgrade`" in result.output) == (1, True)
+def test_a_missing_daemon_is_reported() -> None:
     assert top(f"http://127.0.0.1:{free_ports(1)[0]}").exit_code == 2
 
 

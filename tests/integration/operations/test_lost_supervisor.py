@@ -9,7 +9,6 @@ import ssl
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,10 +21,8 @@ from balancer.daemon.handover.replacement import DEATHS_MAX
 from tests.integration.operations.test_deploy import HANDSHAKE, gunicorn, run
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.daemons.daemon import Daemon, children_of, is_alive, wait_until
-from tests.support.daemons.installation import Installation
 from tests.support.daemons.pausing import pause, resume
 from tests.support.daemons.queries import HELLO, PATIENCE, configuration, get, in_flight, problems_of
-from tests.support.daemons.releases import RELEASES
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.upgrades import upgrade
 from tests.support.daemons.usual_site import SHOP, usual_site
@@ -250,22 +247,6 @@ def test_a_stop_signal_to_the_supervisor_alone_replaces_it(tmp_path: Path) -> No
         os.kill(daemon.pid, signal.SIGTERM)  # as `killall` does, which reaches the keeper too
         assert daemon.stop() == 0
         assert daemon.events("daemon.stopped")
-
-
-@pytest.mark.parametrize("is_keeper_old", [True, False], ids=["old keeper", "old supervisor"])
-def test_keeper_and_supervisor_of_different_releases_stop(tmp_path: Path, is_keeper_old: bool) -> None:
-    """Release 0.8.0 does not announce stops. So the supervisor stops in order, whoever has sent the signal."""
-    installation = Installation(tmp_path / "site")
-    old, new = partial(installation.put_commit, RELEASES["0.8.0"]), partial(installation.put, "2.0")
-    install_keeper, install_supervisor = (old, new) if is_keeper_old else (new, old)
-    install_keeper()
-    with Daemon(configuration(workers=1), tmp_path, environ=installation.environ, current_folder=tmp_path) as daemon:
-        install_supervisor()
-        assert upgrade(daemon)[0] == 200
-        assert wait_until(lambda: len(daemon.supervisors()) == 1, PATIENCE)
-        os.kill(daemon.process.pid if is_keeper_old else daemon.pid, signal.SIGTERM)
-        assert daemon.process.wait(PATIENCE) == (0 if is_keeper_old else 3)
-        assert len(daemon.events("daemon.stopped")) == 2
 
 
 def test_a_crash_loop_ends_the_daemon_and_the_next_one_shows_it(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from tests.support.daemons.daemon import Daemon, children_of, wait_until
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.pausing import pause, resume
 from tests.support.daemons.queries import get
-from tests.support.daemons.releases import LAST_RELEASE
+from tests.support.daemons.releases import BASELINE
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.ports import free_ports
@@ -25,7 +25,6 @@ from tests.support.origins.echo_origin import running_origins
 
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"), pytest.mark.timeout(300)]
 
-BEFORE_0_2 = "24526f0"
 STARTS_WITHIN = 60.0
 
 
@@ -57,10 +56,7 @@ def member_of(daemon: Daemon) -> int:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize(
-    "release", [LAST_RELEASE, pytest.param(BEFORE_0_2, marks=pytest.mark.raft_only("it has no other engine"))]
-)
-def test_a_released_daemon_can_start_new_processes_of_this_version(release: str, tmp_path: Path, origin: int) -> None:
+def test_a_released_daemon_can_start_new_processes_of_this_version(tmp_path: Path, origin: int) -> None:
     peer, client = free_ports(2)
     embedded = {
         "name": "n1",
@@ -70,7 +66,7 @@ def test_a_released_daemon_can_start_new_processes_of_this_version(release: str,
     }
     coordination = {"coordination": {"embedded": embedded}}
     installation = Installation(tmp_path / "site")
-    installation.put_commit(release)
+    installation.put_commit(BASELINE)
     environ, folder = installation.environ, tmp_path
     with Daemon(
         configuration(origin, **coordination),
@@ -82,6 +78,7 @@ def test_a_released_daemon_can_start_new_processes_of_this_version(release: str,
         assert wait_until(lambda: daemon.events("member.became_ready"), STARTS_WITHIN)
         installation.put("2.0")
         before, member = daemon.workers(), member_of(daemon)
+        os.kill(daemon.fork_server, signal.SIGKILL)  # it has the old code
         os.kill(before[0], signal.SIGKILL)
         os.kill(member, signal.SIGKILL)
         assert wait_until(lambda: len(daemon.events("worker.became_ready")) == 3, STARTS_WITHIN), daemon.stderr

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from balancer.cli.main import main
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.installation import Installation
-from tests.support.daemons.releases import RELEASES
+from tests.support.daemons.releases import BASELINE
 from tests.support.daemons.upgrades import upgrade
 
 SOON = 60.0
@@ -79,7 +79,7 @@ def test_nobody_is_logged_out_and_drains_and_deployments_stay(tmp_path, servers)
         for folder in (tmp_path / "first", tmp_path / "second"):
             folder.mkdir()
             installation = Installation(folder / "site")
-            installation.put_commit(RELEASES["0.7.0"])
+            installation.put_commit(BASELINE)
             daemon = Daemon(
                 file("web", [replaced]), folder, environ=installation.environ, current_folder=folder, ready_within=SOON
             )

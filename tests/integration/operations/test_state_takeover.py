@@ -1,11 +1,10 @@
-"""Real releases hand a deployment, a drain, a weight and the cookies' secret to this version, and get them back."""
+"""A deployment, a drain, a weight and the cookies' secret survive an upgrade, and the start after each release."""
 
 import json
+import os
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack
-from functools import partial
-from itertools import product
 from pathlib import Path
 from typing import Any
 from urllib.request import Request, urlopen
@@ -15,16 +14,19 @@ from click.testing import CliRunner
 
 from balancer.cli.main import main
 from balancer.daemon.privileges import runtime_dir
+from balancer.daemon.saved_state.saved_changes import VERSION
+from tests.released.interfaces import FOLDER
 from tests.support.daemons.daemon import Daemon, DaemonFailedError, wait_until
 from tests.support.daemons.installation import Installation
-from tests.support.daemons.releases import LAST_VERSION, RELEASES
+from tests.support.daemons.releases import BASELINE
 from tests.support.daemons.upgrades import upgrade
 from tests.support.origins.echo_origin import running_origins
 
 pytestmark = pytest.mark.timeout(300)
 
-OLD_FOLDERS = ["0.5.0", "0.6.0"]  # these releases save their state in other places
 SOON = 60.0
+FROZEN = sorted(FOLDER.glob("*/state*.json"))
+FROZEN_SERVERS = ["127.0.0.1:23531", "127.0.0.1:23532", "127.0.0.1:23533"]
 DIES_WHEN_PREPARED = "Predecessor.prepared = lambda *_: os.kill(os.getpid(), 9)"
 DIES_AFTER_ONE_STEP = """
 steps = []
@@ -46,10 +48,10 @@ class DefaultFolders(Daemon):
 class Site:
     daemon: Daemon
 
-    def __init__(self, folder: Path, stack: ExitStack) -> None:
+    def __init__(self, folder: Path, servers: list[str], stack: ExitStack) -> None:
         self.folder = folder
         self.installation = Installation(folder / "site")
-        self.old, *self.new = (f"127.0.0.1:{port}" for port in stack.enter_context(running_origins(3)))
+        self.old, *self.new = servers
         self.file: dict[str, Any] = {
             "workers": 1,
             "listeners": {"web": {"bind": "127.0.0.1:0"}},
@@ -71,7 +73,6 @@ class Site:
         self.daemon = self._stack.enter_context(daemon)
 
     def change_all(self) -> None:
-        """The orders go to the API, because each release has its own command."""
         for order in (
             {"action": "begin", "addresses": self.new},
             {"action": "shift", "percent": 100},
@@ -96,123 +97,96 @@ class Site:
         assert status == 200, answer
         assert wait_until(lambda: old not in self.daemon.supervisors(), SOON)
 
-    def assert_whole(self, *further: str) -> None:
+    def assert_whole(self) -> None:
+        self.assert_changes()
+        assert not self._new_cookie(self._cookie), "the secret has changed"
+
+    def assert_changes(self) -> None:
         with urlopen(f"{self.daemon.admin}/api/v1/pools", timeout=SOON) as response:
             [pool] = json.load(response)["pools"]
         backends = {each["name"]: (each["drained"], each["weight"]) for each in pool["backends"]}
-        assert backends == {self.new[0]: (True, 1), self.new[1]: (False, 7)} | dict.fromkeys(further, (False, 1))
-        assert not self._new_cookie(self._cookie), "the secret has changed"
+        assert backends == {self.new[0]: (True, 1), self.new[1]: (False, 7)}
+
+    def saved(self, name: str) -> list[bytes]:
+        """Return the content of each such file, wherever it lies."""
+        return [path.read_bytes() for folder in (self.folder / "state", self.runtime) for path in folder.rglob(name)]
+
+    def unpack(self, frozen: Path) -> bytes:
+        """Write the files that a release has left, in their order. Return the secret."""
+        if "runtime-dir" in frozen.name:
+            self.file["runtime_dir"] = "state"
+        places = {
+            "state": self.folder / "state",
+            "runtime": self.runtime,
+            "uid": os.geteuid(),
+            "digest": runtime_dir.digest_of(f"{self.folder}/balancer.yaml"),
+        }
+        for time, (name, text) in enumerate(json.loads(frozen.read_text())["files"].items(), start=1):
+            path = Path(name.format_map(places))
+            path.parent.mkdir(0o700, parents=True, exist_ok=True)
+            path.write_text(text)
+            os.utime(path, (time, time))
+        return self.saved("session-secret")[0]
 
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
+    with running_origins(3) as ports, ExitStack() as stack:
+        yield Site(tmp_path, [f"127.0.0.1:{port}" for port in ports], stack)
+
+
+@pytest.fixture
+def stopped_site(tmp_path: Path) -> Iterator[Site]:
     with ExitStack() as stack:
-        yield Site(tmp_path, stack)
+        site = Site(tmp_path, FROZEN_SERVERS, stack)
+        site.installation.put("2.0")
+        yield site
 
 
-@pytest.mark.parametrize(
-    ("release", "has_runtime_dir", "way"),
-    [
-        ("0.5.0", False, "restart"),
-        ("0.6.0", False, "upgrade"),
-        (LAST_VERSION, False, "upgrade"),
-        *(
-            pytest.param(*case, marks=pytest.mark.full)
-            for case in (
-                ("0.5.0", False, "upgrade"),
-                ("0.6.0", False, "restart"),
-                ("0.6.0", False, "reboot"),
-                ("0.7.0", False, "upgrade"),
-                ("0.8.0", False, "upgrade"),
-                *product(OLD_FOLDERS, [True], ["restart", "upgrade"]),
-            )
-        ),
-    ],
-)
-def test_all_is_taken_over(site: Site, release: str, has_runtime_dir: bool, way: str) -> None:
-    if has_runtime_dir:
-        site.file["runtime_dir"] = "state"
-    site.installation.put_commit(RELEASES[release])
+def test_a_failed_upgrade_changes_nothing_and_the_next_one_takes_all_over(site: Site) -> None:
+    site.installation.put_commit(BASELINE)
     site.start()
     site.change_all()
+    before = site.saved("live-changes.*")
+    site.installation.put("2.0", broken=DIES_WHEN_PREPARED)
+    assert upgrade(site.daemon)[0] == 409
+    assert site.saved("live-changes.*") == before
     site.installation.put("2.0")
-    if way == "upgrade":
-        site.upgrade()
-    else:
-        site.daemon.stop()
-        if way == "reboot":
-            shutil.rmtree(site.runtime)
-        site.start()
+    site.upgrade()
     site.assert_whole()
-    assert len(list((site.folder / "state").rglob("live-changes.*"))) == 1
-    assert not list(site.runtime.glob("live-changes.*"))
+    assert [json.loads(each)["version"] for each in site.saved("live-changes.*")] == [VERSION]
     site.daemon.stop()
     shutil.rmtree(site.runtime, ignore_errors=True)
     site.start()
     site.assert_whole()
 
 
-@pytest.mark.parametrize("release", ["0.6.0", pytest.param("0.5.0", marks=pytest.mark.full)])
-def test_a_downgrade_names_its_step_and_then_loses_nothing(site: Site, release: str) -> None:
-    site.installation.put("2.0")
-    site.start()
-    site.change_all()
-    site.installation.put_commit(RELEASES[release])
-    status, answer = upgrade(site.daemon)
-    assert status == 409
-    assert "write the deployed addresses into the file (pools: web) and set `runtime_dir`" in str(answer)
-    site.file["runtime_dir"] = "written"
-    site.file["pools"]["web"]["backends"] = site.new
-    site.daemon.write(site.file)
-    site.installation.put("2.0")
-    site.upgrade()
-    site.installation.put_commit(RELEASES[release])
-    site.upgrade()
-    site.assert_whole()
+@pytest.mark.parametrize("frozen", FROZEN, ids=lambda path: f"{path.parent.name}-{path.stem}")
+def test_the_state_of_a_release_is_converted_once(stopped_site: Site, frozen: Path) -> None:
+    site = stopped_site
+    secret = site.unpack(frozen)
+    for _ in range(2):
+        site.start()
+        site.assert_changes()
+        site.daemon.stop()
+        shutil.rmtree(site.runtime, ignore_errors=True)  # a reboot
+        assert site.saved("session-secret") == [secret]
+        assert [json.loads(each)["version"] for each in site.saved("live-changes.*")] == [VERSION]
 
 
-@pytest.mark.parametrize("way", ["upgrade", pytest.param("restart", marks=pytest.mark.full)])
-def test_a_downgrade_to_0_7_needs_no_step(site: Site, way: str) -> None:
-    site.installation.put("2.0")
-    site.start()
-    site.change_all()
-    with running_origins(1) as [port]:
-        added = f"127.0.0.1:{port}"
-        site.file["pools"]["web"]["backends"].append(added)
-        site.daemon.write(site.file)
-        assert CliRunner().invoke(main, ["reload", "--admin", site.daemon.admin]).exit_code == 0
-        for install in (
-            partial(site.installation.put_commit, RELEASES["0.7.0"]),
-            partial(site.installation.put, "2.0"),
-        ):
-            install()
-            if way == "upgrade":
-                site.upgrade()
-            else:
-                site.daemon.stop()
-                site.start()
-            site.assert_whole(added)
-
-
-@pytest.mark.full(small="test_all_is_taken_over")
-@pytest.mark.parametrize("release", OLD_FOLDERS)
-def test_a_failed_upgrade_and_kills_during_the_takeover_lose_nothing(site: Site, release: str) -> None:
-    site.installation.put_commit(RELEASES[release])
-    site.start()
-    site.change_all()
-    site.installation.put("2.0", broken=DIES_WHEN_PREPARED)
-    assert upgrade(site.daemon)[0] == 409
-    site.daemon.stop()
-    site.installation.put_commit(RELEASES[release])
-    site.start()
-    site.assert_whole()
-    site.daemon.stop()
+@pytest.mark.full(small="test_the_state_of_a_release_is_converted_once")
+@pytest.mark.parametrize("release", ["de44315", "71e515a"])  # these save their state in other places
+def test_kills_during_the_takeover_lose_nothing(stopped_site: Site, release: str) -> None:
+    site = stopped_site
+    secret = site.unpack(FOLDER / release / "state.json")
     site.installation.put("2.0", broken=DIES_AFTER_ONE_STEP)
     kills = 0
-    while site.daemon.process.poll() is not None and kills < 20:
+    while kills < 20:
         try:
             site.start()
+            break
         except DaemonFailedError:
             kills += 1
     assert 4 <= kills < 20
-    site.assert_whole()
+    site.assert_changes()
+    assert site.saved("session-secret") == [secret]

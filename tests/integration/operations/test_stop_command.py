@@ -9,9 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.daemons.daemon import Daemon, DaemonFailedError, wait_until
-from tests.support.daemons.installation import Installation
 from tests.support.daemons.queries import PATIENCE, configuration, get
-from tests.support.daemons.releases import RELEASES
 
 
 def begin_stop(daemon: Daemon) -> subprocess.Popen[str]:
@@ -22,18 +20,11 @@ def begin_stop(daemon: Daemon) -> subprocess.Popen[str]:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("release", [pytest.param("", id="this"), RELEASES["0.6.0"]])
-def test_stop_waits_for_requests_even_if_it_is_repeated(tmp_path: Path, release: str) -> None:
-    environ = {}
-    if release:
-        installation = Installation(tmp_path / "site")
-        installation.put_commit(release)
-        environ = installation.environ
+def test_stop_waits_for_requests_even_if_it_is_repeated(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as backend, ThreadPoolExecutor() as threads:
         backend.settimeout(PATIENCE)
         settings = configuration(workers=1, ports=[backend.getsockname()[1]], shutdown_grace="2m")
-        with Daemon(settings, tmp_path, environ=environ, current_folder=tmp_path, ready_within=60) as daemon:
-            assert get(daemon.admin_address, "/api/v1/process")[0] == (404 if release else 200)
+        with Daemon(settings, tmp_path, current_folder=tmp_path, ready_within=60) as daemon:
             response = threads.submit(get, daemon.address("web"), "/slow", 3 * PATIENCE)
             with backend.accept()[0] as connection:
                 connection.recv(65536)

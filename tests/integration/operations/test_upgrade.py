@@ -24,6 +24,7 @@ from tests.support.daemons.daemon import Daemon, children_of, is_alive, wait_unt
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.pausing import pause, resume
 from tests.support.daemons.queries import PATIENCE, get, in_flight, metric
+from tests.support.daemons.releases import BASELINE
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.systemd import Systemd
 from tests.support.daemons.upgrades import UPGRADE_SECONDS, upgrade
@@ -31,8 +32,6 @@ from tests.support.network.certificates import issued
 from tests.support.origins.websocket_origin import running_websocket_origins
 
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"), pytest.mark.timeout(300)]
-
-FIRST_WITH_UPGRADES = "62c4245"
 
 
 @pytest.fixture(scope="module")
@@ -63,18 +62,14 @@ def configuration(origins: list[int], ws_origin: int = 1, **more: Any) -> dict[s
     }
 
 
-def run_under_load(
-    daemon: Daemon, clients: Clients, upgrades: int, answers: int, *, has_http2: bool = True
-) -> LongLoad:
-    """Upgrade several times while clients of all kinds send requests. `has_http2` describes the old version."""
+def run_under_load(daemon: Daemon, clients: Clients, upgrades: int, answers: int) -> LongLoad:
+    """Upgrade several times while clients of all kinds send requests."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     entries = [Entry(daemon.address("plain")), Entry(daemon.address("secure"), context)]
     with ExitStack() as stack:
         new = stack.enter_context(SteadyLoad(daemon.address("brief"), clients=4, target="/?size=100"))
-        http2 = Http2Load(daemon.address("secure"), clients=2, target="/?size=100", tls=True)
-        if has_http2:
-            stack.enter_context(http2)
+        http2 = stack.enter_context(Http2Load(daemon.address("secure"), clients=2, target="/?size=100", tls=True))
         long = stack.enter_context(LongLoad(entries, clients))
         for _ in range(upgrades):
             long.go_on()
@@ -82,9 +77,6 @@ def run_under_load(
             assert upgrade(daemon)[0] == 200, daemon.stderr
             assert daemon.pid != before
             new.go_on(answers // upgrades)
-            if not has_http2:
-                stack.enter_context(http2)
-                has_http2 = True
             http2.go_on(10)
             long.go_on()
     assert new.failures == []
@@ -214,16 +206,14 @@ def test_the_installed_version_takes_over(tmp_path: Path, origins: list[int], in
 
 
 @pytest.mark.full
-def test_the_oldest_version_with_upgrades_can_upgrade_to_this_version(
+def test_the_baseline_can_upgrade_to_this_version(
     tmp_path: Path, origins: list[int], ws_origin: int, installation: Installation
 ) -> None:
-    installation.put_commit(FIRST_WITH_UPGRADES)
+    installation.put_commit(BASELINE)
     new = configuration(origins, ws_origin, tunnel_grace="5m")
     with Daemon(new, tmp_path, environ=installation.environ, current_folder=tmp_path) as daemon:
         installation.put("2.0")
-        run_under_load(
-            daemon, Clients(sockets=20, downloads=10, keepalive=8), upgrades=1, answers=2_000, has_http2=False
-        )
+        run_under_load(daemon, Clients(sockets=20, downloads=10, keepalive=8), upgrades=1, answers=2_000)
         assert daemon.events("daemon.started")[-1]["version"] == "2.0"
 
 

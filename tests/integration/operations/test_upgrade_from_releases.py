@@ -1,7 +1,4 @@
-"""A released daemon runs while pip replaces its package by this version, whose modules may have other paths.
-
-Until `balancer upgrade`, the old supervisor starts processes of the new code, and its late imports find the new files.
-"""
+"""The baseline runs while pip replaces its package by this version, and is upgraded. Older daemons are refused."""
 
 import base64
 import hashlib
@@ -25,7 +22,7 @@ from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.pausing import pause
 from tests.support.daemons.queries import client_ports_of
-from tests.support.daemons.releases import LAST_RELEASE, RELEASES
+from tests.support.daemons.releases import BASELINE
 from tests.support.daemons.reloads import by_signal
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.dns_server import DnsServer
@@ -36,13 +33,7 @@ from tests.support.real_parts.pebble import Pebble
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"), pytest.mark.timeout(300)]
 
 THIS = "this"
-RELEASE_0_4 = RELEASES["0.4.0"]
-OTHER_PATHS = [RELEASES["0.3.0"], RELEASES["0.2.0"]]  # the releases whose modules have other paths
-EARLIER = [pytest.param(OTHER_PATHS[0], marks=pytest.mark.ci), pytest.param(OTHER_PATHS[1], marks=pytest.mark.full)]
-UP_TO_0_4 = [pytest.param(RELEASE_0_4, marks=pytest.mark.ci), *EARLIER]
-SINCE_0_5 = list(RELEASES.values())[list(RELEASES).index("0.5.0-preview") :]
-ALL_RELEASES = [*UP_TO_0_4, *(pytest.param(each, marks=pytest.mark.ci) for each in SINCE_0_5)]
-WITH_OLD_KEEPER = {*OTHER_PATHS, *list(RELEASES.values())[: list(RELEASES).index("0.7.0") + 1]}
+TOO_OLD = "ea6340d"  # 0.8.0, whose keeper replaces supervisors, but does not announce stops
 SOON = 60.0
 
 
@@ -91,12 +82,10 @@ def replaced(release: str, file: dict[str, Any], folder: Path) -> Iterator[tuple
         assert wait_until(lambda: old not in daemon.supervisors(), SOON)
         load.go_on(20)
         assert "Traceback" not in daemon.stderr
-        shown = CliRunner().invoke(main, ["status", "--admin", daemon.admin]).stdout
-        assert ("only after one restart" in shown) == (release in WITH_OLD_KEEPER), shown
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("release", [RELEASES["0.8.0"], THIS])
+@pytest.mark.parametrize("release", [BASELINE, THIS])
 def test_a_unix_admin_socket_outlasts_the_upgrade(release: str, tmp_path: Path, origin: int) -> None:
     installation = Installation(tmp_path / "site")
     if release == THIS:
@@ -126,10 +115,10 @@ def run_shop(api: ContainerApi, origin: int) -> None:
     api.run("shop", "traefik.http.routers.shop.rule=Host(`shop.example`)", port=origin)
 
 
-@pytest.mark.parametrize("release", ALL_RELEASES)
-def test_a_new_worker_and_a_reload_and_the_upgrade_lose_no_request(release: str, tmp_path: Path, origin: int) -> None:
+@pytest.mark.ci
+def test_a_new_worker_and_a_reload_and_the_upgrade_lose_no_request(tmp_path: Path, origin: int) -> None:
     """Only the connections of the killed worker may fail."""
-    with replaced(release, configuration(origin), tmp_path) as (daemon, load):
+    with replaced(BASELINE, configuration(origin), tmp_path) as (daemon, load):
         victim = daemon.workers()[0]
         pause(victim)  # so that it accepts no more connections while we list them
         doomed = client_ports_of(victim, daemon.address("web")[1])
@@ -144,17 +133,13 @@ def test_a_new_worker_and_a_reload_and_the_upgrade_lose_no_request(release: str,
     assert len(load.failures) <= len(doomed)
 
 
-@pytest.mark.parametrize(
-    "release", [*EARLIER, pytest.param(RELEASE_0_4, marks=pytest.mark.full), pytest.param(THIS, marks=pytest.mark.ci)]
-)
-def test_a_reload_can_add_logins_and_dns_servers_but_no_containers_to_earlier_releases(
-    release: str, tmp_path: Path, origin: int, api: ContainerApi
-) -> None:
-    """Their supervisors have not imported the code for DNS servers and for containers yet."""
+@pytest.mark.ci
+def test_a_reload_can_add_logins_and_dns_servers_and_containers(tmp_path: Path, origin: int, api: ContainerApi) -> None:
+    """The supervisor must not need its files for them."""
     run_shop(api, origin)
     (tmp_path / "users").write_text(f"ann:{{SHA}}{base64.b64encode(hashlib.sha1(b'secret').digest()).decode()}\n")
     file = configuration(origin)
-    with DnsServer() as dns, replaced(release, file, tmp_path) as (daemon, load):
+    with DnsServer() as dns, replaced(THIS, file, tmp_path) as (daemon, load):
         dns.records = {
             ("_http._tcp.app.test.", "SRV"): [f"10 1 {origin} one.test."],
             ("one.test.", "A"): ["127.0.0.1"],
@@ -168,48 +153,56 @@ def test_a_reload_can_add_logins_and_dns_servers_but_no_containers_to_earlier_re
         login = f"Basic {base64.b64encode(b'ann:secret').decode()}"
         assert (status_of(daemon, "app.example"), status_of(daemon, "app.example", Authorization=login)) == (401, 200)
         daemon.write(file | {"containers": {"api": f"unix:{api.path}"}})
-        for _ in range(2):
-            result = by_signal(daemon)
-            assert result.ok == (release == THIS), result.text
-            assert result.ok or "`balancer upgrade`" in result.text
+        assert by_signal(daemon).ok, daemon.stderr
     assert load.failures == []
 
 
-@pytest.mark.parametrize("release", UP_TO_0_4)
-def test_the_upgrade_names_the_lines_for_the_defaults_of_the_release(release: str, tmp_path: Path, origin: int) -> None:
-    lines = ["slow_start: 30s  # pool web", "outlier_detection: {latency: true}  # pool web"]
-    lines += ["adaptive_concurrency: true  # pool web"] if release == RELEASE_0_4 else []
-    file = configuration(origin, workers=1)
-    file["pools"]["decided"] = file["pools"]["web"] | {"slow_start": "off", "outlier_detection": {"latency": True}}
-    file["pools"]["decided"] |= {"queue_timeout": "off"}
-    installation = Installation(tmp_path / "site")
-    installation.put_commit(release)
-    with Daemon(file, tmp_path, environ=installation.environ, current_folder=tmp_path, ready_within=SOON) as daemon:
-        installation.put("2.0")
-        result = CliRunner().invoke(main, ["upgrade", "--admin", daemon.admin])
-        assert (result.exit_code, result.stdout.splitlines()[2:]) == (0, [f"  {line}" for line in lines]), result.output
-        os.kill(daemon.pid, signal.SIGUSR2)
-        assert wait_until(lambda: len(daemon.events("daemon.started")) == 3, SOON), daemon.stderr
-        assert [event["lines"] for event in daemon.events("daemon.defaults_changed")] == [lines]
-
-
 @pytest.mark.full
-@pytest.mark.parametrize("release", [LAST_RELEASE, RELEASE_0_4, *OTHER_PATHS])
-def test_routes_still_follow_containers(release: str, tmp_path: Path, origin: int, api: ContainerApi) -> None:
-    with replaced(release, configuration(origin, containers={"api": f"unix:{api.path}"}), tmp_path) as (daemon, load):
+def test_routes_still_follow_containers(tmp_path: Path, origin: int, api: ContainerApi) -> None:
+    with replaced(BASELINE, configuration(origin, containers={"api": f"unix:{api.path}"}), tmp_path) as (daemon, load):
         run_shop(api, origin)
         assert wait_until(lambda: status_of(daemon, "shop.example") == 200, SOON), daemon.stderr
     assert load.failures == []
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("release", [LAST_RELEASE, RELEASE_0_4, *OTHER_PATHS])
-def test_certificates_are_still_renewed(release: str, tmp_path: Path, origin: int) -> None:
+def test_certificates_are_still_renewed(tmp_path: Path, origin: int) -> None:
     (port,) = free_ports(1)
     with Pebble(tmp_path, http=port, settings={"certificateValidityPeriod": 20}) as pebble:
         acme = pebble.settings(tmp_path / "certificates", hosts="site.test")
         listeners = {"web": {"bind": f"127.0.0.1:{port}"}, "secure": {"bind": "127.0.0.1:0", "tls": {"acme": acme}}}
-        with replaced(release, configuration(origin, listeners=listeners), tmp_path) as (daemon, load):
+        with replaced(BASELINE, configuration(origin, listeners=listeners), tmp_path) as (daemon, load):
             issued = len(daemon.events("certificate.issued"))
             assert wait_until(lambda: len(daemon.events("certificate.issued")) >= issued + 2, 2 * SOON), daemon.stderr
+    assert load.failures == []
+
+
+@pytest.mark.ci
+def test_an_older_daemon_is_refused_but_its_crashed_supervisor_is_replaced(tmp_path: Path, origin: int) -> None:
+    installation = Installation(tmp_path / "site")
+    installation.put_commit(TOO_OLD)
+    with Daemon(
+        configuration(origin), tmp_path, environ=installation.environ, current_folder=tmp_path, ready_within=SOON
+    ) as daemon:
+        old = daemon.pid
+        installation.put("2.0")
+        with SteadyLoad(daemon.address("web"), clients=4, target="/?size=100") as load:
+            result = CliRunner().invoke(main, ["upgrade", "--admin", daemon.admin])
+            load.go_on(20)
+        assert (result.exit_code, "restart once; your data is kept" in result.output) == (1, True), result.output
+        assert (daemon.pid, load.failures) == (old, [])
+        os.kill(old, signal.SIGKILL)
+        assert wait_until(lambda: daemon.events("daemon.started")[-1]["version"] == "2.0", SOON), daemon.stderr
+        assert status_of(daemon, "test.example") == 200
+        assert daemon.stop() == 0
+
+
+@pytest.mark.ci
+def test_an_older_successor_is_refused(tmp_path: Path, origin: int) -> None:
+    with replaced(THIS, configuration(origin), tmp_path) as (daemon, load):
+        installation = Installation(tmp_path / "site")
+        installation.put_commit(BASELINE)
+        status, answer = upgrade(daemon)
+        assert (status, "restore a backup" in str(answer)) == (409, True), answer
+        installation.put("2.0")
     assert load.failures == []

@@ -33,7 +33,7 @@ from tests.support.daemons.installation import Installation
 from tests.support.daemons.moved_clock import MovedClock
 from tests.support.daemons.pausing import pause
 from tests.support.daemons.queries import client_ports_of, event_time, get
-from tests.support.daemons.releases import LAST_RELEASE
+from tests.support.daemons.releases import BASELINE
 from tests.support.daemons.reloads import by_command, by_request, by_signal
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.certificates import issued
@@ -421,17 +421,12 @@ def test_after_the_daemon_ends_requests_fail_only_until_it_is_started_again(
     assert len(cut) <= 4 * EACH, "each kept connection once"
 
 
-def test_an_upgrade_from_the_last_release_and_back_loses_no_request(
-    tmp_path: Path, origins: list[FaultyOrigin]
-) -> None:
+def test_an_upgrade_from_the_baseline_loses_no_request(tmp_path: Path, origins: list[FaultyOrigin]) -> None:
     installation = Installation(tmp_path / "site")
-    installation.put_commit(LAST_RELEASE)
+    installation.put_commit(BASELINE)
     more = {"environ": installation.environ, "current_folder": tmp_path}
     with visited(configuration(origins), tmp_path, **more) as (daemon, visitors):
         installation.put("2.0")
-        assert upgrade(daemon)[0] == 200, daemon.stderr
-        visitors.go_on()
-        installation.put_commit(LAST_RELEASE)
         assert upgrade(daemon)[0] == 200, daemon.stderr
         visitors.go_on()
     assert not visitors.lost()

@@ -122,9 +122,6 @@ class Supervisor:
         ]
         return await pool_statuses(config, resolved, facts_of(in_flight=self.in_flight, operator=Layers(self.live)))
 
-    def restart_gains(self) -> list[str]:
-        return []
-
     def generation(self) -> int:
         return 1
 

@@ -81,9 +81,6 @@ class View:
     async def coordination(self) -> CoordinationStatus | None:
         return None
 
-    def restart_gains(self) -> list[str]:
-        return []
-
     def generation(self) -> int:
         return 7
 

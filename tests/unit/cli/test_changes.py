@@ -176,15 +176,6 @@ def test_an_upgrade_prints_the_new_version_or_its_failure(here: Here) -> None:
     assert (result.exit_code, result.stderr) == (1, "Error: it has no teeth\n")
 
 
-def test_an_upgrade_from_a_release_succeeds_although_the_new_version_does_not_answer(
-    here: Here, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("balancer.admin.change_requests.__version__", "0.3.0.post20261227074617+g461462e6a0")
-    monkeypatch.setattr("balancer.cli.upgrade._RETRY_FOR", 0.05)
-    result = here.run("upgrade")
-    assert (result.exit_code, "daemon.defaults_changed" in result.stdout) == (0, True)
-
-
 def test_the_command_sets_a_weight(here: Here) -> None:
     result = here.run("weight", "api", "a", "7")
     assert (result.exit_code, result.stderr) == (0, "")

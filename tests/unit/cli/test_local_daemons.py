@@ -9,7 +9,6 @@ from balancer.cli import local_daemons
 from balancer.cli.admin_settings import admin_settings
 from balancer.cli.local_daemons import LocalDaemons, NoDaemonError
 from balancer.daemon.privileges.daemon_record import DaemonRecord
-from balancer.daemon.privileges.runtime_dir import digest_of
 
 SITE, TRIAL = "http://127.0.0.1:1", "http://127.0.0.1:2"
 DEAD = 2**22 + 1  # above the highest process id of Linux
@@ -17,7 +16,7 @@ FILE = Path("balancer.yaml")
 
 
 def leave_folder(folder: str, url: str, config: str = "", *token_files: str, pid: int = 0) -> None:
-    """Without `config`, the folder is as release 0.7.0 leaves it."""
+    """Without `config`, the folder has no record."""
     Path(folder).mkdir(parents=True)
     Path(folder, "admin.url").write_text(f"{url}\n")
     Path(folder, "lock").write_text(f"{pid or os.getpid()}\n")
@@ -62,13 +61,6 @@ def test_a_file_without_its_daemon_refuses_only_a_stop(local: LocalDaemons, text
     assert "site.yaml, and not with ./balancer.yaml" in local.notes[0]
     with pytest.raises(NoDaemonError, match=rf"no daemon of ./balancer.yaml.*\n  --admin {SITE} .*site.yaml"):
         local.choose("stop")
-
-
-def test_a_released_daemon_and_its_token_are_found_by_the_file(local: LocalDaemons) -> None:
-    FILE.write_text("admin: {bind: 127.0.0.1:2, token_file: full}")
-    assert local.token_for(TRIAL) is None
-    leave_folder(f"base/balancer-0-{digest_of(os.path.realpath(FILE))}", TRIAL)
-    assert (local.choose("stop"), local.token_for(TRIAL)) == (TRIAL, "full-token")
 
 
 def test_the_file_of_the_system_is_the_last_resort(local: LocalDaemons) -> None:

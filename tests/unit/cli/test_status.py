@@ -135,9 +135,6 @@ class View:
     def refusals(self) -> list[RefusalStatus]:
         return []
 
-    def restart_gains(self) -> list[str]:
-        return []
-
     def http3_listeners(self) -> list[Http3Status]:
         return []
 

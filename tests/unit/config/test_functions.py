@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,10 +11,8 @@ from balancer.cli.local_config import read_local_config
 from balancer.config.model import Function
 from balancer.config.model.function_fields import is_shown
 from balancer.daemon.loading.loader_main import read
-from balancer.daemon.loading.loader_messages import RUNS_FUNCTIONS, BadConfig, GoodConfig
+from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig
 from balancer.daemon.starting.start_checks import StartChecks
-from balancer.daemon.workers.messages import Hello, Prepare
-from balancer.daemon.workers.worker_process import RefusedError, WorkerProcess
 from balancer.errors import FUNCTION_BUSY, ProtocolError
 from balancer.functions import Decision, Reply, Request
 from balancer.proxy.exchange.held_body import SHARE, Budget, HeldBody
@@ -26,7 +24,6 @@ VALID = "pool: a, python: {function: 'rules.py:check', pools: [b]}"
 @pytest.fixture(autouse=True)
 def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv(RUNS_FUNCTIONS, "2")
     Path("rules.py").write_text("raise SystemExit('a check must not run this')\ndef check(request): pass")
     Path("broken.py").write_text("\ndef check(:")
 
@@ -91,24 +88,6 @@ def test_reading_an_absent_field_gets_a_warning(name: str, text: str, is_absent:
     answer = loaded(f"{VALID}, headers: {{request: {{set: {{{name}: '{text}'}}}}}}")
     assert isinstance(answer, GoodConfig)
     assert (f"{{header.{name}}}" in str(answer.warnings)) == is_absent
-
-
-def test_an_older_supervisor_never_gets_the_key(monkeypatch: pytest.MonkeyPatch) -> None:
-    with_values = VALID + ", rewrite: {to: '/a/{python.x}'}"
-    assert isinstance(loaded(with_values), GoodConfig)
-    monkeypatch.setenv(RUNS_FUNCTIONS, "1")
-    assert isinstance(loaded(with_values), BadConfig)
-    assert isinstance(loaded(VALID), GoodConfig)
-    monkeypatch.delenv(RUNS_FUNCTIONS)
-    assert isinstance(loaded(VALID), BadConfig)
-
-
-def test_an_older_worker_never_gets_the_key() -> None:
-    answer = loaded(VALID)
-    assert isinstance(answer, GoodConfig)
-    worker = Mock(hello=AsyncMock(return_value=Hello(1, 0, 0)))
-    with pytest.raises(RefusedError, match="older version"):
-        asyncio.run(WorkerProcess.build(worker, Prepare(1, answer.config, ())))
 
 
 def test_a_client_cannot_fill_the_queue_and_clients_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -93,7 +93,7 @@ def test_every_event_is_logged_somewhere() -> None:
 
 def test_event_names_have_the_form_subject_dot_event() -> None:
     assert [name for name in EVENTS if not re.fullmatch(r"[a-z_]+\.[a-z_]+", name)] == []
-    assert len(EVENTS) == len(CONSTANTS) + len(events.RETIRED)
+    assert len(EVENTS) == len(CONSTANTS)
 
 
 def rows_under(heading: str) -> list[tuple[str, ...]]:

@@ -49,10 +49,6 @@ def test_the_oldest_subjects_make_room_if_nothing_repeats_or_they_are_too_old_to
     assert (len(recent.since(0)), len(recent.since(300))) == (EACH_MAX, 10)
 
 
-def test_an_event_of_a_release_without_counts_is_taken_over() -> None:
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode([1.0, "info", "a", {}]), type=LoggedEvent) == at(1, "a")
-
-
 def test_events_are_selected_by_time_and_kind_and_sorted_by_time() -> None:
     recent = RecentEvents()
     recent.add([at(4, "a"), at(3, "b"), at(2, "a"), at(1, "a")])

@@ -1,11 +1,6 @@
-from bisect import bisect_left
-
-import pytest
-
 from balancer.config.model import Backend, Config, Listener, Pool, PoolAction, Route
 from balancer.telemetry import metrics
-from balancer.telemetry.aggregate import Aggregate
-from balancer.telemetry.registry import EARLIER_BOUNDS, Known, Registry, Sample, earlier_families
+from balancer.telemetry.registry import Known, Registry, Sample
 
 
 def test_one_series_always_has_the_same_list_of_cells() -> None:
@@ -156,35 +151,8 @@ def test_a_series_forgotten_before_its_first_count_is_never_reported() -> None:
     assert registry.changes() == []
 
 
-def test_a_new_worker_uses_the_histogram_buckets_of_an_older_supervisor() -> None:
-    new, earlier = Registry(), Registry(EARLIER_BOUNDS)
-    for registry in (new, earlier):
-        cells = registry.cells(metrics.REQUEST_DURATION, "all")
-        for seconds in (0.3, 0.6, 1.0, 1.2, 70.0):
-            cells[bisect_left(metrics.BOUNDS, seconds)] += 1
-            cells[-1] += seconds
-    [told] = earlier.changes()
-    assert dict(zip((*EARLIER_BOUNDS, "above", "sum"), told.values, strict=True)) == dict.fromkeys(
-        EARLIER_BOUNDS, 0.0
-    ) | {1.0: 3.0, 2.5: 1.0, "above": 1.0, "sum": pytest.approx(73.1)}
-    aggregate = Aggregate()
-    aggregate.add(0, new.changes())
-    exact = aggregate.values(metrics.REQUEST_DURATION, ("all",))
-    other = Aggregate()
-    other.add(0, [told])
-    rough = other.values(metrics.REQUEST_DURATION, ("all",))
-    for bound in EARLIER_BOUNDS:
-        upto = metrics.BOUNDS.index(bound) + 1
-        assert sum(rough[:upto]) == sum(exact[:upto]), "every common bucket is right"
-    assert rough[-2:] == exact[-2:]
-
-
-@pytest.mark.parametrize("with_rate_limits", [False, True])
-def test_an_older_supervisor_gets_only_families_that_it_knows(with_rate_limits: bool) -> None:
-    known = earlier_families(with_rate_limits=with_rate_limits)
-    assert known <= metrics.FAMILIES.keys() - {metrics.REQUEST_ERRORS, metrics.IDLE_CLOSED, metrics.ACCESS_LOG_LOST}
-    assert (metrics.RATE_LIMITED in known) is with_rate_limits
-    registry = Registry(sent_families=known)
+def test_a_supervisor_gets_only_families_that_it_knows() -> None:
+    registry = Registry([metrics.RETRIES])
     registry.cells(metrics.QUEUED, "web")[0] += 1
     registry.cells(metrics.RETRIES, "web", "reset")[0] += 1
     assert [sample.family for sample in registry.changes()] == [metrics.RETRIES]

@@ -34,7 +34,7 @@ class Codec:
         user = buffer[user_at:body_at].decode(errors="surrogateescape") if user_size else None
         body = bytes(buffer[body_at:]) if body_size else b""
         buffer.clear()
-        request_line = lines.partition("\r")[0] or "   "  # an older worker sends none
+        request_line = lines.partition("\r")[0]
         scheme, target, watch, encoded = request_line.split(" ", 3)
         values = json.loads(encoded.encode("latin-1")) if encoded else {}
         kind = self._types._WatchedRequest if watch else self._types.Request

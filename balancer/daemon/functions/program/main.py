@@ -149,7 +149,7 @@ def main() -> None:
         report(control, sources=sources)
         tracebacks = Tracebacks(sources, place_of(function, orders["file"]))
         server = Server(function, codec, tracebacks, loop=loop, control=control, timeout=orders["timeout"])
-        concurrency = orders.get("concurrency", sys.maxsize)  # an older supervisor sends none
+        concurrency = orders["concurrency"]
         threading.Thread(target=serve_until_end, args=(server, control, listener, concurrency), daemon=True).start()
         loop.run_forever()
     cancel_tasks(loop)

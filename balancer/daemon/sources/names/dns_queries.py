@@ -1,8 +1,7 @@
 """The DNS queries that the system's resolver cannot make. These are queries for SRV records, and queries to DNS servers
 that the configuration lists.
 
-dnspython is imported at the first query, because it takes 0.1 s to load. A supervisor up to 0.5.0 may import this file
-after its package was replaced. So import only modules that it has loaded already.
+dnspython is imported at the first query, because it takes 0.1 s to load.
 """
 
 import socket

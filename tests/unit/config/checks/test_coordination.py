@@ -197,11 +197,10 @@ def test_an_unencrypted_connection_with_a_password_causes_a_warning(host: str, w
     assert ["unencrypted" in warning for warning in warnings] == [True] * warned
 
 
-def test_the_old_setting_share_checks_causes_a_warning() -> None:
+def test_share_checks_is_refused_with_its_step() -> None:
     text = f"{HEAD}coordination: {{etcd: {{endpoints: ['http://127.0.0.1:2379']}}, share_checks: true}}\n"
-    (warning,) = load(text.encode(), "f.yaml", {}, cores=1, base="/etc/balancer").warnings
-    assert warning.warning
-    assert "has no effect: every balancer checks" in str(warning)
+    with pytest.raises(ConfigError, match="remove it: every balancer checks"):
+        load(text.encode(), "f.yaml", {}, cores=1, base="/etc/balancer")
 
 
 @pytest.mark.parametrize(

@@ -119,9 +119,7 @@ def test_an_intended_dollar_sign_causes_no_warning(value: str) -> None:
 
 
 @pytest.mark.parametrize("value", ["{cleint}", "{id}", "{remote_ip}"])
-def test_a_daemon_starts_in_spite_of_an_unknown_value_in_a_header(value: str) -> None:
-    """In version 0.1.0 all braces were text, and files with them must still load."""
+def test_an_unknown_value_in_a_header_is_an_error(value: str) -> None:
     (problem,) = problems(f'pool: app, headers: {{request: {{set: {{X-A: "{value}"}}}}}}')
-    assert problem.warning
-    assert problem.tolerated
+    assert not problem.warning
     assert problems('pool: app, headers: {request: {set: {X-A: "{client} {{id}}"}}}') == []

@@ -33,7 +33,7 @@ def test_each_mistake_is_one_problem_with_advice() -> None:
     def check(row: tuple[tuple[str, ...], bool, str]) -> None:
         keys, warning, advice = row
         [problem] = problems(*keys)
-        assert (problem.warning and not problem.tolerated, advice in problem.message) == (warning, True), problem
+        assert (problem.warning, advice in problem.message) == (warning, True), problem
 
     rows: list[tuple[tuple[str, ...], bool, str]] = [
         (("priority: 10", LIMITED), False, "from -9 (last) to 9 (first)"),

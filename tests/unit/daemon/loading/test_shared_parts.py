@@ -12,7 +12,7 @@ from balancer.cli.main import main
 from balancer.config.reading.include import form_problems
 from balancer.daemon.loading import loader_main, saved_shared
 from balancer.daemon.loading.config_file import load_texts
-from balancer.daemon.loading.loader_messages import KNOWS_SHARED, BadConfig, GoodConfig, Sources
+from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Sources
 from balancer.errors import ConfigError
 
 MACHINE = """\
@@ -55,6 +55,18 @@ def test_the_saved_version_is_used_and_survives_the_loss_of_the_supervisor(machi
     assert load_texts(loaded.texts, machine, lambda _: []).config == loaded.config
 
 
+def test_an_unknown_placeholder_is_tolerated_only_in_a_stored_text(machine):
+    routes = 'routes: [{name: all, pool: app, headers: {request: {set: {X-A: "{id}"}}}}]\n'
+    shared = {"site": (SITE + routes).encode()}
+    stored = loader_main.read(machine, Sources(shared))
+    assert isinstance(stored, GoodConfig)
+    assert any("write {{id}}" in each for each in stored.warnings)
+    [problem] = loader_main.read(machine, Sources(shared, pushed="site")).problems
+    assert (problem.startswith("cluster:site:3:"), "write {{id}}" in problem) == (True, True)
+    Path(machine).write_text(MACHINE + routes)
+    assert isinstance(loader_main.read(machine, Sources({"site": SITE.encode()})), BadConfig)
+
+
 def test_check_takes_a_given_file_and_names_it_in_problems(machine):
     saved_shared.save(Path("run").absolute(), {"site": COPY})
     assert check(machine).exit_code == 0
@@ -79,14 +91,6 @@ def test_a_file_that_cannot_use_a_shared_configuration_is_refused(machine, old, 
     Path(machine).write_text(MACHINE.replace(old, new))
     with pytest.raises(ConfigError, match=message):
         read_local_config(machine)
-
-
-def test_an_older_supervisor_gets_no_configuration_without_its_shared_part(machine, monkeypatch):
-    answer = loader_main.read(machine)
-    assert isinstance(answer, BadConfig)
-    assert "too old" in answer.problems[0]
-    monkeypatch.setenv(KNOWS_SHARED, "1")
-    assert isinstance(loader_main.read(machine, Sources({"site": SITE.encode()})), GoodConfig)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")

@@ -12,6 +12,7 @@ from balancer.config.model.pools import BackendsFrom, KubernetesService
 from balancer.daemon.overrides.carrying import carried_to
 from balancer.daemon.overrides.deployment_plan import planned
 from balancer.daemon.overrides.live_changes import LiveChanges
+from balancer.daemon.saved_state import old_formats
 from balancer.daemon.saved_state.saved_changes import from_bytes, to_bytes
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 
@@ -61,7 +62,7 @@ def test_the_result_of_an_older_release_gets_a_record() -> None:
         "changes": [{"pool": "app", "entry": asdict(BLUE), "drained": True, "replaced": True}],
         "added": [{"pool": "app", "entry": asdict(GREEN), "deployed": True}],
     }
-    live, ended = carried_to(from_bytes(json.dumps(saved).encode(), FILE.pools), FILE)
+    live, ended = carried_to(old_formats.live_changes(json.dumps(saved).encode(), FILE.pools), FILE)
     assert (live.pool_in_use(FILE.pools[0]).backends, live.deployed["app"].former, ended) == ((GREEN,), (BLUE,), [])
 
 

@@ -13,6 +13,7 @@ from balancer.daemon.overrides.descriptions import words
 from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.reloading.pool_table import PoolTable
+from balancer.daemon.saved_state import old_formats
 from balancer.daemon.saved_state.saved_changes import VERSION, from_bytes, renames_since, to_bytes
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from tests.support.daemons.admin_address import backend, file_of
@@ -247,14 +248,14 @@ SAVED = to_bytes(changed(weight=7).with_backend(FILE, "web", backend("c", weight
 )
 def test_a_damaged_file_is_refused(data: bytes) -> None:
     with pytest.raises(UnreadableJsonError):
-        from_bytes(data)
+        old_formats.live_changes(data)
 
 
 @given(st.integers(0, len(SAVED) - 1), st.integers(0, 255))
 def test_a_file_with_any_changed_byte_is_read_or_refused(at: int, byte: int) -> None:
     data = SAVED[:at] + bytes([byte]) + SAVED[at + 1 :]
     try:
-        live = from_bytes(data)
+        live = old_formats.live_changes(data)
     except UnreadableJsonError:
         return
     carried_to(live, FILE)
@@ -378,8 +379,8 @@ def test_a_drain_follows_its_server(new: list[str], drained: str, without_invent
     live = LiveChanges().with_change(old, "p", "a", weight=None, drained=True)
     for renames, wanted in (
         (renames_in_file(old, file), drained),
-        (renames_since(from_bytes(to_bytes(live, PoolTable(old).inventory)), file, file, {}), drained),
-        (renames_since(from_bytes(to_bytes(live)), file, file, {}), without_inventory),
+        (renames_since(from_bytes(to_bytes(live, PoolTable(old).inventory)).inventory, file, file, {}), drained),
+        (old_formats.guessed_renames(from_bytes(to_bytes(live)), file, {}), without_inventory),
     ):
         kept, ended = carried_to(live, file, renames)
         assert sorted(pool + name for pool, name in list(kept.in_effect) if kept.drained(pool, name)) == wanted.split()
@@ -395,7 +396,7 @@ def test_after_a_restart_the_health_checks_tell_apart_two_pools_at_one_address()
     saved = from_bytes(
         to_bytes(LiveChanges().with_change(old, "r", "a", weight=None, drained=True), PoolTable(old).inventory)
     )
-    kept, _ = carried_to(saved, file, renames_since(saved, file, file, {}))
+    kept, _ = carried_to(saved, file, renames_since(saved.inventory, file, file, {}))
     assert kept.drained("q", "a")
 
 
@@ -407,7 +408,7 @@ def test_a_backend_that_a_source_brings_during_a_restart_inherits_no_drain() -> 
     )
     live = LiveChanges().with_change(old, "p", "a", weight=None, drained=True, registered=True)
     saved = from_bytes(to_bytes(live, PoolTable(old).inventory))
-    kept, _ = carried_to(saved, new, renames_since(saved, file, new, {}))
+    kept, _ = carried_to(saved, new, renames_since(saved.inventory, file, new, {}))
     assert list(kept.changes) == [("p", "a")]
     assert kept.is_absent("p", "a")
 

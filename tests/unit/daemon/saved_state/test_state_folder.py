@@ -13,7 +13,6 @@ from structlog.testing import capture_logs
 from balancer.config.model import Bind
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges.runtime_dir import (
-    ADMIN_URL,
     EARLIER_MEMBER,
     LIVE_CHANGES,
     SESSION_SECRET,
@@ -162,13 +161,10 @@ def test_a_folder_that_others_can_change_is_neither_trusted_nor_emptied(
     assert files_below(tmp_path) == {tmp_path / HOME / name: content for name, content in ALL.items()}
 
 
-@pytest.mark.parametrize("way", ["restart", "upgrade", "upgrade after a reboot"])
-def test_changes_that_an_older_release_has_ended_do_not_return(tmp_path: Path, way: str) -> None:
+def test_changes_that_an_older_release_has_ended_do_not_return(tmp_path: Path) -> None:
     put(tmp_path / COPY, {LIVE_CHANGES: b"drained"})
-    put(tmp_path / "run", {ADMIN_URL: b""})
-    if way != "upgrade after a reboot":
-        put(tmp_path / "run", {"live-changes.deleted": b""})
-    started(tmp_path, predecessor=None if way == "restart" else PredecessorFolders(tmp_path / "run"))
+    put(tmp_path / "run", {"live-changes.deleted": b""})
+    started(tmp_path)
     assert [path.read_bytes() for path in tmp_path.rglob("live-changes.*")] == [NO_CHANGES]
 
 
@@ -205,7 +201,7 @@ def test_a_kill_at_any_step_of_the_takeover_loses_nothing(
         put(root / COPY, {LIVE_CHANGES: b"outdated", SESSION_SECRET: b"secret"})
         put(root / "run", ALL | {"live-changes.deleted": b"", "not-restored": b""}, time=2)
         before = files_below(root)
-        state = restored(root, runtime, PredecessorFolders(root / "run") if is_upgrade else None)
+        state = restored(root, runtime, PredecessorFolders(root / "run", root / HOME) if is_upgrade else None)
         assert files_below(root) == before, "the upgrade may still fail"
         was_killed = is_killed(state.own, step)
         started(root, runtime)
@@ -225,12 +221,6 @@ def test_a_start_behind_a_hidden_link_names_the_path_to_use(tmp_path: Path, monk
         state_folder.warn_of_hidden_link(f"{tmp_path}/live/a.yaml", {})
     [line] = lines
     assert f"balancer run {tmp_path}/live/a.yaml" in line["remedy"]
-
-
-def test_an_upgrade_reads_a_copy_that_the_start_could_not_use(tmp_path: Path) -> None:
-    put(tmp_path / COPY, {LIVE_CHANGES: b"deployed"})
-    put(tmp_path / "run", {ADMIN_URL: b"", "not-restored": b""})
-    assert started(tmp_path, predecessor=PredecessorFolders(tmp_path / "run")).live_changes.content == b"deployed"
 
 
 def test_a_repair_overwrites_nothing_that_the_start_has_skipped(tmp_path: Path) -> None:

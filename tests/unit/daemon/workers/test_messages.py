@@ -1,7 +1,6 @@
 """Every message can be sent between two processes, and no message can be confused with another one."""
 
 import msgspec
-import pytest
 
 from balancer.config.model import (
     Backend,
@@ -105,33 +104,16 @@ def test_the_samples_contain_every_kind_of_message() -> None:
 
 def test_a_worker_reads_its_orders_from_its_command_line() -> None:
     start = messages.Start(
-        worker=1, rows=2, backend_columns=1024, channel=7, memory=8, inbox=9, outlets=(10, 11), log=Log(level="debug")
+        worker=1,
+        rows=2,
+        backend_columns=1024,
+        channel=7,
+        memory=8,
+        inbox=9,
+        outlets=(10, 11),
+        log=Log(level="debug"),
+        limits=12,
+        queues=13,
+        families=("a",),
     )
     assert msgspec.json.decode(msgspec.json.encode(start), type=messages.Start) == start
-
-
-@pytest.mark.parametrize(
-    ("true_at", "health", "drained"),
-    [
-        ({1}, HealthState.UP, False),
-        (set(), HealthState.UP, True),
-        ({1, 5}, HealthState.LAST_RESORT, False),
-        ({6}, HealthState.STANDBY, False),
-        ({5, 10}, HealthState.EJECTED, False),
-        ({5, 15}, HealthState.FULLY_EJECTED, False),
-        ({14}, HealthState.DOWN, False),
-        ({14, 16}, HealthState.DOWN, True),
-        ({9, 14}, HealthState.FROZEN, False),
-        ({9, 10, 14}, HealthState.BUSY, False),
-        ({8, 9, 14}, HealthState.WRONG_ROLE, False),
-    ],
-)
-def test_a_worker_reads_the_flags_of_released_supervisors(
-    true_at: set[int], health: HealthState, drained: bool
-) -> None:
-    numbers = {0: 7, 2: 3, 3: 0.5, 13: 1.0}
-    length = max({3, *true_at}) + 1  # earlier releases send fewer fields
-    fields = [numbers.get(position, position in true_at) for position in range(length)]
-    sent = msgspec.msgpack.encode({"type": "BackendStates", "epoch": 1, "changes": [fields]})
-    received = msgspec.msgpack.decode(sent, type=messages.BackendStates)
-    assert received.standings() == (Standing(7, health, 3, 0.5, drained=drained),)
