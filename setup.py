@@ -65,9 +65,9 @@ proxy/udp: choice plan port session session_report udp_attempt
 proxy/files/disk: disks file_cache file_lookup known_tags media_types private_files stubs
 proxy/files: file_responses file_stream folder guarded_files
 proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup ready_hit results
-proxy/gates: network_gate rate_limit_gate
+proxy/gates: identity_gate network_gate rate_limit_gate
 proxy/plans: challenges preflights
-proxy/logins: bearer_tokens identities identity_gate own_path_table sessions token_gate
+proxy/logins: bearer_tokens identities own_path_table sessions token_gate
 proxy/exchange: admission client_side encoded_body encoded_response exchange grpc_adapter late_fields listener_plan
        logged_refusal recorder report route_entry route_plan session_fields special_responses tracer tunnel upload
 proxy/upstream: accounting affinity attempt backend_counters context dispatch hedge journal judging local_stream

@@ -184,7 +184,7 @@ def accept_proxy_protocol(listener: Listener, proxies: list[str]) -> None:
 
 def limit_trust(listener: Listener, *, scheme: bool, host: bool) -> None:
     """Let `trusted_proxies` report only the address, and what else the original has believed."""
-    if not (scheme and host):
+    if host or not scheme:
         listener.settings["trusted_for"] = ["address", *["scheme"] * scheme, *["host"] * host]
     if not host:
         listener.notes.append("trusted_for: add `host` if the proxy rewrites Host, and sets X-Forwarded-Host itself.")

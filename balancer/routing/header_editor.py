@@ -117,6 +117,7 @@ class HeaderEditor:
         "_needs_client",
         "_needs_only_view",
         "_needs_site",
+        "_needs_user",
         "constant",
         "lines",
         "removed",
@@ -143,6 +144,7 @@ class HeaderEditor:
         needs = {name for line in lines for name in line.needs}
         self._needs_client = "client" in needs
         self._needs_site = not needs.isdisjoint(_OF_SITE)
+        self._needs_user = any(name == "user" or name.startswith("map.") for name in needs)
         self._needs_only_view = needs - {"client"} <= _OF_SITE
         self.constant = FieldChanges(self, None)
 
@@ -152,7 +154,7 @@ class HeaderEditor:
     def request_edit(self, values: RequestValues) -> RequestEdit:
         """Many sites set X-Real-IP to `{client}` and Host to `{host}`. All requests of a visit get the same edit."""
         if not self._needs_only_view:
-            return self.for_request(values).apply_to_request
+            return self.for_request(values.for_backends() if self._needs_user else values).apply_to_request
         view = values.view
         key: object = view.address if self._needs_client else view.authority
         latest = _LATEST.get(key)

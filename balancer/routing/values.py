@@ -100,6 +100,14 @@ class RequestValues:
         self.user, self.claims = user, claims
         self.looked_up = None  # tables can depend on the user
 
+    def for_backends(self) -> RequestValues:
+        """Return values in which `{user}` is empty unless a login has verified it."""
+        if self.user is not None:
+            return self
+        copy = self.of_head(self.head)
+        copy.user = b""
+        return copy
+
     def get(self, name: str) -> bytes:
         return getter(name)(self)
 

@@ -16,6 +16,7 @@ APP: dict[str, Any] = {"pool": "app"}
 OFFICE: dict[str, Any] = {"allow": "10.0.0.0/8", **APP}
 LOGIN: dict[str, Any] = {"forward_auth": "login", **APP}
 REFUSAL: dict[str, Any] = {"respond": {"status": 403}}
+PROXY: dict[str, Any] = {"trusted_proxies": CLIENT, "trusted_for": ["address", "scheme", "host"]}
 
 
 def text_of(*routes: dict[str, Any], **listener: object) -> str:
@@ -136,7 +137,7 @@ def test_an_escaped_slash_neither_runs_an_upload_nor_shows_a_script(virtual, fil
 
 
 def test_the_guards_of_a_reported_host_apply_to_each_reading(virtual) -> None:
-    virtual.start(text_of(at(OFFICE, hosts="office", path_prefix="/a"), APP, trusted_proxies=CLIENT))
+    virtual.start(text_of(at(OFFICE, hosts="office", path_prefix="/a"), APP, **PROXY))
     assert [arrival(virtual, each, "X-Forwarded-Host: office") for each in ("//b/a", "/a%2Fb")] == ["/b/a", 403]
 
 
@@ -276,11 +277,11 @@ def test_a_login_service_sees_both_readings_of_two_slashes(virtual: VirtualDaemo
 
 def test_a_reported_host_has_its_guards(virtual: VirtualDaemon) -> None:
     others = at(OFFICE, hosts="office"), at(APP, hosts="inner", client="10.0.0.0/8"), at(APP, hosts="open"), REFUSAL
-    virtual.start(text_of(at(APP, hosts="a"), *others, trusted_proxies=CLIENT))
+    virtual.start(text_of(at(APP, hosts="a"), *others, **PROXY))
     expected = {"office": 403, "inner": 403, "open": 200, "public.example": 200}
     assert {host: virtual.ask("/", f"X-Forwarded-Host: {host}").status for host in expected} == expected
     assert virtual.ask("/", "X-Forwarded-Host: office", "X-Forwarded-For: 10.1.1.1").status == 200
-    virtual.reload(text_of(at(LOGIN, hosts="a"), *others, trusted_proxies=CLIENT))
+    virtual.reload(text_of(at(LOGIN, hosts="a"), *others, **PROXY))
     assert virtual.ask("/", "X-Forwarded-Host: office", "X-Forwarded-For: 10.1.1.1").status == 400
 
 
@@ -288,7 +289,7 @@ def test_a_fixed_answer_hides_its_page_from_reported_hosts_and_urls(virtual: Vir
     page = {"respond": {"status": 202}}
     redirect = {"redirect": "http://a/start"}
     routes = at(page, hosts=["soon", "*.parked"]), at(redirect, hosts="alias"), at(redirect, path=["/", "/admin"])
-    virtual.start(text_of(*routes, APP, trusted_proxies=CLIENT))
+    virtual.start(text_of(*routes, APP, **PROXY))
     expected = {"soon": 202, "cdn.parked": 200, "alias": 200}
     assert {host: virtual.ask("/x", f"X-Forwarded-Host: {host}").status for host in expected} == expected
     for name, hidden, harmless in (("x-original-host", "soon", "alias"), ("x-original-url", "/admin", "/?a")):
@@ -299,7 +300,7 @@ def test_a_fixed_answer_hides_its_page_from_reported_hosts_and_urls(virtual: Vir
 
 def test_an_original_url_reaches_the_backend_unless_it_has_further_guards(virtual: VirtualDaemon) -> None:
     guarded = at(OFFICE, hosts="office"), at(OFFICE, path_prefix="/admin"), at(OFFICE, hosts="b", path="/x")
-    virtual.start(text_of(*guarded, at(APP, hosts=["a", "b"]), REFUSAL, trusted_proxies=CLIENT))
+    virtual.start(text_of(*guarded, at(APP, hosts=["a", "b"]), REFUSAL, **PROXY))
 
     def arrives(*fields: str, target: str = "/") -> bool:
         assert virtual.ask(target, *fields).status == 200

@@ -39,7 +39,7 @@ def test_fields_of_a_service_reach_later_services_and_the_backend(virtual: Virtu
     _, second, app = start(virtual)
     response = virtual.ask("/", *FORGED, method="POST", body=b"text")
     assert (response.status, response.all("set-cookie")) == (200, ["a=1", "b=2"])
-    assert got(second) == ["x-user=ann", "x-role=eve", "x-both=1"]
+    assert got(second) == ["x-user=ann", "x-both=1"]
     assert got(app) == ["x-user=ann", "x-role=admin", "x-both=2"]
     assert virtual.logged(target="/")["user"] == "ann"
 
@@ -48,7 +48,7 @@ def test_a_field_that_no_answer_has_cannot_be_forged(virtual: VirtualDaemon) -> 
     first, second, app = start(virtual)
     first.reply, second.reply = Reply(fields=("X-Both: 1",)), Reply()
     assert virtual.ask("/", *FORGED).status == 200
-    assert (got(second), got(app)) == (["x-role=eve", "x-both=1"], [])
+    assert (got(second), got(app)) == (["x-both=1"], [])
 
 
 @pytest.mark.parametrize("answer", [(), ("X_User: ann",)])

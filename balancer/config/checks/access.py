@@ -6,7 +6,6 @@ from ipaddress import IPv4Network, IPv6Network, ip_network
 
 from balancer.config.checks.tokens import logins_of
 from balancer.config.model.network_lists import FILE, is_file
-from balancer.config.model.value_names import named
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.schema.access import OFF, without_off
 from balancer.config.schema.file import File
@@ -37,7 +36,6 @@ def check_access(file: File, source: Source) -> Iterator[Problem]:
                 if listener.serves(route.name):
                     yield from _one_is_enough(route, listener, place, source)
                     break
-    yield from _invented(file, source)
 
 
 def _networks(part: Listener | Route, place: Path, source: Source) -> Iterator[Problem]:
@@ -149,38 +147,3 @@ def has_login(part: Listener | Route, listener: Listener) -> bool:
     services = [*part.forward_auth, *(() if is_lifted else listener.forward_auth)]
     by_password = password is not None and bool(password.file or password.users)
     return by_password or any(service.pool is not None for service in services) or bool(logins_of(part, listener))
-
-
-def _invented(file: File, source: Source) -> Iterator[Problem]:
-    """Warn if a route without a login sends `{user}` to backends. Clients of such a route can forge the name.
-
-    Listeners with trusted proxies get no warning: such a proxy may have checked the name.
-    """
-    of_routes = [(route, list(_with_user(route, ("routes", index)))) for index, route in enumerate(file.routes)]
-    with_user = [(route, own) for route, own in of_routes if own]
-    warned: set[Path] = set()
-    for name, listener in file.listeners.items():
-        if listener.trusted_proxies:
-            continue
-        of_listener = list(_with_user(listener, ("listeners", name)))
-        for route, own in of_routes if of_listener else with_user:
-            served = route.enabled and listener.serves(route.name)
-            places = [place for place in (*of_listener, *own) if place not in warned]
-            if not places or not served or route.respond or route.redirect or has_login(route, listener):
-                continue
-            warned.update(places)
-            for place in places:
-                yield source.problem(
-                    place,
-                    f"clients can invent this name at route {shown(route.name)}, because it has no login; add one "
-                    "(basic_auth, forward_auth, jwt or oidc), or remove this field",
-                    warning=True,
-                )
-
-
-def _with_user(part: Listener | Route, place: Path) -> Iterator[Path]:
-    request = part.headers.request
-    for key, fields in (("set", request.set), ("add", request.add), ("default", request.default)):
-        for name, text in fields.items():
-            if "user" in named(text):
-                yield (*place, "headers", "request", key, name)

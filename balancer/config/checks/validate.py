@@ -33,6 +33,7 @@ from balancer.config.checks.tables import check_tables
 from balancer.config.checks.tcp import check_tcp
 from balancer.config.checks.tokens import check_tokens
 from balancer.config.checks.udp import check_udp
+from balancer.config.checks.verified_user import check_verified_user
 from balancer.config.convert import plain_bind
 from balancer.config.reading.habits import PROTOCOL_KEYS
 from balancer.config.reading.source import KEY, Path, Source
@@ -71,6 +72,7 @@ def check(file: File, source: Source, base: str) -> list[Problem]:
         *check_forward_auth(file, source),
         *check_tokens(file, source, base),
         *check_claims(file, source),
+        *check_verified_user(file, source),
         *check_functions(file, source),
         *check_proxy_protocol(file, source),
         *check_rate_limits(file, source),

@@ -102,7 +102,7 @@ class Listener(Struct, frozen=True, kw_only=True):
     bind: tuple[Bind, ...]
     tls: ListenerTls | None = None
     trusted_proxies: tuple[str, ...] = ()  # CIDRs, and "unix" for connections by Unix sockets
-    trusted_for: tuple[str, ...] = ("address", "scheme", "host")  # what these proxies may report
+    trusted_for: tuple[str, ...] = ("address", "scheme")  # what these proxies may report
     # The names of the routes that this listener serves, in the order of the file. If the listener has no list in the
     # file, it serves all routes. A listener that only redirects to https serves none.
     routes: tuple[str, ...] = ()

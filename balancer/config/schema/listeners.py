@@ -324,10 +324,10 @@ class Listener(Base):
         "headers are removed, because any client could send them.",
     )
     trusted_for: Annotated[list[Annotated[str, choice("address", "scheme", "host")]], OneOrMany()] = key(
-        ["address", "scheme", "host"],
+        ["address", "scheme"],
         description="What `trusted_proxies` may report. `address` is required. `host` includes the port, and headers "
-        "about the URL such as X-Forwarded-Prefix. Leave out what your proxy passes on from its clients. These: right "
-        "for a proxy that sets or removes all these headers.",
+        "about the URL such as X-Forwarded-Prefix. List only what your proxy sets or removes itself. These: many "
+        "proxies pass on a visitor's X-Forwarded-Host.",
     )
     routes: list[Reference] | None = key(
         None,

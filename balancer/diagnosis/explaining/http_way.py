@@ -7,7 +7,7 @@ from typing import Final, Literal
 from urllib.parse import quote
 
 from balancer.config import model
-from balancer.config.model.identity_fields import routing_logins
+from balancer.config.model.claim_uses import routing_logins
 from balancer.config.model.value_names import function_values
 from balancer.config.schema.path_pattern import Groups
 from balancer.config.schema.scalars import shown

@@ -9,7 +9,6 @@ import msgspec
 
 from balancer.config import model
 from balancer.config.model.errors import BUILT_IN
-from balancer.config.model.identity_fields import USUAL_FIELDS
 from balancer.config.schema.path_pattern import Groups
 from balancer.diagnosis.explaining.case import Case
 from balancer.diagnosis.explaining.explanation import FieldChange
@@ -17,7 +16,7 @@ from balancer.diagnosis.explaining.field_changes import NEW_ID, FieldChanges
 from balancer.diagnosis.explaining.tokens import identity_edit
 from balancer.errors import Outcome
 from balancer.protocols.grpc import Call
-from balancer.protocols.http1.field_lines import field_names, without_fields
+from balancer.protocols.http1.field_lines import in_any_spelling, without_fields
 from balancer.protocols.http1.forwarding import OF_BACKEND
 from balancer.protocols.http1.message import ALLOW
 from balancer.proxy.exchange.grpc_adapter import as_status
@@ -52,7 +51,7 @@ class Messages:
         self._translates = route is not None and route.rewrite_responses != "off"
         self._has_cors = cors_of(listener, route) is not None
         self._request = request
-        self._forged, self._identity = ([], b"") if route is None else identity_edit(case, route)
+        self._forged, self._identity = (frozenset[str](), b"") if route is None else identity_edit(case, route)
         self._gates = case.found.gates
 
     def request(
@@ -63,8 +62,7 @@ class Messages:
         """
         head, configured = self._request.head, self._edits.edit_request
         names = [] if service is None else service.copied
-        forged = self._forged or (USUAL_FIELDS if names else ())
-        replaced = field_names([name.lower() for name in (*names, *forged)])
+        replaced = in_any_spelling(self._forged.union(names))
         asked = any(gate.kind == "forward_auth" and gate.verdict == "assumed" for gate in self._gates)
         copied = b"".join(b"\r\n%b: %b" % (name.encode("ascii"), OF_SERVICE) for name in names if asked)
 

@@ -4,7 +4,8 @@ from collections.abc import Sequence
 from typing import Literal
 
 from balancer.config import model
-from balancer.config.model.identity_fields import fields_by_pool, named_claims, receiving_pools
+from balancer.config.model.claim_uses import named_claims
+from balancer.config.model.identity_headers import identity_headers, replaced_credentials
 from balancer.config.model.tokens import COOKIE_MARK, token_logins
 from balancer.diagnosis.explaining.case import Case
 from balancer.diagnosis.explaining.explanation import Action, Gate
@@ -55,13 +56,13 @@ def _placeholder(claim: str) -> bytes:
     return f"(the claim {claim})".encode()
 
 
-def identity_edit(case: Case, route: model.Route) -> tuple[list[str], bytes]:
+def identity_edit(case: Case, route: model.Route) -> tuple[frozenset[str], bytes]:
     """Return the fields that clients cannot send on `route`, and the lines that its login adds."""
-    by_pool, logins = fields_by_pool(case.config), token_logins(case.listener, route) or model.TokenLogins()
+    logins = token_logins(case.listener, route) or model.TokenLogins()
     passed = [gate.kind for gate in case.found.gates if gate.verdict == "assumed"]
     fields = [field for login in logins.each if kind_of(login) in passed for field in login.headers.items()]
     lines = b"".join(b"\r\n%b: %b" % (name.encode(), _placeholder(claim)) for name, claim in dict(fields).items())
-    return [name for pool in receiving_pools(case.listener, route) for name in by_pool.get(pool, ())], lines
+    return identity_headers(case.config) | replaced_credentials(case.listener, route), lines
 
 
 def callback_or_logout(

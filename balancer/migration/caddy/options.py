@@ -6,7 +6,7 @@ from typing import Final
 from balancer.migration.caddy.blocks import Directive, inside, size, use_all
 from balancer.migration.caddy.matchers import networks
 from balancer.migration.http2 import choose_http2
-from balancer.migration.plan import Http3Offer, Listener, Loss, Plan, accept_proxy_protocol, note_proxy
+from balancer.migration.plan import Http3Offer, Listener, Loss, Plan, accept_proxy_protocol, limit_trust, note_proxy
 from balancer.migration.units import byte_size, duration, seconds
 from balancer.migration.variables import filled
 from balancer.migration.words import flag, use
@@ -95,6 +95,7 @@ def _trust(listener: Listener, lines: list[Directive], plan: Plan) -> None:
     proxies = networks([arg for line in lines if line.name == "trusted_proxies" for arg in line.args])
     if proxies := list(dict.fromkeys([*proxies, *listener.settings.pop("trusted_proxies", [])])):
         listener.settings["trusted_proxies"] = proxies
+        limit_trust(listener, scheme=True, host=True)
         for line in lines:
             if line.name == "remote_ip" or (line.name.startswith(("@", "not")) and "remote_ip" in line.args):
                 plan.omit(line.place, "behind `trusted_proxies`, it tests the reported client and not the proxy")

@@ -12,7 +12,7 @@ from balancer.migration.authorities import Authority, order_from
 from balancer.migration.defaults import LONGEST_PAUSE
 from balancer.migration.dns_providers import of_lego
 from balancer.migration.http2 import choose_http2
-from balancer.migration.plan import Http3Offer, Listener, Loss, Match, Plan, Rule, accept_proxy_protocol
+from balancer.migration.plan import Http3Offer, Listener, Loss, Match, Plan, Rule, accept_proxy_protocol, limit_trust
 from balancer.migration.traefik.directives import ENCODED_CHARACTERS, LIMITS, OF_AUTHORITIES
 from balancer.migration.traefik.files import Entry, TraefikFiles
 from balancer.migration.units import seconds
@@ -149,6 +149,7 @@ def _listener(listener: Listener, entry: Entry) -> Listener:
     settings = entry.settings
     if proxies := names(settings, "forwardedheaders.trustedips"):
         listener.settings["trusted_proxies"] = proxies
+        limit_trust(listener, scheme=True, host=True)
     from_all, proxies = switch(settings, "proxyprotocol.insecure"), names(settings, "proxyprotocol.trustedips")
     if from_all or proxies:
         accept_proxy_protocol(listener, proxies)

@@ -20,6 +20,12 @@ def field_names(names: Iterable[str]) -> Names:
     return tuple(sorted({name.lower().encode("ascii") for name in names}))
 
 
+@lru_cache(maxsize=16)  # all routes ask for the same names
+def in_any_spelling(names: frozenset[str]) -> Names:
+    """Like `field_names`, but any sign matches any other, because PHP also reads X.User as X-User."""
+    return field_names([re.sub("[^A-Za-z0-9]", "?", name) for name in names])
+
+
 def field_values_twin(lines: bytes, name: bytes) -> list[bytes]:
     """Return the values of the field with exactly this lower-case name."""
     start = name + b":"

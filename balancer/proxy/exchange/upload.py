@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from balancer.errors import BODY_TOO_LARGE, ProtocolError
+from balancer.protocols.http1.field_lines import Names, without_fields
 from balancer.protocols.http1.framing import forwardable_trailers
 from balancer.protocols.http1.message import CHUNKED, RequestHead
 from balancer.proxy.exchange.held_body import HeldBody
@@ -23,7 +24,19 @@ class Upload:
     - `mirrors` wait for the rest of the body.
     """
 
-    __slots__ = ("_early", "_head", "_invited", "_limit", "_size", "_timer", "has_begun", "held", "mirrors", "trailers")
+    __slots__ = (
+        "_dropped",
+        "_early",
+        "_head",
+        "_invited",
+        "_limit",
+        "_size",
+        "_timer",
+        "has_begun",
+        "held",
+        "mirrors",
+        "trailers",
+    )
 
     def __init__(self, head: RequestHead) -> None:
         self.has_begun = False
@@ -31,6 +44,7 @@ class Upload:
         self.mirrors: tuple[MirrorCopy, ...] = ()
         self.trailers = b""
         self._head = head
+        self._dropped: Names = ()
         self._size = max(head.length, 0)  # as announced, or of the chunks so far
         self._limit: int | None = None
         self._early = b""
@@ -52,9 +66,18 @@ class Upload:
             if self._limit is not None and self._size > self._limit:
                 raise ProtocolError(BODY_TOO_LARGE, "chunked content is over max_body")
         if trailers:
-            self.trailers = forwardable_trailers(trailers, self._head.nominated)
+            self._set_trailers(forwardable_trailers(trailers, self._head.nominated))
         for mirror in self.mirrors:
             mirror.add(content, last, self.trailers)
+
+    def drop_trailers(self, names: Names) -> None:
+        """Remove the trailers with these names, whether they have arrived or not."""
+        self._dropped = names
+        if self.trailers:
+            self._set_trailers(self.trailers)
+
+    def _set_trailers(self, trailers: bytes) -> None:
+        self.trailers = without_fields(b"\r\n" + trailers, self._dropped)[2:]
 
     def keep(self, content: bytes, last: bool) -> None:
         """Raises ProtocolError."""

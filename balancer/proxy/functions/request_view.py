@@ -45,7 +45,7 @@ class RequestView:
 
     def describe(self, exchange: Exchange) -> list[Question]:
         """Return the request as routes read it, and then its other readings. Raises ProtocolError."""
-        request = exchange.values()
+        request = exchange.values().for_backends()
         heads = other_heads(request.head, request.view.host, strict=self._is_strict)
         questions = [Question(self._describe(exchange, request))]
         for other in heads:
@@ -55,8 +55,6 @@ class RequestView:
         return questions
 
     def _describe(self, exchange: Exchange, request: RequestValues) -> messages.Reading:
-        if request.user is None:
-            request.log_in(b"", None)  # otherwise {user} is a name that the client claims
         values = {name: text.fill(request).decode(errors="replace") for name, text in self._texts.items()}
         return messages.describe(request, exchange.head.target, values, self._field_lines(exchange, request))
 

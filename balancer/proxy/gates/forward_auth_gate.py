@@ -14,7 +14,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from balancer.config import model
-from balancer.config.model.identity_fields import USUAL_FIELDS
 from balancer.errors import AUTH_FAILED, AUTH_REFUSED, AUTH_TIMEOUT, AUTH_UNAVAILABLE, LOOP, Outcome, ProtocolError
 from balancer.protocols.http1.field_lines import Names, field_names, without_fields
 from balancer.protocols.http1.forwarding import remaining_lines
@@ -35,7 +34,7 @@ if TYPE_CHECKING:
 
     from balancer.proxy.exchange.exchange import Exchange
     from balancer.proxy.exchange.local_replies import LocalReply
-    from balancer.proxy.logins.identity_gate import IdentityGate
+    from balancer.proxy.gates.identity_gate import IdentityGate
     from balancer.proxy.upstream.pool_plan import PoolPlan
     from balancer.routing.values import RequestValues
 
@@ -96,10 +95,10 @@ class _Service:
         head, host = exchange.head, self._destination.pool.host
         if host is None and head.rare.host_from_target:
             host = head.host_field
-        editor = self._editor.for_request(exchange.values())
+        editor = self._editor.for_request(exchange.values().for_backends())
 
         def edit(lines: bytes, ours: bytes) -> tuple[bytes, bytes]:
-            if self._identity is not None:  # the service may decide by the user of `jwt` or `oidc`
+            if self._identity is not None:  # the service may decide by identity headers
                 lines, ours = self._identity.edit(lines, ours, exchange.admission.identity)
             for service in earlier:
                 lines, ours = without_fields(lines, service.replaced), without_fields(ours, service.replaced)
@@ -159,9 +158,7 @@ class ForwardAuthGate:
         self._services = [
             _Service(each, pools[name], identity) for each, name in zip(settings.chain, settings.pools, strict=True)
         ]
-        # The gate of `jwt` and `oidc` removes the usual fields too, and then writes some that must stay.
-        is_only_source = settings.copied and (identity is None or not identity.removes_fields)
-        self._replaced = _lines_named([*settings.copied, *(USUAL_FIELDS if is_only_source else ())])
+        self._replaced = _lines_named(settings.copied)
         self._user_position = settings.user_position
 
     def check(self, exchange: Exchange) -> LocalReply | Awaitable[LocalReply | None]:

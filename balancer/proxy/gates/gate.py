@@ -55,3 +55,4 @@ class GateSources(msgspec.Struct, frozen=True):
     files: Mapping[str, bytes]
     pools: Mapping[str, PoolPlan]
     logins: LoginPlans | None = None
+    identity_headers: frozenset[str] = frozenset()

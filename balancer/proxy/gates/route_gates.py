@@ -7,23 +7,23 @@ request that one gate refuses never reaches the later gates.
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from balancer.config import model
+from balancer.config.model.claim_uses import receiving_pools
+from balancer.config.model.identity_headers import replaced_credentials
 from balancer.config.model.listeners import LoginSettings, forward_auth_of, logins_of
 from balancer.config.model.value_names import needs_login
 from balancer.proxy.exchange.route_plan import Gate
 from balancer.proxy.gates.forward_auth_gate import ForwardAuthGate
 from balancer.proxy.gates.gate import AccessRule, GateSources, Login
+from balancer.proxy.gates.identity_gate import IdentityGate
 from balancer.proxy.gates.network_gate import LoginGate
 from balancer.proxy.gates.network_rules import Exemption, Networks, network_rules, one_is_enough
 from balancer.proxy.gates.password_gate import PasswordGate, users_of
 from balancer.proxy.gates.rate_limit_gate import limit_gate
 from balancer.routing.guards import Guards, depends_on_client, has_only_path_and_host
 from balancer.routing.networks import AccessList
-
-if TYPE_CHECKING:
-    from balancer.proxy.logins.identity_gate import IdentityGate
 
 GateSettings: TypeAlias = AccessRule | model.RateLimit | LoginSettings | model.Function
 
@@ -112,7 +112,7 @@ def _needs_authorization(login: LoginSettings) -> bool:
 def gates_of(listener: model.Listener, route: model.Route, sources: GateSources) -> tuple[Gate, ...]:
     gates: list[Gate] = []
     exempt: tuple[AccessList, ...] = ()
-    identity = None if sources.logins is None else sources.logins.identity_gate(listener, route)
+    identity = _identity_gate(listener, route, sources)
     for settings in gate_order(listener, route):
         if isinstance(settings, Exemption):
             exempt = tuple(each.clients for each in settings.lists)
@@ -124,6 +124,13 @@ def gates_of(listener: model.Listener, route: model.Route, sources: GateSources)
             login = _login_gate(settings, sources, identity, listener, route)
             gates.append(LoginGate(exempt, login) if exempt else login)
     return tuple(gates) if identity is None else (*gates, identity)
+
+
+def _identity_gate(listener: model.Listener, route: model.Route, sources: GateSources) -> IdentityGate | None:
+    if not sources.identity_headers or (route.python is None and not receiving_pools(listener, route)):
+        return None
+    cookies = () if sources.logins is None else sources.logins.cookie_names
+    return IdentityGate(sources.identity_headers | replaced_credentials(listener, route), cookies)
 
 
 def _login_gate(

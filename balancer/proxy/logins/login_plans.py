@@ -5,19 +5,12 @@ from collections.abc import Iterator, Mapping, Sequence
 import msgspec
 
 from balancer.config import model
-from balancer.config.model.identity_fields import (
-    NO_ROUTE,
-    claims_by_route,
-    fields_by_pool,
-    named_claims,
-    receiving_pools,
-)
+from balancer.config.model.claim_uses import NO_ROUTE, claims_by_route, named_claims
 from balancer.config.model.sticky import SHARED_SECRET, secrets_in
 from balancer.config.model.tokens import all_logins, token_logins
 from balancer.protocols.logins.cookies import Cookies
 from balancer.proxy.logins.bearer_tokens import BearerTokens
 from balancer.proxy.logins.code_flow import CodeFlow
-from balancer.proxy.logins.identity_gate import IdentityGate
 from balancer.proxy.logins.providers import Providers
 from balancer.proxy.logins.sessions import Sessions
 from balancer.proxy.logins.token_gate import TokenGate
@@ -30,7 +23,6 @@ class Settings(msgspec.Struct, frozen=True):
     logins: dict[bytes, model.Jwt | model.Oidc]
     files: dict[str, bytes]
     named: frozenset[str]  # the claims in texts
-    fields: dict[str, set[str]]  # by pool: the fields that name the user on any route to it
     route_claims: dict[tuple[str, str], frozenset[str]]  # the part of `named` for each listener and route
     session_claims: dict[bytes, set[str]]  # the same for all routes of an `oidc`
     hosts: dict[bytes, set[str]]  # of the routes of each `oidc` with `callback_url`
@@ -49,7 +41,7 @@ def settings_of(config: model.Config, files: Mapping[str, bytes]) -> Settings:
         session_claims.setdefault(_key(oidc), set()).update(route_claims.get(place, ()))
         if oidc.callback_url:
             hosts.setdefault(_key(oidc), set()).update(names)
-    return Settings(logins, contents, named, fields_by_pool(config), route_claims, session_claims, hosts)
+    return Settings(logins, contents, named, route_claims, session_claims, hosts)
 
 
 def _uses_of_oidc(config: model.Config) -> Iterator[tuple[model.Oidc, tuple[str, str], Sequence[str]]]:
@@ -81,7 +73,7 @@ class LoginPlans:
         self._verifiers: dict[bytes, Verifier] = {}
         self._sessions: dict[tuple[bytes, frozenset[str]], Sessions] = {}
         self._flows: dict[bytes, CodeFlow] = {}
-        self._cookie_names: list[bytes] = []
+        self.cookie_names: list[bytes] = []
         clients: dict[object, list[model.Oidc]] = {}
         for key, login in settings.logins.items():
             if isinstance(login, model.Jwt):
@@ -98,8 +90,8 @@ class LoginPlans:
         claims = {name for login in logins for name in self.settings.session_claims.get(_key(login), ())}
         if not secrets_in(files[path]):
             raise ValueError(f"{path} is empty; `openssl rand -hex 32` makes a secret")
-        cookies = Cookies(logins, files[path], claims, self._cookie_names)
-        self._cookie_names.append(cookies.plain_name)
+        cookies = Cookies(logins, files[path], claims, self.cookie_names)
+        self.cookie_names.append(cookies.plain_name)
         for login in logins:
             hosts = self.settings.hosts.get(_key(login), ())
             self._flows[_key(login)] = CodeFlow(login, cookies, providers, files, hosts)
@@ -128,8 +120,3 @@ class LoginPlans:
             verifiers = {each.provider.issuer: self._verifiers[_key(each)] for each in login.per_issuer}
             self._tokens[key] = BearerTokens(login, verifiers, self._providers, self.settings.named, clients)
         return self._tokens[key]
-
-    def identity_gate(self, listener: model.Listener, route: model.Route) -> IdentityGate | None:
-        pools = receiving_pools(listener, route)
-        fields = {name for pool in pools for name in self.settings.fields.get(pool, ())}
-        return IdentityGate(fields, self._cookie_names) if fields or (pools and self._cookie_names) else None

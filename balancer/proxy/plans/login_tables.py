@@ -5,7 +5,7 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from balancer.config import model
-from balancer.config.model.identity_fields import NO_ROUTE, routing_logins
+from balancer.config.model.claim_uses import NO_ROUTE, routing_logins
 from balancer.config.model.tokens import token_logins
 from balancer.config.model.value_names import needs_login
 from balancer.protocols.http1.message import RequestHead

@@ -45,4 +45,5 @@ class Snapshot(msgspec.Struct, frozen=True):
     gate_files: Mapping[str, bytes] = {}
     guards: Mapping[str, object] = {}  # by listener; its routes with files are reused only while these stay equal
     logins: LoginPlans | None = None
+    identity_headers: frozenset[str] = frozenset()
     files: Mapping[str, bytes] = {}

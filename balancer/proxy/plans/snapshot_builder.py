@@ -23,6 +23,7 @@ from balancer.cache.rules.storing import CacheRules
 from balancer.clock import monotonic
 from balancer.config import model
 from balancer.config.model.errors import page_files
+from balancer.config.model.identity_headers import identity_headers
 from balancer.config.model.network_lists import network_lists
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.model.tcp_routes import for_tcp, passthrough_routes, tcp_routes
@@ -112,6 +113,7 @@ class SnapshotBuilder:
     ) -> None:
         self._providers = providers
         self._logins: LoginPlans | None = None
+        self._identity_headers: frozenset[str] = frozenset()
         self._challenges = challenges if uses_challenges(config) else None
         self._tickets = tickets
         self._config = config
@@ -158,6 +160,8 @@ class SnapshotBuilder:
         yield from self._network_sets()
         yield from self._error_pages()
         yield from self._token_logins()
+        if self._config.routes:
+            yield self._find_identity_headers
         yield from self._all_listeners()
         return Snapshot(
             config=self._config,
@@ -172,6 +176,7 @@ class SnapshotBuilder:
             gate_files=self._gate_files,
             guards=self._guards,
             logins=self._logins,
+            identity_headers=self._identity_headers,
             files=self._files,
         )
 
@@ -302,6 +307,9 @@ class SnapshotBuilder:
         return with_logins(table, listener, routes, self._logins, functools.partial(self._route, listener))
 
     # ---- listeners
+
+    def _find_identity_headers(self) -> None:
+        self._identity_headers = identity_headers(self._config)
 
     def _network_sets(self) -> Pauses:
         """Build the long lists in a thread. The plans then find them in the cache."""
@@ -434,9 +442,10 @@ class SnapshotBuilder:
         return {name: FileGuards(guards[name], ordered) for name in with_files}
 
     def _route(self, listener: model.Listener, route: model.Route, file_guards: FileGuards | None = None) -> RoutePlan:
-        gates = gates_of(
-            listener, route, GateSources(self._files, self._pools, self._logins if listener.is_http else None)
-        )
+        sources = GateSources(self._files, self._pools)
+        if listener.is_http:
+            sources = GateSources(self._files, self._pools, self._logins, self._identity_headers)
+        gates = gates_of(listener, route, sources)
         rules = None
         if (name := cached_pool(route)) is not None:
             pools = self._config.pools
@@ -479,7 +488,7 @@ class SnapshotBuilder:
     def _gates_stayed(self, listener: model.Listener, route: model.Route) -> bool:
         """Whether the files and pools for a route's gates are unchanged since the old snapshot."""
         old = self._old
-        if old is None or old.logins is not self._logins:
+        if old is None or old.logins is not self._logins or old.identity_headers != self._identity_headers:
             return False
         same = all(self._pools[name] is old.pools.get(name) for name in gate_pools(listener, route))
         return same and all(self._files[path] == old.gate_files.get(path) for path in gate_files(listener, route))

@@ -171,7 +171,11 @@ def configuration(draw: Random, ports: Mapping[str, int], backends: Sequence[int
             pools[name]["sticky"] = own["sticky"] | {"secret_file": str(secret)}
     listeners: Settings = {name: {"bind": f"127.0.0.1:{port}", "http2": True} for name, port in ports.items()}
     listeners["edited"] |= {"headers": _headers(draw, _VALUES), "ambiguous_path": "keep", **_keys(draw, _COMMON, 0.5)}
-    listeners["behind"] |= {"trusted_proxies": ["127.0.0.0/16"], "forwarded": draw.random() < 0.5}
+    listeners["behind"] |= {
+        "trusted_proxies": ["127.0.0.0/16"],
+        "trusted_for": ["address", "scheme", "host"],
+        "forwarded": draw.random() < 0.5,
+    }
     cert, key = make_certificate(folder)
     listeners["secure"] |= {"tls": {"certificates": [{"cert": str(cert), "key": str(key)}]}, "request_id": "replace"}
     rest = {"name": "rest", "match": {"methods": ["GET"], "hosts": ["*.example"]}, "pool": "usual"}

@@ -57,7 +57,11 @@ def file(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[d
         yield {
             "workers": 1,
             "listeners": {
-                "web": {"bind": "127.0.0.1:0", "trusted_proxies": ["127.0.0.3"]},
+                "web": {
+                    "bind": "127.0.0.1:0",
+                    "trusted_proxies": ["127.0.0.3"],
+                    "trusted_for": ["address", "scheme", "host"],
+                },
                 "tls": {"bind": "127.0.0.1:0", "tls": tls},
             },
             "routes": [*listed, {"name": "usual", "pool": "app", "cache": "on"}],

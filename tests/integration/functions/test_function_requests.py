@@ -111,7 +111,11 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     }
     pools["calls"] = pools["app"] | {"protocol": "http2"}
     listeners = {"web": {"bind": "127.0.0.1:0"}, "hasty": {"bind": "127.0.0.2:0", "timeouts": {"body_idle": "100ms"}}}
-    listeners["behind"] = {"bind": "127.0.0.3:0", "trusted_proxies": "127.0.0.0/8"}
+    listeners["behind"] = {
+        "bind": "127.0.0.3:0",
+        "trusted_proxies": "127.0.0.0/8",
+        "trusted_for": ["address", "scheme", "host"],
+    }
     with Origin() as second:
         second.scripts, second.requests = origin.scripts, origin.requests
         pools["twice"] = {"backends": [f"127.0.0.1:{each.port}" for each in (origin, second)], "retry": {}}

@@ -33,7 +33,12 @@ def configuration(origin: Origin, service: Origin, refusing: int, site: Path) ->
     return {
         "workers": 1,
         "listeners": {
-            "web": {"bind": "127.0.0.1:0", "trusted_proxies": ["127.0.0.0/8"], "cors": ["https://a.test"]},
+            "web": {
+                "bind": "127.0.0.1:0",
+                "trusted_proxies": ["127.0.0.0/8"],
+                "trusted_for": ["address", "scheme", "host"],
+                "cors": ["https://a.test"],
+            },
             "inner": {"bind": f"unix:{site}/inner"},
         },
         "routes": [
@@ -375,7 +380,7 @@ def test_a_login_does_not_affect_other_requests_on_the_same_connection(scene: Sc
     with scene.connect("web") as client:
         client.send(text("oauth2", "/a?refresh=1", LOGGED_IN)).response()
         response = client.send(text("open", "/a", "X-User: me")).response()
-        assert (response.status, response.all("Set-Cookie"), got(response)["x-user"]) == (200, [], "me")
+        assert (response.status, response.all("Set-Cookie"), got(response).get("x-user")) == (200, [], None)
 
 
 def test_a_reload_finishes_waiting_requests_with_the_old_service(scene: Scene, service: Origin) -> None:

@@ -34,14 +34,18 @@ http {{
 def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     folder = tmp_path_factory.mktemp("clients")
     idle = {"keepalive": {"idle": "300ms"}}
-    trusting = {"bind": "127.0.0.1:0", "trusted_proxies": ["127.0.0.0/8"]}
+    trusting = {"bind": "127.0.0.1:0", "trusted_proxies": ["127.0.0.0/8"], "trusted_for": ["address", "scheme", "host"]}
     scene = Scene(
         {
             "listeners": {
                 "plain": {"bind": "127.0.0.1:0"},
                 "trusting": {**trusting, "forwarded": True},
                 "counting": {**trusting, "limits": {"max_connections_per_client": 1}},
-                "front": {"bind": f"unix:{folder}/front", "trusted_proxies": ["unix"]},
+                "front": {
+                    "bind": f"unix:{folder}/front",
+                    "trusted_proxies": ["unix"],
+                    "trusted_for": ["address", "scheme", "host"],
+                },
             },
             "routes": [
                 {"name": "moved", "match": {"path": "/moved"}, "redirect": "{scheme}://{host}/new"},

@@ -199,7 +199,7 @@ def site(php: PhpFpm, servers: dict[str, str]) -> Iterator[Site]:
     for route in routes:
         if "python" in route:
             route["python"] = {"function": route["python"], "timeout": "30s"}
-    listener = {"bind": "127.0.0.1:0", "trusted_proxies": "127.0.0.1"}
+    listener = {"bind": "127.0.0.1:0", "trusted_proxies": "127.0.0.1", "trusted_for": ["address", "scheme", "host"]}
     with Daemon({"listeners": {"web": listener}, "routes": routes, "pools": pools}, php.folder) as daemon:
         yield Site(daemon)
 

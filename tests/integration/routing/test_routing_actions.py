@@ -121,7 +121,11 @@ def scene(origin: Origin, others: dict[str, Origin], tmp_path_factory: pytest.Te
         {
             "listeners": {
                 "plain": {"bind": "127.0.0.1:0"},
-                "trusting": {"bind": "127.0.0.1:0", "trusted_proxies": ["127.0.0.0/8"]},
+                "trusting": {
+                    "bind": "127.0.0.1:0",
+                    "trusted_proxies": ["127.0.0.0/8"],
+                    "trusted_for": ["address", "scheme", "host"],
+                },
                 "v6": {"bind": "[::1]:0"},
                 "unix": {"bind": f"unix:{folder}/front"},
                 "both": {"bind": ["127.0.0.1:0", f"unix:{folder}/second"], "routes": ["exact"]},

@@ -48,7 +48,11 @@ class Sites:
         self.virtual = virtual
         self.provider = VirtualProvider(virtual, "127.0.0.1:9000")
         self.app = virtual.backend("10.0.0.1:80")
-        self.listener: dict[str, Any] = {"bind": "127.0.0.1:8080", "trusted_proxies": "198.51.100.0/24"}
+        self.listener: dict[str, Any] = {
+            "bind": "127.0.0.1:8080",
+            "trusted_proxies": "198.51.100.0/24",
+            "trusted_for": ["address", "scheme", "host"],
+        }
         self.heads: list[int] = []
         self._apply: Callable[[str], None] = virtual.start
 

@@ -25,7 +25,7 @@ STOP_PATIENCE = 60.0
 
 VARIANTS: dict[str, dict[str, object]] = {
     "plain": {},
-    "trusted": {"trusted_proxies": ["127.0.0.0/8", "10.0.0.0/8"]},
+    "trusted": {"trusted_proxies": ["127.0.0.0/8", "10.0.0.0/8"], "trusted_for": ["address", "scheme", "host"]},
     "lenient": {"http10_keepalive": True, "half_close": "allow", "forwarded": True},
     "tight": {
         "limits": {"head_bytes": "2048B", "header_count": 20, "uri_bytes": "256B", "max_body": "1000B",

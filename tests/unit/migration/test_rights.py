@@ -27,9 +27,9 @@ def test_a_missing_account_does_not_become_root(tmp_path: Path) -> None:
     ("field", "trusted"),
     [
         ("X-Forwarded-Proto $scheme", ["address"]),
-        ("X-Forwarded-Proto $http_x_forwarded_proto", ["address", "scheme"]),
-        ("Host $host", ["address", "scheme"]),
-        ("Host $http_x_forwarded_host", None),
+        ("X-Forwarded-Proto $http_x_forwarded_proto", None),
+        ("Host $host", None),
+        ("Host $http_x_forwarded_host", ["address", "scheme", "host"]),
     ],
 )
 def test_a_proxy_reports_what_nginx_believed(tmp_path: Path, field: str, trusted: list[str] | None) -> None:
@@ -40,4 +40,5 @@ def test_a_proxy_reports_what_nginx_believed(tmp_path: Path, field: str, trusted
 
 def test_a_proxy_before_haproxy_reports_no_host(tmp_path: Path) -> None:
     [listener] = imported(HAPROXY.format(""), tmp_path, "haproxy.cfg").listeners.values()
-    assert listener["trusted_for"] == ["address", "scheme"]
+    assert listener["trusted_proxies"]
+    assert "trusted_for" not in listener

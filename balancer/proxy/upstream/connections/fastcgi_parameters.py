@@ -45,7 +45,7 @@ class Parameters:
         """Return the parameters for a request that has a `client`. O(head)."""
         client, file = request.client, request.script
         assert client is not None
-        values = client.values
+        values = client.values.for_backends() if self._varying else client.values
         head, view = values.head, values.view
         path, query = split_query(request.target)
         fields = _fields(request.fields + hop_fields(request) + request.proxy_fields)

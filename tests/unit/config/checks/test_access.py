@@ -52,7 +52,7 @@ def problem(route: str, listener: str = "") -> Problem:
         ("deny: all", "no client may use this route", True),
         ("satisfy: any, allow: unix", "no effect without a login", True),
         ("satisfy: any, allow: unix, basic_auth: off, forward_auth: off", "no effect without a login", True),
-        ("headers: {request: {set: {X-User: '{user}'}}}", "clients can invent this name at route `a`", True),
+        ("headers: {request: {set: {X-User: '{user}'}}}", "{user} is always empty here", True),
         ("satisfy: any, basic_auth: users", "no effect without allowed networks", True),
         ("satisfy: any, basic_auth: users, deny: 192.0.2.1", "no effect without allowed networks", True),
     ],
@@ -72,7 +72,7 @@ def test_a_mistake_is_reported_without_the_password(route: str, message: str, wa
         ("satisfy: any", "allow: 10.0.0.0/8, basic_auth: users"),
         ("", "deny: all"),
         ("headers: {request: {set: {X-User: '{user}'}}}", "basic_auth: users"),
-        ("headers: {request: {set: {X-User: '{user}'}}}", "trusted_proxies: 10.0.0.1"),
+        ("basic_auth: off", "basic_auth: users, headers: {request: {set: {X-User: '{user}'}}}"),
         ("basic_auth: users", "headers: {request: {add: {X-User: 'is {user}'}}}"),
     ],
 )
@@ -80,9 +80,10 @@ def test_valid_access_settings_of_a_route_and_its_listener_cause_no_warning(rout
     assert loaded(route, listener).warnings == []
 
 
-def test_a_header_with_the_user_name_causes_a_warning_if_a_route_needs_no_login() -> None:
-    found = problem("basic_auth: off", "basic_auth: users, headers: {request: {set: {X-User: '{user}'}}}")
-    assert (found.path, found.warning) == ("listeners.web.headers.request.set.X-User", True)
+def test_a_name_that_only_a_proxy_in_front_has_verified_is_refused() -> None:
+    found = problem("", "trusted_proxies: 10.0.0.1, headers: {request: {set: {X-User: '{user}'}}}")
+    assert (found.path, found.warning) == ("listeners.web.headers.request.set.X-User", False)
+    assert 'write "{header.X-User}"' in found.message
 
 
 def test_the_description_of_a_change_contains_no_hashes() -> None:

@@ -104,3 +104,13 @@ def test_the_configuration_can_add_and_replace_parameters() -> None:
     made = params(params={"APP_ENV": "test", "REMOTE_USER": "{client}", "SERVER_NAME": "b", "CONTENT_LENGTH": "9"})
     assert (made["APP_ENV"], made["REMOTE_USER"], made["SERVER_NAME"]) == ("test", "192.0.2.7", "b")
     assert made["CONTENT_LENGTH"] == "", "it frames the body"
+
+
+def test_a_script_gets_no_unverified_name() -> None:
+    head = parse_request_head(b"GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Basic YW5uOng=\r\n\r\n", ListenerLimits())
+    parameters = Parameters(FastCgi(root="/srv", params={"REMOTE_USER": "{user}"}))
+    for user, expected in ((None, b""), (b"ann", b"ann")):
+        values = RequestValues(head, ClientView("192.0.2.7", b"http", b"a"), b"id", FakeClient(), user=user)
+        request = BackendRequest(b"GET", b"/")
+        request.set_client(ScriptClient(values, "192.0.2.1", "50000"))
+        assert parameters.of(request)[b"REMOTE_USER"] == expected

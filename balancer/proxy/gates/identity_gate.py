@@ -1,43 +1,42 @@
-"""Writes the user's fields for the backend, and removes forged ones and our cookies. It refuses nothing.
+"""Removes forged identity headers and our cookies, and writes the headers of `jwt` and `oidc`. It refuses nothing.
 
 Open routes have this gate too, because a backend cannot tell by which route a request came. It is the last gate, so its
-change is applied first, and `forward_auth` and `headers` can still set these fields.
+change is applied first, and `forward_auth` and `headers` can still set these headers. A request that
+needs no change gets none.
 """
 
-import re
 from collections.abc import Collection
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from balancer.config.model.tokens import COOKIE_MARK
-from balancer.protocols.http1.field_lines import field_names, without_fields
+from balancer.protocols.http1.field_lines import Names, has_field, in_any_spelling, without_fields
 from balancer.protocols.http1.forwarding import RequestEdit
 from balancer.proxy.exchange.exchange import Exchange
-from balancer.proxy.logins.identities import Identity
 from balancer.routing.edits import RouteEdits
+
+if TYPE_CHECKING:
+    from balancer.proxy.logins.identities import Identity
 
 _COOKIE: Final = b"\r\ncookie:"
 
 
 class IdentityGate:
-    def __init__(self, fields: Collection[str], cookies: Collection[bytes]) -> None:
+    def __init__(self, headers: frozenset[str], cookies: Collection[bytes]) -> None:
         """The names of our cookies begin with one of `cookies`, after the prefix for browsers."""
         self.checks_login = True
-        self.removes_fields = bool(fields)
-        # PHP reads X.User and X_User as X-User.
-        self._forged = field_names([re.sub("[^A-Za-z0-9]", "?", name) for name in fields])
+        self._forged: Names = in_any_spelling(headers)
         self._cookies = tuple([prefix + name for name in cookies for prefix in (b"", b"__Host-", b"__Secure-")])
 
     def check(self, exchange: Exchange) -> None:
-        if exchange.admission.user is None and self._forged:
-            exchange.log_in(b"")  # otherwise {user} is a name that the client claims
-        exchange.change_fields(_Change(self, exchange.admission.identity).extend)
+        if exchange.upload is not None:
+            exchange.upload.drop_trailers(self._forged)
+        identity, raw = exchange.admission.identity, exchange.head.raw
+        if identity is not None or has_field(raw, self._forged) or (self._cookies and COOKIE_MARK in raw):
+            exchange.change_fields(_Change(self, identity).extend)
 
     def edit(self, lines: bytes, ours: bytes, identity: Identity | None) -> tuple[bytes, bytes]:
-        lines = self._without_cookies(lines)
-        if self._forged:
-            lines = without_fields(lines, self._forged)
-            ours = without_fields(ours, self._forged)
-        return lines if identity is None else lines + identity.lines, ours
+        lines = without_fields(self._without_cookies(lines), self._forged)
+        return lines if identity is None else lines + identity.lines, without_fields(ours, self._forged)
 
     def _without_cookies(self, lines: bytes) -> bytes:
         """Only the lines with the mark are split. Each line begins with CRLF."""

@@ -1,6 +1,6 @@
-"""Where a configuration uses the identity from `jwt` or `oidc`: in fields for backends, conditions and other texts."""
+"""Where a configuration uses the user and the claims from `jwt` or `oidc`: in conditions, and in other texts."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -13,55 +13,11 @@ from balancer.config.model.value_names import named, needed_values, needs_login
 
 _NUMBERS: Final = frozenset((bool, int, float))
 NO_ROUTE: Final = "-"
-USUAL_FIELDS: Final = (
-    *(
-        f"{prefix}-{name}"
-        for prefix in ("x-forwarded", "x-auth-request")
-        for name in ("user", "email", "groups", "preferred-username", "access-token")
-    ),
-    *(
-        f"{prefix}-{name}"
-        for prefix in ("remote", "x-remote", "x-webauth")
-        for name in ("user", "email", "groups", "name")
-    ),
-    *(f"x-authentik-{name}" for name in ("username", "email", "groups", "name", "uid", "entitlements")),
-    *("x-remote-group", "x-webauth-role", "x-user", "x-email", "x-groups"),
-)
-"""Applications behind oauth2-proxy, Authelia and the like believe these, also if our login does not write them."""
-
-
-def fields_by_pool(config: Config) -> dict[str, set[str]]:
-    """No route to a pool lets clients send these fields."""
-    routes = {route.name: route for route in config.routes}
-    fields: dict[str, set[str]] = {}
-    carriers = {name for listener in config.listeners for name in listener.token_values}
-    usual = [name for name in USUAL_FIELDS if f"header.{name}" not in carriers]
-    for listener in config.listeners:
-        for route in (routes[name] for name in listener.routes):
-            names = set(_fields(listener, route, usual))
-            for pool in receiving_pools(listener, route) if names else ():
-                fields.setdefault(pool, set()).update(names)
-    return fields
 
 
 def receiving_pools(listener: Listener, route: Route) -> list[str]:
-    """A function counts as a pool, because it believes the same fields."""
     service = forward_auth_of(listener, route)
-    pools = [*route.answering_pools, *(mirror.pool for mirror in route.mirror), *(service.pools if service else ())]
-    return pools if route.python is None else [*pools, f"{route.python.file}:{route.python.name}"]
-
-
-def _fields(listener: Listener, route: Route, usual: Sequence[str]) -> Iterator[str]:
-    if (logins := token_logins(listener, route)) is None:
-        return
-    yield from usual
-    for login in logins.each:
-        yield from login.headers
-    for headers in (listener.headers, *listener.hosts.values(), route.headers):
-        edits = headers.request
-        for name, text in (*edits.set.items(), *edits.add.items(), *edits.default.items()):
-            if name.lower() != "host" and needs_login(text, listener.maps):
-                yield name
+    return [*route.answering_pools, *(mirror.pool for mirror in route.mirror), *(service.pools if service else ())]
 
 
 def routing_logins(listener: Listener, routes: Sequence[Route]) -> TokenLogins | None:

@@ -1,8 +1,8 @@
-"""Which fields, claims and paths the logins of a configuration take."""
+"""Which claims and paths the logins of a configuration take."""
 
 from balancer.config.load import load
 from balancer.config.model import Oidc
-from balancer.config.model.identity_fields import NO_ROUTE, USUAL_FIELDS, claims_by_route, fields_by_pool
+from balancer.config.model.claim_uses import NO_ROUTE, claims_by_route
 
 FILE = b"""
 listeners:
@@ -17,10 +17,6 @@ maps: {plan: {of: "{claim.plan}", values: {a: b}}}
 pools: {app: {backends: ["127.0.0.1:1"]}, open: {backends: ["127.0.0.1:2"]}}
 """
 CONFIG = load(FILE, "test.yaml", {}).config
-
-
-def test_a_pool_behind_a_login_gets_the_token_but_no_identity_field_from_clients() -> None:
-    assert fields_by_pool(CONFIG) == {"app": {*USUAL_FIELDS, "X-Id", "X-Plan"} - {"x-forwarded-access-token"}}
 
 
 def test_a_route_needs_its_own_claims_and_those_of_all_conditions() -> None:

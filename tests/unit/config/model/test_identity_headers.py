@@ -1,0 +1,74 @@
+"""Which headers the authentication of a configuration reserves."""
+
+import msgspec
+import pytest
+
+from balancer.config.load import load
+from balancer.config.model import Config
+from balancer.config.model.identity_headers import USUAL_HEADERS, identity_headers, replaced_credentials
+
+JWT = "issuer: 'https://id.example', audiences: shop"
+TLS = "tls: {certificates: [{cert: a.pem, key: a.key}], client_ca: ca.pem}"
+
+
+def config_of(route: str = "", listener: str = "", pool: str = "") -> Config:
+    text = f"""
+listeners: {{web: {{bind: "127.0.0.1:80", {listener}}}}}
+routes: [{{name: open, match: {{path: /open}}, pool: other}}, {{name: a, pool: app, {route}}}]
+maps: {{role: {{of: "{{user}}", values: {{a: b}}}}}}
+pools: {{app: {{backends: ["127.0.0.1:1"], {pool}}}, other: {{backends: ["127.0.0.1:2"]}}}}
+"""
+    return load(text.encode(), "test.yaml", {}).config
+
+
+def setting(headers: str, key: str = "set") -> str:
+    return f"headers: {{request: {{{key}: {{{headers}}}}}}}"
+
+
+@pytest.mark.parametrize(
+    ("parts", "own"),
+    [
+        (("basic_auth: users, " + setting("X_Who: 'is {user}', X-Site: shop"),), {"x-who"}),
+        (("basic_auth: users", setting("X-Role: '{map.role}'", "default")), {"x-role"}),
+        (("basic_auth: users, " + setting("Remote-User: admin"),), set()),
+        (("basic_auth: users", "", "fastcgi: {root: /srv, params: {HTTP_X_WHO: '{user}'}}"), {"x-who"}),
+        (("basic_auth: users", "", "fastcgi: {root: /srv, params: {REMOTE_USER: '{user}'}}"), set()),
+        (("forward_auth: [{pool: other}, {pool: other, copy_headers: [A>X-Who, Cookie]}]",), {"x-who"}),
+        (("forward_auth: {pool: other, copy_headers: [Authorization, X-Request-Id]}",), set()),
+        ((f"jwt: {{{JWT}}}",), set()),
+        ((f"jwt: {{{JWT}, headers: {{X-Id: sub}}}}, " + setting("X-Plan: '{claim.plan}'", "add"),), {"x-id", "x-plan"}),
+        ((setting("X-DN: '{tls.subject}', Host: '{tls.common_name}'"), TLS), {"x-dn"}),
+    ],
+)
+def test_a_supplied_header_is_reserved_with_the_usual_ones(parts: tuple[str, ...], own: set[str]) -> None:
+    assert identity_headers(config_of(*parts)) == USUAL_HEADERS | own
+
+
+@pytest.mark.parametrize(
+    "route",
+    [
+        "",
+        "basic_auth: users",
+        "forward_auth: other",
+        setting("X-Email: office"),
+        "basic_auth: users, " + setting("Remote-User: '{header.X-Who}', X-Real-IP: '{client}'"),
+    ],
+)
+def test_nothing_is_reserved_if_no_authentication_supplies_a_header(route: str) -> None:
+    assert not identity_headers(config_of(route))
+
+
+def test_the_header_that_carries_the_token_passes() -> None:
+    config = config_of(f"jwt: {{{JWT}, from_header: X-Forwarded-Access-Token}}")
+    assert identity_headers(config) == USUAL_HEADERS - {"x-forwarded-access-token"}
+
+
+def test_a_credential_is_replaced_only_on_the_route_that_writes_it() -> None:
+    config = config_of(f"jwt: {{{JWT}}}, " + setting("Cookie: 'id={user}'", "add"))
+    assert [replaced_credentials(config.listeners[0], route) for route in config.routes] == [set(), {"cookie"}]
+
+
+def test_messages_name_what_a_proxy_may_report() -> None:
+    """The previous release reads a message without this field as trust in the host."""
+    listener = config_of(listener="trusted_proxies: 10.0.0.1").listeners[0]
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(listener))["trusted_for"] == ["address", "scheme"]
