@@ -49,9 +49,11 @@ _AFTER_START = ("/api/v1/config", "/api/v1/explain", "/api/v1/pools/", "/api/v1/
 
 _POOLS_PER_TURN = 500  # after this many pools (about 5 ms), the event loop gets time for other work
 
-_Handler = Callable[..., Awaitable[Response]]  # called with the request, and with the names in the path of the request
-_Methods = dict[str, _Handler]
-Paths = dict[str, _Methods]
+type _Handler = Callable[
+    ..., Awaitable[Response]
+]  # called with the request, and with the names in the path of the request
+type _Methods = dict[str, _Handler]
+type Paths = dict[str, _Methods]
 """Paths of the API, each with the handlers of its methods. Handlers may raise BadRequestError."""
 
 

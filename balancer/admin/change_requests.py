@@ -6,7 +6,7 @@ make a browser send a form to another site. But the page can send JSON only if t
 CORS-safelisted request headers).
 """
 
-from typing import Literal, TypeVar
+from typing import Literal
 from urllib.parse import parse_qsl, quote
 
 import msgspec
@@ -24,8 +24,6 @@ _FLAGS = {"1": True, "0": False}
 
 _CHANGE_LIKE = '{"weight": 3, "state": "drain"}'
 _BACKEND_LIKE = '{"address": "10.0.0.7:80", "name": "c", "weight": 3}'
-
-T = TypeVar("T")
 
 
 class BadRequestError(BalancerError):
@@ -125,7 +123,7 @@ def check_change(request: Request, *, with_token: bool) -> None:
         raise BadRequestError(413, "body_too_large", f"a body may have at most {BODY_MAX:,} bytes here")
 
 
-def decoded_body(request: Request, kind: type[T], like: str) -> T:
+def decoded_body[T](request: Request, kind: type[T], like: str) -> T:
     try:
         return msgspec.json.decode(request.body, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

@@ -21,7 +21,7 @@ STOPPING = "the daemon is stopping"
 UPGRADING = "an upgrade is under way; try again in a few seconds"
 
 Weight = Annotated[int, msgspec.Meta(ge=0, le=WEIGHT_MAX)]
-LiveWeight = Weight | Literal["file"]
+type LiveWeight = Weight | Literal["file"]
 """A new live weight. The word "file" removes the live weight, so that the weight in the configuration file applies
 again.
 """

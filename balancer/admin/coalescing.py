@@ -2,12 +2,9 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class Coalesced(Generic[T]):
+class Coalesced[T]:
     """Calls `make()` once, and gives the result to all callers that are waiting.
 
     A caller that arrives while `make` runs waits for the next run. So no caller gets an answer that was computed before

@@ -12,7 +12,7 @@ PATH = "/api/v1/pools/{pool}/deployment"
 RUNNING = "running=true"  # GET leaves out the balancers that do not run, and POST does not wait for their return
 IN_CLUSTER = "cluster=true"  # for POST: the command has --cluster
 
-Action = Literal[
+type Action = Literal[
     "plan", "begin", "adopt", "look", "check", "shift", "commit", "stop_lending", "end_tunnels", "finish", "undo"
 ]
 

@@ -9,7 +9,7 @@ from typing import Literal, NamedTuple
 
 from balancer.admin.status import DRAINING, MIXED, PARTLY, UNCHECKED, UP, BackendStatus, PoolStatus
 
-Tone = Literal["good", "unknown", "plain", "warning", "bad"]
+type Tone = Literal["good", "unknown", "plain", "warning", "bad"]
 
 
 class Health(NamedTuple):

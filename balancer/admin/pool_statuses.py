@@ -71,7 +71,7 @@ class OperatorValues(Protocol):
         """Describe the deployment that is under way, or return ""."""
 
 
-Conditions = Callable[[str, str], Mapping[int, Condition]]
+type Conditions = Callable[[str, str], Mapping[int, Condition]]
 """A function that gets the names of a pool and a backend. It returns the conditions of the backend's addresses, by
 slot.
 
@@ -79,13 +79,13 @@ If an address is missing in the result, it is up.
 """
 
 
-RecentCounts = Callable[[str, str], list[float] | None]
+type RecentCounts = Callable[[str, str], list[float] | None]
 """A function that gets the names of a pool and a backend. It returns the backend's counts of the last minute: the cells
 of BACKEND_REQUESTS and then those of BACKEND_DURATION, or None if there were no requests.
 """
 
 
-WhyUnresolved = Callable[[model.Backend], str]
+type WhyUnresolved = Callable[[model.Backend], str]
 """A function that returns the reason why a backend has no address."""
 
 

@@ -1,13 +1,10 @@
 """Reads the parameters in the query of a request to the admin API. Each mistake raises BadRequestError."""
 
 from collections.abc import Sequence
-from typing import TypeVar
 from urllib.parse import parse_qs
 
 from balancer.admin.change_requests import BadRequestError
 from balancer.transport.api.http_server import Request
-
-T = TypeVar("T", bound=str)
 
 
 def bad_query(message: str) -> BadRequestError:
@@ -32,7 +29,7 @@ class Query:
             raise bad_query(f"give {name} only once")
         return values[0] if values else default
 
-    def choice(self, name: str, choices: Sequence[T], default: str = "") -> T:
+    def choice[T: str](self, name: str, choices: Sequence[T], default: str = "") -> T:
         given = self.text(name, default)
         for choice in choices:
             if choice == given:

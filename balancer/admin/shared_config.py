@@ -45,7 +45,7 @@ class PushRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     may_be_unused: bool = False
 
 
-Result = Literal["running", "done", "refused", "rolled_back", "incomplete"]
+type Result = Literal["running", "done", "refused", "rolled_back", "incomplete"]
 
 
 class Push(msgspec.Struct, kw_only=True):

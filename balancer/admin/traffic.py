@@ -29,8 +29,8 @@ _NO_STATUS = CODES.index("none")
 _NO_CODES = (0.0,) * len(CODES)
 _PER_TURN = 200  # after this many metric series (about 2 ms), other tasks can run
 
-_Counts = Iterable[tuple[tuple[str, ...], Sequence[float]]]  # the labels and the cells of series
-_Failed = Callable[[tuple[str, ...]], Sequence[float] | None]  # returns the cell with the failures of a series
+type _Counts = Iterable[tuple[tuple[str, ...], Sequence[float]]]  # the labels and the cells of series
+type _Failed = Callable[[tuple[str, ...]], Sequence[float] | None]  # returns the cell with the failures of a series
 
 
 class Tally:
@@ -87,7 +87,7 @@ def total(tallies: Iterable[Tally]) -> Tally:
     return result
 
 
-Tallies = Mapping[Part, defaultdict[str, Tally]]
+type Tallies = Mapping[Part, defaultdict[str, Tally]]
 """The tallies by part (listener, route, pool or backend) and by name. A name without traffic has no tally."""
 
 

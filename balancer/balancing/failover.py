@@ -94,7 +94,7 @@ class WaitFor:
         self.home = home
 
 
-Decision = Retry | Next | GiveUp
+type Decision = Retry | Next | GiveUp
 
 
 class Queue(Protocol):

@@ -10,7 +10,7 @@ from functools import partial
 from balancer.balancing.backend import LoadTable
 
 # The counts of one row: the bytes of int64 numbers, or a list if the row is not a memoryview.
-Reading = bytes | list[int]
+type Reading = bytes | list[int]
 
 
 class LoadReader:

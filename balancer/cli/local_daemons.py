@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 SYSTEM_FILE = "/etc/balancer/balancer.yaml"
 _SMALL_FILE_MAX = 16384  # bytes; enough for three paths, or for a token
 
-Intent = Literal["read", "change", "stop"]
+type Intent = Literal["read", "change", "stop"]
 
 
 class NoDaemonError(BalancerError):

@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, urlsplit
 
 import click
@@ -22,8 +22,6 @@ REFUSED = click.ClickException.exit_code
 NOT_REACHED = 2
 _MAY_APPLY = "but the balancer may still carry out this command; `balancer status` shows the result"
 _TIMEOUT = 10.0
-
-T = TypeVar("T")
 
 
 class RefusedError(BalancerError):
@@ -107,7 +105,7 @@ class RunningDaemon:
             self.token = self._local.token_for(self.url)
         return self.token not in (None, refused)
 
-    def decoded(self, answer: Response, kind: type[T]) -> T:
+    def decoded[T](self, answer: Response, kind: type[T]) -> T:
         try:
             return msgspec.json.decode(answer.body, type=kind)
         except msgspec.DecodeError, UnicodeDecodeError:

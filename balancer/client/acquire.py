@@ -6,7 +6,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import wraps
 from types import EllipsisType
-from typing import Any, Generic, Literal, ParamSpec, TypeVar, cast, overload
+from typing import Any, Literal, cast, overload
 
 from balancer.client.block import Block, exit_per_block
 from balancer.client.claim import Ahead, Name, oldest, queue_name
@@ -26,23 +26,19 @@ from balancer.client.shutdown import Caller
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import KeyValue, RangeResponse
 
-G = TypeVar("G", bound=Grant)
-P = ParamSpec("P")
-T = TypeVar("T")
-
-Timeout = float | EllipsisType | None
+type Timeout = float | EllipsisType | None
 """The timeout of one acquisition. `...` means that of the lock."""
 
 REMEDIES = "call `release()` on the grant that `acquire()` has returned, or create the lock with `thread_local=False`"
 
 
-def _marked_as_async(function: T) -> T:
+def _marked_as_async[T](function: T) -> T:
     """Without the mark, `unittest.mock` would replace a function that returns a coroutine by a plain mock."""
     inspect.markcoroutinefunction(cast(Any, function))
     return function
 
 
-class Acquirable(Generic[G]):
+class Acquirable[G: Grant]:
     """An asynchronous context manager that acquires a lock or a leadership on entry, and releases it on exit.
 
     Each block, `acquire` or call of a decorated function gets its own grant. With a `timeout` of 0, it tries once.
@@ -128,7 +124,7 @@ class Acquirable(Generic[G]):
         """End the grant of the calling task, or else one of another task's `acquire`. Raises LockLostError."""
         await self._choose_grant(or_block=not self._thread_local).release()
 
-    def __call__(self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+    def __call__[**P, T](self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         """Hold the lock during each call of `function`. It has no grant to check, so a loss cancels it."""
         if not inspect.iscoroutinefunction(function):
             raise TypeError(f"{function!r} is not a coroutine function; use `async with`, or the blocking client")
@@ -227,7 +223,7 @@ class Acquirable(Generic[G]):
         return " ".join(words)
 
 
-class Acquisition(Acquirable[G]):
+class Acquisition[G: Grant](Acquirable[G]):
     """A lock or a campaign. It also shows what its waiters wait for."""
 
     @property
@@ -246,7 +242,7 @@ def owner_id(task: Task | None) -> weakref.ref[Task] | None:
     return None if task is None else weakref.ref(task)
 
 
-def timeout_for(blocking: bool, timeout: T) -> T | Literal[0]:
+def timeout_for[T](blocking: bool, timeout: T) -> T | Literal[0]:
     """Return the timeout for the arguments that `threading.Lock.acquire` has."""
     if blocking not in (True, False):
         raise TypeError(f"`blocking` is True or False, not {blocking!r}; for a time limit, write timeout=SECONDS")

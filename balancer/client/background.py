@@ -3,13 +3,11 @@
 import asyncio
 from collections.abc import Callable, Collection, Coroutine
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from balancer.client.errors import CoordinationError
 from balancer.client.loop_local import LoopLocal
 from balancer.client.retries import is_transient, log
-
-T = TypeVar("T")
 
 LAST_TRY = 1.0
 """Seconds for a cleanup that only spares others the wait for a TTL."""
@@ -86,7 +84,7 @@ class Background:
         """Limits the reads with which waiters check their watches."""
         return self._tasks.get().waiter_checks
 
-    def task(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
+    def task[T](self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Start a task that `close` cancels at once."""
         return self._started(work, name, self._tasks.get().running)
 
@@ -96,7 +94,7 @@ class Background:
         task.add_done_callback(_raise_error)
         return task
 
-    def cleanup(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
+    def cleanup[T](self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Start a cleanup task. `close` gives it some time to finish."""
         return self._started(work, name, self._tasks.get().cleanups)
 
@@ -165,7 +163,7 @@ class Background:
         if error is not None:
             _warn(cleanup, f"may stay until its TTL ends: {error}")
 
-    def _started(self, work: Coroutine[Any, Any, T], name: str, where: set[asyncio.Task[Any]]) -> asyncio.Task[T]:
+    def _started[T](self, work: Coroutine[Any, Any, T], name: str, where: set[asyncio.Task[Any]]) -> asyncio.Task[T]:
         task = asyncio.get_running_loop().create_task(work, name=name)
         if self.closed:  # a cancelled task may still start a cleanup
             task.cancel()

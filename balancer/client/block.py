@@ -14,9 +14,7 @@ import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import lru_cache, partial
-from typing import Any, TypeVar, cast
-
-F = TypeVar("F", bound=Callable[..., object])
+from typing import Any, cast
 
 _next_block: ContextVar[Block | None] = ContextVar("next_block", default=None)
 
@@ -82,6 +80,6 @@ class _ExitDescriptor:
         return exit_call
 
 
-def exit_per_block(method: F) -> F:
+def exit_per_block[F: Callable[..., object]](method: F) -> F:
     """Decorate `__exit__` or `__aexit__`, which then gets the keyword argument `block`."""
     return cast("F", _ExitDescriptor(method))

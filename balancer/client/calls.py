@@ -7,7 +7,7 @@ sessions.
 """
 
 import asyncio
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -18,8 +18,6 @@ from balancer.client.loop_local import LoopLocal
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.refusals import ALREADY_ANSWERED, ANSWER_TOO_LARGE, TOO_MANY_REQUESTS, UNKNOWN_SESSION
 from balancer.cluster.store.responses import ResponseHeader
-
-T = TypeVar("T")
 
 _SESSION_PATH = "/v3/balancer/session"
 # After these refusals, it is not known whether an earlier attempt was applied.
@@ -62,7 +60,7 @@ class Calls:
         self._sessions = exactly_once  # False after the server reported that it does not support sessions
         self._session = LoopLocal(_Session)
 
-    async def read(
+    async def read[T](
         self,
         path: str,
         request: msgspec.Struct | None,
@@ -75,7 +73,9 @@ class Calls:
         body = encoded({} if request is None else fields(request))
         return decoded(await self.endpoints.ask(path, body, repeatable=True, timeout=timeout, hedged=hedged), answer)
 
-    async def repeat(self, path: str, request: msgspec.Struct, answer: type[T], *, timeout: float | None = None) -> T:
+    async def repeat[T](
+        self, path: str, request: msgspec.Struct, answer: type[T], *, timeout: float | None = None
+    ) -> T:
         """Make a small change whose copies do no harm, even if they arrive after any later change. It is hedged.
 
         "The same effect twice" is not enough: a late copy of a put would restore an old value.
@@ -84,7 +84,7 @@ class Calls:
         response = await self.endpoints.ask(path, body, repeatable=True, change=True, timeout=timeout, hedged=True)
         return decoded(response, answer)
 
-    async def change(self, path: str, request: msgspec.Struct, answer: type[T]) -> T:
+    async def change[T](self, path: str, request: msgspec.Struct, answer: type[T]) -> T:
         """Make a change that must be applied only once."""
         session = self._session.get()
         while True:
@@ -102,7 +102,7 @@ class Calls:
                 if ticket is not None:
                     session.unanswered.discard(ticket)
 
-    async def administer(self, path: str, body: dict[str, Any], answer: type[T]) -> T:
+    async def administer[T](self, path: str, body: dict[str, Any], answer: type[T]) -> T:
         """Change the cluster itself, not its keys. Raises the exceptions of `change`, and UnsupportedError."""
         try:
             return decoded(await self.endpoints.ask(path, encoded(body), repeatable=False, change=True), answer)

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cache
 from ipaddress import ip_address
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from balancer.client.resolver import Address, resolve
 from balancer.client.tls import Tls
@@ -20,8 +20,7 @@ from balancer.transport.api.http_client import STAGGER, address_of, reason_of
 
 _AVOIDED_MAX = 16  # at most this many failed addresses are remembered
 
-P = TypeVar("P", bound=asyncio.Protocol)
-OpenSocket = Callable[[], Awaitable[socket.socket]]
+type OpenSocket = Callable[[], Awaitable[socket.socket]]
 """A function that opens a connection and returns its socket. It may raise OSError."""
 
 # The TLS settings that are used if the caller gives none. These settings trust the authorities of the system. All
@@ -60,7 +59,7 @@ class Connector:
         self.addresses = 1
         """The number of addresses that the last DNS lookup returned."""
 
-    async def connect(self, protocol: Callable[[], P]) -> P:
+    async def connect[P: asyncio.Protocol](self, protocol: Callable[[], P]) -> P:
         """Open a connection, with TLS for https. Raises OSError, including ssl.SSLError."""
         loop = asyncio.get_running_loop()
         if self._open_socket is not None:
@@ -134,7 +133,7 @@ def _tls_reason(error: ssl.SSLError) -> str:
     return _TLS_REASONS.get(reason) or f"TLS failed: {reason.lower().replace('_', ' ')}"
 
 
-async def _over(sock: socket.socket, protocol: Callable[[], P]) -> P:
+async def _over[P: asyncio.Protocol](sock: socket.socket, protocol: Callable[[], P]) -> P:
     try:
         return (await asyncio.get_running_loop().create_unix_connection(protocol, sock=sock))[1]
     except BaseException:

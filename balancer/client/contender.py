@@ -6,7 +6,7 @@ Invariant: an acquisition that fails or is cancelled leaves no key in the queue.
 import asyncio
 from collections.abc import Hashable
 from contextlib import AbstractContextManager, nullcontext
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from balancer.client.admission import Line
@@ -20,8 +20,6 @@ from balancer.client.retries import is_transient, log
 from balancer.client.shutdown import CLIENT_CLOSED, PROGRAM_ENDS, Caller, track, untrack
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import KeyValue
-
-G = TypeVar("G", bound=Grant)
 
 _REACH_LEAST = 1.0  # the cluster gets at least this many seconds to answer, even if the caller's timeout is shorter
 # The time limit for the whole acquisition is this many seconds longer than the timeout of its calls. So a call times
@@ -43,7 +41,7 @@ class Terms(NamedTuple):
     rejoin: bool
 
 
-class Contender(Generic[G]):
+class Contender[G: Grant]:
     """One acquisition. The class `Acquirable` describes its timeouts and errors."""
 
     _KIND = "lock"

@@ -27,7 +27,7 @@ _LINGER = 10.0  # seconds for which an unused watch stays open
 _HISTORY = 32  # revisions; a deletion can arrive before the answer to the read that it follows
 _LIFETIME_LEAST = 0.5  # seconds; the users of a watch that fails at once must not try again in a tight loop
 
-KeyRange = tuple[bytes, bytes]
+type KeyRange = tuple[bytes, bytes]
 
 
 class Subscription(NamedTuple):

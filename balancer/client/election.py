@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Self, TypeVar
+from typing import Self
 
 from balancer.client.acquire import Acquirable, Acquisition, Timeout
 from balancer.client.claim import Claim, Name, oldest
@@ -17,8 +17,6 @@ from balancer.client.retries import Retries, is_transient, log
 from balancer.client.shutdown import CLIENT_CLOSED, Caller
 from balancer.client.watch import Watch, create_request
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse
-
-T = TypeVar("T")
 
 
 class Leadership(Grant):
@@ -161,7 +159,7 @@ class Election(Acquirable[Leadership]):
             thread_local=self._thread_local if thread_local is None else thread_local,
         )
 
-    async def run(
+    async def run[T](
         self,
         function: Callable[[Leadership], Awaitable[T]],
         *,

@@ -21,7 +21,7 @@ CERT: Final = "BALANCER_ETCD_CERT"
 KEY: Final = "BALANCER_ETCD_KEY"
 SERVER_NAME: Final = "BALANCER_ETCD_SERVER_NAME"
 
-Password = str | Callable[[], str]
+type Password = str | Callable[[], str]
 
 
 class Access(NamedTuple):

@@ -10,7 +10,7 @@ from balancer.client.errors import RefusedError
 HEDGE_AFTER = 0.25
 """Seconds. A working member answers a small request much sooner, and the shortest lease lasts much longer."""
 
-Request = Coroutine[Any, Any, bytes]
+type Request = Coroutine[Any, Any, bytes]
 
 
 class Hedge:

@@ -21,7 +21,7 @@ from balancer.client.retries import log
 from balancer.client.shutdown import disown, note_owner_ended
 from balancer.cluster.store.requests import Compare, PutRequest
 
-Task = asyncio.Task[Any]
+type Task = asyncio.Task[Any]
 
 
 class _Account:

@@ -5,15 +5,13 @@ values are left out in both directions. This is protobuf's JSON mapping as etcd'
 """
 
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from balancer.client.errors import RefusedError
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.responses import Event, EventType, KeyValue, ResponseHeader
-
-T = TypeVar("T")
 
 # The error code for each HTTP status, if an answer lacks etcd's JSON. A proxy or another program sends such answers.
 _CODES = {404: Code.UNIMPLEMENTED, 405: Code.UNIMPLEMENTED, 501: Code.UNIMPLEMENTED, 400: Code.INVALID_ARGUMENT}
@@ -85,7 +83,7 @@ def encoded(body: dict[str, Any]) -> bytes:
     return msgspec.json.encode(body)
 
 
-def decoded(body: bytes | msgspec.Raw, kind: type[T]) -> T:
+def decoded[T](body: bytes | msgspec.Raw, kind: type[T]) -> T:
     """Decode an answer. Raises RefusedError (UNKNOWN) if the answer does not come from a cluster member."""
     try:
         return msgspec.json.decode(body, type=kind, strict=False)

@@ -17,7 +17,7 @@ from balancer.cluster.store.responses import TxnResponse
 BATCH_MAX = 64  # etcd allows 128 comparisons, and as many reads, by default (--max-txn-ops)
 _WAIT = 4.5  # seconds; if the batch is refused, this leaves time for a holder's own read within 5 s
 
-_Held = tuple[bytes, int]  # a key and its create_revision
+type _Held = tuple[bytes, int]  # a key and its create_revision
 
 
 class Checked(NamedTuple):

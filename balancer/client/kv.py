@@ -30,7 +30,7 @@ from balancer.cluster.store.responses import (
 Text = str | bytes
 """A key or a value. Text is sent as UTF-8."""
 
-Operation = RangeRequest | PutRequest | DeleteRangeRequest | TxnRequest
+type Operation = RangeRequest | PutRequest | DeleteRangeRequest | TxnRequest
 """The operations that a transaction can contain."""
 
 RANGE, PUT, DELETE, TXN = "/v3/kv/range", "/v3/kv/put", "/v3/kv/deleterange", "/v3/kv/txn"

@@ -34,7 +34,7 @@ _OLD_TOKENS = frozenset(
     }
 )
 
-Ask = Callable[[str, bytes], Awaitable[bytes]]
+type Ask = Callable[[str, bytes], Awaitable[bytes]]
 """A function that sends a request without a token. Raises RefusedError and NotReachedError."""
 
 

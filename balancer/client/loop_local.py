@@ -10,10 +10,8 @@ import os
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet
-
-T = TypeVar("T")
 
 
 class Process(NamedTuple):
@@ -23,7 +21,7 @@ class Process(NamedTuple):
     forks: int
 
 
-class LoopLocal(Generic[T]):
+class LoopLocal[T]:
     """One value for each event loop. `create` makes it at its first use, and `close` gets it when the loop ends."""
 
     def __init__(self, create: Callable[[], T], close: Callable[[T], Awaitable[None]] | None = None) -> None:

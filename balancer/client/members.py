@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from balancer.client.calls import Calls, Done, T
+from balancer.client.calls import Calls, Done
 from balancer.client.endpoints import LEARNED_MAX
 from balancer.client.errors import NotReachedError, RefusedError, UnsupportedError
 from balancer.client.etcd_versions import Outdated, Program, outdated
@@ -136,7 +136,7 @@ class Members:
         request, timeout = TreeSessionsRequest(path), self._calls.endpoints.timeout + _SURVEY_SECONDS
         return await self._report("/v3/balancer/zookeeper/sessions", request, TreeSessionsResponse, timeout)
 
-    async def _report(
+    async def _report[T](
         self, path: str, request: msgspec.Struct | None, answer: type[T], timeout: float | None = None
     ) -> T:
         try:

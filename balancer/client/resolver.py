@@ -15,8 +15,8 @@ from typing import Any
 from balancer.client.loop_local import LoopLocal, at_fork
 from balancer.client.threads import start_thread, unpatched
 
-Address = tuple[Any, ...]  # in the form of the socket module
-_Lookup = asyncio.Future[dict[Address, int] | Exception]
+type Address = tuple[Any, ...]  # in the form of the socket module
+type _Lookup = asyncio.Future[dict[Address, int] | Exception]
 
 _SETUP_SECONDS = 0.25  # an older lookup waits for a DNS server, and holds no lock
 

@@ -6,7 +6,6 @@ roles.
 """
 
 import enum
-from typing import TypeVar
 
 import msgspec
 
@@ -18,8 +17,6 @@ from balancer.cluster.store.responses import ResponseHeader
 
 ROOT = "root"
 """The user with this name must exist before `enable_auth`. The role with this name allows everything."""
-
-T = TypeVar("T")
 
 
 class PermissionType(enum.Enum):
@@ -141,7 +138,7 @@ class Users:
         """From now on, no call needs a user. Users and roles are kept."""
         await self._change("disable")
 
-    async def _look(self, path: str, request: msgspec.Struct | None, answer: type[T]) -> T:
+    async def _look[T](self, path: str, request: msgspec.Struct | None, answer: type[T]) -> T:
         try:
             return await self._calls.read(f"/v3/auth/{path}", request, answer)
         except RefusedError as error:

@@ -29,7 +29,7 @@ REPLACE = (
     "its log has the commands that add and promote it."
 )
 
-Link = tuple[str, str]
+type Link = tuple[str, str]
 
 
 class Tolerance(msgspec.Struct, frozen=True, kw_only=True):

@@ -3,7 +3,6 @@
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -58,7 +57,6 @@ _SECRETS = frozenset(("users", "superuser", "client_secret", "send", "send_hex",
 _NOTHING = "nothing"
 _LONG = "another value"  # this text replaces a value that is too long for a line
 _SECTIONS = ("listeners", "routes", "pools")
-_Named = TypeVar("_Named", model.Listener, model.Route, model.Pool, model.Backend)
 
 
 class Difference(msgspec.Struct, frozen=True):
@@ -97,23 +95,23 @@ def difference(
     )
 
 
-class _Sides(Generic[_Named]):
+class _Sides[Named: (model.Listener, model.Route, model.Pool, model.Backend)]:
     """The listeners, routes or pools of two configurations. `both` has pairs of objects with the same name, or with
     the names in `renamed`. `added` and `both` are in the order of the new configuration, and `removed` is in the order
     of the old one.
     """
 
-    def __init__(self, old: Sequence[_Named], new: Sequence[_Named], renamed: Mapping[str, str] | None = None) -> None:
+    def __init__(self, old: Sequence[Named], new: Sequence[Named], renamed: Mapping[str, str] | None = None) -> None:
         renamed = renamed or {}
         before = {one.name: one for one in old if one.name not in renamed}
         before |= {renamed[one.name]: one for one in old if one.name in renamed}
         stayed = {before[one.name].name for one in new if one.name in before}
         self.added = [one.name for one in new if one.name not in before]
         self.removed = [one.name for one in old if one.name not in stayed]
-        self.both: list[tuple[_Named, _Named]] = [(before[one.name], one) for one in new if one.name in before]
+        self.both: list[tuple[Named, Named]] = [(before[one.name], one) for one in new if one.name in before]
 
     def words(
-        self, kind: str, compare: Callable[[_Named, _Named], Iterable[str]], disabled: Collection[str] = ()
+        self, kind: str, compare: Callable[[Named, Named], Iterable[str]], disabled: Collection[str] = ()
     ) -> Iterator[str]:
         for name in self.added:
             yield f"{kind} {name}: new"

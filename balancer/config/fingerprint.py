@@ -21,8 +21,8 @@ from balancer.config.model.pools import Rollout
 from balancer.config.model.tokens import Oidc, Provider
 
 LENGTH: Final = 12
-_Part = model.Listener | model.Route | model.Pool
-_Key = tuple[type, str]  # the kind and name of a part
+type _Part = model.Listener | model.Route | model.Pool
+type _Key = tuple[type, str]  # the kind and name of a part
 
 
 def _omit(_value: object) -> None:

@@ -19,13 +19,13 @@ import msgspec
 
 from balancer.config import model
 
-Place = tuple[str, str]  # the names of a pool and of a backend
-Address = tuple[str, int, str]  # host, port and path, either resolved or as in the file
-Server = tuple[str, str, Address]  # the names of a pool and of a backend, and one address of this backend
-Hosts = Mapping[str, Collection[str]]  # the IP addresses of some host names
+type Place = tuple[str, str]  # the names of a pool and of a backend
+type Address = tuple[str, int, str]  # host, port and path, either resolved or as in the file
+type Server = tuple[str, str, Address]  # the names of a pool and of a backend, and one address of this backend
+type Hosts = Mapping[str, Collection[str]]  # the IP addresses of some host names
 NO_HOSTS: Hosts = MappingProxyType({})
-_Pools = dict[str, list[Server]]
-_Purposes = Mapping[str, int]
+type _Pools = dict[str, list[Server]]
+type _Purposes = Mapping[str, int]
 
 # Thousands of pools may share an address. Only this many of them are compared with a new pool, so the cost is linear.
 _CANDIDATES = 8

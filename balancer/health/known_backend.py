@@ -11,7 +11,7 @@ from balancer.health.checks import Health, HealthTracker
 from balancer.health.eligibility import Use
 from balancer.health.standing import Standing
 
-Address = tuple[str, int, str]  # host, port and path, as in ResolvedBackend.address
+type Address = tuple[str, int, str]  # host, port and path, as in ResolvedBackend.address
 
 
 class EventKind(StrEnum):

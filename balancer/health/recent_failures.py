@@ -7,10 +7,8 @@ Invariant: a URL that no backend answers counts only once against each backend, 
 """
 
 from collections.abc import Callable, Hashable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 from zlib import crc32
-
-B = TypeVar("B", bound=Hashable)
 
 KEPT = 10.0  # seconds, as `fail_timeout` in nginx; a backend without requests cannot show that it works again
 URL_KEPT = 60.0  # seconds; a broken URL may fail only by the default timeout
@@ -29,7 +27,7 @@ class _Failure(NamedTuple):
     answers: int  # of its backend until then
 
 
-class RecentFailures(Generic[B]):
+class RecentFailures[B: Hashable]:
     """`answers` returns how many requests a backend has answered so far.
 
     `broken_urls` has the time of each URL's last failure and its backends, in LRU order. Fast code skips `url_answered`

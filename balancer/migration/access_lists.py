@@ -11,8 +11,8 @@ from balancer.migration.matching import given
 from balancer.migration.plan import Plan
 from balancer.migration.units import present
 
-Network = IPv4Network | IPv6Network
-Decision = tuple[bool, Condition]
+type Network = IPv4Network | IPv6Network
+type Decision = tuple[bool, Condition]
 """Whether a rule accepts clients, and the condition for the clients to which it applies."""
 
 

@@ -8,7 +8,7 @@ from balancer.migration.matching import beginning, both, either, given, having, 
 from balancer.migration.patterns import escaped, path_match, whole, with_escapes
 from balancer.migration.plan import Match
 
-Condition = Match | bool
+type Condition = Match | bool
 
 _REFUSED: Final = ("TRACE", "TRACK", "DEBUG", "CONNECT")
 

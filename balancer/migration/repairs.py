@@ -16,9 +16,9 @@ from balancer.migration.plan import ACCESS, Loss, Part, Place, Plan
 from balancer.migration.variables import is_garbled, written
 from balancer.migration.yaml_text import flow
 
-Sections = dict[str, dict[str, Part]]
+type Sections = dict[str, dict[str, Part]]
 """The parts of the file, by section and by name."""
-Steps = tuple[Any, ...]
+type Steps = tuple[Any, ...]
 """The keys and indexes that lead to a value."""
 
 _VITAL: Final = (

@@ -45,5 +45,5 @@ class Request(Protocol):
         """Return a copy of the request with another method."""
 
 
-Condition = Callable[[Request, str], bool]
+type Condition = Callable[[Request, str], bool]
 """A function that tests a request and the address of its client, which is "" for a Unix socket."""

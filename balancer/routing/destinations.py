@@ -17,7 +17,7 @@ from balancer.routing.backend_urls import AUTHORITY, same_host
 _FIELDS: Final = re.compile(rb"(\r\n(?:(destination)|if):[ \t]*)([^\r]*)", re.IGNORECASE)
 _TAGS: Final = re.compile(rb"\([^)]*\)|<([^>]*)>")  # URLs are outside of the parentheses
 
-PathFor = Callable[[bytes], bytes | None]
+type PathFor = Callable[[bytes], bytes | None]
 """Returns the path at the backend for a path of the client, or None if the backend may not get it."""
 
 

@@ -9,7 +9,7 @@ from balancer.protocols.http1.answers import JSON, json_error, prefers_json
 from balancer.routing.page_template import Template, for_json, readable
 from balancer.routing.values import RequestValues
 
-Templates = Mapping[str, Template]
+type Templates = Mapping[str, Template]
 """The pages of a configuration by their paths, so that listeners and routes share them."""
 
 _BUILT_IN_HTML: Final = b"""<!doctype html>

@@ -17,7 +17,7 @@ HOSTS_REMEMBERED: Final = 1000
 be compiled again.
 """
 
-Combine = Callable[[RouteHeaders | None], RouteEdits]
+type Combine = Callable[[RouteHeaders | None], RouteEdits]
 """Returns all header changes of a route, including the changes of a host."""
 
 

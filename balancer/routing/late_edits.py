@@ -11,7 +11,7 @@ from balancer.routing.cors import CorsFields, CorsLines, PreflightFields
 from balancer.routing.edits import RouteEdits, VaryingEdits, one_after_the_other
 from balancer.routing.values import RequestValues
 
-CorsChoice = CorsFields | PreflightFields
+type CorsChoice = CorsFields | PreflightFields
 
 
 def with_late_edits(edits: RouteEdits, urls: BackendUrls | None, cors: CorsChoice | None) -> RouteEdits:

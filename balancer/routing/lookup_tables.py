@@ -19,7 +19,7 @@ from balancer.routing.values import RequestValues, Text, compared_text, unescape
 _URLS: Final = ("http://", "https://", "//", "{scheme}://")
 _FEW_PATTERNS: Final = 16  # these need no index
 
-Result = Callable[[RequestValues], bytes]
+type Result = Callable[[RequestValues], bytes]
 
 
 class LookupTables:

@@ -21,8 +21,8 @@ VALUES_MAX: Final = 32
 each needs about 5 us.
 """
 
-Matches = Callable[[bytes], bool]
-Values = Callable[[Request, bytes], Sequence[bytes]]
+type Matches = Callable[[bytes], bool]
+type Values = Callable[[Request, bytes], Sequence[bytes]]
 """Returns the values that a part with this name has in a request."""
 
 

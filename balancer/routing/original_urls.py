@@ -18,7 +18,7 @@ from balancer.routing.host_edits import name_for
 _ORIGIN: Final = re.compile(rb"\A[^/:]+://[^/?]*")  # frameworks use only the rest of an absolute URL
 _TARGET: Final = re.compile(rb"/[^\x00-\x20#\\]*")
 
-Find = Callable[[RequestHead], Guards | None]
+type Find = Callable[[RequestHead], Guards | None]
 
 
 def drop_guarded_urls(head: RequestHead, reported_host: bytes, own: Guards, find: Find, sites: Collection[str]) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 
 from balancer.config.model.value_names import PLACEHOLDER
 
-Captures = Mapping[str, bytes]
+type Captures = Mapping[str, bytes]
 _ASSIGNMENT: Final = re.compile(rb";[^/;=]*=").search  # such as ;jsessionid=1, which is hardly a part of a name
 _BEGINS_HOST_OR_QUERY: Final = re.compile(r"\A[^/]*//\Z|[?#]|\{query\}").search
 _ENDS_SEGMENT: Final = re.compile(r"[/?#]|\{query\}|\Z").match

@@ -12,7 +12,7 @@ caller that does not follow it refuses the request.
 """
 
 from collections.abc import Callable
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from balancer.config.model import Match
 from balancer.errors import BAD_REQUEST, ProtocolError
@@ -22,11 +22,9 @@ from balancer.routing.condition import Request
 from balancer.routing.guards import Guards
 from balancer.routing.readings import Kind, Reader, Reading, has_dot_segment, readings, without_parameter_text
 
-T = TypeVar("T")
-
 REROUTES_MAX: Final = 4  # two for step 2, one for step 3, and one for the host that a proxy reports
 
-FindGuards = Callable[[Request, str], Guards | None]
+type FindGuards = Callable[[Request, str], Guards | None]
 """Returns the guards of the route for a request and its client, or None if there is no route."""
 
 
@@ -46,7 +44,7 @@ class _Rival(NamedTuple):
     route: Guards | None
 
 
-def follow_reroutes(head: RequestHead, find: Callable[[], T]) -> T:
+def follow_reroutes[T](head: RequestHead, find: Callable[[], T]) -> T:
     """Return the route that `find` gives for `head`, whose path may change. Raises ProtocolError."""
     for _ in range(REROUTES_MAX):
         try:

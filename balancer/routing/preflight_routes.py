@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
 from functools import cached_property
 from operator import attrgetter
-from typing import Final, Generic, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -22,9 +22,6 @@ from balancer.routing.cors import PreflightFields, requested_fields, requested_m
 from balancer.routing.match import compile_match, parts_of
 from balancer.routing.named_parts import compile_value_pattern, fields_have, fields_match
 from balancer.routing.values import RequestValues
-
-T = TypeVar("T")
-R = TypeVar("R", bound=RequestHead | RequestValues)
 
 # Most preflights announce Content-Type. The libraries of gRPC-Web announce a field of their own, which implies a type.
 _GRPC_WEB: Final = b"x-grpc-web"
@@ -86,7 +83,7 @@ class _Test:
         return min(results, default=_Matches.YES)
 
 
-class _Route(Generic[T]):
+class _Route[T]:
     """Its tests are compiled at their first use, because most routes never need them."""
 
     def __init__(self, order: int, match: Match, cors: Cors | None, target: T) -> None:
@@ -105,7 +102,7 @@ class _Route(Generic[T]):
         return None if self.cors is None else PreflightFields(self.cors)
 
 
-class PreflightRoutes(Generic[T]):
+class PreflightRoutes[T]:
     """The routes of a table in their order, each with its `cors` and its target."""
 
     def __init__(self, routes: Iterable[tuple[Match, Cors | None, T]]) -> None:
@@ -121,7 +118,9 @@ class PreflightRoutes(Generic[T]):
                 for host in set(hosts):
                     self._by_host.setdefault(host.encode("utf-8"), []).append(route)
 
-    def find(self, preflight: R, client: str, find: Callable[[R], T | None]) -> T | None:
+    def find[R: RequestHead | RequestValues](
+        self, preflight: R, client: str, find: Callable[[R], T | None]
+    ) -> T | None:
         """Return the target of the route that will serve the announced request, as far as this can be known.
 
         `find` searches the table. O(routes of the host) if a route tests an announced field. Raises ProtocolError.
@@ -158,7 +157,7 @@ class PreflightRoutes(Generic[T]):
                 return
 
 
-def _choose(possible: Sequence[tuple[_Route[T], _Matches]], found: T | None, head: RequestHead) -> _Route[T] | None:
+def _choose[T](possible: Sequence[tuple[_Route[T], _Matches]], found: T | None, head: RequestHead) -> _Route[T] | None:
     """Return None unless a route answers better than `found`."""
     willing = [route for route, _ in possible if route.answer is not None and route.answer.permits(head)]
     if any(route.target is found for route in willing):

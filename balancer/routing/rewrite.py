@@ -30,7 +30,7 @@ _LONE_PERCENT: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _LEAVES_FOLDER: Final = re.compile(rb"[/\\]\.\.?(?:[/\\;?#]|\Z)|[\x00-\x1f]").search  # in a decoded path
 _OF_FUNCTION: Final = "python."
 
-Values = Mapping[str, bytes] | None
+type Values = Mapping[str, bytes] | None
 """What the function of the route has returned."""
 
 

@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from balancer.config.model import Match
 from balancer.protocols.http1.message import ALLOW, RequestHead
@@ -13,8 +13,6 @@ from balancer.routing.method_guards import check_unknown_method, may_test_method
 from balancer.routing.path_beginnings import ANY, ByBeginning, beginnings
 from balancer.routing.path_guards import check_readings
 
-T = TypeVar("T")
-
 # The cached route lists of all hosts together may have this many entries, 8 bytes each. This is enough for 10,000 hosts
 # if 25 routes apply to all hosts.
 MERGED_ENTRIES_MAX: Final = 262_144
@@ -23,7 +21,7 @@ INDEXED_FROM: Final = 32
 _USUAL: Final = frozenset(ALLOW.split(b", "))
 
 
-class _Entry(Generic[T]):
+class _Entry[T]:
     """One route. `order` is its position in the list of all routes."""
 
     __slots__ = ("beginnings", "conditions", "hosts", "inner_methods", "methods", "order", "paths", "target")
@@ -56,7 +54,7 @@ class _Entry(Generic[T]):
         return all(condition(request, client) for condition in self.conditions)
 
 
-class _Candidates(Generic[T]):
+class _Candidates[T]:
     """Routes that may take requests for a host, in order. A long list has an index of its paths.
 
     If `parts` are given, the candidates of all parts are used.
@@ -107,7 +105,7 @@ class _Candidates(Generic[T]):
         return found
 
 
-class RoutingTable(Generic[T]):
+class RoutingTable[T]:
     """Routes in order of priority, each with its target.
 
     A lookup costs O(labels + routes), for any number of hosts. `labels` is the number of labels in the requested host,
@@ -284,7 +282,7 @@ def _inner_methods(match: Match) -> frozenset[bytes]:
     return frozenset(found)
 
 
-def _order(entry: _Entry[T]) -> int:
+def _order[T](entry: _Entry[T]) -> int:
     return entry.order
 
 
@@ -309,7 +307,7 @@ def _unusual_path_of(request: Request) -> bytes:
     return request.unusual_path
 
 
-def _first(candidates: list[_Entry[T]], request: Request, client: str) -> _Entry[T] | None:
+def _first[T](candidates: list[_Entry[T]], request: Request, client: str) -> _Entry[T] | None:
     """Return the first route that matches. The path is read only if a route needs it, because that can fail."""
     path: bytes | None = None
     for entry in candidates:

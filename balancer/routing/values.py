@@ -23,7 +23,7 @@ from balancer.routing.parameters import capture_whole
 if TYPE_CHECKING:
     from balancer.routing.lookup_tables import LookupTables
 
-Escape = Callable[[bytes], bytes]
+type Escape = Callable[[bytes], bytes]
 _OF_CERTIFICATE: Final = [name.removeprefix("tls.") for name in VALUES if name.startswith("tls.")]
 # The parsers allow neither control characters nor spaces in these values.
 _VISIBLE: Final = frozenset(("client", "host", "port", "scheme", "method", "request_id"))
@@ -192,7 +192,7 @@ class RequestValues:
         return self.of_head(self.head.with_method(method))
 
 
-Getter = Callable[[RequestValues], bytes]
+type Getter = Callable[[RequestValues], bytes]
 
 
 def _client(values: RequestValues) -> bytes:

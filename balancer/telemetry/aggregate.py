@@ -59,7 +59,7 @@ def _first_copy[Label: (str, tuple[str, ...])](label: Label) -> Label:
     return label
 
 
-Changed = set[tuple[str, ...]]  # the labels of series
+type Changed = set[tuple[str, ...]]  # the labels of series
 
 
 class Aggregate:

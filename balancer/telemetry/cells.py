@@ -13,7 +13,7 @@ from typing import Final
 
 from balancer.telemetry import metrics
 
-Cells = list[float]
+type Cells = list[float]
 
 _BOUNDS: Final[tuple[float, ...]] = (*metrics.BOUNDS, math.inf)
 _FIRST: Final[float] = _BOUNDS[0]

@@ -21,7 +21,7 @@ SECONDS = 15.0  # the length of a period, which is the time between two calls of
 _PARTS = 4
 _PER_PAUSE = 200  # after this many metric series (2 ms), other tasks can run
 
-_Labels = tuple[str, ...]
+type _Labels = tuple[str, ...]
 
 
 class _Totals(NamedTuple):

@@ -33,8 +33,8 @@ from balancer.telemetry.logged_request import (
     value_of,
 )
 
-Fill = Callable[[bytes, tuple[bytes, ...], tuple[bytes, ...], list[object]], bytes | None]
-Source = int | Further
+type Fill = Callable[[bytes, tuple[bytes, ...], tuple[bytes, ...], list[object]], bytes | None]
+type Source = int | Further
 """Where a value comes from. A number is a key for `value_of`."""
 
 

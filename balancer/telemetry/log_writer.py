@@ -42,7 +42,7 @@ _BUSY_LINES, _BUSY_FACTOR = 10, 4
 _BUSY_ROOM = 2 * 1024 * 1024  # bytes; a smaller queue could fill up in that time
 QUEUE_FULL = "queue_full"
 
-OnDrop = Callable[[int, str], None]
+type OnDrop = Callable[[int, str], None]
 """Called with the number of lines that were lost, and the reason: QUEUE_FULL, or the name of the error of the operating
 system, such as ENOSPC.
 """

@@ -27,7 +27,7 @@ from structlog.typing import EventDict, Processor, WrappedLogger  # noqa: E402
 if _hidden:
     del sys.modules["rich"]
 
-Format = Literal["json", "console", "auto"]
+type Format = Literal["json", "console", "auto"]
 _CUT = " [...] "
 _FIELD_MIN = 100  # a field of this many characters is never shortened
 LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40}

@@ -23,14 +23,14 @@ ITEMS_MAX = 10  # items kept per list field
 REPEAT_WITHIN = 600.0
 _SHOWN_FOR = 3600.0  # the admin API shows no older event
 
-Value = str | int | float | bool | list[str] | None
+type Value = str | int | float | bool | list[str] | None
 
 # These fields name what an event is about. Other fields, such as the number of a worker or a client, vary in repeats.
 _SUBJECT_FIELDS = (
     *("listener", "pool", "backend", "address", "host", "file", "path", "rate_limit", "container", "key"),
     *("peer", "node", "part", "duty", "task", "reason"),
 )
-Subject = tuple[str, ...]
+type Subject = tuple[str, ...]
 
 
 class LoggedEvent(msgspec.Struct, frozen=True, array_like=True):

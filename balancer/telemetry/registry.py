@@ -23,8 +23,8 @@ SLICE = 1000
 FULL_SWEEP_AFTER = 1000
 BACKEND_FAMILIES = frozenset(name for name, family in FAMILIES.items() if family.labels[:2] == ("pool", "backend"))
 
-_Key = tuple[str, tuple[str, ...]]  # a family and the values of its labels
-_Group = tuple[str, str]  # "route" or "pool", and its name
+type _Key = tuple[str, tuple[str, ...]]  # a family and the values of its labels
+type _Group = tuple[str, str]  # "route" or "pool", and its name
 _ALWAYS: _Group = ("", "")  # the series that each report visits
 
 

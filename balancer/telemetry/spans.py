@@ -20,7 +20,7 @@ ERROR = 2  # StatusCode
 _METHODS = frozenset(("CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "TRACE"))
 _VERSIONS = {"HTTP/1.0": "1.0", "HTTP/1.1": "1.1", "HTTP/2.0": "2", "HTTP/3.0": "3"}
 
-_Values = dict[str, str | int | float | None]
+type _Values = dict[str, str | int | float | None]
 
 
 def export_request(records: Iterable[RequestRecord], service: str, machine: str) -> bytes:

@@ -27,7 +27,7 @@ GATED: dict[str, dict[str, Measure]] = {
     "large": rows.LARGE,
 }
 
-Ruling = tuple[bool, str]
+type Ruling = tuple[bool, str]
 
 
 def rulings(records: Mapping[str, Record], release: str) -> Iterator[Ruling]:

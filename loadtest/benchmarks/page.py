@@ -46,7 +46,7 @@ _IN_WHOLE_RUNS = (
     " machine widens their intervals."
 )
 
-Records = Mapping[str, Record]
+type Records = Mapping[str, Record]
 
 
 def read_records(results: Path) -> Records:

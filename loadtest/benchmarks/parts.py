@@ -12,7 +12,6 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypeVar
 
 import click
 
@@ -49,8 +48,6 @@ from tests.integration.faults.run import run_row
 from tests.integration.faults.scenarios import SCENARIOS
 from tests.integration.faults.summaries import Summary, summarise
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True)
 class Order:
@@ -74,7 +71,7 @@ class Order:
         peers: dict[str, tuple[str, ...]] = {peer: (path,) for peer, path in self.programs.items()}
         return peers | {EARLIER: self.earlier} if self.earlier else peers
 
-    def some(self, rows: Sequence[T]) -> Sequence[T]:
+    def some[T](self, rows: Sequence[T]) -> Sequence[T]:
         """All rows, or only the first one in a quick run."""
         return rows[:1] if self.quick else rows
 

@@ -7,7 +7,7 @@ import msgspec
 
 from loadtest.harness.proxies import EARLIER, OURS
 
-Row = dict[str, list[float]]
+type Row = dict[str, list[float]]
 """Contestant -> one value for each round. Values with the same index belong to the same round."""
 
 

@@ -30,7 +30,7 @@ PROBE = 0.01
 """Seconds between two puts after a kill. This is the tick of a member, and a twentieth of the gate."""
 _COMPARED = (("paxos", "raft"), ("raft", "earlier"))
 
-Samples = Mapping[str, Sequence[float]]
+type Samples = Mapping[str, Sequence[float]]
 """The results of each cluster, in the order of the rounds."""
 
 

@@ -38,7 +38,7 @@ AS_SHARES = ("idle", "one pool")  # % of a core; HAProxy needs too little for a 
 AS_RATIOS = ("checks", "scrape", "reload", "status")
 _SETTLE_SECONDS = 2.0  # for the reports of workers after traffic, and for the clean-up after a reload
 
-_Values = Iterator[tuple[str, LargeProxy, float]]  # each with its row
+type _Values = Iterator[tuple[str, LargeProxy, float]]  # each with its row
 
 
 def _megabytes(proxy: LargeProxy) -> float:

@@ -44,7 +44,7 @@ PATIENCE = 60.0
 CHECKOUT = (sys.executable, "-m", "balancer")
 _OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 
 
 # ---- a daemon, and clients of it

@@ -12,7 +12,7 @@ from loadtest.harness.processes import RunError
 _CREDIT = 2**30  # bytes; no load has so many, so this client sends no WINDOW_UPDATE
 _READ = 65536
 
-Fields = Sequence[tuple[str, str]]
+type Fields = Sequence[tuple[str, str]]
 
 
 class Http2Client:

@@ -24,7 +24,7 @@ REQUEST = (
     "GET /64 HTTP/1.1\r\nHost: 127.0.0.1\r\n" + "".join(f"{name}: {value}\r\n" for name, value in FIELDS) + "\r\n"
 ).encode("ascii")
 
-Connect = Callable[[RunningProxy, list[socket.socket]], Callable[[], None]]
+type Connect = Callable[[RunningProxy, list[socket.socket]], Callable[[], None]]
 """Adds a connection to the list. Returns a function that sends one request on it, and receives the answer."""
 
 

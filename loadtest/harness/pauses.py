@@ -11,7 +11,7 @@ from pathlib import Path
 from loadtest.harness.open_loop import compile_program
 from loadtest.harness.processes import RunError, on_core
 
-Pause = tuple[int, int]
+type Pause = tuple[int, int]
 """Its beginning and end, in nanoseconds from the start of a run."""
 
 _PRIORITY = 10

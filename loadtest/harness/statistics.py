@@ -3,9 +3,7 @@
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
-T = TypeVar("T")
 # Two-sided 95 % points of Student's t by degrees of freedom; beyond the table the normal's 1.96 is near enough.
 # fmt: off
 _T95 = (
@@ -67,7 +65,7 @@ def verdict(ours: Sequence[float], peer: Sequence[float]) -> str:
     return "won" if mine.value < theirs.value else "lost"
 
 
-def in_turn(rows: Sequence[T], number: int) -> Sequence[T]:
+def in_turn[T](rows: Sequence[T], number: int) -> Sequence[T]:
     """Forwards in even rounds, backwards in odd ones, each pair from another row on: a drift of the machine hits all.
 
     Without the other beginning the second mode of the first proxy would always be what ends that proxy's rest.

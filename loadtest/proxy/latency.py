@@ -50,7 +50,7 @@ class Figures:
     left_out: float
 
 
-Results = dict[int, dict[str, list[Figures]]]
+type Results = dict[int, dict[str, list[Figures]]]
 """Requests per second -> DIRECT or a proxy -> its rounds."""
 
 

@@ -24,7 +24,7 @@ RATE = 4000  # datagrams per second from clients; the load needs a fraction of i
 SECONDS = 1.5
 _SLICES, _WARM_UP_SLICES = 15, 5
 
-Costs = dict[str, list[float]]
+type Costs = dict[str, list[float]]
 """Proxy -> its microseconds per datagram, by round."""
 
 

@@ -26,7 +26,7 @@ _LONGER = (*HEADLINES, "http2", "http2_single", "http2_tls", "grpc")  # h2load n
 _CPU_ROWS = (*(name for name in WORKLOADS if name not in IDLE_WORKLOADS), "files", "hit")
 _UNITS = dict.fromkeys(IDLE_WORKLOADS, "B") | {"burst": "ms"}
 
-Costs = Mapping[str, Sequence[float]]
+type Costs = Mapping[str, Sequence[float]]
 """Version -> one value for each round."""
 
 

@@ -36,7 +36,7 @@ ROWS = (*(one.name for one in SCENARIOS), *(one.name for one in CONDITIONS))
 _QUICK_ROUNDS = 1
 AT_ONCE = 24  # runs with a limited capacity; together they need less than one core
 ALIKE_SECONDS, ALIKE_SHARE = 0.003, 0.05
-Results = dict[str, dict[str, list[Summary]]]
+type Results = dict[str, dict[str, list[Summary]]]
 """scenario -> proxy -> its rounds; none where the fault makes no sense for the proxy."""
 
 

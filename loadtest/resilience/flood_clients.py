@@ -10,7 +10,7 @@ from tests.support.clients.frame_client import FrameClient, credit, reset
 from tests.support.clients.frames import CONTINUATION, DATA, END_STREAM, HEADERS, PING, SETTINGS, frame
 from tests.support.daemons.scripted import CutError, Talk
 
-Connect = Callable[[], Talk]
+type Connect = Callable[[], Talk]
 STREAMS: Final = 100  # that a client may have at the same time
 HELD: Final = 20  # connections that a client keeps open, if its flood is to occupy memory
 HELD_SECONDS: Final = 3.0

@@ -9,7 +9,7 @@ import pytest
 CIRCLE_MAX = 15  # files; a reader must keep all files of a circle in mind at once
 BACKEND_SIDE = "balancer.proxy.upstream."
 
-Graph = dict[str, set[str]]
+type Graph = dict[str, set[str]]
 
 
 def imports(tree: ast.Module, *, for_types: bool = True) -> set[str]:

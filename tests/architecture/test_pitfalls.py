@@ -1,10 +1,7 @@
-"""Finds two mistakes that cause faults only for some users, and for which ruff has no rule."""
+"""Finds asserts that check values. The linter can only forbid all asserts, also those for the type checker."""
 
 import ast
-import re
 from pathlib import Path
-
-POSSESSIVE_GROUP = re.compile(r"\)(?<![(\\]\))(?:[*+?]|\{[\d,]+\})\+")
 
 
 def asserts_on_values(source: str) -> list[int]:
@@ -34,14 +31,5 @@ def test_no_input_can_reach_an_assert(project: Path) -> None:
     assert [f"{file}:{line}" for file in files for line in asserts_on_values(file.read_text())] == []
 
 
-def test_no_pattern_has_a_possessive_group(project: Path) -> None:
-    """Debian 12's Python 3.11.2 matches them wrongly (CPython's issue 106052)."""
-    files = (file for folder in ("balancer", "loadtest", "tests", "tools") for file in (project / folder).rglob("*.py"))
-    found = [file for file in files if POSSESSIVE_GROUP.search(file.read_text()) and not file.samefile(__file__)]
-    assert found == [], "write (?>(?:...)*)"
-
-
-def test_both_checks_find_their_mistake() -> None:
+def test_only_an_assert_on_a_value_is_found() -> None:
     assert asserts_on_values("assert x is not None and isinstance(x, int)\nassert x > 0") == [2]
-    assert POSSESSIVE_GROUP.search("(?:ab)*+")
-    assert not POSSESSIVE_GROUP.search("(?>(?:ab)*)")

@@ -20,7 +20,7 @@ PLACEHOLDERS: dict[bytes, bytes] = {
     b"<maybe-close>\r\n": rb"(?:Connection: close\r\n)?",
 }
 
-Framing = Literal["none", "length", "chunked", "close"]
+type Framing = Literal["none", "length", "chunked", "close"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class Reset:
     """The client resets the connection."""
 
 
-Step = Send | AwaitClient | AwaitOrigin | AwaitUpstreamEnd | Finish | Reset
+type Step = Send | AwaitClient | AwaitOrigin | AwaitUpstreamEnd | Finish | Reset
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +134,7 @@ class Cut:
 
 
 Answer = Interim | Relayed | Own | Cut
-End = Literal["kept", "closed", "broken", "stated", "any", "tunnel"]
+type End = Literal["kept", "closed", "broken", "stated", "any", "tunnel"]
 """The state of the client's connection at the end:
 
 - kept: another request on this connection is answered
@@ -145,7 +145,7 @@ End = Literal["kept", "closed", "broken", "stated", "any", "tunnel"]
 - tunnel: the connection is a tunnel
 """
 
-Upstream = Literal["reused", "closed", "any"]
+type Upstream = Literal["reused", "closed", "any"]
 
 
 @dataclass(frozen=True, slots=True)

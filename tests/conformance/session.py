@@ -7,7 +7,7 @@ import tempfile
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.conformance.http2.judge import Http2Verdict
 from tests.conformance.http2.model import Http2Case
@@ -33,9 +33,7 @@ PAUSES = (0.0, 1.0, 4.0, 16.0)
 client or origin was too slow on a busy machine, so that a timeout of the balancer passed.
 """
 
-Result = TypeVar("Result")
-AnyCase = Case | Http2Case
-SomeCase = TypeVar("SomeCase", Case, Http2Case)
+type AnyCase = Case | Http2Case
 
 
 @dataclass
@@ -49,7 +47,7 @@ class Judged:
     otherwise: str = ""
 
 
-Modes = Callable[[AnyCase], list[Mode]]
+type Modes = Callable[[AnyCase], list[Mode]]
 """Chooses the modes in which a test runs a case."""
 
 
@@ -99,7 +97,7 @@ class Session:
         self._loop.close()
         self._folder.cleanup()
 
-    def _run(self, coroutine: Coroutine[Any, Any, Result]) -> Result:
+    def _run[Result](self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         return self._loop.run_until_complete(coroutine)
 
     async def _start(self) -> None:
@@ -191,7 +189,7 @@ class Session:
         return self._run(run())
 
 
-def by_rule(cases: Iterable[SomeCase]) -> dict[str, list[SomeCase]]:
+def by_rule[SomeCase: (Case, Http2Case)](cases: Iterable[SomeCase]) -> dict[str, list[SomeCase]]:
     """Return the cases by the id of their rule. A case with several rules belongs to the first of them."""
     found: dict[str, list[SomeCase]] = {}
     for case in cases:

@@ -6,7 +6,7 @@ docs/how-to/cache.md.
 
 from dataclasses import dataclass, replace
 
-Directives = dict[str, int | None]
+type Directives = dict[str, int | None]
 
 
 @dataclass(frozen=True)

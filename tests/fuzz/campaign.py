@@ -26,7 +26,7 @@ from tests.fuzz.responses import REQUESTS, ResponseInput, fuzz_response
 from tests.support.samples.plain_heads_twins import plain_request_twin, plain_response_twin
 
 Kind = Literal["requests", "responses"]
-Input = RequestInput | ResponseInput
+type Input = RequestInput | ResponseInput
 
 CORPUS = Path(__file__).parent / "corpus"
 BATCH = 64

@@ -23,7 +23,7 @@ from balancer.cluster.storage.wal_record import (
 from tests.support.cluster.simulated_disk import SimulatedDisk
 from tests.support.cluster.storage_workload import FIRST, WHO, Expected, Workload
 
-Files = list[tuple[str, bytes]]
+type Files = list[tuple[str, bytes]]
 SAMPLES = 24
 _SEGMENT = 8192
 _ZEROS = 8  # so many at the end of a sector may be a part that was not written

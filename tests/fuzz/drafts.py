@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from random import Random
-from typing import TypeVar
 
 from tests.fuzz.vocabulary import (
     COMMON,
@@ -21,10 +20,8 @@ from tests.fuzz.vocabulary import (
     VERSIONS,
 )
 
-T = TypeVar("T")
 
-
-def one(rng: Random, choices: Sequence[T]) -> T:
+def one[T](rng: Random, choices: Sequence[T]) -> T:
     """Return one of the choices. Random.choice takes three times as long."""
     return choices[int(rng.random() * len(choices))]
 

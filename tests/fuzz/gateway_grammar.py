@@ -62,7 +62,7 @@ class Array:
     items: list[Node] = field(default_factory=list)
 
 
-Node = Object | Array | str  # a leaf is its JSON text
+type Node = Object | Array | str  # a leaf is its JSON text
 
 
 # ---- what is asked

@@ -10,7 +10,7 @@ from typing import Any
 
 INT, UINT, BYTES, BOOL, TEXT = "int64", "uint64", "bytes", "bool", "string"
 
-Message = dict[str, Any]
+type Message = dict[str, Any]
 
 KV: Message = {
     "key": BYTES,

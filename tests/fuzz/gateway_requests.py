@@ -176,7 +176,7 @@ def _rare(rng: Random, path: str, body: bytes) -> tuple[str, bytes]:
     return "wrong method's", written(rng, make_tree(rng, rng.choice(list(METHODS.values()))))
 
 
-Change = Callable[[Random, bytes], bytes]
+type Change = Callable[[Random, bytes], bytes]
 
 
 def _flipped(rng: Random, body: bytes) -> bytes:
@@ -250,7 +250,7 @@ def _cut(rng: Random, body: bytes) -> list[bytes]:
 
 # ---- heads
 
-Head = tuple[str, str, str, dict[str, str], bool]
+type Head = tuple[str, str, str, dict[str, str], bool]
 
 
 def _other_spelling(rng: Random, path: str, method: str, headers: dict[str, str]) -> Head:

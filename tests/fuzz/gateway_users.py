@@ -13,7 +13,7 @@ READS_OF_USERS = (
     *("AuthUserGetRequest", "AuthUserListRequest", "AuthRoleGetRequest", "AuthRoleListRequest"),
 )
 
-Permissions = dict[tuple[bytes, bytes], int]  # what is permitted, by range
+type Permissions = dict[tuple[bytes, bytes], int]  # what is permitted, by range
 
 
 class Known(NamedTuple):

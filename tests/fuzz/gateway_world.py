@@ -86,7 +86,7 @@ class Follower(MemoryService):
         check(len(payload) <= FRAME_MAX and decode_frame(payload) == frame, "no frame that a leader takes")
 
 
-Call = tuple[str, Any, tuple[int, int, int] | None]  # its name, the message's fields that are not zero, the ticket
+type Call = tuple[str, Any, tuple[int, int, int] | None]  # its name, the message's fields that are not zero, the ticket
 
 
 class Recorder:

@@ -204,7 +204,7 @@ def _head_too_large(rng: Random, draft: Draft) -> None:
         draft.lines += [b"X: 1"] * int(190 + rng.random() * 20) if rng.random() < 0.8 else [b"X: " + b"v" * 82_000]
 
 
-Mutation = Callable[[Random, Draft], None]
+type Mutation = Callable[[Random, Draft], None]
 _ANY: tuple[Mutation, ...] = (
     _line_twice, _line_gone, _line_forbidden, _name_changed, _value_changed, _length, _length, _coding, _coding,
     _chunks_spoilt, _chunks_spoilt, _line_end, _rest_changed, _start_line_changed, _line_long,

@@ -8,7 +8,6 @@ import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from random import Random
-from typing import TypeVar
 
 from tests.support.clients.frames import (
     CONTINUATION,
@@ -30,9 +29,6 @@ from tests.support.clients.frames import (
 
 TYPES = (*range(11), PRIORITY_UPDATE, 99)
 _GET, _POST, _PATH, _HTTPS = b"\x82", b"\x83", b"\x84", b"\x87"
-
-
-T = TypeVar("T")
 
 
 def literal(name: bytes, value: bytes) -> bytes:
@@ -68,7 +64,7 @@ _BAD_FIELDS = (
 )
 
 
-def pick(rng: Random, items: Sequence[T]) -> T:
+def pick[T](rng: Random, items: Sequence[T]) -> T:
     """Return one of the items. `Random.choice` takes three times as long."""
     return items[int(rng.random() * len(items))]
 

@@ -15,8 +15,8 @@ bare_lf = re.compile(rb"(?<!\r)\n").search
 
 CHUNKED = "chunked"
 UNTIL_CLOSE = "until close"
-Framing = int | str | None
-Pairs = list[tuple[bytes, bytes]]
+type Framing = int | str | None
+type Pairs = list[tuple[bytes, bytes]]
 
 EMPTY_LINES = 4
 SIZE_MAX = 2**53

@@ -147,7 +147,7 @@ def _cut(rng: Random, data: bytes) -> list[bytes]:
     return [data[a:b] for a, b in zip([0, *places], [*places, len(data)], strict=True) if a < b]
 
 
-Damage = Callable[[Random, list[bytes], list[bytes]], bytes]
+type Damage = Callable[[Random, list[bytes], list[bytes]], bytes]
 
 
 def _flipped(rng: Random, frames: list[bytes], _: list[bytes]) -> bytes:

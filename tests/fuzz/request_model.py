@@ -73,7 +73,7 @@ class Unfinished:
     head: bool
 
 
-Verdict = Forwarded | Rejected | Answered | Unfinished
+type Verdict = Forwarded | Rejected | Answered | Unfinished
 
 
 def read_requests(data: bytes, listener: Listener) -> list[Verdict]:

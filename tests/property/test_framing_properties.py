@@ -16,7 +16,7 @@ from balancer.errors import ProtocolError
 from balancer.protocols.http1.framing import LAST_CHUNK, ChunkedDecoder, encode_chunk, forwardable_trailers, last_chunk
 from tests.support.running.tiers import examples
 
-Verdict = tuple[str, bytes, bytes, int]
+type Verdict = tuple[str, bytes, bytes, int]
 """The result ("end", "more" or "refused"), the payload, the trailers or error, and the bytes read (0 if refused)."""
 
 HEAD = b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"

@@ -18,7 +18,9 @@ from balancer import clock
 from tests.support.virtual.clock import replaced_everywhere
 
 # A connection to a backend. The protocol factory and the port lead to a transport and a protocol.
-Dial = Callable[[Callable[[], asyncio.Protocol], int], Coroutine[Any, Any, tuple[asyncio.Transport, asyncio.Protocol]]]
+type Dial = Callable[
+    [Callable[[], asyncio.Protocol], int], Coroutine[Any, Any, tuple[asyncio.Transport, asyncio.Protocol]]
+]
 
 
 class Planned:

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.real_part("promtool")
 
 CHECKED = "health_check: /health"
 BEFORE = 60  # seconds of good traffic, which dilute the first errors
-Scene = Callable[[Site, Recording], None]
+type Scene = Callable[[Site, Recording], None]
 
 
 def restart(down: int, up: int, rounds: int = 1, every: int = 2) -> Scene:

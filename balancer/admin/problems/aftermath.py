@@ -20,7 +20,7 @@ QUIET = 3.0  # seconds
 _CAUSES = BACKEND_FAILS | POOL_FAILS | {kinds.BACKEND_HANGS.name, kinds.BACKEND_RESTS.name}
 _PER_TURN = 500  # after this many requests (about 3 ms), other tasks can run
 
-_Key = tuple[str | None, Symptom]  # a pool, and how its requests fail
+type _Key = tuple[str | None, Symptom]  # a pool, and how its requests fail
 
 
 class Aftermath:

@@ -42,7 +42,7 @@ _WASTED = _names(kinds.ATTEMPTS_WASTED)
 # These symptoms belong to the server. Error statuses and TLS failures may depend on the settings of one pool.
 _OF_SERVER = (Symptom.UNRESOLVED, Symptom.UNREACHABLE, Symptom.LATE, Symptom.BROKEN)
 
-_Fits = Callable[[Problem, Problem], bool]
+type _Fits = Callable[[Problem, Problem], bool]
 
 
 class _Rule(NamedTuple):

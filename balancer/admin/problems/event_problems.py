@@ -25,8 +25,8 @@ PAST = 120.0  # a problem's duration, if the failure has ended but may happen ag
 LONG = 600.0  # a problem's duration, if its event is logged only once and its end is not logged
 HANG_RATIO = 1.5  # a silence counts as a hang only if it is this many times as long as the pool's slowest answer
 
-_Fields = Mapping[str, Value]
-_LongestAnswer = Callable[[str], float]
+type _Fields = Mapping[str, Value]
+type _LongestAnswer = Callable[[str], float]
 
 
 class _Row(msgspec.Struct, frozen=True):

@@ -43,7 +43,9 @@ _RANK: Final = 8  # for each level: the rank of the first request
 _SINCE: Final = _RANK + _LEVEL_COUNT  # for each level: the arrival of the first request
 _LEVEL_TURN_AT: Final = _SINCE + _LEVEL_COUNT  # for each level: the time of its last turn
 
-Place = tuple[float, ...]  # three numbers; compiled code cannot read a constant of the type tuple[float, float, float]
+type Place = tuple[
+    float, ...
+]  # three numbers; compiled code cannot read a constant of the type tuple[float, float, float]
 """The sort key of a request in the queue. The request with the lowest value starts next."""
 FRONT: Final[Place] = (-math.inf, 0.0, 0.0)
 END: Final[Place] = (math.inf, math.inf, math.inf)

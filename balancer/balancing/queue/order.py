@@ -17,11 +17,9 @@ from collections import Counter
 from collections.abc import Callable, Hashable
 from itertools import islice
 from operator import attrgetter
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from balancer.config.model.routes import PRIORITY_MAX
-
-T = TypeVar("T", bound=Hashable)
 
 LATE: Final = -PRIORITY_MAX - 1  # the level of requests whose clients will probably give up before the response
 ANY_CLIENT: Final = 0  # the client of all requests in a pool without `fair_by`
@@ -36,7 +34,7 @@ _number: Final = attrgetter("number")
 _since: Final = attrgetter("since")
 
 
-class Ticket(Generic[T]):
+class Ticket[T: Hashable]:
     """A waiting request.
 
     - `lane` separates requests that wait for different backends, so that they do not block each other.
@@ -73,7 +71,7 @@ class Ticket(Generic[T]):
         return self.lane, self.level
 
 
-class _Group(Generic[T]):
+class _Group[T: Hashable]:
     """The lines of one lane and level, by client.
 
     The heap has an entry for each line. The rank in an entry can be too low, because the client was served in the
@@ -119,7 +117,7 @@ class _Group(Generic[T]):
             heapq.heapreplace(heap, entry)
 
 
-class QueueOrder(Generic[T]):
+class QueueOrder[T: Hashable]:
     """`tickets` has all waiting requests in the order of their arrival. `due(client)` returns the lowest rank that the
     requests of a client can have now. Adding and removing a request costs O(log n).
     """

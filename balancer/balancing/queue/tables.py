@@ -35,7 +35,7 @@ LIMIT_CELLS: Final = 13
 _BACKOFF_CELLS: Final = 2  # the end of the backoff, and a hash of the backend (a reload can reassign the slot)
 _BACKOFF_COUNT: Final = 0  # the cell that counts the worker's backoffs; clients never hash to this cell
 
-Cells = MutableSequence[float]
+type Cells = MutableSequence[float]
 
 
 def size_of(rows: int, columns: int) -> int:

@@ -9,7 +9,7 @@ from balancer.errors import Outcome
 if TYPE_CHECKING:
     from random import Random
 
-Finished = Callable[[BackendState, Outcome, float, float, float], None]
+type Finished = Callable[[BackendState, Outcome, float, float, float], None]
 """`finished(backend, outcome, latency, first_byte, now)`, in seconds. If no byte arrived, `first_byte` is negative."""
 
 

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from random import Random
 
 # A debt and a position. Tuples sort by the lowest debt, then by the order of the file.
-Turn = tuple[int, int]
+type Turn = tuple[int, int]
 
 
 class _WeightClass:

@@ -10,7 +10,7 @@ from typing import Final
 
 from balancer.protocols.http1.message import TOKEN
 
-Directives = dict[bytes, bytes]
+type Directives = dict[bytes, bytes]
 
 SECONDS_MAX: Final = 2**31  # RFC 9111 section 1.2.2
 _TIMES: Final = (b"max-age", b"s-maxage", b"stale-while-revalidate", b"stale-if-error")

@@ -29,7 +29,7 @@ from balancer.protocols.http1.forwarding import remaining_lines
 from balancer.protocols.http1.message import TOKEN, RequestHead, ResponseHead
 from balancer.protocols.http1.proxy_fields import is_proxy_field
 
-Fields = dict[bytes, list[bytes]]
+type Fields = dict[bytes, list[bytes]]
 
 ERRORS: Final = (500, 502, 503, 504)
 """The statuses that a stale response can replace (RFC 5861 section 4)."""

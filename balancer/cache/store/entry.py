@@ -15,7 +15,7 @@ IN_WORKER_MAX: Final = 256 * 1024
 takes several writes anyway.
 """
 
-Name = tuple[bytes, bytes, bytes]
+type Name = tuple[bytes, bytes, bytes]
 """The key, the `vary` and the variant of an entry."""
 
 

@@ -18,7 +18,7 @@ import os
 import socket
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from balancer.cache.store.entry import Entry, Name
 from balancer.cache.store.fill import Fill
@@ -39,8 +39,6 @@ finally bypass the cache.
 """
 _SLICE: Final = 100  # waiters that are answered in one turn of the event loop; this takes a few milliseconds
 _LOOK_EVERY: Final = 0.05  # seconds between checks while a worker stops; this is the most that the checks delay its end
-
-T = TypeVar("T")
 
 
 class Waiter(Protocol):
@@ -318,7 +316,7 @@ class Store:
                 entry.grow(entry.size, BROKEN)
 
 
-def _note(hints: OrderedDict[int, T], key: int, value: T) -> None:
+def _note[T](hints: OrderedDict[int, T], key: int, value: T) -> None:
     hints[key] = value
     hints.move_to_end(key)
     if len(hints) > _HINTS_MAX:

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
@@ -41,7 +41,6 @@ _SETTINGS: Final = {
 
 ACCESS_VARIABLES: Final = frozenset(variable for _, variable, _, _ in _SETTINGS.values())
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 endpoints_option = click.option(
     "--endpoints",
@@ -51,7 +50,7 @@ endpoints_option = click.option(
 )
 
 
-def access_options(function: F, *, group: bool = False) -> F:
+def access_options[F: Callable[..., Any]](function: F, *, group: bool = False) -> F:
     """Add the options for a cluster that needs TLS or a user name.
 
     Use `group=True` for a group. Then the help shows these options, and they can also be set by environment variables.

@@ -3,7 +3,7 @@
 import os
 import shlex
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
@@ -12,8 +12,6 @@ from balancer.cli.cluster.downgrade import noting_lost_releases
 from balancer.client.coordination import Coordination
 from balancer.client.kv import prefix_range
 from balancer.client.users import Permission, PermissionType
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 _NO_END: Final = b"\0"
 
@@ -65,7 +63,7 @@ async def show_all(client: Coordination) -> None:
         click.echo(shown(name.encode()))
 
 
-def _range_arguments(function: F) -> F:
+def _range_arguments[F: Callable[..., Any]](function: F) -> F:
     for decorate in (
         click.option("--from-key", is_flag=True, help="All keys from KEY on."),
         click.option("--prefix", is_flag=True, help="All keys that begin with KEY."),

@@ -4,7 +4,7 @@ import shlex
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
@@ -14,12 +14,10 @@ from balancer.cli.cluster.downgrade import noting_lost_releases
 from balancer.client.coordination import Coordination
 from balancer.client.users import ROOT
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 _STANDARD_INPUT: Final = "-"
 
 
-def _new_password_option(function: F) -> F:
+def _new_password_option[F: Callable[..., Any]](function: F) -> F:
     """Add --new-password-file. The argument `password` is None if the user gives --no-password.
 
     No option takes the password itself, because other users of the machine can read command lines.

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial, wraps
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Self
 
 from balancer.client.acquire import timeout_for
 from balancer.client.blocking.election import Election, Leadership
@@ -19,11 +19,8 @@ from balancer.client.tls import Tls
 from balancer.client.watch import IDLE
 from balancer.cluster.store.requests import WatchFilter
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def _blocking(
+def _blocking[**P, T](
     method: Callable[Concatenate[AsyncCoordination, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Coordination, P], T]:
     @wraps(method)

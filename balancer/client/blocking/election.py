@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from balancer.client.acquire import Timeout
 from balancer.client.blocking.lock import Acquirable, Acquisition, Grant, require_blocking, require_finished
@@ -13,8 +12,6 @@ from balancer.client.election import Election as AsyncElection
 from balancer.client.election import Leadership as AsyncLeadership
 from balancer.client.kv import Text
 from balancer.cluster.store.responses import KeyValue
-
-T = TypeVar("T")
 
 
 class Leadership(Grant):
@@ -52,7 +49,7 @@ class Election(Acquirable[Leadership]):
             thread_local = self._thread_local
         return Acquisition(self._portal, create, Leadership, thread_local=thread_local)
 
-    def run(
+    def run[T](
         self,
         function: Callable[[Leadership], T],
         *,

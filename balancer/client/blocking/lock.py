@@ -11,7 +11,7 @@ import inspect
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator
 from contextlib import AsyncContextDecorator, ContextDecorator, contextmanager, suppress
 from functools import partial, wraps
-from typing import Any, Generic, Literal, ParamSpec, TypeVar, overload
+from typing import Any, Literal, overload
 from weakref import WeakKeyDictionary
 
 from balancer.client.acquire import REMEDIES, Timeout, timeout_for
@@ -27,10 +27,6 @@ from balancer.client.retries import log
 from balancer.client.shutdown import Caller
 from balancer.client.threads import ThreadEvent, caller_id
 from balancer.cluster.store.requests import Compare, PutRequest
-
-P = ParamSpec("P")
-T = TypeVar("T")
-G = TypeVar("G", bound="Grant")
 
 # The overlapping grants of a semaphore can share one lease for ever. A callback for each of them would pile up there.
 _loss_events: WeakKeyDictionary[asyncio.Event, ThreadEvent] = WeakKeyDictionary()
@@ -137,7 +133,7 @@ class Grant:
             raise self._grant.loss()
 
 
-class Acquirable(Generic[G]):
+class Acquirable[G: "Grant"]:
     """A lock or an election: for `with`, for `acquire` and `release`, or as a decorator. Threads may share it.
 
     The errors are those of the asyncio client.
@@ -220,7 +216,7 @@ class Acquirable(Generic[G]):
         if block is not None:
             block.finish()
 
-    def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+    def __call__[**P, T](self, function: Callable[P, T]) -> Callable[P, T]:
         """Hold the lock during each call of `function`."""
         require_blocking(function)
 
@@ -305,7 +301,7 @@ class Acquirable(Generic[G]):
                 grant._raise_if_lost()
 
 
-class Acquisition(Acquirable[G]):
+class Acquisition[G: Grant](Acquirable[G]):
     """A lock or a campaign. It also shows the grant of its caller."""
 
     @property

@@ -9,14 +9,13 @@ import socket
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from balancer.client.errors import ClosedError
 from balancer.client.loop_local import Process, running_loop, this_process
 from balancer.client.threads import ThreadEvent, start_thread
 
-T = TypeVar("T")
-Work = Callable[[], Coroutine[Any, Any, T]]
+type Work[T] = Callable[[], Coroutine[Any, Any, T]]
 
 _SKIPS_MAX = 8  # turns of the event loop without a poll; enough to pass an answer on to its caller
 
@@ -24,7 +23,7 @@ _loops: dict[Process, asyncio.AbstractEventLoop] = {}
 _tasks: set[asyncio.Task[Any]] = set()  # a loop refers to its tasks only weakly
 
 
-class Call(Generic[T]):
+class Call[T]:
     """A coroutine function that runs in the thread. Raises OSError if the thread cannot start."""
 
     def __init__(self, work: Work[T]) -> None:

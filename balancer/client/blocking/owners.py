@@ -10,18 +10,16 @@ import inspect
 import sys
 import threading
 from types import FrameType
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from balancer.client.block import Block
 from balancer.client.loop_local import Process, this_process
 from balancer.client.threads import caller_id
 
-G = TypeVar("G")
-
 _RESUMABLE = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
 
-class _Use(NamedTuple, Generic[G]):
+class _Use[G](NamedTuple):
     grant: G
     block: Block | None
     is_entered: bool  # by `__enter__`, which a wrapper calls without a Block
@@ -39,7 +37,7 @@ class _Unmatched:
         self.mutex = threading.RLock()  # the garbage collector can end a generator at any point
 
 
-class Owners(Generic[G]):
+class Owners[G]:
     """The grants of one lock object, with their owners. The caller releases those that a method takes out."""
 
     def __init__(self) -> None:
@@ -129,15 +127,15 @@ def _generators_at(frame: FrameType | None) -> list[FrameType]:
     return generators
 
 
-def _owned(uses: list[_Use[G]], frame: FrameType) -> list[_Use[G]]:
+def _owned[G](uses: list[_Use[G]], frame: FrameType) -> list[_Use[G]]:
     return _of_generator(uses, frame) or [use for use in _of_thread(uses) if not use.generators]
 
 
-def _of_thread(uses: list[_Use[G]]) -> list[_Use[G]]:
+def _of_thread[G](uses: list[_Use[G]]) -> list[_Use[G]]:
     return [use for use in uses if use.thread == caller_id()]
 
 
-def _of_generator(uses: list[_Use[G]], frame: FrameType) -> list[_Use[G]]:
+def _of_generator[G](uses: list[_Use[G]], frame: FrameType) -> list[_Use[G]]:
     """A generator without a grant of its own answers for its helpers, such as a wrapper's `__aenter__`."""
     for generator in _generators_at(frame):
         below = [use for use in uses if generator in use.generators]
@@ -146,7 +144,7 @@ def _of_generator(uses: list[_Use[G]], frame: FrameType) -> list[_Use[G]]:
     return []
 
 
-def _is_of_another_run(use: _Use[G], frame: FrameType) -> bool:
+def _is_of_another_run[G](use: _Use[G], frame: FrameType) -> bool:
     """Two runs of one generator are two requests. One whose `acquire` has failed may still release in `finally`.
 
     A generator that releases before it acquires is different: it interrupts the block of its caller.

@@ -9,7 +9,7 @@ import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from balancer.client.background import LAST_TRY, cancel_all
 from balancer.client.blocking.loop_thread import Call, Work, is_running
@@ -22,8 +22,7 @@ from balancer.client.program_end import at_program_end, hook_child_exit
 from balancer.client.shutdown import CLIENT_CLOSED, announce_close, release_all
 from balancer.client.threads import caller_id
 
-T = TypeVar("T")
-Block = AbstractAsyncContextManager[T]
+type Block[T] = AbstractAsyncContextManager[T]
 
 _exiting_threads: dict[Process, int] = {}  # the thread that runs the exit handlers, once the program ends
 
@@ -48,7 +47,7 @@ class Portal:
     def __reduce__(self) -> tuple[type[Portal], tuple[Coordination]]:
         return Portal, (self._client,)
 
-    def call(self, work: Work[T]) -> T:
+    def call[T](self, work: Work[T]) -> T:
         """Run work that has a time limit of its own."""
         if self._closed:
             raise ClosedError
@@ -60,7 +59,7 @@ class Portal:
                 Call(call.cancel).run()
             raise
 
-    def wait(self, work: Callable[[], Awaitable[T]]) -> T:
+    def wait[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Run work that may wait for ever. `close` ends it with ClosedError."""
         try:
             return self.call(partial(self._until_closed, work, caller_id()))
@@ -68,7 +67,7 @@ class Portal:
             end_thread_at_exit()
             raise
 
-    def enter(self, block: Block[T]) -> T:
+    def enter[T](self, block: Block[T]) -> T:
         async def enter() -> T:
             value = await block.__aenter__()
             self._blocks.get()[block] = _Entered(value, self)
@@ -76,7 +75,7 @@ class Portal:
 
         return self.obtain(enter, lambda _: self._leave(block))
 
-    def obtain(self, work: Callable[[], Awaitable[T]], give_back: Callable[[T], Awaitable[None]]) -> T:
+    def obtain[T](self, work: Callable[[], Awaitable[T]], give_back: Callable[[T], Awaitable[None]]) -> T:
         """Like `wait`. If the caller is interrupted although the work has a result, `give_back` gets that."""
         results: list[T] = []
 
@@ -96,7 +95,7 @@ class Portal:
             self.finish(undo)
             raise
 
-    def finish(self, work: Work[T]) -> T | None:
+    def finish[T](self, work: Work[T]) -> T | None:
         """Run a release. It also runs after `close`, and goes on if its caller is interrupted."""
         return Call(work).run() if is_running() else None
 
@@ -124,7 +123,7 @@ class Portal:
         if call.run_for(patience):
             call.result()
 
-    async def _until_closed(self, work: Callable[[], Awaitable[T]], caller: int) -> T:
+    async def _until_closed[T](self, work: Callable[[], Awaitable[T]], caller: int) -> T:
         if self._closed or _outlives_program(caller):
             raise ClosedError
         _portals.get().add(self)

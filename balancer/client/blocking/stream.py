@@ -5,17 +5,15 @@ from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from functools import partial
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from balancer.client.blocking.portal import Block, Portal
 from balancer.client.loop_local import this_process
 from balancer.client.watch import Watch as AsyncWatch
 from balancer.cluster.store.responses import Event
 
-T = TypeVar("T")
 
-
-class Stream(Generic[T]):
+class Stream[T]:
     """An iterator inside a `with` block. One thread at a time may read it."""
 
     def __init__(self, portal: Portal, block: Block[AsyncIterator[T]]) -> None:

@@ -20,7 +20,7 @@ from balancer.cluster.store.requests_of_users import AuthenticateRequest
 from balancer.transport.api.http_message import Request
 from balancer.transport.api.http_rules import Budget
 
-TicketReader = Callable[[], Ticket | None]
+type TicketReader = Callable[[], Ticket | None]
 
 WAITING = ("Lock/Lock", "Election/Campaign")
 """The methods that wait for other clients, without a time limit."""

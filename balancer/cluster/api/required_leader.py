@@ -6,7 +6,7 @@ calls. It ends open streams only after a few seconds, so that they survive a nor
 
 import asyncio
 from collections.abc import Awaitable
-from typing import Final, TypeVar
+from typing import Final
 
 from balancer.cluster.api.service import CoordinationService
 from balancer.cluster.store.refusals import NO_LEADER
@@ -14,8 +14,6 @@ from balancer.cluster.store.refusals import NO_LEADER
 LOOK_EVERY: Final = 1.0
 LOOKS_MAX: Final = 3  # streams end if this many checks in a row find no leader; etcd's defaults give the same time
 _RETRY_EVERY: Final = 0.05  # seconds; an election after the death of a process takes about as long
-
-T = TypeVar("T")
 
 
 class RequiredLeader:
@@ -45,7 +43,7 @@ class RequiredLeader:
         while not self._service.has_leader:
             await asyncio.sleep(_RETRY_EVERY)
 
-    async def wait(self, work: Awaitable[T]) -> T:
+    async def wait[T](self, work: Awaitable[T]) -> T:
         """Return the result of `work`. Cancel it and raise CoordinationError if the member stays without a leader."""
         if self._timer is None:
             self._misses = 0

@@ -15,7 +15,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
 from contextlib import suppress
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -69,8 +69,6 @@ WATCH_DENIED: Final = f"rpc error: code = PermissionDenied desc = {PERMISSION_DE
 """The `cancel_reason` for a watch whose user may not read the keys. The text is the same as in etcd."""
 STREAMS_PER_TURN: Final = 256
 """After a change of users, this many watch streams are checked in one turn of the event loop, in less than 5 ms."""
-
-R = TypeVar("R", bound=msgspec.Struct)
 
 
 class CoordinationService(abc.ABC):
@@ -470,7 +468,7 @@ class CoordinationService(abc.ABC):
 
     # ---- answers
 
-    async def _do(self, request: Request, kind: type[R], caller: Caller = ANYONE) -> R:
+    async def _do[R: msgspec.Struct](self, request: Request, kind: type[R], caller: Caller = ANYONE) -> R:
         own = caller.user == OWN_USER
         answer = await (self._apply_own(request, caller) if own else self.apply(request, caller))
         if not isinstance(answer, kind):  # the client used this number before, for another kind of change
@@ -492,7 +490,7 @@ class CoordinationService(abc.ABC):
                     raise
         return await self.apply(request, caller)
 
-    def _headed(self, response: R) -> R:
+    def _headed[R: msgspec.Struct](self, response: R) -> R:
         header: responses.ResponseHeader = response.header  # type: ignore[attr-defined]
         return msgspec.structs.replace(response, header=self.header(header.revision))
 

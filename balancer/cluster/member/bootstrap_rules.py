@@ -164,7 +164,7 @@ class Refuse:
     words: str
 
 
-Decision = Wait | Agree | Begin | Refuse
+type Decision = Wait | Agree | Begin | Refuse
 
 
 class NotAdmittedError(BalancerError):

@@ -11,7 +11,7 @@ import socket
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from random import Random, SystemRandom
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -59,7 +59,6 @@ from balancer.transport.tls.member_tls import MemberTls
 
 log = get_logger()
 
-T = TypeVar("T")
 
 TICK = 0.01
 """Seconds per tick. With such short ticks, the election timeouts of three members seldom expire in the same tick."""
@@ -384,7 +383,7 @@ async def _first(failed: asyncio.Future[None], removed: asyncio.Future[None]) ->
         failed.cancel()  # no caller waits for it any more
 
 
-async def _unless(stop: asyncio.Event, work: asyncio.Future[T]) -> T | None:
+async def _unless[T](stop: asyncio.Event, work: asyncio.Future[T]) -> T | None:
     """Return the result of `work`, or None if `stop` was set first. In that case `work` is cancelled."""
     stopped = asyncio.ensure_future(stop.wait())
     try:

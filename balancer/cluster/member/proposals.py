@@ -19,7 +19,7 @@ from balancer.cluster.store.command import ANYONE, Caller, Command, RegisterSess
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import NO_LEADER, UNKNOWN_SESSION
 
-Done = Callable[[object], None]
+type Done = Callable[[object], None]
 """A callback that gets the answer to a command, or a CoordinationError."""
 
 MOST = 10_000
@@ -34,7 +34,7 @@ If an attempt of a client times out, the client may repeat the command while the
 CLIENTS_FIRST = 1 << 62
 """The lowest number with which the commands of clients are sent. The member's own commands have lower numbers."""
 
-_Name = tuple[int, int, str]
+type _Name = tuple[int, int, str]
 """Identifies a command: its session, its number in the session, and its user.
 
 The user is included so that no user gets the answer to a command of another user.

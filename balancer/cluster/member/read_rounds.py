@@ -12,7 +12,7 @@ from math import inf
 from balancer.cluster.member.proposals import timed_out
 from balancer.cluster.store.errors import CoordinationError
 
-ReadCallback = Callable[[CoordinationError | None], None]
+type ReadCallback = Callable[[CoordinationError | None], None]
 """Gets None when the read may run, or an error if the read has failed."""
 
 AGAIN = 0.5

@@ -59,7 +59,7 @@ A congested leader refuses commands. Another member ignores the engine's message
 limits are above what `Limits` lets wait for a majority, so only a disk that lags behind the majority reaches them.
 """
 
-KeptAlive = Callable[[int | CoordinationError], None]
+type KeptAlive = Callable[[int | CoordinationError], None]
 """A callback. It gets the remaining seconds of a lease, 0 if the lease is gone, or an error if no leader answered."""
 
 

@@ -10,7 +10,7 @@ import hmac
 import struct
 from collections.abc import Callable
 from operator import attrgetter
-from typing import Annotated, Any, Literal, TypeVar, get_args
+from typing import Annotated, Any, Literal, get_args
 
 import msgspec
 
@@ -75,7 +75,7 @@ class KeepAliveReply(msgspec.Struct, frozen=True, array_like=True, tag="kept_ali
     error: Words = ""
 
 
-ChangeKind = Literal["add", "remove", "promote", "transfer", "publish"]
+type ChangeKind = Literal["add", "remove", "promote", "transfer", "publish"]
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True, tag="change"):
@@ -160,14 +160,13 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, tag="answer"):
 
 Message = raft.Message | paxos.Message
 _Request = Forward | ForwardReply | KeepAlive | KeepAliveReply | Change | ChangeReply
-Frame = Envelope | _Request
+type Frame = Envelope | _Request
 ENGINE_MESSAGES: dict[type, EngineName] = {
     **dict.fromkeys(get_args(raft.Message), "raft"),
     **dict.fromkeys(get_args(paxos.Message), "paxos"),
 }
 """The engine to which each type of message belongs."""
 
-T = TypeVar("T")
 
 encode: Callable[[object], bytes] = msgspec.msgpack.Encoder().encode
 _decode_frame: Callable[[bytes], Frame] = msgspec.msgpack.Decoder(Message | _Request).decode
@@ -183,7 +182,7 @@ def decoder(kinds: Any) -> Callable[[bytes], Any]:
     return decode_payload
 
 
-def _decoded(decode: Callable[[bytes], T], payload: bytes) -> T:
+def _decoded[T](decode: Callable[[bytes], T], payload: bytes) -> T:
     # Besides its own errors, msgspec raises UnicodeDecodeError (a ValueError), and RecursionError for deep nesting.
     try:
         return decode(payload)

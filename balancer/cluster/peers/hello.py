@@ -57,7 +57,7 @@ HELLO_MAX = 4096  # a peer may send this many bytes in total before it is accept
 
 _NO_CLUSTER = "{} belongs to no cluster: its data directory is empty"
 
-Purpose = Literal["link", "ask"]
+type Purpose = Literal["link", "ask"]
 """`link` is for frames from the connecting member to the other member, in this direction only.
 
 `ask` is for one Ask and its Answer. Members that belong to no cluster yet can use it as well.

@@ -16,7 +16,6 @@ import errno
 import functools
 import re
 from collections.abc import Callable, Iterable, Iterator
-from typing import ParamSpec, TypeVar
 
 from balancer.cluster.engine.log_entry import SnapshotMark
 from balancer.cluster.storage.disk import Disk, DiskFile
@@ -29,15 +28,12 @@ _NAME = re.compile(r"snap-[0-9a-f]{16}-[0-9a-f]{16}(\.tmp|\.part)?")
 # `save` syncs the file each time it has written this many bytes. A sync of the log may have to wait for these bytes.
 _SYNC_EVERY = 4 * 1024 * 1024
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
 
 def snapshot_name(mark: SnapshotMark) -> str:
     return f"snap-{mark.index:016x}-{mark.term:016x}"
 
 
-def _failing(method: Callable[P, R]) -> Callable[P, R]:
+def _failing[**P, R](method: Callable[P, R]) -> Callable[P, R]:
     """Wrap `method`: if the disk fails in it, raise StorageFailedError and refuse all later calls."""
 
     @functools.wraps(method)

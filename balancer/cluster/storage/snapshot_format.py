@@ -27,7 +27,7 @@ _LENGTH = struct.Struct("<I")
 _END = struct.Struct("<IQ")
 _MEMBERSHIP_MOST = 1024 * 1024
 
-Read = Callable[[int, int], bytes]
+type Read = Callable[[int, int], bytes]
 """A function that gets an offset and a size. It returns up to this many bytes from the offset on."""
 
 extend = google_crc32c.extend

@@ -219,7 +219,7 @@ def decode_header(name: str, data: bytes, file_size: int) -> SegmentHeader:
     return header
 
 
-Record = tuple[int, int, int, int, bytes, int]
+type Record = tuple[int, int, int, int, bytes, int]
 """A decoded record: (type, kind, index, term, data, offset in the segment)."""
 
 

@@ -50,7 +50,7 @@ class RegisterSessionResponse(msgspec.Struct, frozen=True, tag="register", omit_
     session: int = 0
 
 
-Request = (
+type Request = (
     PutRequest
     | DeleteRangeRequest
     | TxnRequest
@@ -62,7 +62,7 @@ Request = (
     | TreeChange
 )
 
-Result = (
+type Result = (
     PutResponse
     | DeleteRangeResponse
     | TxnResponse

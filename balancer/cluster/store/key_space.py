@@ -39,7 +39,7 @@ from balancer.cluster.store.sorted_keys import CHUNK, SortedKeys
 NOT_COMPACTED = -1
 """The value of `compacted` in a new store, as in etcd. Revision 0 can then be compacted once."""
 
-Deleted = tuple[KeyValue, ...] | DeletedVersions
+type Deleted = tuple[KeyValue, ...] | DeletedVersions
 """The last versions of deleted keys, in ascending order."""
 
 EVERYTHING_ON = b"\0"

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from balancer.cluster.store.large_changes import LargeChanges
 from balancer.cluster.store.responses import KeyValue
 
-Changes = tuple[KeyValue, ...] | LargeChanges
+type Changes = tuple[KeyValue, ...] | LargeChanges
 """The changes of one revision, in order. A deletion is a KeyValue with version 0."""
 
 FIRST = 2

@@ -54,7 +54,7 @@ Above this size, the least recently used sessions are dropped.
 ANSWER_COST = 256
 """Bytes that each answer adds to the size of its session, in addition to its keys and values."""
 
-Answer = Result | CoordinationError
+type Answer = Result | CoordinationError
 
 
 class Session:

@@ -12,7 +12,7 @@ again from the state that it restored. This reveals damage as well as bugs in wr
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from struct import Struct
-from typing import Annotated, TypeVar, get_args
+from typing import Annotated, get_args
 
 import msgspec
 
@@ -35,10 +35,7 @@ BLOCK_MAX = 64 * 1024 * 1024
 
 _LENGTH = Struct(">I")
 Signed = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
-_Version = tuple[bytes, Number, Number, Number, bytes, Signed]
-
-
-T = TypeVar("T")
+type _Version = tuple[bytes, Number, Number, Number, bytes, Signed]
 
 
 class SnapshotError(BalancerError):
@@ -178,7 +175,7 @@ def _block(content: _Block) -> bytes:
     return _LENGTH.pack(len(data)) + data
 
 
-def _blocks(kind: Callable[[list[T]], _Block], items: Iterable[T], size: Callable[[T], int]) -> Iterator[bytes]:
+def _blocks[T](kind: Callable[[list[T]], _Block], items: Iterable[T], size: Callable[[T], int]) -> Iterator[bytes]:
     held: list[T] = []
     held_size = 0
     for item in items:

@@ -6,11 +6,8 @@ with the key one by one.
 """
 
 from collections.abc import Iterator
-from typing import Generic, TypeVar
 
 from balancer.cluster.store.key_space import bounds
-
-W = TypeVar("W")
 
 
 def prefix_end(prefix: bytes) -> bytes:
@@ -19,7 +16,7 @@ def prefix_end(prefix: bytes) -> bytes:
     return kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\0"
 
 
-class WatchIndex(Generic[W]):
+class WatchIndex[W]:
     def __init__(self) -> None:
         self._keys: dict[bytes, dict[W, None]] = {}
         self._prefixes: dict[bytes, dict[W, None]] = {}
@@ -68,10 +65,7 @@ def _is_prefix(key: bytes, range_end: bytes) -> bool:
     return range_end == prefix_end(key)
 
 
-K = TypeVar("K")
-
-
-def _remove(table: dict[K, dict[W, None]], key: K, watcher: W) -> bool:
+def _remove[K, W](table: dict[K, dict[W, None]], key: K, watcher: W) -> bool:
     """Remove a watcher from `table`. Return whether it was the last one for its key."""
     watchers = table[key]
     del watchers[watcher]

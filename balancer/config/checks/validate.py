@@ -165,7 +165,7 @@ def _without_pool(listener: str, source: Source) -> Problem:
 # A mark describes an occupied address, for finding conflicts. It is ("address", IP address, port) or ("path", path, 0).
 # For 0.0.0.0 and [::], it is ("every", IP version, port). ("some", IP version, port) means that at least one address of
 # this version is occupied.
-_Mark = tuple[str, str, int]
+type _Mark = tuple[str, str, int]
 
 
 class _Claim(NamedTuple):

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     Mark = CMark | PlainMark
 
-Spot = tuple[int, int]  # line and column, counted from 1
+type Spot = tuple[int, int]  # line and column, counted from 1
 
 DEPTH_MAX = 32  # the deepest key of the schema is at level 7
 TOO_DEEP = f"nested more than {DEPTH_MAX} levels deep, which no configuration needs"

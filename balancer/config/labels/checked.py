@@ -27,7 +27,7 @@ TOGETHER: Final = 50
 _LISTENER: Final = "containers"
 _LISTENERS: Final = {_LISTENER: {"bind": "127.0.0.1:1"}}
 
-Parts = dict[str, Any]
+type Parts = dict[str, Any]
 
 
 class Plain(msgspec.Struct, frozen=True):

@@ -6,7 +6,7 @@ An empty mapping is always true.
 from collections.abc import Sequence
 from typing import Any
 
-Conditions = dict[str, Any]
+type Conditions = dict[str, Any]
 
 _LISTS = ("hosts", "path", "path_prefix", "methods", "client")
 _EXCLUDED = {"path": ("path_prefix", "path_regex"), "path_prefix": ("path",), "path_regex": ("path",)}

@@ -4,7 +4,7 @@ from typing import Final, Literal
 
 import msgspec
 
-State = Literal["running", "starting", "unhealthy", "stopping", "paused", "ended"]
+type State = Literal["running", "starting", "unhealthy", "stopping", "paused", "ended"]
 """`running` includes `healthy`. `starting` means that the health check of the container has not succeeded yet."""
 
 ENDING: Final = ("stopping", "ended")

@@ -33,7 +33,7 @@ _PROJECT, _SERVICE = "com.docker.compose.project", "com.docker.compose.service"
 _OLD: Final = ("frontend", "backend", "port", "protocol", "weight")
 """The first words of labels for Traefik 1."""
 
-Settings = dict[str, str]
+type Settings = dict[str, str]
 
 
 class LabelProblem(msgspec.Struct, frozen=True, order=True):

@@ -8,7 +8,7 @@ import msgspec
 from balancer.config.labels.conditions import Conditions, both
 from balancer.config.labels.options import LabelError
 
-Section = dict[str, Any]
+type Section = dict[str, Any]
 
 _BEFORE_ACTIONS: Final = ("allow", "deny", "rate_limits", "basic_auth", "forward_auth")
 """Route settings that check a request before a redirect. A redirect inherits them from the middlewares before it."""

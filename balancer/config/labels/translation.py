@@ -154,7 +154,7 @@ class _Planned(msgspec.Struct, frozen=True):
         return self.is_closed or self.draft.is_protected
 
 
-_Written = tuple[_Planned, Parts, Mapping[str, tuple[str, ...]]]
+type _Written = tuple[_Planned, Parts, Mapping[str, tuple[str, ...]]]
 """A router, its parts of a configuration file, and the listeners of each route."""
 
 

@@ -1,6 +1,6 @@
 """Listeners: their addresses, TLS settings, limits and timeouts, as plain structures."""
 
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from balancer.config.model.access import BasicAuth
 from balancer.config.model.access_log import AccessLog
@@ -18,7 +18,7 @@ from balancer.config.model.tcp import Tcp
 from balancer.config.model.tokens import Jwt, Oidc, TokenLogins, token_logins
 from balancer.config.model.udp import Udp
 
-LoginSettings: TypeAlias = TokenLogins | BasicAuth | ForwardAuth
+LoginSettings = TokenLogins | BasicAuth | ForwardAuth
 
 
 class Bind(Struct, frozen=True, kw_only=True):

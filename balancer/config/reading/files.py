@@ -9,8 +9,8 @@ BYTES_MAX = 4 * 1024 * 1024  # bytes of all files together; 20,000 backends need
 # site stays below the limit.
 FILES_MAX = 1000
 
-Found = tuple[str, bytes]  # the name of a file, for messages, and its content
-Reader = Callable[[str], Sequence[Found]]  # returns the files that match a pattern of `include`, sorted
+type Found = tuple[str, bytes]  # the name of a file, for messages, and its content
+type Reader = Callable[[str], Sequence[Found]]  # returns the files that match a pattern of `include`, sorted
 
 
 class Texts(msgspec.Struct, frozen=True):

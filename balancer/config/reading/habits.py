@@ -23,7 +23,7 @@ from balancer.config.schema.routes import Route
 from balancer.config.schema.scalars import NULLS, is_off, shown
 from balancer.config.schema.sticky import Sticky
 
-Report = Callable[[Scalar, str], None]
+type Report = Callable[[Scalar, str], None]
 """Takes a key of the mapping, and what is wrong with it."""
 
 PROTOCOL_KEYS: Final = ("protocol", "mode", "type")

@@ -65,7 +65,7 @@ class Sequence(Node):
     items: list[Node] = msgspec.field(default_factory=list)
 
 
-Entries = dict[str, tuple[Scalar, Node]]
+type Entries = dict[str, tuple[Scalar, Node]]
 
 
 class Mapping(Node):

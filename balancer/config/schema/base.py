@@ -4,7 +4,7 @@ and a section may have a short form.
 
 from functools import cache, partial
 from types import UnionType
-from typing import Any, ClassVar, TypeVar, Union, get_args, get_origin, overload
+from typing import Any, ClassVar, Union, get_args, get_origin, overload
 
 import msgspec
 from pydantic import BaseModel, ConfigDict, Field, GetCoreSchemaHandler, GetJsonSchemaHandler, model_validator
@@ -149,14 +149,13 @@ def model_at(root: type[Base], path: tuple[str | int, ...]) -> type[Base] | None
     return inner if kind == "model" else None
 
 
-_Plain = TypeVar("_Plain", bound=model.Struct)
-
-
 @overload
-def same(source: Base, target: type[_Plain], base: str = "", /, **others: object) -> _Plain: ...
+def same[Plain: model.Struct](source: Base, target: type[Plain], base: str = "", /, **others: object) -> Plain: ...
 @overload
-def same(source: None, target: type[_Plain], base: str = "", /, **others: object) -> None: ...
-def same(source: Base | None, target: type[_Plain], base: str = "", /, **others: object) -> _Plain | None:
+def same[Plain: model.Struct](source: None, target: type[Plain], base: str = "", /, **others: object) -> None: ...
+def same[Plain: model.Struct](
+    source: Base | None, target: type[Plain], base: str = "", /, **others: object
+) -> Plain | None:
     """Convert `source` into a structure of the type `target`. Fields with equal names are copied. `others` has the
     values of the remaining fields, and may also override copied fields. If `source` is None, return None.
 

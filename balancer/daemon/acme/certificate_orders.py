@@ -48,8 +48,8 @@ attempt.
 _ASK_AGAIN: Final = 6 * HOUR
 """If the authority does not answer when we ask for a renewal time, we ask again after this many seconds."""
 
-Reapply = Callable[[], Awaitable[ReloadResult]]
-Step = Callable[[CertificateState], Awaitable[None]]
+type Reapply = Callable[[], Awaitable[ReloadResult]]
+type Step = Callable[[CertificateState], Awaitable[None]]
 
 
 class CertificateOrders:

@@ -23,7 +23,7 @@ IDLE: Final = 30.0
 The wait is long, because each start of the process costs a second of processor time.
 """
 
-Publish = Callable[[Challenge], Awaitable[None]]
+type Publish = Callable[[Challenge], Awaitable[None]]
 _ANSWER: msgspec.json.Decoder[Answer | Challenge] = msgspec.json.Decoder(Answer | Challenge)
 
 

@@ -8,7 +8,7 @@ from typing import Literal
 
 import msgspec
 
-ChallengeKind = Literal["http", "tls", "dns"]
+type ChallengeKind = Literal["http", "tls", "dns"]
 
 
 class Account(msgspec.Struct, frozen=True):

@@ -95,7 +95,7 @@ PROBLEMS_MAX = 5  # the status shows at most this many problems of a refused fil
 GAUGES_PER_TURN = 500  # after this many gauges (about 2 ms), other tasks can run
 SUMMARIES_PER_TURN = 100
 
-Finder = Callable[[], Iterable[Problem] | Awaitable[Iterable[Problem]]]
+type Finder = Callable[[], Iterable[Problem] | Awaitable[Iterable[Problem]]]
 
 
 class AdminView:

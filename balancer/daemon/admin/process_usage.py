@@ -11,7 +11,7 @@ from balancer.clock import cpu_time
 from balancer.telemetry.aggregate import SUPERVISOR, Aggregate
 from balancer.telemetry.registry import Sample
 
-_Labels = tuple[str, ...]
+type _Labels = tuple[str, ...]
 
 
 class ProcessUsage:

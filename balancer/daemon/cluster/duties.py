@@ -33,9 +33,9 @@ REST = 1.0
 The pause lets other balancers win that election. It also keeps a failing duty from restarting in a tight loop.
 """
 
-Work = Callable[[Compare], Awaitable[None]]
+type Work = Callable[[Compare], Awaitable[None]]
 """Does the task of a duty, until it is cancelled or has nothing more to do. It gets the guard of the duty."""
-Relief = Callable[[], Awaitable[None]]
+type Relief = Callable[[], Awaitable[None]]
 """Makes room in a full store. Every balancer may do this, because no balancer can win a duty in a full store."""
 
 

@@ -6,7 +6,6 @@ after it was deleted or had a valid value.
 
 import sys
 from collections.abc import Callable, Collection
-from typing import Generic, TypeVar
 
 from balancer.cluster.store.responses import Event, EventType, RangeResponse
 from balancer.daemon.cluster.link import ReadAgainError
@@ -16,11 +15,8 @@ from balancer.telemetry.logs import get_logger
 
 log = get_logger()
 
-Name = TypeVar("Name")
-Value = TypeVar("Value")
 
-
-class KeyMirror(Generic[Name, Value]):
+class KeyMirror[Name, Value]:
     """The keys below `prefix`. `values` maps each name to its valid value.
 
     `ClusterLink.follow` calls `read` and `apply` with every change of these keys.

@@ -73,9 +73,9 @@ TTL.
 MEMBER = "the cluster member of this balancer"
 """The name of the embedded member in messages. Its private connections have no address that could be shown."""
 
-Read = Callable[[RangeResponse], None]
-Apply = Callable[[Event], None]
-Reached = Callable[[], None]
+type Read = Callable[[RangeResponse], None]
+type Apply = Callable[[Event], None]
+type Reached = Callable[[], None]
 
 
 class ReadAgainError(Exception):

@@ -26,7 +26,7 @@ VALUE_MAX = 4096
 _BY_MAX = 200
 _NO_PLACE = f"a key looks like {PREFIX}POOL/NAME, both percent-encoded"
 
-Place = tuple[str, str]  # the names of a pool and of a backend
+type Place = tuple[str, str]  # the names of a pool and of a backend
 
 
 class UnreadableChangeError(BalancerError):

@@ -45,7 +45,7 @@ _NO_ANSWER = "it has not answered yet"
 _WARNINGS = {kind.name for kind in (problem_kinds.MEMBER_LOST, problem_kinds.TOLERANCE_LOW, problem_kinds.DISK_SLOW)}
 
 # Problems, each with its delay: the seconds that it must last before it is shown.
-_Found = Iterator[tuple[Problem, float]]
+type _Found = Iterator[tuple[Problem, float]]
 
 
 class Membership:

@@ -8,7 +8,7 @@ So the right to write keys is not enough to change a value, to copy it to anothe
 
 import hmac
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -18,8 +18,6 @@ from balancer.cluster.store.responses import KeyValue
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
 VERSION: Final = 1
-
-T = TypeVar("T")
 
 
 class NotSignedError(UnreadableJsonError):
@@ -40,7 +38,7 @@ def matches(signature: str, expected: str) -> bool:
     return hmac.compare_digest(signature.encode(), expected.encode())
 
 
-def read_signed(stored: KeyValue, kind: type[T], token: str | None) -> T | None:
+def read_signed[T](stored: KeyValue, kind: type[T], token: str | None) -> T | None:
     """Return the content, or None if the first write has only begun. Raises UnreadableJsonError and NotSignedError."""
     if not stored.value:
         return None

@@ -35,7 +35,7 @@ EXIT_GRACE = 5.0  # seconds for threads and `atexit`; a stop waits meanwhile, an
 _REPORT_MAX = 32 << 20  # bytes; the first report has the source of the user's modules
 _RUNNER = str(Path(__file__).resolve().with_name("runner.py"))
 
-Sources = dict[str, tuple[str, str]]
+type Sources = dict[str, tuple[str, str]]
 """The path and the text of the user's modules, by name."""
 
 

@@ -10,7 +10,6 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from balancer.cache.store.messages import FORMAT
 from balancer.config.model import Bind
@@ -56,9 +55,6 @@ ENDS_WITHIN = 5.0
 
 class UpgradeFailedError(BalancerError):
     """The successor does not serve, so this supervisor continues to serve. The text has the reason."""
-
-
-M = TypeVar("M", Hello, Prepared, Serving)
 
 
 class Successor:
@@ -151,7 +147,7 @@ class Successor:
         for first in range(0, len(descriptors), most):
             self._channel.send(UdpAddress(address.listener, address.bind), descriptors[first : first + most])
 
-    async def _next(self, wanted: type[M], timeout: float, late: str) -> M:
+    async def _next[M: (Hello, Prepared, Serving)](self, wanted: type[M], timeout: float, late: str) -> M:
         """Wait for the successor's next message, which must be of the type `wanted`.
 
         Raises UpgradeFailedError if the message has another type, or if the successor ends or takes too long.

@@ -40,7 +40,7 @@ EARLY: Final = 0.02
 less than the jitter. Probes cost much less in a batch than one by one.
 """
 
-Probe = Callable[[Target, HealthCheck, Tls | None], Coroutine[Any, Any, ProbeResult]]
+type Probe = Callable[[Target, HealthCheck, Tls | None], Coroutine[Any, Any, ProbeResult]]
 
 
 class Check(NamedTuple):

@@ -11,7 +11,7 @@ from balancer.config.model import Config
 
 EVERY = 1.0  # seconds between two calls of `ended`; workers report their counts once per second
 
-Place = tuple[str, str]  # the names of a pool and of a backend
+type Place = tuple[str, str]  # the names of a pool and of a backend
 
 
 class KeptSessions:

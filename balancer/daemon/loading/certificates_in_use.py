@@ -20,7 +20,7 @@ log = get_logger()
 EVERY = 60.0  # seconds between two checks
 FILES_PER_PAUSE = 10  # after this many files (2 ms), the event loop gets time for other work
 
-_Key = tuple[str, Purpose]
+type _Key = tuple[str, Purpose]
 
 
 class _InUse(msgspec.Struct, frozen=True):

@@ -22,7 +22,7 @@ class UnusableFileError(BalancerError):
     """The configuration file could not be read, so it is unknown whether its content is valid."""
 
 
-SharedTexts = Callable[[str, str | None], Mapping[str, bytes]]
+type SharedTexts = Callable[[str, str | None], Mapping[str, bytes]]
 """Gets the path of a configuration file and its `runtime_dir`. Returns the shared configurations by name."""
 
 

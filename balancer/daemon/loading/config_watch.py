@@ -17,7 +17,7 @@ from balancer.transport.scheduling.ticks import sleep_about
 
 EVERY = 0.5  # seconds between two checks
 
-Look = tuple[tuple[str, FileState], ...] | None
+type Look = tuple[tuple[str, FileState], ...] | None
 
 
 def look(path: str, include: Iterable[str] = ()) -> Look:

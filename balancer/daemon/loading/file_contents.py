@@ -5,7 +5,6 @@ in the process that has permission to read these files.
 import ssl
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -18,8 +17,6 @@ from balancer.daemon.loading.tls_files import TlsFiles
 from balancer.errors import BalancerError
 from balancer.transport.tls.contexts import load_authorities
 from balancer.transport.tls.key_pairs import UnusableFileError, load_pair
-
-_Content = TypeVar("_Content")
 
 
 # The tag is part of the wire format, which the supervisor of the previous version reads too.
@@ -50,9 +47,9 @@ def read_replaced(wanted: Sequence[TlsFiles | str]) -> FileContents:
     )
 
 
-def _read_each(read: Callable[[str], _Content], paths: Iterable[str]) -> tuple[dict[str, _Content], list[str]]:
+def _read_each[Content](read: Callable[[str], Content], paths: Iterable[str]) -> tuple[dict[str, Content], list[str]]:
     """Return the contents of usable files by path, and the reasons why the others cannot be used."""
-    contents: dict[str, _Content] = {}
+    contents: dict[str, Content] = {}
     problems: list[str] = []
     for path in paths:
         try:

@@ -27,7 +27,7 @@ class FileState(NamedTuple):
         return self.ctime_ns / 1e9 > now - BEFORE_FIRST_CHECK
 
 
-Look = FileState | None
+type Look = FileState | None
 """None if this process cannot see the file."""
 
 

@@ -6,7 +6,7 @@ Invariant: no message quotes the answer to a request with a code, token or secre
 import base64
 import re
 from collections.abc import Iterable
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 from urllib.parse import urlsplit
 
 import msgspec
@@ -15,8 +15,6 @@ from balancer.config.model import Provider
 from balancer.config.model.tokens import is_loopback
 from balancer.errors import BalancerError
 from balancer.protocols.logins.claims import claim, email_mark, shown
-
-T = TypeVar("T")
 
 # Without a user, a fragment, or a character that could end a field. Browsers accept at least this length.
 _URL: Final = re.compile(r"https?://[\w.:\[\]-]{1,260}([/?][\w.~:/?@!$&'()*+,;=%\[\]-]{0,1700})?", re.ASCII)
@@ -61,7 +59,7 @@ class _KeySet(msgspec.Struct, frozen=True):
     keys: list[dict[str, object]]
 
 
-def decoded(body: bytes, kind: type[T]) -> T | None:
+def decoded[T](body: bytes, kind: type[T]) -> T | None:
     try:
         return msgspec.json.decode(body.removeprefix(b"\xef\xbb\xbf"), type=kind)
     except msgspec.DecodeError, UnicodeDecodeError, RecursionError:

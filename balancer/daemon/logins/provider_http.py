@@ -33,7 +33,7 @@ BACKEND_CONNECT_TIMEOUT: Final = 2.0  # leaves time for other backends
 BODY_MAX: Final = 512 * 1024  # bytes; enough for 200 keys with their certificates
 _FIELDS: Final = {"accept": "application/json", "user-agent": f"balancer/{__version__}", "connection": "close"}
 
-StandingOf = Callable[[int], Standing | None]
+type StandingOf = Callable[[int], Standing | None]
 
 
 class SilenceError(ProviderError):

@@ -27,7 +27,7 @@ from balancer.transport.scheduling.containment import keep_running
 KEPT_FOR = 120.0  # seconds for which a removed provider or client still serves the requests of older generations
 _UNKNOWN: Final = "the provider is not in the configuration"
 
-_Name = tuple[Provider, str]  # with a client ID, or with "" for the provider itself
+type _Name = tuple[Provider, str]  # with a client ID, or with "" for the provider itself
 
 
 class Providers:

@@ -8,16 +8,12 @@ Invariant: an entry that an operator has changed since the reload keeps its new 
 """
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 from msgspec.structs import replace
 
 from balancer.config.model import Config
 from balancer.config.renames import Hosts, Renames, renames_in_file
 from balancer.daemon.overrides.live_changes import LiveChanges
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
 
 
 class Trial:
@@ -68,7 +64,9 @@ class Trial:
         return live
 
 
-def _undone(before: Mapping[Key, Value], after: Mapping[Key, Value], now: Mapping[Key, Value]) -> dict[Key, Value]:
+def _undone[Key, Value](
+    before: Mapping[Key, Value], after: Mapping[Key, Value], now: Mapping[Key, Value]
+) -> dict[Key, Value]:
     restored = {key: value for key, value in before.items() if now.get(key) == after.get(key)}
     changed_since = {key: value for key, value in now.items() if value != after.get(key)}
     return restored | changed_since

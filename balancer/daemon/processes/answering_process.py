@@ -21,7 +21,7 @@ _LINE_MAX: Final = 1 << 20
 """The maximum length of an answer in bytes. Each answer is one line. A certificate with its chain has 10 KB."""
 _OUTPUT_MAX: Final = 2000  # only this many bytes at the end of the process's error output are read
 
-Spawn = Callable[[int, int], Child]
+type Spawn = Callable[[int, int], Child]
 
 
 class AnsweringProcess(msgspec.Struct, frozen=True):

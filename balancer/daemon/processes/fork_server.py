@@ -43,7 +43,7 @@ TIMEOUT = 5.0  # seconds for each step of a fork, which takes milliseconds; the 
 _MESSAGE_MAX: Final = 128 * 1024  # like an argument of a command in Linux
 _STREAMS: Final = (0, 1, 2)
 
-Mains = Mapping[str, Callable[[str], int]]
+type Mains = Mapping[str, Callable[[str], int]]
 """For each entry module, the function that does the same. It gets the argument, and returns the exit code."""
 
 
@@ -100,7 +100,7 @@ class ForkedProcess:
             os.kill(self.pid, signal.SIGKILL)
 
 
-Child = ForkedProcess | subprocess.Popen[bytes]
+type Child = ForkedProcess | subprocess.Popen[bytes]
 
 
 class _Server(msgspec.Struct, frozen=True):

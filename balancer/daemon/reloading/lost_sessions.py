@@ -11,7 +11,7 @@ from balancer.daemon.reloading.emptied_pools import pool_users
 from balancer.daemon.reloading.plan import Target
 from balancer.daemon.workers.messages import Prepare
 
-_Files = Mapping[str, bytes]
+type _Files = Mapping[str, bytes]
 _NAMES_MAX = 5  # backends in one warning
 
 

@@ -38,7 +38,7 @@ from balancer.telemetry.logs import get_logger
 
 log = get_logger()
 
-Backends = dict[str, dict[str, Backend]]
+type Backends = dict[str, dict[str, Backend]]
 """The configuration entries of all backends, first by pool name and then by backend name."""
 Edit = Callable[[LiveChanges, Config], LiveChanges]
 """An operator's edit. It receives the present live changes and the configuration of the file, and returns the new live

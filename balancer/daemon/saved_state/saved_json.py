@@ -7,14 +7,11 @@ Invariant: a reader finds either the complete old file or the complete new file.
 """
 
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
 from balancer.atomic_file import replacing
 from balancer.errors import BalancerError
-
-T = TypeVar("T")
 
 
 class UnreadableJsonError(BalancerError):
@@ -30,14 +27,14 @@ def version_of(data: bytes) -> int:
     return _decode(data, _Version).version
 
 
-def decode(data: bytes, kind: type[T], version: int) -> T:
+def decode[T](data: bytes, kind: type[T], version: int) -> T:
     """Return the object in `data`. Raises UnreadableJsonError if the data is damaged or has another version."""
     if (found := version_of(data)) != version:
         raise UnreadableJsonError(f"it has version {found}, and this program reads version {version}")
     return _decode(data, kind)
 
 
-def _decode(data: bytes, kind: type[T]) -> T:
+def _decode[T](data: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(data, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

@@ -35,7 +35,7 @@ AGAIN_FIRST, AGAIN_MAX = 0.2, 5.0
 LACKING_AGAIN = 10.0
 NAMES_MAX = 20
 
-UpdatePools = Callable[[Collection[str]], Awaitable[ReloadResult]]
+type UpdatePools = Callable[[Collection[str]], Awaitable[ReloadResult]]
 """Makes the workers use the present backends of the pools with these names."""
 
 

@@ -9,7 +9,7 @@ from balancer.config.model import Backend, Config, Pool, ResolvedBackend
 from balancer.config.renames import NO_RENAMES, Renames
 from balancer.daemon.workers.shared_memory import Identity, SlotAllocator
 
-Address = tuple[str, int, str]  # (ip, port, "") or ("", 0, path of a Unix socket), as in ResolvedBackend.address
+type Address = tuple[str, int, str]  # (ip, port, "") or ("", 0, path of a Unix socket), as in ResolvedBackend.address
 
 
 class Resolution(msgspec.Struct, frozen=True):

@@ -20,7 +20,7 @@ from balancer.telemetry.metrics import BACKEND_IN_FLIGHT
 from balancer.telemetry.registry import Sample
 
 SEND_EVERY = 0.5  # seconds between two reports; `drain --wait` also checks the number of requests this often
-Labels = tuple[str, str]  # pool, backend
+type Labels = tuple[str, str]  # pool, backend
 
 
 def predecessor_loads(generation: Prepare, counted: Aggregate) -> PredecessorLoads:

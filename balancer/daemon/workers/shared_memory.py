@@ -12,7 +12,7 @@ import os
 from collections.abc import Callable, Hashable, Iterable, Mapping, MutableSequence, Sequence
 from enum import IntEnum
 from threading import Lock
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 from balancer.balancing.backend import LoadTable
 from balancer.daemon.workers import limit_memory, queue_memory
@@ -190,10 +190,7 @@ class SlotsExhaustedError(BalancerError):
     """The configurations in use have more backends or listeners than the shared memory has columns."""
 
 
-K = TypeVar("K", bound=Hashable)
-
-
-class _Held(Generic[K]):
+class _Held[K: Hashable]:
     """A name with its number. `users` is the number of generations that contain this name."""
 
     __slots__ = ("name", "number", "users")
@@ -204,7 +201,7 @@ class _Held(Generic[K]):
         self.users = 0
 
 
-class Allocator(Generic[K]):
+class Allocator[K: Hashable]:
     """Assigns each name a number below `capacity`. Two names of a generation never have the same number. No I/O.
 
     A name keeps its number as long as any generation contains the name. After that, the number becomes free as soon as

@@ -11,7 +11,7 @@ from pathlib import PurePosixPath
 
 WORKERS_MAX = 256  # the maximum number of workers in the configuration
 
-Read = Callable[[str], str]
+type Read = Callable[[str], str]
 """A function that returns the text of a file. It raises OSError."""
 
 

@@ -21,7 +21,7 @@ NEW_ID: Final = b"(a new ID)"
 _OF_BACKEND: Final = b"of-the-backend"  # a placeholder for any value in the response of a backend
 _MADE_PRIVATE: Final = f"{_OF_BACKEND.decode()}, private"  # its Cache-Control behind a login
 
-Fields = dict[str, tuple[str, list[str]]]
+type Fields = dict[str, tuple[str, list[str]]]
 """Maps the lower-case name of each field to its name as written, and its values."""
 
 

@@ -25,7 +25,7 @@ from balancer.diagnosis.simulation.timeline import Timeline, Timeouts
 from balancer.diagnosis.simulation.worker import Worker
 from balancer.proxy.upstream.pool_plan import AttemptTimeouts
 
-MakeStrategy = Callable[[LoadTable, Random], Strategy]
+type MakeStrategy = Callable[[LoadTable, Random], Strategy]
 
 
 def simulate(

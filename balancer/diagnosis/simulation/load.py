@@ -8,7 +8,7 @@ from typing import Final, Literal
 
 import msgspec
 
-State = Literal["up", "paused", "down"]
+type State = Literal["up", "paused", "down"]
 
 FAILS_AFTER: Final = 0.001  # seconds that a described backend needs for an error
 OTHER_ROUTE: Final = "other"  # the route of the requests that belong to no described route

@@ -12,9 +12,9 @@ from balancer.diagnosis.simulation.scenario import Job
 from balancer.diagnosis.simulation.timeline import Timeline
 from balancer.errors import UPSTREAM_RESET, Outcome
 
-Work = tuple[float, Outcome, int]
+type Work = tuple[float, Outcome, int]
 """The seconds for which a request occupies a slot, its outcome, and its status."""
-_Running = tuple[float, Job, Outcome, int]  # the time at which the work ends, and its result
+type _Running = tuple[float, Job, Outcome, int]  # the time at which the work ends, and its result
 
 
 class Slots:

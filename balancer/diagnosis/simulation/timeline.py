@@ -7,9 +7,7 @@ import math
 from collections import deque
 from collections.abc import Callable
 from heapq import heappop, heappush
-from typing import Any, Generic, Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Protocol
 
 
 class Timeline:
@@ -22,7 +20,7 @@ class Timeline:
         self._calls: list[tuple[float, int, Callable[[Any], object], Any]] = []
         self._planned = 0
 
-    def at(self, when: float, call: Callable[[T], object], argument: T) -> None:
+    def at[T](self, when: float, call: Callable[[T], object], argument: T) -> None:
         """Plan `call(argument)`. `when` must not be in the past. O(log calls)."""
         self._planned += 1
         heappush(self._calls, (when, self._planned, call, argument))
@@ -78,10 +76,7 @@ class Expiring(Protocol):
         """Called when the time is up."""
 
 
-E = TypeVar("E", bound=Expiring)
-
-
-class Timeouts(Generic[E]):
+class Timeouts[E: Expiring]:
     """Time limits of the same length. They expire in the order in which they began, so one timer is enough for all."""
 
     __slots__ = ("_is_planned", "_running", "_seconds", "_timeline")

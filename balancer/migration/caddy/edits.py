@@ -17,7 +17,7 @@ from balancer.migration.patterns import escaped, replaced_prefix
 from balancer.migration.plan import Loss, Match, Plan, Rule
 from balancer.migration.words import use
 
-Change = Callable[[Rule], None]
+type Change = Callable[[Rule], None]
 _PATH: Final = r"\{(?:http\.request\.)?(?:uri|path|uri\.path)\}"
 _PREFIXES_ONLY: Final = "only prefixes of paths can be replaced"
 LONGER_NAMES: Final = "Caddy also removes the prefix /api from longer names such as /apix. Here they stay as they are."

@@ -49,8 +49,8 @@ from balancer.migration.units import byte_size
 from balancer.migration.variables import filled
 from balancer.migration.words import flag, use
 
-Scope = dict[str, Directive]  # the named matchers of a block, and the last `root` for all requests
-Rules = list[Rule]
+type Scope = dict[str, Directive]  # the named matchers of a block, and the last `root` for all requests
+type Rules = list[Rule]
 _PROXIES: Final = ("reverse_proxy", "php_fastcgi")
 _NOT_FOUND: Final = {"respond": {"status": 404}}
 _UNLOGGED: Final = ("log_skip", "skip_log")

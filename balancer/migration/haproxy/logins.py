@@ -17,7 +17,7 @@ ACTIONS: Final = ("lua.auth-request", "lua.auth-intercept")
 LET_IN: Final = "txn.auth_response_successful"
 """This variable is true if the service accepts the client."""
 
-Asked = tuple[str, tuple[str, ...]]
+type Asked = tuple[str, tuple[str, ...]]
 """The name of a userlist, and groups. If the list of groups is not empty, a user must belong to one of the groups."""
 
 

@@ -5,11 +5,10 @@ Invariant: only `take` and `agree` mark words as used.
 
 import re
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from balancer.migration.words import use
 
-_Value = TypeVar("_Value")
 _FLAGS: Final = re.compile(
     r"(?:no-|force-|send-proxy|check-(?:reuse-pool|send-proxy|sni-auto|ssl)$).*|accept-proxy|agent-check|allow-0rtt"
     r"|backup|check|defer-accept|disabled|enabled|generate-certificates|non-stick|prefer-client-ciphers|quic-force-retry"
@@ -57,7 +56,7 @@ class Options:
         self.take(name)
         return name in self
 
-    def parsed(self, name: str, parse: Callable[[str], _Value | None]) -> _Value | None:
+    def parsed[Value](self, name: str, parse: Callable[[str], Value | None]) -> Value | None:
         """Take an option, but only if `parse` understands its value."""
         value = parse(self.get(name)) if name in self else None
         if value is not None:

@@ -14,7 +14,7 @@ from balancer.migration.haproxy.sections import Section
 from balancer.migration.haproxy.values import placeholder
 from balancer.migration.units import duration, seconds
 
-Counted = tuple[str, str, int]
+type Counted = tuple[str, str, int]
 """A criterion such as `sc_http_req_rate(0) gt 20`: its name, its arguments, and the highest value that passes."""
 
 BODY: Final = "body"

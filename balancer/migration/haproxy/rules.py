@@ -34,7 +34,7 @@ from balancer.migration.units import duration, present
 from balancer.migration.words import flag, use
 from balancer.routing.header_editor import is_written
 
-Change = Callable[[Rule], None]
+type Change = Callable[[Rule], None]
 STATISTICS: Final = "statistics"  # the name of the route for a protected page of statistics
 _REFUSALS: Final = ("deny", "tarpit", "reject", "silent-drop", "close")
 _ANSWERS: Final = (*_REFUSALS, "return", "redirect")

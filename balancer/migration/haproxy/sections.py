@@ -3,7 +3,7 @@
 import re
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct, field
 
@@ -27,7 +27,6 @@ _PIECE: Final = re.compile(
 _ADDRESSES: Final = {"bind": 1, "nameserver": 2, "server": 2, "server-template": 3}
 _ESCAPES: Final = {"n": "\n", "r": "\r", "t": "\t"}
 _OLD_TIMEOUTS: Final = {"clitimeout": "client", "contimeout": "connect", "srvtimeout": "server"}
-_Value = TypeVar("_Value")
 
 
 class Line(Struct):
@@ -111,7 +110,7 @@ class Section(Struct):
         line = self.last(*names)
         return line.args[len(names) - 1] if line is not None and len(line.args) >= len(names) else ""
 
-    def parsed(self, names: Sequence[str], parse: Callable[[str], _Value | None]) -> _Value | None:
+    def parsed[Value](self, names: Sequence[str], parse: Callable[[str], Value | None]) -> Value | None:
         """Return the parsed word after `names`, or None. Marks the word if `parse` understands it."""
         word = self.value(*names)
         value = parse(word) if word else None

@@ -36,7 +36,7 @@ _MYSQL_LOGIN_HEAD: Final = struct.pack("<IIB23x", 0x8200, 1 << 24, 33)
 _MYSQL_QUIT: Final = b"\1"
 _MYSQL_OK: Final = "000002000000"  # a short packet with the sequence number 2: OK, no rows, no insert ID
 
-Step = tuple[str, str]
+type Step = tuple[str, str]
 """Our key and its value. The key is "" if the step has no counterpart."""
 
 

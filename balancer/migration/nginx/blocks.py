@@ -3,7 +3,7 @@
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -41,8 +41,6 @@ _MASKED: Final = "$\ue003\\1\ue004"
 _UNMASK: Final = str.maketrans("\ue003\ue004", "{}")
 _NEEDLESS_BRACES: Final = re.compile(r"\$\{([a-z]\w*)\}(?!\w|\$\{?[A-Z])")
 _COMMENT_OR_VARIABLE: Final = re.compile(rf"(?m)^[ \t]*#.*|{_TEMPLATE.pattern}")
-
-_Value = TypeVar("_Value")
 
 
 class Directive(Struct):
@@ -103,7 +101,7 @@ class Scope:
     def is_on(self, name: str) -> bool:
         return self.choice(name, "on", "off") == "on"
 
-    def parsed(self, name: str, parse: Callable[[str], _Value | None]) -> _Value | None:
+    def parsed[Value](self, name: str, parse: Callable[[str], Value | None]) -> Value | None:
         """Parse the first word of a directive. The word stays unused if `parse` returns None."""
         return next((_used(word, parse(word)) for word in self._first(name)), None)
 
@@ -115,7 +113,7 @@ class Scope:
         return found.args[:1]
 
 
-def parsed_option(words: Iterable[str], name: str, parse: Callable[[str], _Value | None]) -> _Value | None:
+def parsed_option[Value](words: Iterable[str], name: str, parse: Callable[[str], Value | None]) -> Value | None:
     """Parse the value of the word `NAME=VALUE`. The word stays unused if `parse` returns None."""
     return next((_used(word, parse(word.partition("=")[2])) for word in words if word.startswith(f"{name}=")), None)
 
@@ -128,7 +126,7 @@ def whole_number(text: str) -> int | None:
     return int(text) if text.isascii() and text.isdigit() else None
 
 
-def _used(word: str, value: _Value | None) -> _Value | None:
+def _used[Value](word: str, value: Value | None) -> Value | None:
     if value is not None:
         use(word)
     return value

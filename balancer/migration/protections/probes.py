@@ -36,7 +36,7 @@ class Probe(Struct, frozen=True):
     client: str = ""
 
 
-Subject = Literal["listener", "bind", "scheme", "host", "path", "method"]
+type Subject = Literal["listener", "bind", "scheme", "host", "path", "method"]
 
 
 class Pattern(Struct, frozen=True):
@@ -56,7 +56,7 @@ class AnyOf(Struct, frozen=True):
     parts: list[Condition]
 
 
-Condition = Pattern | IPv4Network | IPv6Network | Not | AllOf | AnyOf | bool | None
+type Condition = Pattern | IPv4Network | IPv6Network | Not | AllOf | AnyOf | bool | None
 
 
 class Protection(Struct, frozen=True):

@@ -40,7 +40,7 @@ _SAMPLES: Final = {
 }
 """Maps the endings of labels to valid values."""
 
-Option = tuple[tuple[str, ...], tuple[int, ...], str]
+type Option = tuple[tuple[str, ...], tuple[int, ...], str]
 """An option of a file: the steps of its name, the line of each step, and the value as text."""
 
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Final
 
-Names = tuple[bytes, ...]
+type Names = tuple[bytes, ...]
 """Names in lower case. `-` also stands for `_`, and `?` for any sign but the colon.
 
 PHP and WSGI read both X-User and X_User as HTTP_X_USER. So a client could otherwise forge a field that we set.
@@ -56,7 +56,7 @@ def _pattern(names: Names) -> re.Pattern[bytes]:
     return re.compile(b"(?:%b):" % b"|".join(spellings), re.IGNORECASE)
 
 
-_Functions = tuple[
+type _Functions = tuple[
     Callable[[bytes, bytes], list[bytes]],
     Callable[[bytes, Names], bool],
     Callable[[bytes, Names], bytes],

@@ -11,8 +11,8 @@ from typing import Final
 from balancer.protocols.http1.field_lines import field_values
 from balancer.protocols.http1.message import WEBSOCKET, ResponseHead
 
-Edit = Callable[[bytes], bytes]
-RequestEdit = Callable[[bytes, bytes], tuple[bytes, bytes]]
+type Edit = Callable[[bytes], bytes]
+type RequestEdit = Callable[[bytes, bytes], tuple[bytes, bytes]]
 """Changes the client's field lines and our own field lines, and returns both."""
 
 OF_BACKEND: Final = b"\0"

@@ -15,7 +15,7 @@ CLIENTS_REMEMBERED: Final = 1024
 _ZERO: Final = 0x30
 _DOT: Final = 0x2E
 
-IpNumber = tuple[int, int]
+type IpNumber = tuple[int, int]
 """The version (4 or 6) and the address as a number."""
 
 

@@ -5,7 +5,7 @@ Invariant: the balancer treats and shows them as IPv4 addresses, so that a clien
 
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network
 
-Address = IPv4Address | IPv6Address
+type Address = IPv4Address | IPv6Address
 
 
 def plain_address(address: Address) -> Address:

@@ -13,7 +13,7 @@ from typing import Final
 from balancer.protocols.http1.ip_numbers import ipv4_number
 from balancer.protocols.http1.mapped_addresses import plain_network
 
-Network = tuple[int, int, int]
+type Network = tuple[int, int, int]
 """The version, the first address and the length of the prefix."""
 
 UNLISTED: Final = -1

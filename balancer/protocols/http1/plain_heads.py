@@ -19,13 +19,15 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-ProxyLines = list[tuple[bytes, int, int, bytes]]
+type ProxyLines = list[tuple[bytes, int, int, bytes]]
 """The lines that a proxy in front has added: the name in lower case, the start, the end and the value."""
-PlainRequest = tuple[int, bytes, bytes, int, bytes, bytes, int, list[tuple[int, int]], bool, bool, ProxyLines | None]
+type PlainRequest = tuple[
+    int, bytes, bytes, int, bytes, bytes, int, list[tuple[int, int]], bool, bool, ProxyLines | None
+]
 """These attributes of RequestHead: line_end, method, target, minor, host_field, request_id, length, cuts, keep_alive,
 rare.te_trailers. The cuts lack the lines of proxies, which come last.
 """
-PlainResponse = tuple[int, int, int, list[tuple[int, int]], bool, bool]
+type PlainResponse = tuple[int, int, int, list[tuple[int, int]], bool, bool]
 """These attributes of ResponseHead: status, line_end, length, cuts, has_date, keep_alive. `length` assumes that the
 request was a GET.
 """
@@ -58,7 +60,7 @@ def _functions() -> _Functions:
         return head_end_twin, _no_request, _no_response
 
 
-_Functions = tuple[
+type _Functions = tuple[
     Callable[[bytes, int], int],
     Callable[[bytes, int, int], PlainRequest | None],
     Callable[[bytes], PlainResponse | None],

@@ -15,7 +15,7 @@ _UNIT: Final = re.compile(rb"bytes=", re.IGNORECASE)
 _SPEC: Final = re.compile(rb" *+(?:([0-9]++) *+- *+([0-9]*+)|-([0-9]++)) *+(?:,|\Z)")
 _DIGITS_MAX: Final = 19  # the maximum number of digits in a number below 2**63
 
-Span = tuple[int, int]
+type Span = tuple[int, int]
 """The first byte of a range, and the byte after its last one."""
 
 

@@ -5,12 +5,12 @@ Invariant: each refusal names the claim, with the found and the expected value, 
 
 import json
 from collections.abc import Collection, Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from balancer.config.model import Jwt, Oidc, TokenLogin
 from balancer.errors import BalancerError
 
-Claims: TypeAlias = Mapping[str, object]
+type Claims = Mapping[str, object]
 ANY: Final = "*"
 ROLE_CLAIMS: Final = ("realm_access", "resource_access")  # by default, Keycloak has these only in the access token
 SHOWN_MAX: Final = 160  # characters of a value in a message; a user can have hundreds of groups

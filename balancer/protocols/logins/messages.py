@@ -3,14 +3,14 @@
 A worker's requests and their replies: WantProvider -> ProviderState; RedeemCode -> Redeemed.
 """
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 
 from balancer.config.model import Provider
 
 REPLY_SECONDS: Final = 20.0  # the supervisor replies before this time, also if the provider is silent
-Stage: TypeAlias = Literal[
+type Stage = Literal[
     "began", "succeeded", "clock", "cookie", "keys", "refused", "token", "too_large", "unmarked", "unverified"
 ]
 
@@ -76,4 +76,4 @@ class LoginReport(msgspec.Struct, frozen=True, tag=True):
     detail: str
 
 
-LoginMessage: TypeAlias = WantProvider | ProviderState | RedeemCode | Redeemed | LoginReport
+LoginMessage = WantProvider | ProviderState | RedeemCode | Redeemed | LoginReport

@@ -6,13 +6,11 @@ cryptography is imported on demand, because it takes 18 MB of memory.
 
 import zlib
 from base64 import urlsafe_b64encode
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from balancer.config.model.sticky import secrets_in
-
-T = TypeVar("T")
 
 _COMPRESSED_FROM: Final = 1500  # bytes; smaller contents fit into a head as they are
 _ZLIB: Final = b"x"  # begins the output of zlib, and no JSON
@@ -36,7 +34,7 @@ class Seal:
             plain = zlib.compress(plain)
         return self._fernet.encrypt(plain).rstrip(b"=")
 
-    def open(self, sealed: bytes, kind: type[T]) -> T | None:
+    def open[T](self, sealed: bytes, kind: type[T]) -> T | None:
         from cryptography.fernet import InvalidToken
 
         try:

@@ -23,7 +23,7 @@ PAUSE: Final = 0.002
 _URGENCY: Final = re.compile(rb"\r\npriority: [^\r]{0,16}?u=([0-7])")
 _USUAL_URGENCY: Final = 3  # RFC 9218 section 4.1
 
-Event = tuple[int, int, Any]
+type Event = tuple[int, int, Any]
 """An event of balancer/protocols/http2/session.py. The type of its value depends on the kind of the event."""
 
 

@@ -10,7 +10,7 @@ from balancer.routing.edits import RouteEdits
 if TYPE_CHECKING:
     from balancer.proxy.logins.identities import Identity
 
-Change = Callable[[RouteEdits], RouteEdits]
+type Change = Callable[[RouteEdits], RouteEdits]
 
 
 class Decided:

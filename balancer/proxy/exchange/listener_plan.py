@@ -37,7 +37,7 @@ class WrappedTable(Protocol):
     def find(self, request: RequestHead | RequestValues, client: str) -> RoutePlan | None: ...
 
 
-AnyTable = RoutingTable[RoutePlan] | WrappedTable
+type AnyTable = RoutingTable[RoutePlan] | WrappedTable
 
 
 class ListenerPlan:

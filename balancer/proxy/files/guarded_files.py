@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange
     from balancer.proxy.upstream.pool_plan import Destination
 
-ThroughCache = Callable[["Exchange", "Destination"], None]
+type ThroughCache = Callable[[Exchange, Destination], None]
 
 
 def below_root(exchange: Exchange) -> bytes:

@@ -33,7 +33,7 @@ WRONG_MAX: Final = 1000  # the limit for cached results of wrong passwords; prog
 # A thread that runs Python code yields to the event loop after this many seconds. Python's default is 5 ms.
 SWITCH_SECONDS: Final = 0.0005
 
-Check = asyncio.Future[bool]
+type Check = asyncio.Future[bool]
 
 
 class _Waiting(NamedTuple):

@@ -15,7 +15,7 @@ from typing import Final
 
 from balancer.config.schema.password_lines import kind_of
 
-Crypt = Callable[[bytes, bytes], bytes | None]
+type Crypt = Callable[[bytes, bytes], bytes | None]
 
 # Bcrypt ignores everything after this number of bytes, and the package refuses longer passwords.
 _BCRYPT_BYTES: Final = 72

@@ -7,7 +7,6 @@ request that one gate refuses never reaches the later gates.
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from http import HTTPStatus
-from typing import TypeAlias
 
 from balancer.config import model
 from balancer.config.model.claim_uses import receiving_pools
@@ -25,7 +24,7 @@ from balancer.proxy.gates.rate_limit_gate import limit_gate
 from balancer.routing.guards import Guards, depends_on_client, has_only_path_and_host
 from balancer.routing.networks import AccessList
 
-GateSettings: TypeAlias = AccessRule | model.RateLimit | LoginSettings | model.Function
+type GateSettings = AccessRule | model.RateLimit | LoginSettings | model.Function
 
 
 def gate_order(listener: model.Listener, route: model.Route) -> list[GateSettings]:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 
 from balancer.routing.rate_limits.shared_counts import number_of
 
-SendUse = Callable[[Mapping[int, int]], None]
+type SendUse = Callable[[Mapping[int, int]], None]
 
 EVERY = 0.1  # seconds from the first use to its report
 # The maximum number of clients in one report, because the cluster stores the reports. The clients that used the most

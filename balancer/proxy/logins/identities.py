@@ -13,7 +13,7 @@ VALID_BYTES: Final = 32 * 1024 * 1024  # about 20,000 usual tokens
 INVALID_BYTES: Final = 1024 * 1024
 _ENTRY_BYTES: Final = 600  # of the objects, without their texts
 
-Key = tuple[object, bytes, bytes]
+type Key = tuple[object, bytes, bytes]
 """The login, the host for which a cookie is valid, and the token or cookie."""
 
 

@@ -7,7 +7,6 @@ its plans get this state.
 
 import mmap
 from collections.abc import Iterable, Mapping
-from typing import TypeVar
 
 import msgspec
 
@@ -27,15 +26,13 @@ from balancer.proxy.upstream.session_codes import share_sessions
 from balancer.proxy.upstream.wait_queue import WaitQueue
 from balancer.transport.scheduling.timers import Deadlines
 
-_T = TypeVar("_T")
-
 
 def private_tables(columns: int) -> QueueTables:
     """Return tables that no other worker reads. Their unused parts need no physical memory."""
     return QueueTables(memoryview(mmap.mmap(-1, size_of(1, columns))), rows=1, columns=columns, own=0)
 
 
-def _with_new_names(by_pool: Mapping[str, _T], names: Mapping[str, str]) -> dict[str, _T]:
+def _with_new_names[T](by_pool: Mapping[str, T], names: Mapping[str, str]) -> dict[str, T]:
     removed = {name: each for name, each in by_pool.items() if name not in names}
     return removed | {names[name]: each for name, each in by_pool.items() if name in names}
 

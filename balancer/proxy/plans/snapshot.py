@@ -21,7 +21,7 @@ from balancer.routing.error_pages import Templates
 if TYPE_CHECKING:
     from balancer.proxy.logins.login_plans import LoginPlans
 
-BackendKey = tuple[str, str, Address]
+type BackendKey = tuple[str, str, Address]
 """The identity of a backend: its pool, name and address."""
 
 

@@ -77,13 +77,13 @@ if TYPE_CHECKING:
 SHORT_SLICE, SLICE = 0.001, 0.005  # the least and the most seconds of building before the event loop can run
 _NO_VALIDATIONS: Mapping[str, ssl.SSLContext] = {}
 
-Connect = Callable[[model.Pool, BackendState, Tls | None], BackendConnections]
-Steps = Generator[Callable[[], object] | None, object, Snapshot]
+type Connect = Callable[[model.Pool, BackendState, Tls | None], BackendConnections]
+type Steps = Generator[Callable[[], object] | None, object, Snapshot]
 """Yields None where a pause is possible. Also yields functions that may take milliseconds: the caller runs each
 function and sends back its result.
 """
-Pauses = Generator[Callable[[], object] | None, object]
-OneContext = Generator[Callable[[], object] | None, object, ssl.SSLContext]
+type Pauses = Generator[Callable[[], object] | None, object]
+type OneContext = Generator[Callable[[], object] | None, object, ssl.SSLContext]
 
 
 class SnapshotBuilder:

@@ -47,8 +47,8 @@ TAIL_BYTES: Final = 1024 * 1024  # this much of the end of a body may wait in me
 DISK_PATIENCE: Final = 5.0  # seconds for one write; a busy disk needs far less
 LEAVES_WITHIN: Final = 1.0  # seconds after its last byte, for a client that wants no answer
 
-Callback = Callable[[], None]
-OnFailure = Callable[[Outcome, str], None]
+type Callback = Callable[[], None]
+type OnFailure = Callable[[Outcome, str], None]
 
 
 class BufferedUpload:

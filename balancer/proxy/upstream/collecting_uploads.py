@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from balancer.proxy.upstream.pool_plan import Destination
     from balancer.proxy.upstream.requester import Requester
 
-StartStreaming = Callable[[], None]
+type StartStreaming = Callable[[], None]
 
 
 class CollectingUploads:

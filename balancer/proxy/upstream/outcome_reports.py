@@ -21,11 +21,11 @@ ANSWERS_EVERY = 1.0  # seconds between two reports of successes
 SHARED_MAX = 3
 FAILURES_MAX = 1000  # failures per report; a worker cannot have more failures than this in 5 ms
 
-FailureReport = tuple[int, str, int]
+type FailureReport = tuple[int, str, int]
 """The backend's slot, the reason, and the number of the backend's successes since the last report from this worker."""
-SuccessReport = tuple[int, int, AnswerTimes]
+type SuccessReport = tuple[int, int, AnswerTimes]
 """The backend's slot, the number of its successes since the last report, and how long the responses took."""
-SendReports = Callable[[list[FailureReport], list[SuccessReport]], None]
+type SendReports = Callable[[list[FailureReport], list[SuccessReport]], None]
 
 
 class OutcomeReports:

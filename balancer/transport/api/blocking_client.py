@@ -32,7 +32,7 @@ from balancer.transport.api.http_client import (
 
 _READ_MAX = 64 * 1024
 
-_Place = tuple[int, Any]  # a family and an address, in the form of the socket module
+type _Place = tuple[int, Any]  # a family and an address, in the form of the socket module
 
 
 def exchange(

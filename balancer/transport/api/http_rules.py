@@ -8,7 +8,7 @@ import msgspec
 
 from balancer.transport.api.http_message import Client, RefusedError, Request, Response
 
-Handler = Callable[[Request], Awaitable[Response]]
+type Handler = Callable[[Request], Awaitable[Response]]
 
 
 class Http2Protocol(Protocol):
@@ -29,7 +29,7 @@ class Http2Protocol(Protocol):
         """Close the connection, because the server closes."""
 
 
-OpenHttp2 = Callable[[asyncio.Transport, Client, set[asyncio.Task[Any]]], Http2Protocol]
+type OpenHttp2 = Callable[[asyncio.Transport, Client, set[asyncio.Task[Any]]], Http2Protocol]
 """Takes over a connection. The set is for its running tasks, which the server waits for when it closes."""
 
 QUIET: Final = 0.2

@@ -16,7 +16,6 @@ import socket
 import struct
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -33,8 +32,6 @@ _HEADER = struct.Struct("<IIBB")
 _EVENT, _REQUEST, _REPLY = range(3)
 _ANCILLARY = socket.CMSG_SPACE(FDS_MAX * array.array("i").itemsize)
 
-M = TypeVar("M")
-
 
 class ChannelError(BalancerError):
     """The channel is closed, its peer is too slow, or the peer sent an invalid frame."""
@@ -44,7 +41,7 @@ class RequestTimeoutError(ChannelError):
     """The peer did not answer a request in time."""
 
 
-class Received(Generic[M]):
+class Received[M]:
     """A received message. Its handler owns `descriptors`, and must close each one or pass it on."""
 
     __slots__ = ("_channel", "_id", "descriptors", "message")
@@ -66,7 +63,7 @@ class Received(Generic[M]):
             os.close(self.descriptors.pop())
 
 
-class Channel(Generic[M]):
+class Channel[M]:
     """One end of a channel. `received` is called for each message except replies, and `lost(reason)` once at the end.
 
     `reason` describes the error. It is "" if the peer simply closed its end between two messages, even if some of our

@@ -51,7 +51,7 @@ _HTTP: Final = b"HTTP/1."
 _SETTINGS: Final = b"\4"  # the type of the frame with which a server begins HTTP/2
 _NO_WAY: Final = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.ETIMEDOUT})
 
-Tls = tuple[ssl.SSLContext, str | None]
+type Tls = tuple[ssl.SSLContext, str | None]
 """The client context of the check, and the name that the backend's certificate must have."""
 
 

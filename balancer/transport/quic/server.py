@@ -37,8 +37,8 @@ _INTERNAL_ERROR: Final = 2
 _ENHANCE_YOUR_CALM: Final = 11
 _TICK: Final = 0.001  # seconds; the timers of uvloop round to this, so shorter ones would spin
 
-Event = tuple[int, int, Any]
-Receiver = Callable[[list[Event]], None]
+type Event = tuple[int, int, Any]
+type Receiver = Callable[[list[Event]], None]
 
 
 class Limits(NamedTuple):

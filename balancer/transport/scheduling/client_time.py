@@ -7,16 +7,14 @@ reads late. So the two functions in this module look for unread data before they
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from balancer.transport.sockets.socket_state import readable
 
 UNLIMITED: Final = 86400.0  # seconds; passed to the event loop as its TLS timeout, so that only our own limit applies
 
-T = TypeVar("T")
 
-
-async def received_within(seconds: float, receive: Callable[[], Awaitable[T]]) -> T:
+async def received_within[T](seconds: float, receive: Callable[[], Awaitable[T]]) -> T:
     """Return the result of `receive()`, which reads from a non-blocking socket.
 
     After `seconds`, the call is cancelled and repeated once. The second call does not wait: it uses only data that has

@@ -11,7 +11,7 @@ there. In tests, it fails the test.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Final, TypeVar, TypeVarTuple
+from typing import Final
 
 from balancer.backoff import Backoff
 
@@ -24,9 +24,7 @@ FIRST_PAUSE: Final = 0.1
 LONGEST_PAUSE: Final = 10.0
 STABLE_AFTER: Final = 60.0  # seconds of work after which the backoff begins again
 
-Work = Callable[[], Awaitable[object]]
-_Result = TypeVar("_Result")
-_Arguments = TypeVarTuple("_Arguments")
+type Work = Callable[[], Awaitable[object]]
 
 
 @contextmanager
@@ -47,9 +45,9 @@ def vital(name: str) -> Iterator[None]:
         raise
 
 
-async def keep_running(
-    name: str, work: Callable[[*_Arguments], Awaitable[_Result]], *arguments: *_Arguments
-) -> _Result:
+async def keep_running[*Arguments, Result](
+    name: str, work: Callable[[*Arguments], Awaitable[Result]], *arguments: *Arguments
+) -> Result:
     """Call `work` until it returns. Each call must take up what an interrupted one has left."""
     now = asyncio.get_running_loop().time
     backoff = Backoff(FIRST_PAUSE, LONGEST_PAUSE)

@@ -5,18 +5,16 @@ waiting work.
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from balancer.clock import monotonic
-
-T = TypeVar("T")
 
 # If the last turn took more than this many seconds, the event loop is busy. A queue with `careful` then does only one
 # part of its work in the next turn.
 LONG_TURN: Final = 0.001
 
 
-class Turns(Generic[T]):
+class Turns[T]:
     """A queue of objects that have work, such as connections with many requests.
 
     `work(each)` does one part of the work of an object, and returns whether the object has more work. If `work` raises

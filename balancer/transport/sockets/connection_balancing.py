@@ -38,7 +38,7 @@ _GIVER = 2  # a message begins with the number of its sender, which has this man
 # These messages are not counted in `given` and `taken`.
 _FORWARDED = 0xFFFF
 
-Take = Callable[[str, socket.socket], Awaitable[None]]
+type Take = Callable[[str, socket.socket], Awaitable[None]]
 
 
 class Loads:

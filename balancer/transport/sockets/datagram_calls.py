@@ -15,9 +15,9 @@ SOCKETS_PER_TURN: Final = 128
 IP_PKTINFO: Final = 8  # from linux/in.h
 _PACKET_INFO_BYTES: Final = socket.CMSG_SPACE(20)
 
-Peer = tuple[Any, ...]
+type Peer = tuple[Any, ...]
 """An address as the socket module writes it: the host and the port, and two more numbers for IPv6."""
-Ancillary = list[tuple[int, int, bytes]]
+type Ancillary = list[tuple[int, int, bytes]]
 
 
 def ready(epoll: select.epoll, /) -> list[int]:

@@ -14,10 +14,10 @@ if TYPE_CHECKING:
     from balancer.transport.sockets.layer._layer import Transport
     from balancer.transport.sockets.layer.transports import LayerTransports
 
-Factory = Callable[[], asyncio.Protocol]
-Patience = tuple[float, Callable[[], bool]]
+type Factory = Callable[[], asyncio.Protocol]
+type Patience = tuple[float, Callable[[], bool]]
 """`seconds` and `busy` of `answering_within`."""
-Target = tuple[str, int, str]
+type Target = tuple[str, int, str]
 """An IP address and a port, or the path of a Unix socket."""
 
 

@@ -14,7 +14,7 @@ from typing import Final, Literal, NamedTuple
 from balancer.errors import BalancerError
 from balancer.protocols.http1.mapped_addresses import plain_address
 
-Version = Literal["v1", "v2"]
+type Version = Literal["v1", "v2"]
 
 SIGNATURE: Final = b"\r\n\r\n\0\r\nQUIT\n"  # the beginning of a header of version 2
 LINE_BYTES: Final = 107  # the longest line of version 1 that the protocol allows

@@ -23,7 +23,7 @@ _SPECIAL: Final = re.compile(r'[",+;<>\\]|^[# ]| $')
 _SEPARATORS: Final = re.compile(r"[,\\]")
 _KINDS: Final = {"IP Address": "IP"}
 
-Fields = Mapping[str, Any]
+type Fields = Mapping[str, Any]
 """The result of `ssl.SSLSocket.getpeercert`. It is empty if the client sent no certificate."""
 
 

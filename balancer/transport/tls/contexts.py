@@ -34,9 +34,9 @@ _PROTOCOLS: Final = ["http/1.1"]
 # A name of the DNS: at most 253 characters, and at most 63 in each label. Python refuses longer names.
 _dns_name: Final = re.compile(r"(?=.{1,253}\Z)(?:[a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}").fullmatch
 
-Contexts = Mapping[Hashable, ssl.SSLContext]  # by the settings and files from which each context was made
+type Contexts = Mapping[Hashable, ssl.SSLContext]  # by the settings and files from which each context was made
 # What determines a client context: the settings without the server name, and the digests of the files.
-ClientKey = tuple[model.PoolTls, tuple[bytes, ...]]
+type ClientKey = tuple[model.PoolTls, tuple[bytes, ...]]
 
 
 class Digests:

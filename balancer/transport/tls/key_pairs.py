@@ -22,7 +22,7 @@ _TRIED_MAX: Final = 20  # the key is matched against at most this many certifica
 # The reasons that OpenSSL gives if the key belongs to another certificate, which may even have another key type.
 _OTHER_KEY: Final = ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED")
 
-Files = Mapping[str, bytes]
+type Files = Mapping[str, bytes]
 """The content of each file, by its path in the configuration."""
 
 

@@ -14,13 +14,11 @@ import hashlib
 import ssl
 import threading
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 _CONTEXTS: Final = 1  # CRYPTO_EX_INDEX_SSL_CTX in openssl/crypto.h
 _GET_KEYS, _SET_KEYS = 58, 59  # SSL_CTRL_GET_TLSEXT_TICKET_KEYS and SSL_CTRL_SET_TLSEXT_TICKET_KEYS in openssl/ssl.h
 _KEYS_SIZE: Final = 80  # bytes: 16 for a name, and 32 for each of two keys
-
-Context = TypeVar("Context", bound=ssl.SSLContext)
 
 
 class TicketSecret:
@@ -59,7 +57,7 @@ class TicketKeys:
             openssl.control(self._address, _SET_KEYS, _KEYS_SIZE, _keys(secret, self._purpose))
 
 
-def with_ticket_keys(
+def with_ticket_keys[Context: ssl.SSLContext](
     create: Callable[[], Context], secret: TicketSecret, purpose: bytes
 ) -> tuple[Context, TicketKeys | None]:
     """Return a new context from `create`, and its keys. The second result is None if the keys cannot be set. Do not use

@@ -48,7 +48,7 @@ _USUAL_CURVES: Final = (  # the identifiers of the curves P-256, P-384 and P-521
 _WIDE: Final = {0x1E: "utf-16-be", 0x1C: "utf-32-be"}
 _UTC_TIME: Final = 0x17
 
-_Item = tuple[int, int, int, int]
+type _Item = tuple[int, int, int, int]
 """A value in DER: its tag, its start, the start of its content, and its end."""
 
 

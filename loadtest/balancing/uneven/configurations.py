@@ -15,7 +15,7 @@ from loadtest.harness.origin import nginx_user
 from loadtest.harness.proxies import OURS
 from loadtest.harness.templates import fill
 
-Commands = Mapping[str, tuple[str, ...]]
+type Commands = Mapping[str, tuple[str, ...]]
 """Product -> the words that start it."""
 
 _ENVOY_TYPES = "type.googleapis.com/envoy.extensions"

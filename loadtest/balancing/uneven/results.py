@@ -11,7 +11,7 @@ from loadtest.balancing.uneven.workloads import WORKLOADS
 from loadtest.harness.proxies import OURS
 from loadtest.harness.statistics import Estimate, mean
 
-Rounds = dict[int, Figures]
+type Rounds = dict[int, Figures]
 """The number of a round -> its figures."""
 
 

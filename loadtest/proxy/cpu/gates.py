@@ -8,7 +8,7 @@ from loadtest.harness.proxies import OURS, PEERS
 from loadtest.harness.statistics import ROUNDS_TO_WIN, Estimate, mean, ratio
 from loadtest.proxy.cpu.rounds import Row
 
-Results = Mapping[str, Sequence[Row]]
+type Results = Mapping[str, Sequence[Row]]
 
 
 @dataclass(frozen=True, slots=True)

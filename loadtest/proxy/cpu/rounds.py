@@ -16,7 +16,7 @@ from loadtest.proxy.cpu.workloads import Workload
 
 _ATTEMPTS = 3  # one accident must not lose the other workloads of a long run
 _IDLE_CLIENTS = {"idle": http1_client, "tls_idle": tls_client, "http2_idle": http2_client}
-Progress = Callable[[str], None]
+type Progress = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)

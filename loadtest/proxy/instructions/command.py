@@ -35,7 +35,7 @@ _FIRST = 100  # requests before the count begins
 _LOADS, _FEATURE_LOADS = (300, 200, 1200), (80, 80, 400)
 _TITLES = {name: each.what for table in (SCENARIOS, FEATURES) for name, each in table.items()}
 
-Counts = Mapping[str, float]  # instructions per request, by scenario
+type Counts = Mapping[str, float]  # instructions per request, by scenario
 
 
 def count(version: str, names: Sequence[str], folder: Path, *, interpreted: bool = False) -> Counts:

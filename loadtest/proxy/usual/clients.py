@@ -21,7 +21,7 @@ _FRAME_HEAD = 9  # bytes
 _ACK = 1
 _RECORD = 16384  # TLS returns no more at once
 
-Write = Sequence[bytes]
+type Write = Sequence[bytes]
 """Requests that are sent together: one of HTTP/1.1, or header blocks of HTTP/2."""
 
 

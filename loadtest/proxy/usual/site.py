@@ -12,7 +12,7 @@ from typing import Any
 from loadtest.harness.http2_client import Fields
 from loadtest.harness.http2_load import FIELDS
 
-Settings = dict[str, Any]
+type Settings = dict[str, Any]
 
 HOSTS = tuple(f"s{number}.example" for number in range(20))
 API, ARTICLE, STYLE, USER = "/api/items/{}?page=2", "/shop/article-{}", "/assets/site-{}.css", "/u/{}"

@@ -52,7 +52,7 @@ async def _upload(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, se
     return (await reader.readline()).startswith(b"HTTP/1.1 200 ")
 
 
-Transfer = Callable[[asyncio.StreamReader, asyncio.StreamWriter, float], Awaitable[bool]]
+type Transfer = Callable[[asyncio.StreamReader, asyncio.StreamWriter, float], Awaitable[bool]]
 TRANSFERS: dict[str, Transfer] = {
     f"download {EXPORT_BYTES // 1_000_000} MB": _download,
     f"upload {PHOTO_BYTES // 1000} KB": _upload,

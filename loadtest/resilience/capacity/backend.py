@@ -36,7 +36,7 @@ class Call:
             self.writer.write(b"".join(self.response(status)))
 
 
-Handler = Callable[[Call], Awaitable[None]]
+type Handler = Callable[[Call], Awaitable[None]]
 
 
 async def work(call: Call) -> None:

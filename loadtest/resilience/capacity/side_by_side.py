@@ -17,7 +17,7 @@ from loadtest.resilience.capacity.conditions import Condition
 from loadtest.resilience.capacity.proxies import Proxy
 from loadtest.resilience.capacity.run import Run, measure
 
-Results = dict[str, dict[str, list[Run]]]
+type Results = dict[str, dict[str, list[Run]]]
 """row -> proxy -> one run for each round, in the order of the rounds."""
 REPEATS = 2  # of a disturbed run; on a machine that stays busy, more would not help
 _FORK = multiprocessing.get_context("fork")  # a new interpreter for each run would cost more CPU time than its load

@@ -6,7 +6,7 @@ from random import Random
 
 from loadtest.resilience.capacity.backend import Backend, Call, Handler, work
 
-Trouble = Callable[[Sequence[Backend]], Coroutine[None, None, None]]
+type Trouble = Callable[[Sequence[Backend]], Coroutine[None, None, None]]
 BAD_PAGE = "/item/666"
 OUTAGE_SECONDS = 13.0
 SLOW_ERROR_SECONDS = 2.0

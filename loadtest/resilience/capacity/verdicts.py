@@ -21,7 +21,7 @@ TOLERANCE = {
 """The points by which two medians may differ and still be a tie. Medians of builds with equal rules differed by up to
 2.7 points of delayed requests, and by 0.4 points of the capacity. A needless ejection costs about 25 points of it.
 """
-Row = Mapping[str, Sequence[Run]]
+type Row = Mapping[str, Sequence[Run]]
 
 
 def lead(condition: Condition, ours: Sequence[Run], theirs: Sequence[Run]) -> float:

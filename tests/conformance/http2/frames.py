@@ -19,8 +19,8 @@ HEADER_TABLE_SIZE, ENABLE_PUSH, MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE, MAX
     range(1, 7)
 )
 
-Text = str | bytes
-Field = tuple[Text, Text]
+type Text = str | bytes
+type Field = tuple[Text, Text]
 
 
 def number(value: int) -> bytes:

@@ -30,7 +30,7 @@ class AwaitEnd:
     stream: int = 1
 
 
-Step = Send | AwaitOrigin | AwaitSettings | AwaitContent | AwaitEnd | Finish | Reset
+type Step = Send | AwaitOrigin | AwaitSettings | AwaitContent | AwaitEnd | Finish | Reset
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +92,7 @@ class Sent:
     frame: bytes
 
 
-Result = Response | CutResponse | Refusal | StreamError | ConnectionFault | Sent
+type Result = Response | CutResponse | Refusal | StreamError | ConnectionFault | Sent
 
 
 @dataclass(frozen=True, slots=True)

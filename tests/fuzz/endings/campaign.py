@@ -29,7 +29,7 @@ _VERSIONS = ("", "1.2", "1.3")
 _UPGRADE = b"Upgrade: websocket\r\nConnection: Upgrade\r\n"
 _KEY = b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
 
-Finding = tuple[Draw | None, str]
+type Finding = tuple[Draw | None, str]
 
 
 def _pool(protocol: str, version: str) -> str:

@@ -46,7 +46,7 @@ class Answer:
     head: bytes = b""
 
 
-Corrections = Mapping[str, Callable[[Case, Answer, Answer], bool]]
+type Corrections = Mapping[str, Callable[[Case, Answer, Answer], bool]]
 """For each wrong result of the old program: whether a case, with its old and its new answer, shows the correction."""
 
 

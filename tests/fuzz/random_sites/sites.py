@@ -3,13 +3,12 @@
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from loadtest.harness.certificate import make_certificate
 from tests.fuzz.random_sites.applications import USERS, application_routes
 
-T = TypeVar("T")
-Settings = dict[str, Any]
+type Settings = dict[str, Any]
 
 ROUTES = 80
 LISTENERS = ("plain", "edited", "behind", "secure")
@@ -72,7 +71,7 @@ _LIMITS = {  # no client gets a request back during a run
 }
 
 
-def some(draw: Random, items: Sequence[T], most: int) -> list[T]:
+def some[T](draw: Random, items: Sequence[T], most: int) -> list[T]:
     """From one to `most` different items."""
     return draw.sample(items, draw.randint(1, most))
 

@@ -218,4 +218,4 @@ def _fields(lines: list[bytes]) -> list[tuple[bytes, bytes]]:
     return [(name, value) for name, value in pairs if name not in HOP_BY_HOP]
 
 
-Client = Http1Client | Http2Client
+type Client = Http1Client | Http2Client

@@ -23,7 +23,7 @@ from tests.support.samples.promised_shares import CONDITIONS, STRATEGIES, State,
 
 AT_ONCE = 20  # requests to each pool
 ALL_AT_ONCE = 320  # requests to all pools
-Pool = tuple[str, str]  # the condition and the strategy
+type Pool = tuple[str, str]  # the condition and the strategy
 ALL: list[Pool] = list(product(CONDITIONS, STRATEGIES))
 FEW = [pool for number, pool in enumerate(ALL) if number % 5 == 0]
 """Each condition with one or two strategies, and each strategy in two conditions or more."""

@@ -16,7 +16,7 @@ _SECONDS = 40.0  # for all requests, on a busy machine
 _SECONDS_IF_WRONG = 5.0  # a load with more errors than requests at a time ends earlier: errors may take long
 _POST_BODY = b"x=1"
 
-Step = Callable[[], Awaitable[None]]
+type Step = Callable[[], Awaitable[None]]
 
 
 class Load:

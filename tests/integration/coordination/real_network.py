@@ -22,7 +22,7 @@ from tests.support.real_parts.programs import find_program
 DESK = "desk"
 """The name for the place of the clients in the network."""
 
-Link = tuple[str, str]
+type Link = tuple[str, str]
 """One direction of a link: the names of the sender and the receiver."""
 
 PEER_PORT, CLIENT_PORT = 7001, 2379

@@ -29,7 +29,7 @@ from balancer.cluster.store.requests import Compare, WatchFilter
 from balancer.cluster.store.responses import Event, EventType
 from tests.support.cluster.coordination_etcd import Etcd
 
-Scenario = Callable[[Coordination], Awaitable[None]]
+type Scenario = Callable[[Coordination], Awaitable[None]]
 
 
 @pytest.fixture

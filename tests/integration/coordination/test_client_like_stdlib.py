@@ -12,7 +12,7 @@ import pytest
 from balancer.client import Coordination, blocking
 from tests.support.daemons.queries import PATIENCE
 
-Program = Callable[[Any, int], Any]
+type Program = Callable[[Any, int], Any]
 
 # ---- threading
 

@@ -15,7 +15,7 @@ from balancer.client.lock import DELAY_PREFIX
 from balancer.cluster.store.responses import KeyValue
 from tests.support.running.tiers import others_in_ci
 
-Scenario = Callable[[Coordination], Awaitable[None]]
+type Scenario = Callable[[Coordination], Awaitable[None]]
 
 
 @pytest.fixture

@@ -115,7 +115,7 @@ def program() -> Iterator[Callable[..., Program]]:
         yield started
 
 
-Start = Callable[..., Program]
+type Start = Callable[..., Program]
 
 
 def call(daemon: Daemon, method: str, path: str, body: object = None) -> tuple[int, Any]:

@@ -63,5 +63,5 @@ def percentile(values: Iterable[float], share: float) -> float:
     return ordered[max(0, math.ceil(share * len(ordered)) - 1)] if ordered else math.nan
 
 
-Bound = Callable[[Row], list[str]]
+type Bound = Callable[[Row], list[str]]
 """What is wrong with a row, in words; empty = nothing."""

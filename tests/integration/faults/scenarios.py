@@ -47,7 +47,7 @@ class Stage:
         self.row.marks[name] = time.monotonic()
 
 
-Fault = Callable[[Stage], Coroutine[Any, Any, None]]
+type Fault = Callable[[Stage], Coroutine[Any, Any, None]]
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ from balancer.daemon.functions import output, process
 from balancer.daemon.functions.functions import SupervisedFunction
 from balancer.proxy.functions import messages
 
-Events = list[Any]
+type Events = list[Any]
 IMPORTS = "import asyncio, atexit, ctypes, gzip, logging, os, threading, time; from balancer.functions import *\n"
 CALL = messages.pack_call("GET\na\n/\n\n\n\r\nName: José".encode(), b"", b"")  # as the first release sends it
 

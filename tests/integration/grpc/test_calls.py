@@ -24,7 +24,7 @@ from tests.support.daemons.shared_daemon import SharedDaemon, shared_daemon
 from tests.support.origins.http2_origin import Call, Http2Origin, echo, message
 
 HELLO = message(b"hello")
-Settings = dict[str, Any] | None
+type Settings = dict[str, Any] | None
 
 
 @dataclass

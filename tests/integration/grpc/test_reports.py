@@ -40,7 +40,7 @@ IMPATIENT: dict[str, Any] = {
 PATIENT = {"timeouts": {"connect": "60s"}, "keepalive": {"idle": "10m"}}  # tests count connections
 EJECTING = {"outlier_detection": {"consecutive_failures": 2}}
 POOL_NAMES = (f"servers-{number}" for number in itertools.count())
-Settings = dict[str, Any] | None
+type Settings = dict[str, Any] | None
 
 
 class Stage:

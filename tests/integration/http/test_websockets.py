@@ -20,7 +20,7 @@ FULL = (pytest.mark.full, pytest.mark.timeout(1800))
 CONNECTIONS = 4
 LARGEST = 1 << 20
 PATIENCE = 60.0
-Message = str | bytes
+type Message = str | bytes
 
 
 def draw_message(rng: Random) -> Message:

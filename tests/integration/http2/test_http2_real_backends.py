@@ -28,7 +28,7 @@ SIZE = PARTS * len(PART)
 OTHERS = 6  # clients; several for each backend
 STALLED = 0.3  # seconds without progress; a wrong guess makes a test less strict, but cannot fail it
 
-Connect = Callable[[], httpx.Client]
+type Connect = Callable[[], httpx.Client]
 
 
 @dataclass(frozen=True)

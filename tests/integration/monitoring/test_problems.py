@@ -42,7 +42,7 @@ MINUTES = 12  # every alert fires within this time
 _OF_BUSY_MACHINES = ("worker_overloaded", "pool_slow", "backend_slow", "backend_hangs")
 _OUT = "backend_ejected|backend_half_open|backend_failing"
 
-Problem = dict[str, Any]
+type Problem = dict[str, Any]
 
 
 class Expected(NamedTuple):

@@ -33,8 +33,8 @@ from tests.support.real_parts.browser_page import Page
 PATIENCE = 90.0
 CHECK = {"path": "/health", "interval": "100ms", "healthy_after": 1, "unhealthy_after": 1}
 
-Staged = Iterator[tuple[Daemon, Sequence[str]]]
-Stage = Callable[[Path], Staged]
+type Staged = Iterator[tuple[Daemon, Sequence[str]]]
+type Stage = Callable[[Path], Staged]
 
 
 def shop(folder: Path, backends: Sequence[object], pool: dict[str, Any] | None = None, **more: Any) -> Daemon:

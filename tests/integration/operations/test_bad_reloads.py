@@ -38,7 +38,7 @@ ACCEPTED = r'balancer_config_reloads_total{result="ok"}'
 
 # ---- the mistakes
 
-Content = dict[str, Any]
+type Content = dict[str, Any]
 
 
 @dataclass(frozen=True)
@@ -50,7 +50,7 @@ class Bench:
     taken: int  # a port that somebody else listens on
 
 
-Spoil = Callable[[Bench], None]
+type Spoil = Callable[[Bench], None]
 
 
 @dataclass(frozen=True)

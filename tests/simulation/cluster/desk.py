@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 REFUSED = object()
 """The answer if the member does not run. The request was not done."""
 
-Answer = Callable[[object], None]
+type Answer = Callable[[object], None]
 
 
 def ask(member: Member, kind: str, argument: Any, seconds: float) -> Wait:

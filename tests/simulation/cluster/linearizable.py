@@ -9,11 +9,8 @@ outcome never returns, and any answer to it is right.
 
 from collections.abc import Callable, Hashable, Sequence
 from math import inf
-from typing import TypeVar
 
 from tests.simulation.cluster.history import Operation
-
-S = TypeVar("S", bound=Hashable)
 
 STEPS_MAX = 200_000
 """After this number of steps, the search gives up."""
@@ -23,7 +20,7 @@ class UndecidedError(Exception):
     """The search took too many steps, so the result is unknown."""
 
 
-def linearizable(
+def linearizable[S: Hashable](
     calls: Sequence[tuple[float, float]], start: S, step: Callable[[S, int], tuple[bool, S]], steps_max: int = STEPS_MAX
 ) -> bool:
     """Whether there is such an order. `calls` has the times of each operation's call and return. `step(state, i)`

@@ -7,7 +7,7 @@ from balancer.cluster.peers.frames import Frame
 if TYPE_CHECKING:
     from tests.simulation.cluster.world import World
 
-Link = tuple[int, int]
+type Link = tuple[int, int]
 
 LATE = 0.3
 """The most seconds by which `disorder` delays a message. A duel has several ballots in this time."""

@@ -14,8 +14,8 @@ from tests.simulation.cluster.dials import MAX_RATE
 if TYPE_CHECKING:
     from tests.simulation.cluster.world import World
 
-Wait = Callable[["Process", int], None]
-Doing = Generator[Wait, Any, Any]
+type Wait = Callable[[Process, int], None]
+type Doing = Generator[Wait, Any, Any]
 
 
 class Process:

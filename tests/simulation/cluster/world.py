@@ -31,7 +31,7 @@ from tests.simulation.cluster.paxos_laws import PaxosLaws
 from tests.simulation.cluster.raft_laws import RaftLaws
 from tests.simulation.cluster.timeline import Timeline
 
-Tell = Callable[[str], None]
+type Tell = Callable[[str], None]
 LAWS: dict[EngineName, Callable[..., Laws]] = {"raft": RaftLaws, "paxos": PaxosLaws}
 
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 IDLE_AFTER = 0.5
 
-Save = tuple[SnapshotMark, int, Iterator[bytes]]
+type Save = tuple[SnapshotMark, int, Iterator[bytes]]
 
 
 class Writer:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from tests.simulation.operations.machine import Machine
     from tests.simulation.operations.world import World
 
-Role = Literal["absent", "learner", "voter"]
+type Role = Literal["absent", "learner", "voter"]
 PREFIX = b"client/"
 """All keys of the clients begin with this."""
 POSITION = PREFIX + b"position"

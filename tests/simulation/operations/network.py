@@ -25,7 +25,7 @@ RETRANSMIT = 0.5
 """The mean time in seconds after which TCP tries a cut link again."""
 _LIMITS = PeerLimits()
 
-Segment = bytes | None
+type Segment = bytes | None
 """Data, b"" for the end of the data, or None for a reset."""
 
 

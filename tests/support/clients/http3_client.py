@@ -20,7 +20,7 @@ from aioquic.quic import events
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
 
-Fields = Iterable[tuple[bytes, bytes]]
+type Fields = Iterable[tuple[bytes, bytes]]
 CONTROL = 2  # the client's control stream
 _SERVER_CONTROL = 3
 NO_ERROR, INTERNAL_ERROR, EXCESSIVE_LOAD, REJECTED, CANCELLED, MESSAGE_ERROR = 0x100, 0x102, 0x107, 0x10B, 0x10C, 0x10E

@@ -23,8 +23,8 @@ from hyperframe.frame import Frame
 
 from balancer.protocols.http2.session import CONNECTION_CREDIT, STREAM_CREDIT, Session
 
-Events = list[tuple[int, int, bytes | int | None]]
-Fields = list[tuple[bytes, bytes]]
+type Events = list[tuple[int, int, bytes | int | None]]
+type Fields = list[tuple[bytes, bytes]]
 
 GET: Fields = [(b":method", b"GET"), (b":scheme", b"https"), (b":authority", b"a.example"), (b":path", b"/")]
 POST: Fields = [(b":method", b"POST"), *GET[1:]]

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -19,8 +19,6 @@ from tests.support.network.ports import free_ports
 
 PATIENCE = 60.0
 HOSTS = ("127.0.0.1", "localhost")
-
-T = TypeVar("T")
 
 
 class Guarded(Daemons):
@@ -84,7 +82,7 @@ class Guarded(Daemons):
         settings: dict[str, Any] = {"tls": self.tls(), "timeout": PATIENCE} | more
         return Coordination(self.urls, user=user, password=password, **settings)
 
-    def run(self, scenario: Callable[[Coordination], Awaitable[T]], **client: Any) -> T:
+    def run[T](self, scenario: Callable[[Coordination], Awaitable[T]], **client: Any) -> T:
         """Run a scenario with a client."""
 
         async def running() -> T:

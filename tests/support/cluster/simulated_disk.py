@@ -24,8 +24,10 @@ from typing import Literal
 from balancer.cluster.storage.errors import DirectoryLockedError
 
 SECTOR = 512
-Operation = Literal["write", "sync", "create", "allocate", "rename", "unlink", "sync_directory", "drop_cache", "any"]
-Tearing = Literal["keep", "lose", "prefix", "some"]
+type Operation = Literal[
+    "write", "sync", "create", "allocate", "rename", "unlink", "sync_directory", "drop_cache", "any"
+]
+type Tearing = Literal["keep", "lose", "prefix", "some"]
 
 
 class PowerLoss(Exception):  # noqa: N818 (no error of the code under test: it must not be caught there)

@@ -18,7 +18,7 @@ from tests.support.network.ports import free_ports
 PATIENCE = 60.0
 NAMES = ("n1", "n2", "n3")
 
-Extra = Callable[[str], Mapping[str, Any]]
+type Extra = Callable[[str], Mapping[str, Any]]
 """What one of them has in its configuration beside the rest."""
 
 

@@ -195,7 +195,7 @@ CREATED, DELETED, DATA_CHANGED, CHILDREN_CHANGED = 1, 2, 3, 4  # kinds of events
 CHILD_WATCH, DATA_WATCH, ANY_WATCH = 1, 2, 3  # kinds of watches, for their removal
 READ, WRITE, CREATE, DELETE, ADMIN, ALL = 1, 2, 4, 8, 16, 31  # permissions
 
-Acl = Sequence[tuple[int, str, str]]
+type Acl = Sequence[tuple[int, str, str]]
 """Permissions, scheme and id of each entry."""
 OPEN: Acl = ((ALL, "world", "anyone"),)
 

@@ -11,7 +11,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 from tests.support.network.certificates import authority, issued
 
-Json = dict[str, Any]
+type Json = dict[str, Any]
 
 
 def pod(name: str, address: str, **conditions: bool | None) -> Json:

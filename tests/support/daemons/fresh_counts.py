@@ -6,14 +6,12 @@ sooner is certainly fresh.
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
-T = TypeVar("T")
 _SURELY_FRESH = 0.24  # seconds; a little less than PULL_TIMEOUT of balancer/daemon/workers/worker_slots.py
 _REPEAT_SECONDS = 3.0  # on a very busy machine, every answer is slow
 
 
-def with_fresh_counts(read: Callable[[], T]) -> T:
+def with_fresh_counts[T](read: Callable[[], T]) -> T:
     """Call `read`, which asks the admin address. Call it again if the answer took so long that it may be old."""
     until = time.monotonic() + _REPEAT_SECONDS
     while True:

@@ -13,7 +13,7 @@ from tests.support.daemons.queries import PATIENCE
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "internals" / "extending.md"
 
-Recipe = dict[str, tuple[str, str]]
+type Recipe = dict[str, tuple[str, str]]
 """The language and the text of each code block, by the path in its first line."""
 
 

@@ -193,7 +193,7 @@ class Talk:
         self.close()
 
 
-Script = Callable[[Talk, Message], bool | None]
+type Script = Callable[[Talk, Message], bool | None]
 
 
 def ok(body: bytes = b"ok", *fields: str, status: str = "200 OK") -> bytes:

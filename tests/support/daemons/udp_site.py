@@ -11,7 +11,7 @@ from tests.support.daemons import reloads
 from tests.support.daemons.scripted import Scene, eventually
 from tests.support.origins.udp import UdpClient, UdpOrigin
 
-Settings = dict[str, Any]
+type Settings = dict[str, Any]
 
 
 class UdpSite:

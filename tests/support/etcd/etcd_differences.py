@@ -28,7 +28,7 @@ TOO_LARGE = "etcdserver: request is too large"
 _ERROR_FIELDS = {"error", "code", "message"}
 
 
-Told = dict[str, list[Any]] | list[Any]
+type Told = dict[str, list[Any]] | list[Any]
 NO_WATCH = "-1"
 
 

@@ -105,7 +105,7 @@ class Observed:
     value: bytes
 
 
-Step = Call | Login | Page | Watch | Wait | Await | Leave | Observe | Observed
+type Step = Call | Login | Page | Watch | Wait | Await | Leave | Observe | Observed
 
 
 def rendered(value: Any, base: int) -> Any:

@@ -45,7 +45,7 @@ class AwaitWatches:
     mark: str
 
 
-Step = Command | Watch | AwaitWatches
+type Step = Command | Watch | AwaitWatches
 
 
 class KeySequence:

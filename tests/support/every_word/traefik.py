@@ -19,7 +19,7 @@ REASONS = {
     r".*\.accessControlAllowMethods\..*": "the middleware allows no origin, so browsers ignore the methods",
     r".*\.s1-1-1\.forwardAuth\b.*": "an earlier middleware removes Authorization, so the import closes this part",
 }
-Steps = tuple[str | int, ...]
+type Steps = tuple[str | int, ...]
 _NO_MIDDLEWARE: dict[str, Any] = {"chain": {"middlewares": []}}
 
 

@@ -11,7 +11,7 @@ FRESH = "Cache-Control: max-age=1000"
 STALE = (FRESH, "Age: 1000")  # the response has expired when it arrives, so no test must sleep
 _numbers = itertools.count()
 
-Answer = bytes | Callable[[Talk, Message], object]
+type Answer = bytes | Callable[[Talk, Message], object]
 
 
 class Page:

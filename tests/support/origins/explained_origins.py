@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from socketserver import StreamRequestHandler, ThreadingTCPServer
 
 PATIENCE = 60.0
-Fields = list[tuple[str, str]]
+type Fields = list[tuple[str, str]]
 RESPONSE_FIELDS: Fields = [
     ("Server", "origin"),
     ("X-Backend", "own"),

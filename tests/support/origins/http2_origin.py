@@ -21,7 +21,7 @@ from h2.settings import SettingCodes, Settings
 from tests.support.clients.frames import GOAWAY, frame
 from tests.support.daemons.scripted import PATIENCE
 
-Field = tuple[str, str]
+type Field = tuple[str, str]
 GRPC: Field = ("content-type", "application/grpc")
 ALL_STREAMS = 2**31 - 1  # the last stream of a GOAWAY that only announces the end
 

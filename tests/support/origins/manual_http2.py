@@ -13,7 +13,7 @@ from h2.settings import SettingCodes, Settings
 
 from balancer.transport.sockets.socket_state import RESET
 
-Fields = Sequence[tuple[bytes, bytes]]
+type Fields = Sequence[tuple[bytes, bytes]]
 
 
 class Http2Call:

@@ -40,7 +40,7 @@ class RequestComplete:
     """A gate: go on when the request is complete."""
 
 
-Part = bytes | ClientSaw | OriginSaw | RequestComplete
+type Part = bytes | ClientSaw | OriginSaw | RequestComplete
 
 
 @dataclass(frozen=True, slots=True)

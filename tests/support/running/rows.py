@@ -4,14 +4,11 @@ Invariant: a failure names every row that breaks the statement, not only the fir
 """
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 import pytest
 
-Row = TypeVar("Row")
 
-
-def failing(check: Callable[[Row], object], rows: Iterable[Row]) -> list[str]:
+def failing[Row](check: Callable[[Row], object], rows: Iterable[Row]) -> list[str]:
     """The rows for which the assertions of a check fail, each with its reason. There must be at least one row.
 
     Other errors end the test at once, with a note that names the row.

@@ -7,12 +7,10 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from hypothesis import settings
-
-Case = TypeVar("Case")
 
 _LINES = (Path(__file__).parents[2] / "default_tier.txt").read_text(encoding="utf-8").splitlines()
 LISTED = tuple(f"tests/{line}" for line in _LINES if line and not line.startswith("#"))
@@ -42,7 +40,7 @@ def scaled(size: int) -> int:
     return size * RUN.scale
 
 
-def sampled(cases: Iterable[Case], step: int) -> list[Case]:
+def sampled[Case](cases: Iterable[Case], step: int) -> list[Case]:
     """One of each `step` cases, for `full`. `--scale` takes more, and all of them from `step` on."""
     return list(cases)[:: max(1, step // RUN.scale)]
 

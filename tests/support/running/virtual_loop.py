@@ -3,9 +3,7 @@
 import asyncio
 import selectors
 from collections.abc import Coroutine
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 _TURN = 1e-4  # seconds that a turn of a busy `IdleTimeLoop` takes
 
@@ -35,7 +33,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return self.selector.now
 
 
-def run_virtually(scenario: Coroutine[Any, Any, T]) -> T:
+def run_virtually[T](scenario: Coroutine[Any, Any, T]) -> T:
     """Run to its end, as asyncio.run does."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(scenario)
@@ -65,7 +63,7 @@ class IdleTimeLoop(asyncio.SelectorEventLoop):
         return self.selector.now
 
 
-def run_without_stalls(scenario: Coroutine[Any, Any, T]) -> T:
+def run_without_stalls[T](scenario: Coroutine[Any, Any, T]) -> T:
     with asyncio.Runner(loop_factory=IdleTimeLoop) as runner:
         return runner.run(scenario)
 

@@ -31,7 +31,7 @@ _SINGLE: Final = frozenset((b"connection", b"keep-alive", b"content-length", b"t
 _SINGLE_IN_REQUESTS: Final = _SINGLE | frozenset((b"host", b"x-request-id"))
 _CUT: Final = (b"connection", b"keep-alive", b"transfer-encoding", b"te")
 
-_Line = tuple[bytes, bytes, int, int]
+type _Line = tuple[bytes, bytes, int, int]
 """Name in lower case, text behind the colon, start (at the CRLF in front), end (at the CRLF behind)."""
 
 

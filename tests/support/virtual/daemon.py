@@ -15,7 +15,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from textwrap import dedent
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from balancer.admin.tokens import Tokens
@@ -33,8 +33,6 @@ from tests.support.virtual.backends import Backend
 from tests.support.virtual.network import OWN_HOST, PATIENCE, Address, Connects, MemorySocket, NetworkLoop, Peer
 from tests.support.virtual.processes import NoSockets, Processes
 from tests.support.virtual.transitions import checked_transitions
-
-T = TypeVar("T")
 
 CLIENT = "198.51.100.7"
 _REPORTS = ("pools", "overview", "events")
@@ -213,7 +211,7 @@ class VirtualDaemon:
             self.loop.paused = False
         self.loop.jump(seconds)
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         task = self.loop.create_task(work)
         self.until(task.done)
         return task.result()

@@ -9,14 +9,13 @@ import os
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Literal, Self, TypeVar
+from typing import Any, Literal, Self
 
 from tests.support.daemons.scripted import Talk
 from tests.support.virtual.clock import SteppedLoop
 
-T = TypeVar("T")
-Address = tuple[str, int] | str
-Connects = Literal["accept", "refuse", "drop"]
+type Address = tuple[str, int] | str
+type Connects = Literal["accept", "refuse", "drop"]
 
 PATIENCE = 4000.0  # virtual seconds that a test waits; longer than each default timeout
 BUFFER = 64 * 1024  # the kernel's default differs between machines
@@ -181,7 +180,7 @@ class Peer(Talk):
         """Whether the connection is open, and nothing unread has arrived."""
         return not self.receive() and not self.buffer
 
-    def if_complete(self, read: Callable[[], T]) -> T | None:
+    def if_complete[T](self, read: Callable[[], T]) -> T | None:
         """Return `read()` if `buffer` has enough for it. Otherwise consume nothing."""
         before, self._waits = self.buffer, False
         try:

@@ -15,7 +15,7 @@ from balancer.balancing.room import Room
 from balancer.config.model import StrategyName
 from tests.support.samples.backends import make_backends
 
-TraceFunction = Callable[[FrameType, str, Any], object]
+type TraceFunction = Callable[[FrameType, str, Any], object]
 
 
 def rows(count: int, workers: int, value: int = 0) -> LoadTable:

@@ -15,7 +15,7 @@ from tests.support.running.virtual_loop import loop_time, run_without_stalls
 PATH = "/v3/kv/put"
 NOWHERE = "http://127.0.0.1:1"  # no program listens there
 
-Scenario = Callable[[FakeGateway, FakeGateway, Endpoints], Awaitable[None]]
+type Scenario = Callable[[FakeGateway, FakeGateway, Endpoints], Awaitable[None]]
 
 
 def with_two(scenario: Scenario, timeout: float = 5.0) -> None:

@@ -14,7 +14,7 @@ from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, R
 from tests.support.running.polling import until
 from tests.support.running.virtual_loop import run_without_stalls
 
-Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+type Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
 def with_gateway(scenario: Callable[[FakeGateway, Server], Awaitable[None]]) -> None:

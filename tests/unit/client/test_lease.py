@@ -76,7 +76,7 @@ class Cluster(Calls):
             raise NotReachedError("the cluster was not reached: nobody answers")
 
 
-Scenario = Callable[[Cluster, Context], Awaitable[None]]
+type Scenario = Callable[[Cluster, Context], Awaitable[None]]
 
 
 def scenario(run: Scenario, cluster: Cluster | None = None, seed: int = 1) -> None:

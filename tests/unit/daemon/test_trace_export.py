@@ -17,7 +17,7 @@ from tests.support.daemons.scripted import PATIENCE, Origin, ok
 from tests.support.monitoring.request_records import TRACE, record
 from tests.support.running.polling import until
 
-Logged = list[tuple[str, dict[str, Any]]]
+type Logged = list[tuple[str, dict[str, Any]]]
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from balancer.health.outliers import PROOF, OutlierDetector
 from tests.support.running.rows import failing
 
 SETTINGS = OutlierDetection(latency=True)
-Brief = list[tuple[int, Verdict, str]]
+type Brief = list[tuple[int, Verdict, str]]
 
 
 def detector(backends: int = 4, settings: OutlierDetection = SETTINGS) -> OutlierDetector:

@@ -5,7 +5,7 @@ Unknown fields are ignored. Unknown numbers of enums are refused, as in the JSON
 
 import enum
 from collections.abc import Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import asdict
@@ -15,8 +15,6 @@ from balancer.cluster.api.messages import TOO_LARGE, VALUES_MAX
 from balancer.cluster.store.checks import REQUEST_MAX
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.responses import WatchPart, WatchResponse
-
-S = TypeVar("S", bound=msgspec.Struct)
 
 _GROWTH: Final = 32  # the log has the names of fields, so a request can be up to this many times larger there
 
@@ -41,7 +39,7 @@ class Codec:
         }
         self._items_left = 0
 
-    def decode(self, kind: type[S], data: bytes) -> S:
+    def decode[S: msgspec.Struct](self, kind: type[S], data: bytes) -> S:
         """Raises CoordinationError if `data` is no such message, or has too many values."""
         try:
             message = self._classes[kind].FromString(data)

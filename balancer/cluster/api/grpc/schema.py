@@ -15,7 +15,7 @@ import msgspec
 from balancer.cluster.api import messages
 from balancer.cluster.store import requests, responses, responses_of_users
 
-Kind = type[msgspec.Struct]
+type Kind = type[msgspec.Struct]
 
 NUMBERS: Final[dict[Kind, dict[str, int]]] = {
     requests.Compare: {"version": 4, "create_revision": 5, "mod_revision": 6, "value": 7, "lease": 8, "range_end": 64},

@@ -35,7 +35,7 @@ _HINTS: Final = {
     "/etcdserverpb.Maintenance/Snapshot": "; its backups have another format, use `balancer cluster snapshot save`",
 }
 
-Handler = Callable[[Call], Awaitable[None]]
+type Handler = Callable[[Call], Awaitable[None]]
 
 
 class GrpcApi:

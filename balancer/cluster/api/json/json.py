@@ -19,14 +19,12 @@ from contextlib import suppress
 from functools import cache
 from operator import attrgetter
 from types import UnionType
-from typing import Any, Final, Generic, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
 from balancer.cluster.api.messages import TOO_LARGE, VALUES_MAX
 from balancer.cluster.store.errors import Code, CoordinationError
-
-S = TypeVar("S", bound=msgspec.Struct)
 
 DEPTH_MAX: Final = 260
 """The highest number of nested structs: two for each of the 128 operations that a transaction may have."""
@@ -38,8 +36,8 @@ _INT = re.compile(r"[ \t\r\n]*(-?(?:0|[1-9][0-9]{0,18}))[ \t\r\n]*")
 _INT_MIN, _INT_MAX = -(2**63), 2**63 - 1
 _URL_SAFE = str.maketrans("-_", "+/", "\r\n")
 
-Reader = Callable[[Any, int], Any]  # gets a JSON value and its nesting depth in structs
-Writer = Callable[[Any], Any]
+type Reader = Callable[[Any, int], Any]  # gets a JSON value and its nesting depth in structs
+type Writer = Callable[[Any], Any]
 
 
 class JsonError(CoordinationError):
@@ -55,7 +53,7 @@ def _hints(kind: type[msgspec.Struct]) -> dict[str, Any]:
     return get_type_hints(kind)
 
 
-class Decoder(Generic[S]):
+class Decoder[S: msgspec.Struct]:
     """Decodes messages of one kind. `one_of` lists the structs that allow only one field at a time."""
 
     def __init__(self, kind: type[S], one_of: frozenset[type[msgspec.Struct]] = frozenset()) -> None:
@@ -218,7 +216,7 @@ def _read_str(value: Any, depth: int) -> str:
 _SCALARS: Final[dict[Any, Reader]] = {int: _read_int, bytes: _read_bytes, bool: _read_bool, str: _read_str}
 
 
-class Encoder(Generic[S]):
+class Encoder[S: msgspec.Struct]:
     def __init__(self, kind: type[S]) -> None:
         self._write = _Writers().struct(kind)
         self._encode = msgspec.json.Encoder().encode

@@ -25,7 +25,7 @@ from balancer.cluster.store.refusals import NO_TICKET
 from balancer.cluster.store.sessions import CLIENTS_FROM
 from balancer.transport.api.http_server import Request, Response
 
-Route = Callable[[Request], Awaitable[Response]]
+type Route = Callable[[Request], Awaitable[Response]]
 
 
 class _Numbers(msgspec.Struct, frozen=True):

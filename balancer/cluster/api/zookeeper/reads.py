@@ -4,7 +4,7 @@ Invariant: nothing here waits. So no change can come between a read and its watc
 """
 
 from collections.abc import Callable, Hashable, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from balancer.cluster.api.zookeeper import wire
 from balancer.cluster.api.zookeeper.watches import Kind, Watches
@@ -24,10 +24,8 @@ _REMOVED: Final = {
     5: (Kind.RECURSIVE,),
 }
 
-W = TypeVar("W", bound=Hashable)
 
-
-class Reads(Generic[W]):
+class Reads[W: Hashable]:
     """One request of `watcher`. `missed` collects the events that must precede the reply."""
 
     def __init__(

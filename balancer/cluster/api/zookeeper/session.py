@@ -16,7 +16,7 @@ import math
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from hmac import compare_digest
-from typing import Final, TypeVar
+from typing import Final
 
 from balancer.clock import monotonic, wall
 from balancer.cluster.api.service import CoordinationService
@@ -36,8 +36,6 @@ CLOSE_EARLY: Final = 0.2  # seconds by which the end of a connection precedes th
 LOGIN_BYTES: Final = 1024
 NO_LOGIN: Final = "it has not logged in as a user of the cluster that may read the key /zookeeper"
 _ERRORS: Final = {NO_SPACE.message: Error.QUOTA_EXCEEDED, PERMISSION_DENIED.message: Error.NO_AUTH}
-
-T = TypeVar("T")
 
 
 class ExpiredError(BalancerError):
@@ -238,7 +236,7 @@ class ClientSession:
             self._is_ending = True
             await self._service.apply_as_member(LeaseRevokeRequest(self.number))
 
-    async def _patiently(self, ask: Callable[[], Awaitable[T]]) -> T:
+    async def _patiently[T](self, ask: Callable[[], Awaitable[T]]) -> T:
         """Wait through an election, but leave the client enough of its timeout to find another member."""
         async with asyncio.timeout(self._timeout_ms / 3000):
             while True:

@@ -5,7 +5,7 @@ Invariant: a connection gets one event for a change, however many of its watches
 
 import enum
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from balancer.cluster.api.zookeeper import wire
 from balancer.cluster.store.tree.commands import Acl
@@ -13,8 +13,6 @@ from balancer.cluster.store.tree.tree import Event, EventType, split
 
 SIZE_MAX: Final = 128 * 1024 * 1024  # bytes of all watches; enough for 300,000 with usual paths
 WATCH_COST: Final = 400
-
-W = TypeVar("W", bound=Hashable)
 
 
 class Kind(enum.IntEnum):
@@ -24,7 +22,7 @@ class Kind(enum.IntEnum):
     RECURSIVE = enum.auto()  # a persistent watch of the data of all nodes below, too
 
 
-_Group = tuple[Kind, str, int]  # a watch, and a number for the ACL of its events
+type _Group = tuple[Kind, str, int]  # a watch, and a number for the ACL of its events
 _ONCE: Final = {
     EventType.CREATED: (Kind.DATA,),
     EventType.DATA: (Kind.DATA,),
@@ -33,7 +31,7 @@ _ONCE: Final = {
 }
 
 
-class Watches(Generic[W]):
+class Watches[W: Hashable]:
     """`size` estimates their memory. The owner keeps it below SIZE_MAX."""
 
     def __init__(self) -> None:

@@ -8,7 +8,7 @@ Invariant: a decoder raises only WireError, and its time and memory are linear i
 import enum
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from struct import Struct
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from msgspec.structs import astuple
 
@@ -37,8 +37,6 @@ _EVENT: Final = Struct(">iiqiiii")  # a reply with the type, the state and the l
 _STAT: Final = Struct(">qqqqiiiqiiq")
 _PART: Final = Struct(">i?i")  # before each part of a `multi`: the operation, whether the list has ended, an error
 END_OF_MULTI: Final = _PART.pack(-1, True, -1)
-
-T = TypeVar("T")
 
 
 class Op(enum.IntEnum):
@@ -116,7 +114,7 @@ class Reader:
     def text(self) -> str:
         return (self.buffer() or b"").decode("utf-8", "replace")
 
-    def items(self, item: Callable[[], T]) -> tuple[T, ...]:
+    def items[T](self, item: Callable[[], T]) -> tuple[T, ...]:
         return tuple(item() for _ in range(self.integer()))
 
     def acl(self) -> tuple[Acl, ...]:

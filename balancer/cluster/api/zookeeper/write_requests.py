@@ -8,14 +8,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import nullcontext
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from balancer.cluster.api.zookeeper import wire
 from balancer.cluster.store.tree.commands import Operation, Written
 
 PER_TURN: Final = 500  # operations, which take a few milliseconds; a `multi` with as many is large
-
-T = TypeVar("T")
 
 
 class WriteRequests:
@@ -36,7 +34,7 @@ class WriteRequests:
             return wire.reply(xid, written.zxid, b"".join(results))
 
 
-async def _in_turns(items: Iterator[T]) -> list[T]:
+async def _in_turns[T](items: Iterator[T]) -> list[T]:
     found = []
     for item in items:
         found.append(item)

@@ -99,7 +99,7 @@ class Check(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="check")
     version: int
 
 
-Operation = Create | Delete | SetData | SetAcl | Check
+type Operation = Create | Delete | SetData | SetAcl | Check
 
 
 class OpenSession(msgspec.Struct, frozen=True, tag="tree open"):
@@ -149,7 +149,7 @@ class Write2(Write, frozen=True, tag="tree write 2"):
     """Under the second rules, only net growth needs room, operations are not counted, and ACLs may have `x509`."""
 
 
-TreeChange = OpenSession | ResumeSession | Write | DeleteContainers | OpenSession2 | Write2
+type TreeChange = OpenSession | ResumeSession | Write | DeleteContainers | OpenSession2 | Write2
 TREE_CHANGES = frozenset((OpenSession, ResumeSession, Write, DeleteContainers))
 TREE_CHANGES_2 = frozenset((OpenSession2, Write2))
 

@@ -22,7 +22,7 @@ _ANSWER_WITHIN: Final = 3.0
 _ASK_EVERY: Final = 2.0
 _ALIASES_MAX: Final = 8
 
-Server = tuple[str, int]
+type Server = tuple[str, int]
 
 
 def resolver_at(servers: Sequence[str]) -> dns.resolver.Resolver:

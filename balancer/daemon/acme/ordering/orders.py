@@ -58,7 +58,7 @@ The authority may have several servers that do not know each other's nonces.
 """
 _TLS_ALPN: Final = "tls-alpn-01"
 
-Publish = Callable[[Challenge], None]
+type Publish = Callable[[Challenge], None]
 
 
 class _OrderError(Exception):

@@ -4,7 +4,7 @@ import json
 import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import quote
 
 import msgspec
@@ -25,8 +25,6 @@ _OF_INTEREST: Final = quote(json.dumps({"type": ["container", "network"]}))
 # release 25. If the server does not support it, the server's answer names another version.
 _USUAL_VERSION: Final = "1.44"
 _other_version = re.compile(rb"supported API version is ([0-9]+\.[0-9]+)")
-
-T = TypeVar("T")
 
 
 class ApiError(HttpClientError):
@@ -106,7 +104,7 @@ class ContainerApi:
             return f"/v{other[1].decode('ascii')}"
         return f"/v{version}" if answer.status == 200 else ""
 
-    async def _get(self, path: str, kind: type[T]) -> T | None:
+    async def _get[T](self, path: str, kind: type[T]) -> T | None:
         """Return the answer to a GET request for `path`, or None if the status is 404."""
         answer = await self._ask(await self._paths() + path)
         if answer.status == 404:

@@ -7,7 +7,7 @@ import asyncio
 import os
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from typing import Final, Literal, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -31,8 +31,6 @@ _ADVICE: Final = {
     401: "; the token or the certificate is wrong or has expired",
     403: "; the account needs a Role with `list` and `watch` for `endpointslices`",
 }
-
-T = TypeVar("T")
 
 
 class Scope(NamedTuple):
@@ -159,7 +157,7 @@ def _tls(found: Credentials) -> Tls:
     return Tls(ca=ca, cert=cert, key=key, server_name=found.server_name, read=found.pem.__getitem__)
 
 
-def _decode(data: bytes, kind: type[T]) -> T:
+def _decode[T](data: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(data, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

@@ -13,9 +13,9 @@ prefers, and the first group that accepts a connection wins.
 
 from collections.abc import Iterable, Mapping, Sequence
 
-Server = tuple[str, int]
+type Server = tuple[str, int]
 """A host name and a port. Several servers on one machine may listen on different addresses."""
-Groups = Mapping[str, tuple[str, ...]]
+type Groups = Mapping[str, tuple[str, ...]]
 """The addresses of each group, by the name of the group. The preferred group is first."""
 
 

@@ -32,10 +32,10 @@ This is longer than 5 s, because resolvers ask the second DNS server after 5 s (
 PER_TURN = 1000  # the number of backends that are handled before the event loop does other work
 TRIES_MAX = 50  # the number of servers that are tested at the same time
 
-LookUp = Callable[[Questions], Awaitable[dict[str, Answer]]]
+type LookUp = Callable[[Questions], Awaitable[dict[str, Answer]]]
 """Looks up names. The first name is always answered. The other names are skipped if the lookups take long."""
-FirstAccepting = Callable[[Groups, int], Awaitable[str | None]]
-Place = tuple[str, str]  # the pool and the name of a backend
+type FirstAccepting = Callable[[Groups, int], Awaitable[str | None]]
+type Place = tuple[str, str]  # the pool and the name of a backend
 
 
 @dataclass

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
 from threading import Semaphore, Thread
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from balancer.clock import monotonic
 from balancer.config.model import SERVICE
@@ -22,7 +22,6 @@ from balancer.daemon.sources.names.look_up_schedule import THREADS
 SLOW = 0.5
 """A lookup that takes longer than this many seconds is a sign that a DNS server has a problem."""
 
-T = TypeVar("T")
 
 # getaddrinfo(3) returns these error numbers if a DNS server says that a name does not exist or has no address. glibc
 # returns the last two numbers only on request, and Python does not define them on all systems.
@@ -42,7 +41,7 @@ def look_up_addresses(host: str) -> Answer:
     return Answer(tuple(dict.fromkeys(str(address[0]) for *_, address in entries)))
 
 
-Questions = Mapping[str, Sequence[str]]
+type Questions = Mapping[str, Sequence[str]]
 """The names to look up, each with the DNS servers to ask. An empty list of servers means the system's resolver."""
 
 
@@ -100,7 +99,7 @@ class LookUpThreads:
         self._jobs: SimpleQueue[_Job] = SimpleQueue()
         self._idle = Semaphore(0)
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         """Run `work()` in a thread and return its result. If the call is cancelled before a thread is free, `work` does
         not run.
         """

@@ -26,7 +26,7 @@ _ATIME_LASTS: Final = 86_399  # seconds; `relatime` renews an access time after 
 _FOR_EVER: Final = -1
 _EXAMINED_AFTER: Final = 1.0  # seconds
 
-Version = tuple[int, int, int, int, int, int]
+type Version = tuple[int, int, int, int, int, int]
 """The device, size, inode and ctime of a file, and the inode and ctime of its folder."""
 
 

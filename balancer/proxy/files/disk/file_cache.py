@@ -101,7 +101,7 @@ class Entry:
         self.ready = ready
 
 
-Entries = dict[bytes, Entry]
+type Entries = dict[bytes, Entry]
 """The entries of one folder, by path."""
 
 

@@ -46,7 +46,7 @@ _CONTROLS: Final = re.compile(rb"[\x00-\x1f\x7f]")
 # Matches scripts, and their backup copies, as editors and people name them.
 _SOURCE: Final = re.compile(rb"\.(?:php[0-9]?|phtml|phar|phps|pht)" + COPY + rb"*/?\Z", re.IGNORECASE)
 
-Fact = tuple[bytes, object]
+type Fact = tuple[bytes, object]
 """A fact: the path of a file or folder, and its state. The state is None if the path does not exist."""
 
 
@@ -86,7 +86,7 @@ class Script(NamedTuple):
     path_info: bytes
 
 
-Result = Found | Script | Nothing
+type Result = Found | Script | Nothing
 
 
 class Look:

@@ -27,7 +27,7 @@ COPY: Final = (
 """Matches an ending that editors, package managers and people add to the names of copies."""
 _COPIED: Final = re.compile(COPY + rb"+\Z", re.IGNORECASE)
 
-Inode = tuple[int, int]
+type Inode = tuple[int, int]
 """The device and the inode of a file."""
 
 

@@ -9,7 +9,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from queue import SimpleQueue
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from balancer.proxy.files.disk.stored_file import StoredFile
 
@@ -18,8 +18,7 @@ THREADS_PER_GROUP: Final = 8
 requests at the same time. Further tasks wait in a queue. Each client has at most one task there.
 """
 THREADS_MAX: Final = 8 * THREADS_PER_GROUP  # per worker
-_T = TypeVar("_T")
-_Task = tuple[Callable[[], Any], Callable[[Any, OSError | None], None], int]
+type _Task = tuple[Callable[[], Any], Callable[[Any, OSError | None], None], int]
 
 
 class FileThreads:
@@ -33,7 +32,7 @@ class FileThreads:
         self._group_sizes: dict[int, int] = {}
         self._waiting: dict[int, deque[_Task]] = {}  # the tasks above THREADS_PER_GROUP
 
-    def run(self, function: Callable[[], _T], done: Callable[[_T | None, OSError | None], None], group: int) -> None:
+    def run[T](self, function: Callable[[], T], done: Callable[[T | None, OSError | None], None], group: int) -> None:
         """Call `function` in a thread, and then `done` in the event loop, with the result or the error."""
         size = self._group_sizes[group] = self._group_sizes.get(group, 0) + 1
         if size > THREADS_PER_GROUP:

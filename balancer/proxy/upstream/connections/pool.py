@@ -4,7 +4,7 @@ import asyncio
 import ssl
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Literal, TypeVar, cast
+from typing import Final, Literal, cast
 
 from balancer.balancing.backend import BackendState
 from balancer.clock import monotonic
@@ -34,8 +34,7 @@ from balancer.transport.sockets.socket_state import is_local_failure
 from balancer.transport.sockets.transports import transports
 from balancer.transport.tls.contexts import for_http1, lacks_agreement, requested_name
 
-P = TypeVar("P")
-Tls = tuple[ssl.SSLContext, str, bool]
+type Tls = tuple[ssl.SSLContext, str, bool]
 """A TLS context, the name that a backend's certificate must have, and `follows_host` (see `PoolTls`)."""
 POLL_AFTER: Final = 1.0  # seconds; after a longer idle time, we ask the kernel whether a connection is still open
 # Seconds of idle time that always count as safe. A backend that restarts closes connections after any idle time, and a
@@ -329,7 +328,7 @@ class BackendConnections:
         upstream.reserve_for_host(server_name)
         return upstream
 
-    async def dial(
+    async def dial[P](
         self,
         factory: Callable[[], P],
         within: float,

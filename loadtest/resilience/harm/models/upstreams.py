@@ -19,7 +19,7 @@ class Upstream:
     in_flight: int = 0
 
 
-Usable = Callable[[Upstream], bool]
+type Usable = Callable[[Upstream], bool]
 
 
 class Tier:

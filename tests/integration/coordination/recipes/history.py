@@ -3,11 +3,8 @@
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
-
-T = TypeVar("T")
 
 
 class Sample(msgspec.Struct):
@@ -20,7 +17,7 @@ class Sample(msgspec.Struct):
     pid: int
 
 
-def records(path: Path, kind: type[T]) -> list[T]:
+def records[T](path: Path, kind: type[T]) -> list[T]:
     """Return the complete lines of a growing file."""
     lines = path.read_bytes().split(b"\n")[:-1] if path.exists() else []
     return [msgspec.json.decode(line, type=kind) for line in lines]

@@ -28,7 +28,7 @@ from tests.support.cluster.coordination_own import Own
 from tests.support.real_parts.programs import RECIPES_PYTHON, require_program
 from tests.support.running.tiers import scaled
 
-Round = Sequence[Callable[[Faults], None]]
+type Round = Sequence[Callable[[Faults], None]]
 """Faults that follow each other without time to recover."""
 
 SHORT_ROUND: Round = (Faults.kill_leader, Faults.reload_gunicorns, Faults.kill_holders, Faults.outage)

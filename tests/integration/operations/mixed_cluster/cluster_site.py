@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 import yaml
@@ -30,7 +30,6 @@ from tests.support.daemons.releases import LAST_RELEASE
 
 PHOTO = Random(0).randbytes(100_000)
 PANORAMA = Random(1).randbytes(12_000_000)  # more than the buffers of the sockets hold
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -150,7 +149,7 @@ class Site:
     def order(self, balancer: Balancer, method: str, path: str, body: object = None) -> None:
         self.insist(lambda: balancer.admin.request(method, f"/api/v1/{path}", json=body).raise_for_status())
 
-    def insist(self, call: Callable[[], T]) -> T:
+    def insist[T](self, call: Callable[[], T]) -> T:
         """Repeat a call of the admin API, because a kill may have spoiled it."""
         deadline = time.monotonic() + PATIENCE
         while time.monotonic() < deadline:

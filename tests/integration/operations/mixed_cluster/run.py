@@ -23,7 +23,7 @@ from tests.integration.operations.mixed_cluster.monitor import Monitor
 from tests.support.daemons.daemon import wait_until
 from tests.support.monitoring.prometheus import Prometheus
 
-Action = Callable[[Site, Random], None]
+type Action = Callable[[Site, Random], None]
 
 
 @dataclass(frozen=True)

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from random import Random
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from unittest.mock import patch
 
 import msgspec
@@ -29,8 +29,7 @@ from tests.unit.cluster.member.trio import Trio
 DEADLINE = 20.0
 HOLDER, WAITER, NEXT = 10, 11, 12  # the ids of leases, so the keys are n/a, n/b and n/c
 
-T = TypeVar("T")
-Ask = Callable[["Services", int, int], Coroutine[Any, Any, msgspec.Struct]]
+type Ask = Callable[[Services, int, int], Coroutine[Any, Any, msgspec.Struct]]
 
 
 class Undriven:
@@ -65,7 +64,7 @@ class Services:
             self.trio.settle()
             await asyncio.sleep(0)
 
-    async def had(self, work: Awaitable[T]) -> T:
+    async def had[T](self, work: Awaitable[T]) -> T:
         """Return the result of `work`, which may need a few seconds of the members' clocks."""
         task = asyncio.ensure_future(work)
         for _ in range(50):

@@ -17,7 +17,7 @@ class Ballot(NamedTuple):
     vote: NodeId
 
 
-Record = Entry | Slot | Ballot | HardState | SnapshotMark
+type Record = Entry | Slot | Ballot | HardState | SnapshotMark
 
 
 class BrokenLawError(Exception):

@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from random import Random
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -17,9 +17,6 @@ from balancer.cluster.engine.ready import Envelope, ReadState, Ready
 from balancer.cluster.engine.status import Role
 from tests.unit.cluster.engine.memory import BrokenLawError, Disk, MemorySnapshots, State, records_of
 
-NodeT = TypeVar("NodeT", bound=Engine)
-MessageT = TypeVar("MessageT", bound=Envelope)
-
 
 class Laws(Protocol):
     """What the laws of every engine have recorded."""
@@ -28,7 +25,7 @@ class Laws(Protocol):
     committed: dict[int, Entry]  # by index
 
 
-class Member(ABC, Generic[NodeT]):
+class Member[NodeT: Engine](ABC):
     """One member with all its restarts.
 
     `take` gets Readys from the engine, `sync` writes to the disk, and `apply` applies entries.
@@ -145,11 +142,10 @@ class Member(ABC, Generic[NodeT]):
         return self.node.status().role
 
 
-Link = tuple[NodeId, NodeId]
-MemberT = TypeVar("MemberT", bound=Member[Any])
+type Link = tuple[NodeId, NodeId]
 
 
-class Network(ABC, Generic[MemberT, MessageT]):
+class Network[MemberT: Member[Any], MessageT: Envelope](ABC):
     """Members and the messages between them. `cut` has the links that lose all messages, as (sender, receiver)."""
 
     laws: Laws
@@ -241,7 +237,7 @@ def entries_of(terms: Iterable[int], first: int = 1) -> list[Entry]:
     return [Entry(index, term, EntryKind.COMMAND, b"%d.%d" % (index, term)) for index, term in enumerate(terms, first)]
 
 
-def taken(sent: list[MessageT]) -> list[MessageT]:
+def taken[MessageT: Envelope](sent: list[MessageT]) -> list[MessageT]:
     """Return the messages since the last call."""
     found = sent[:]
     sent.clear()

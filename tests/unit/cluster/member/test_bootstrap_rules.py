@@ -28,7 +28,7 @@ from balancer.cluster.member.bootstrap_rules import (
 )
 from balancer.cluster.peers.frames import INT_MAX, Answer, Listed, Member, RestoredFrom
 
-Decide = Callable[[Own, Mapping[str, Answer]], Decision]
+type Decide = Callable[[Own, Mapping[str, Answer]], Decision]
 
 
 def uuid(name: str, incarnation: int = 0) -> bytes:
@@ -309,7 +309,7 @@ def test_a_member_that_cannot_start_reports_what_is_missing_or_what_to_do(
 
 # ---- many decisions, in every possible order
 
-Places = tuple[tuple[Origin, frozenset[Origin], int], ...]
+type Places = tuple[tuple[Origin, frozenset[Origin], int], ...]
 """For each member: its origin, all origins that it ever had and may have reported, and how often it was wiped.
 
 What a member has learned is not included. In each step, it may have learned nothing, or any answer that another member

@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from random import Random
-from typing import TypeVar, cast
+from typing import cast
 from unittest.mock import AsyncMock, patch
 
 import pytest
@@ -24,8 +24,6 @@ pytestmark = pytest.mark.both_engines
 
 DEADLINE = 20.0
 IDS = (1, 2, 3)
-
-T = TypeVar("T")
 
 
 def address(id: NodeId) -> str:
@@ -101,7 +99,7 @@ class Three:
             self.trio.settle()
             await asyncio.sleep(0)
 
-    async def had(self, work: Awaitable[T], *, seconds: float = 0.0) -> T:
+    async def had[T](self, work: Awaitable[T], *, seconds: float = 0.0) -> T:
         """Return the result of `work`, which may need this many seconds of the members' clocks."""
         task = asyncio.ensure_future(work)
         for left in reversed(range(round(seconds * 10) + 1)):

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from balancer.cluster.engine.log_entry import Entry, EntryKind, HardState, Membership, NodeId, Slot
 from balancer.cluster.engine.membership import encode
@@ -10,8 +10,6 @@ from balancer.cluster.engine.status import Role
 from balancer.cluster.paxos.message import Accepted, CanvassReply, Message, Promise
 from tests.unit.cluster.engine.network import taken
 from tests.unit.cluster.paxos.network import Member
-
-T = TypeVar("T")
 
 
 class Alone(Member):
@@ -106,6 +104,6 @@ def change(index: int, term: int, *voters: NodeId) -> Entry:
     return Entry(index, term, EntryKind.MEMBERSHIP, encode(Membership(voters)))
 
 
-def only(kind: type[T], messages: Iterable[Message], to: NodeId = 0) -> list[T]:
+def only[T](kind: type[T], messages: Iterable[Message], to: NodeId = 0) -> list[T]:
     """Return the messages of this kind. With `to`, return only those for this member."""
     return [message for message in messages if to in (0, message.to) and isinstance(message, kind)]

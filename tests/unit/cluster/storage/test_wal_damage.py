@@ -29,7 +29,7 @@ from tests.support.cluster.simulated_disk import SimulatedDisk
 from tests.support.cluster.storage_workload import FIRST, SEGMENT, WHO, Expected, Workload, reopen
 from tests.support.running.tiers import others_in_ci, others_in_full
 
-Files = list[tuple[str, bytes]]
+type Files = list[tuple[str, bytes]]
 
 
 def sample(seed: int, steps: int, *, sealed: bool) -> tuple[Files, Expected]:

@@ -230,7 +230,7 @@ def holds(compare: Compare, state: dict[bytes, KeyValue]) -> bool:
     return True
 
 
-Deletion = tuple[bytes, bytes]
+type Deletion = tuple[bytes, bytes]
 
 
 def overlaps(ops: tuple[RequestOp, ...]) -> tuple[list[bytes], list[Deletion]]:

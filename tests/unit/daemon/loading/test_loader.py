@@ -7,7 +7,6 @@ import subprocess
 import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 import uvloop
@@ -17,12 +16,11 @@ from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig
 from tests.support.daemons.daemon import children_of, is_alive, wait_until
 
-T = TypeVar("T")
 PROJECT = Path(balancer.__file__).parent.parent
 GOOD = "listeners: {web: {bind: '127.0.0.1:0'}}\nroutes: [{name: all, respond: {body: hi}}]\npools: {}\n"
 
 
-def run(work: Callable[[], Awaitable[T]]) -> T:
+def run[T](work: Callable[[], Awaitable[T]]) -> T:
     async def all_of_it() -> T:
         return await work()
 

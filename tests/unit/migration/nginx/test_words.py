@@ -10,7 +10,7 @@ import pytest
 from balancer.migration.plan import MigrationError
 from tests.support.samples.imported import Result, imported
 
-Import = Callable[..., Result]
+type Import = Callable[..., Result]
 APP = "proxy_pass http://a:1;"
 CLOSED = {"status": "403"}
 

@@ -20,8 +20,8 @@ from tests.support.samples.usual_heads import REQUESTS, RESPONSES
 HOST = b"Host: a.example\r\n"
 LENGTH = b"Content-Length: 5\r\n"
 
-ReadRequest = Callable[[bytes, int, int], PlainRequest | None]
-ReadResponse = Callable[[bytes], PlainResponse | None]
+type ReadRequest = Callable[[bytes, int, int], PlainRequest | None]
+type ReadResponse = Callable[[bytes], PlainResponse | None]
 
 needs_compiled = pytest.mark.skipif(
     not plain_heads.COMPILED, reason="balancer.protocols.http1._plain_heads is not built"

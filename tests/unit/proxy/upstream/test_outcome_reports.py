@@ -13,7 +13,7 @@ from balancer.proxy.upstream.outcome_reports import EVERY, FailureReport, Outcom
 from balancer.telemetry.registry import Registry
 from tests.support.running import polling
 
-Told = list[tuple[list[FailureReport], list[SuccessReport]]]
+type Told = list[tuple[list[FailureReport], list[SuccessReport]]]
 
 
 def backend(slot: int = 3) -> BackendState:

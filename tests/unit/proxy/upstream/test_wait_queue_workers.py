@@ -133,7 +133,7 @@ class Machine:
         return [request.name for request in self.served]
 
 
-Make = Callable[..., Machine]
+type Make = Callable[..., Machine]
 
 
 @pytest.fixture

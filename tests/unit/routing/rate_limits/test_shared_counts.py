@@ -21,7 +21,7 @@ from tests.support.real_parts.programs import in_ci
 from tests.support.running.rows import failing
 from tests.support.running.tiers import seeds_in_ci
 
-Take = Callable[[memoryview, bytes, bytes, float], int]
+type Take = Callable[[memoryview, bytes, bytes, float], int]
 T = SECOND // 10  # 10 requests per second
 NOW = 1000.0
 BURST = 5

@@ -25,7 +25,7 @@ GET = b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
 BIG = 8 * 1024 * 1024
 LOOPS = {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}
 
-Connected = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type Connected = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 def client() -> Pair:

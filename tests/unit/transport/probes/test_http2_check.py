@@ -19,7 +19,7 @@ from balancer.transport.probes import farewell
 from balancer.transport.probes.probe import ProbeResult, Target, probe
 
 Connection = h2.connection.H2Connection
-Script = Callable[[Connection], bytes | None]  # may return further bytes to send
+type Script = Callable[[Connection], bytes | None]  # may return further bytes to send
 LONG = 20.0  # a timeout that no test reaches
 GRPC = {"content-type": "application/grpc"}
 OK = {"grpc-status": "0"}

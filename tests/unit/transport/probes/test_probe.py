@@ -26,7 +26,7 @@ from tests.support.network.readable import is_readable
 from tests.support.running.polling import until
 from tests.support.running.virtual_loop import loop_time, run_without_stalls
 
-Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+type Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 LONG = 120.0  # a timeout that no test reaches
 SHORT = 0.05

@@ -15,7 +15,7 @@ DEADLINE = 20.0
 KEY = {"key": "YQ=="}
 PUT = "/v3/kv/put"
 
-Scenario = Callable[[EtcdHttp, MemoryEtcd], Awaitable[None]]
+type Scenario = Callable[[EtcdHttp, MemoryEtcd], Awaitable[None]]
 
 
 def run(scenario: Scenario) -> None:
