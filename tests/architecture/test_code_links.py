@@ -5,7 +5,7 @@ from textwrap import indent
 
 import pytest
 
-from tools.code_links import CONSENSUS, LINK, PAGES, function_of, repaired
+from tests.docs.code_links import CONSENSUS, LINK, PAGES, function_of, repaired
 
 TEXT = CONSENSUS.read_text(encoding="utf-8")
 each_page = pytest.mark.parametrize("text", [pytest.param(page.read_text("utf-8"), id=page.stem) for page in PAGES])
@@ -19,7 +19,7 @@ def is_in(excerpt: str, lines: list[str]) -> bool:
 
 @each_page
 def test_each_link_names_a_function_of_its_file(text: str) -> None:
-    """Line numbers may lag until the next `python -m tools.reference`, so that an added comment fails no test."""
+    """Line numbers may lag until the next `python -m tests.docs.reference`, so that an added comment fails no test."""
     assert len(LINK.findall(text)) == text.count(".py#L") > 0
     assert all(function_of(link)[1] for link in LINK.finditer(text))
 

@@ -3,12 +3,12 @@
 import pytest
 
 from balancer.errors import OUTCOMES
-from tools.reference import FOLDER, PAGES, page
+from tests.docs.reference import FOLDER, PAGES, page
 
 
 @pytest.mark.parametrize("name", PAGES)
 def test_the_page_is_current(name: str) -> None:
-    assert (FOLDER / name).read_text(encoding="utf-8") == page(name), "run: python -m tools.reference"
+    assert (FOLDER / name).read_text(encoding="utf-8") == page(name), "run: python -m tests.docs.reference"
 
 
 def test_each_reason_is_listed_with_its_cause() -> None:

@@ -66,7 +66,7 @@ class MovedLoop(InMemoryLoop):
     def replace_clocks(self, monkeypatch: pytest.MonkeyPatch) -> None:
         real = clock.monotonic
         for name, module in list(sys.modules.items()):
-            if name.startswith("balancer") and vars(module).get("monotonic") is real:
+            if name.startswith("balancer") and getattr(module, "monotonic", None) is real:
                 monkeypatch.setattr(module, "monotonic", self.time)
         monkeypatch.setattr(clock, "wall", lambda: EPOCH + self.now)
 

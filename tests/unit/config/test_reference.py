@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from tools.config_reference import reference
+from tests.docs.config_reference import reference
 
 PAGE = Path(__file__).parents[3] / "docs/reference/configuration.md"
 

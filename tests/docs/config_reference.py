@@ -1,4 +1,4 @@
-"""The reference of the configuration file, generated from the schema. `tools.reference` writes it to the manual."""
+"""The reference of the configuration file, generated from the schema. `tests.docs.reference` writes its page."""
 
 import re
 from collections.abc import Iterator

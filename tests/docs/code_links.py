@@ -1,4 +1,4 @@
-"""The links from the manual to lines of the code. `python -m tools.reference` repairs their lines.
+"""The links from the manual to lines of the code. `python -m tests.docs.reference` repairs their lines.
 
 A page defines each link at its end. The label of a link is `module.function` or `Class.method`.
 """
@@ -7,7 +7,7 @@ import ast
 import re
 from pathlib import Path
 
-PROJECT = Path(__file__).resolve().parent.parent
+PROJECT = Path(__file__).resolve().parents[2]
 CONSENSUS = PROJECT / "docs/internals/consensus.md"
 PAGES = (CONSENSUS, PROJECT / "docs/concepts/failing-backends.md")
 LINK = re.compile(r"^\[`(?P<label>[\w.]+)`\]: (?P<path>\.\./\S+\.py)#L\d+$", re.MULTILINE)

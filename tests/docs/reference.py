@@ -1,4 +1,4 @@
-"""Writes the reference pages of the manual from the tables in the code: `python -m tools.reference`.
+"""Writes the reference pages of the manual from the tables in the code: `python -m tests.docs.reference`.
 
 A test fails if a page in docs/reference/ differs from what this module writes.
 """
@@ -18,11 +18,11 @@ from balancer.cli.main import main
 from balancer.errors import BACKEND_UNHEALTHY, OUTCOMES, Outcome, Retryable, Source
 from balancer.telemetry.events import EVENTS
 from balancer.telemetry.metrics import ERROR_RESPONSE, FAMILIES, SHOWN_BOUNDS, Kind
-from tools.code_links import repair_pages
-from tools.config_reference import reference as configuration
+from tests.docs.code_links import repair_pages
+from tests.docs.config_reference import reference as configuration
 
-FOLDER = Path(__file__).resolve().parent.parent / "docs" / "reference"
-MARK = "<!-- Written by `python -m tools.reference`. Change the code, not this page. -->\n"
+FOLDER = Path(__file__).resolve().parents[2] / "docs" / "reference"
+MARK = "<!-- Written by `python -m tests.docs.reference`. Change the code, not this page. -->\n"
 
 _SHARED_BY = 4  # an option that so many commands have is described once
 

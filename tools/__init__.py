@@ -1,1 +1,0 @@
-"""Programs for contributors. They are no part of the wheel."""
