@@ -21,7 +21,7 @@ class Program(msgspec.Struct, frozen=True):
 
     etcdserver: str = ""
     balancer: str = ""
-    engine: str = "raft"  # etcd and members of older releases name no engine
+    engine: str = "raft"  # an etcd names no engine
 
 
 class Outdated(NamedTuple):

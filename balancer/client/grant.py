@@ -153,10 +153,10 @@ class Grant:
         releasing = self._context.background.insist(Cleanup(partial(self._release, also), self._lease.subject))
         await asyncio.wait([releasing], timeout=self._context.calls.endpoints.timeout + LAST_TRY)
 
-    async def write(self, request: PutRequest, *, once: bool = False) -> None:
+    async def write(self, request: PutRequest) -> None:
         """Write a key if the grant is still valid. Raises LockLostError, NotReachedError and OutcomeUnknownError.
 
-        Each write is applied at most once. `once` has no effect, and is accepted for older programs.
+        Each write is applied at most once.
         """
         answer = await self._context.calls.change(TXN, transaction([self.guard], [request]), TxnResponse)
         if not answer.succeeded:

@@ -1,6 +1,6 @@
 """Who holds a lock. The value of a lock's key names the host and the process that wrote it.
 
-The value also says how many holders its owner accepts. Any other value, such as that of an older client, means one.
+The value also says how many holders its owner accepts. Any other value, such as that of etcdctl, means one.
 """
 
 import math

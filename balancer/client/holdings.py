@@ -133,7 +133,7 @@ class Share(Grant):
     def lease(self) -> Lease:
         return self._holding.oldest.lease
 
-    async def write(self, request: PutRequest, *, once: bool = False) -> None:
+    async def write(self, request: PutRequest) -> None:
         if self.given_up:
             raise self.loss()
         await super().write(request)

@@ -4,7 +4,7 @@ A lock alone is not enough: a short job may finish and release the lock before t
 that has done the job leaves a mark. The other machines find the mark when they get the lock.
 
 A mark ends with its lease or by its timestamp, whichever is first. The lease alone would last too long, because each
-election or restart renews it. Older releases write no timestamp, and check only that the mark exists.
+election or restart renews it. A stored mark without a timestamp ends only with its lease.
 """
 
 import time

@@ -13,7 +13,7 @@ from balancer.transport.api.http_client import ExchangeError
 
 _PATH = "/v3/watch"
 _WITH_LEADER = (("grpc-metadata-hasleader", "true"),)
-"""With this header, a member ends the watch when it loses its leader. Older releases ignore the header."""
+"""With this header, a member ends the watch when it loses its leader."""
 
 ELSEWHERE = frozenset({Code.UNAVAILABLE, Code.CANCELED, Code.DEADLINE_EXCEEDED, Code.UNKNOWN})
 """Refusals that are caused by the member, not by the watch."""

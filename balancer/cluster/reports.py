@@ -6,8 +6,7 @@ import msgspec
 class StoreUsage(msgspec.Struct, frozen=True):
     """Sizes are bytes of the quota. `keys_size` includes old versions and leases, and `nodes_size` sessions.
 
-    `newest_kind` is the `EntryKind` that each member must know. `largest` is the path with most of `nodes_size`; only
-    `root` gets it, and only from a full store.
+    `largest` is the path with most of `nodes_size`; only `root` gets it, and only from a full store.
     """
 
     quota: int = 0
@@ -16,7 +15,6 @@ class StoreUsage(msgspec.Struct, frozen=True):
     nodes: int = 0
     nodes_size: int = 0
     sessions: int = 0
-    newest_kind: int = 0
     largest: str = ""
 
 

@@ -712,15 +712,6 @@ MEMBER_MOVED = _event(
     "name",
     "reason",
 )
-WAY_BACK_AT_RISK = _event(
-    "member.way_back_at_risk",
-    "A setting of the starting member can end the way back to an earlier release.",
-    "setting",
-    "reason",
-)
-WAY_BACK_ENDED = _event(
-    "member.way_back_ended", "From now on, earlier releases cannot read the data of this member.", "name", "reason"
-)
 API_OPEN = _event(
     "member.api_is_open",
     "Programs on other machines can use the coordination API without permission. `reason` names the remedy.",

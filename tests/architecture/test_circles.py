@@ -97,6 +97,6 @@ def test_the_checks_see_circles_through_imports_for_types() -> None:
 
 
 def test_the_architecture_shows_each_package(project: Path) -> None:
-    packages = {file.parent.name for file in (project / "balancer").glob("*/__init__.py")} - {"consensus"}  # an alias
+    packages = {file.parent.name for file in (project / "balancer").glob("*/__init__.py")}
     picture = (project / "docs/internals/architecture.md").read_text().partition("## Packages")[2].split("```")[1]
     assert packages <= set(picture.split())

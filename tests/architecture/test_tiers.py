@@ -58,7 +58,6 @@ EXCEPTIONS = {
         "integration/operations/test_upgrade_from_releases.py": 2,
         "integration/releases/test_readme.py": 2,
         "integration/releases/test_release_files.py": 6,
-        "integration/zookeeper/test_upgrade.py": 2,
     },
     "checks the tests, not the product": {
         "integration/etcd/test_differential.py": 1,

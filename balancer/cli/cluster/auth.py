@@ -6,7 +6,6 @@ import click
 
 from balancer.cli.cluster.access import credentials_of
 from balancer.cli.cluster.client import with_client
-from balancer.cli.cluster.downgrade import noting_lost_releases
 from balancer.client.coordination import Coordination
 from balancer.client.errors import RefusedError, UnsupportedError
 from balancer.client.login import WITHOUT_USER
@@ -41,8 +40,7 @@ async def enable(client: Coordination) -> None:
         if ROOT in users:
             await client.set_password(ROOT, password)
         else:
-            async with noting_lost_releases(client):
-                await client.add_user(ROOT, password)
+            await client.add_user(ROOT, password)
             users = (*users, ROOT)
     if ROOT not in users:
         raise click.ClickException(
@@ -59,8 +57,7 @@ async def enable(client: Coordination) -> None:
 @with_client
 async def disable(client: Coordination) -> None:
     """Disable users. Every program that reaches the cluster can then change it. Users and roles are kept."""
-    async with noting_lost_releases(client):
-        await client.disable_auth()
+    await client.disable_auth()
     click.echo("no call needs a user now")
 
 

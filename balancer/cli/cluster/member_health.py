@@ -57,7 +57,7 @@ def problems(found: Sequence[ServerStatus], members: Sequence[Member], peers: It
 
 
 def states_of(found: Sequence[ServerStatus], survey: PeerStatesResponse) -> list[PeerState]:
-    """Return what the survey has found. An etcd makes none, and an older release leaves itself out."""
+    """Return what the survey has found. An etcd makes none."""
     states = {
         number: PeerState(number, status.raftAppliedIndex, "" if status.leader else "it knows no leader")
         for number, (_, status) in _answers(found).items()

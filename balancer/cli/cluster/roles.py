@@ -8,7 +8,6 @@ from typing import Any, Final
 import click
 
 from balancer.cli.cluster.client import shown, with_client
-from balancer.cli.cluster.downgrade import noting_lost_releases
 from balancer.client.coordination import Coordination
 from balancer.client.kv import prefix_range
 from balancer.client.users import Permission, PermissionType
@@ -29,9 +28,8 @@ def role() -> None:
 @with_client
 async def add(client: Coordination, role_name: str) -> None:
     """Add ROLE. It allows nothing yet."""
-    async with noting_lost_releases(client):
-        await client.add_role(role_name)
-        click.echo(f"role {role_name} was added")
+    await client.add_role(role_name)
+    click.echo(f"role {role_name} was added")
     command = f"balancer cluster role grant-permission {shlex.quote(role_name)} readwrite --prefix KEY"
     click.echo(f"to allow it some keys: {command}")
 
@@ -41,8 +39,7 @@ async def add(client: Coordination, role_name: str) -> None:
 @with_client
 async def delete(client: Coordination, role_name: str) -> None:
     """Delete ROLE, and take it from all users."""
-    async with noting_lost_releases(client):
-        await client.delete_role(role_name)
+    await client.delete_role(role_name)
     click.echo(f"role {role_name} was deleted")
 
 
@@ -89,8 +86,7 @@ async def grant_permission(
     With END, the permission is for all keys from KEY up to END, without END itself.
     """
     first, last = _range_of(key, end, prefix=prefix, from_key=from_key)
-    async with noting_lost_releases(client):
-        await client.grant_permission(role_name, Permission(PermissionType(kind.upper()), first, last))
+    await client.grant_permission(role_name, Permission(PermissionType(kind.upper()), first, last))
     click.echo(f"role {role_name} may {_VERBS[kind.lower()]} {keys_of(first, last)}")
 
 
@@ -103,8 +99,7 @@ async def revoke_permission(
 ) -> None:
     """Take the permission for KEY from ROLE. Write the keys as they were granted."""
     first, last = _range_of(key, end, prefix=prefix, from_key=from_key)
-    async with noting_lost_releases(client):
-        await client.revoke_permission(role_name, first, last)
+    await client.revoke_permission(role_name, first, last)
     click.echo(f"role {role_name} has no permission for {keys_of(first, last)} any more")
 
 

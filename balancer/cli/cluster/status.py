@@ -27,7 +27,6 @@ from balancer.client.etcd_versions import Program
 from balancer.client.login import WITHOUT_USER
 from balancer.client.members import ServerStatus
 from balancer.clock import monotonic
-from balancer.cluster.member.way_back import lost_releases
 from balancer.cluster.procedures import REFOUND
 from balancer.cluster.reports import StoreUsage, remedy_when_full, shares
 from balancer.cluster.store.errors import Code, CoordinationError
@@ -78,8 +77,8 @@ class Findings(NamedTuple):
 async def status(client: Coordination, as_json: bool, wait: int) -> int:
     """Show each member: its version, role and term, how much of its log is applied, and its consensus engine.
 
-    Further lines show what the store holds, which releases can no longer run the cluster, and how many machines may
-    fail. Only voters that work and all reach each other count for this.
+    Further lines show what the store holds, and how many machines may fail. Only voters that work and all reach each
+    other count for this.
 
     The command asks the endpoints, and the other members at their client addresses. The last line reports whether the
     cluster can write, because the answer of a single member does not show this. Exit status: 0 the cluster can write,
@@ -96,16 +95,16 @@ async def status(client: Coordination, as_json: bool, wait: int) -> int:
     programs = await client.programs(one.url for one in found if one.status is not None)
     old = outdated(programs)
     names = {member.ID: member.name for member in members if member.name}
-    usage, lost = await _store(client, found, programs)
+    usage = await _store(client, found, programs)
     if as_json:
-        shared: dict[str, object] = {} if usage is None else {"store": usage, "lost_releases": lost}
+        shared: dict[str, object] = {} if usage is None else {"store": usage}
         shared["failure_tolerance"] = tolerance.failures if tolerance and tolerance.is_known else None
         for one in found:
             click.echo(msgspec.json.encode(_plain(one, names, programs) | (shared if one.status else {})))
     else:
         _show(found, names, programs)
         if usage is not None:
-            click.echo("\n".join(_store_lines(usage, lost, full=bool(_without_room(found)))))
+            click.echo("\n".join(_store_lines(usage, full=bool(_without_room(found)))))
         if skipped:
             click.echo(f"not asked, because only their own machines reach their client addresses: {', '.join(skipped)}")
     for problem in (*missing, *notes, *old):
@@ -120,18 +119,16 @@ async def status(client: Coordination, as_json: bool, wait: int) -> int:
     return exit_status
 
 
-async def _store(
-    client: Coordination, found: list[ServerStatus], programs: Mapping[str, Program]
-) -> tuple[StoreUsage | None, str]:
-    """Return the usage of the store and the lost releases, from the first member that reports them."""
+async def _store(client: Coordination, found: list[ServerStatus], programs: Mapping[str, Program]) -> StoreUsage | None:
+    """Return the usage of the store, from the first member that reports it."""
     # Only a member that has found the store full says where its nodes are.
     for one in sorted(found, key=lambda one: not _without_room([one])):
         if (program := programs.get(one.url)) and program.balancer and (usage := await client.store_usage_at(one.url)):
-            return usage, lost_releases(usage.newest_kind, program.engine)
-    return None, ""
+            return usage
+    return None
 
 
-def _store_lines(usage: StoreUsage, lost: str, *, full: bool) -> Iterator[str]:
+def _store_lines(usage: StoreUsage, *, full: bool) -> Iterator[str]:
     sizes = usage.keys_size, usage.nodes_size
     tree = f", {usage.nodes} nodes and {usage.sessions} ZooKeeper sessions" if usage.nodes or usage.sessions else ""
     yield f"the store has {usage.keys} keys{tree}, in {sum(sizes) / 2**20:.1f} of {usage.quota / 2**20:.0f} MiB"
@@ -139,8 +136,6 @@ def _store_lines(usage: StoreUsage, lost: str, *, full: bool) -> Iterator[str]:
         yield f"it is full: {shares(*sizes)}. {remedy_when_full(*sizes)}"
         if usage.largest:
             yield f"most bytes of the nodes are in {printable(usage.largest)}"
-    if lost:
-        yield lost
 
 
 def _verdict(trouble: str) -> str:

@@ -10,7 +10,6 @@ import click
 
 from balancer.cli.cluster.access import password_in
 from balancer.cli.cluster.client import shown, with_client
-from balancer.cli.cluster.downgrade import noting_lost_releases
 from balancer.client.coordination import Coordination
 from balancer.client.users import ROOT
 
@@ -82,9 +81,8 @@ def user() -> None:
 @with_client
 async def add(client: Coordination, name: str, no_password: bool, password: str | None) -> None:
     """Add the user NAME. It has no roles yet."""
-    async with noting_lost_releases(client):
-        await client.add_user(name, password)
-        click.echo(f"user {name} was added")
+    await client.add_user(name, password)
+    click.echo(f"user {name} was added")
     then = f"grant-role {shlex.quote(name)} " + (ROOT if name == ROOT else "ROLE")
     click.echo(f"it has no permissions until it has a role: balancer cluster user {then}")
 
@@ -94,8 +92,7 @@ async def add(client: Coordination, name: str, no_password: bool, password: str 
 @with_client
 async def delete(client: Coordination, name: str) -> None:
     """Delete the user NAME. Programs that are logged in as this user lose their access at once."""
-    async with noting_lost_releases(client):
-        await client.delete_user(name)
+    await client.delete_user(name)
     click.echo(f"user {name} was deleted")
 
 
@@ -122,8 +119,7 @@ async def show_all(client: Coordination) -> None:
 @with_client
 async def passwd(client: Coordination, name: str, password: str) -> None:
     """Change the password of the user NAME. Programs that use it must authenticate again."""
-    async with noting_lost_releases(client):
-        await client.set_password(name, password)
+    await client.set_password(name, password)
     click.echo(f"the password of user {name} was changed")
 
 
@@ -133,8 +129,7 @@ async def passwd(client: Coordination, name: str, password: str) -> None:
 @with_client
 async def grant_role(client: Coordination, name: str, role: str) -> None:
     """Give ROLE to the user NAME."""
-    async with noting_lost_releases(client):
-        await client.grant_role(name, role)
+    await client.grant_role(name, role)
     click.echo(f"user {name} has the role {role} now")
 
 
@@ -144,6 +139,5 @@ async def grant_role(client: Coordination, name: str, role: str) -> None:
 @with_client
 async def revoke_role(client: Coordination, name: str, role: str) -> None:
     """Take ROLE from the user NAME."""
-    async with noting_lost_releases(client):
-        await client.revoke_role(name, role)
+    await client.revoke_role(name, role)
     click.echo(f"user {name} does not have the role {role} any more")

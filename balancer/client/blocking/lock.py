@@ -86,9 +86,9 @@ class Grant:
     def why(self) -> str:
         return self._grant.why
 
-    def write(self, request: PutRequest, *, once: bool = False) -> None:
+    def write(self, request: PutRequest) -> None:
         """Write a key if the grant is still valid. Raises LockLostError, NotReachedError and OutcomeUnknownError."""
-        self._portal.call(partial(self._grant.write, request, once=once))
+        self._portal.call(partial(self._grant.write, request))
 
     def release(self) -> None:
         """End this grant, from any thread. Raises LockLostError if it was lost. Further calls do nothing."""

@@ -145,11 +145,6 @@ class CoordinationService(abc.ABC):
         """Ask all members for the clients at their ports for ZooKeeper."""
         return reports.Connected()
 
-    @property
-    def needed_kind(self) -> int:
-        """The highest `EntryKind` that each member must be able to apply."""
-        return 0
-
     # ---- changes of the state
 
     @property
@@ -432,7 +427,6 @@ class CoordinationService(abc.ABC):
             nodes=len(tree.nodes) - sum(path in tree.nodes for path in BUILT_IN),
             nodes_size=tree.size,
             sessions=len(tree.sessions),
-            newest_kind=self.needed_kind,
             largest=largest,
         )
 
@@ -478,7 +472,7 @@ class CoordinationService(abc.ABC):
     async def _apply_own(self, request: Request, caller: Caller) -> msgspec.Struct:
         """Apply a request of the balancer's own parts.
 
-        Releases up to 0.1 cannot apply commands with a user. So if the cluster has no users, the command names no user.
+        If users are not enabled, the command names no user: a state that never had users saves no owners of sessions.
         If users are enabled in the meantime, the cluster refuses the command. This method then sends it again with the
         user.
         """

@@ -11,9 +11,13 @@ NodeId = int
 class EntryKind(enum.IntEnum):
     COMMAND = 0  # a command for the state machine; a leader begins its term with an empty command
     MEMBERSHIP = 1  # an encoded Membership, which is in use once the entry is applied
-    USER_COMMAND = 2  # a command that names a user or changes users; releases up to 0.1 cannot apply it
-    TREE_COMMAND = 3  # a command for ZooKeeper's tree; releases up to 0.3 cannot apply it
-    TREE_COMMAND_2 = 4  # the same under the second rules; releases up to 0.4 cannot apply it
+    USER_COMMAND = 2  # only in stored logs: a command that names a user or changes users
+    TREE_COMMAND = 3  # only in stored logs: a command for ZooKeeper's tree
+    TREE_COMMAND_2 = 4  # a command for ZooKeeper's tree
+
+
+BASE_KIND = EntryKind.TREE_COMMAND_2
+"""Every member can apply the kinds up to this one. A higher kind must pass the gate in member/release_gate.py."""
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):

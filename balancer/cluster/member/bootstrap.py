@@ -47,24 +47,16 @@ _DIGEST = 16
 _PAUSE_FIRST, _PAUSE_MAX = 0.1, 1.0  # seconds between two rounds of questions
 
 
-class _Later(msgspec.Struct, frozen=True):
-    """Newer formats of the file `origin`. They keep older releases from using the data directory.
+class _Stored(msgspec.Struct, frozen=True):
+    """The content of the file `origin`. Stored files also have the key `origin`, or are a bare `Origin`."""
 
-    These formats store the origin under a key that older releases do not know. An older release then finds no origin,
-    and reports that the file is of another version.
-
-    - The key `origin` stops release 0.1.0. That release would ignore a backup and create an empty cluster. It also
-      cannot read newer kinds of log entries.
-    - The key `with_engine` stops all releases that have only Raft. They would run Raft on the data of another engine.
-    """
-
-    origin: Origin | None = None
     with_engine: Origin | None = None
+    origin: Origin | None = None
 
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_origin = msgspec.msgpack.Decoder(Origin).decode
-_decode_later = msgspec.msgpack.Decoder(_Later).decode
+_decode_stored = msgspec.msgpack.Decoder(_Stored).decode
 
 
 class StartRefusedError(BalancerError):
@@ -83,7 +75,7 @@ def new_origin(name: str) -> Origin:
 
 def save_origin(disk: Disk, origin: Origin) -> None:
     """Write the origin durably and atomically. Blocks."""
-    body = _encode(_oldest_form(origin))
+    body = _encode(_Stored(origin))
     if _TEMPORARY in disk.names():
         disk.unlink(_TEMPORARY)
     file = disk.create(_TEMPORARY)
@@ -94,19 +86,6 @@ def save_origin(disk: Disk, origin: Origin) -> None:
         file.close()
     disk.rename(_TEMPORARY, ORIGIN)
     disk.sync_directory()
-
-
-def _oldest_form(origin: Origin) -> dict[str, object]:
-    """Return the content of the file. Use the oldest format that is safe for this data directory (see `_Later`)."""
-    fields = msgspec.structs.asdict(origin)
-    for name in ("distrusted", "joined_at"):
-        if not fields[name]:
-            del fields[name]
-    if origin.engine != "raft":
-        return {"with_engine": fields}
-    del fields["engine"]
-    later = origin.backup is not None or origin.newest_kind > EntryKind.MEMBERSHIP
-    return {"origin": fields} if later else fields
 
 
 def load_origin(disk: Disk) -> Origin | None:
@@ -127,8 +106,8 @@ def load_origin(disk: Disk) -> Origin | None:
     if not data.startswith(_MAGIC) or data[start : start + _DIGEST] != _digest(body):
         raise IdentityError(f"the file `{ORIGIN}` in the data directory is damaged. {REJOIN}")
     try:
-        later = _decode_later(body)
-        origin = later.with_engine or later.origin or _decode_origin(body)
+        stored = _decode_stored(body)
+        origin = stored.with_engine or stored.origin or _decode_origin(body)
     except (msgspec.MsgspecError, ValueError) as error:
         raise IdentityError(f"the file `{ORIGIN}` in the data directory is of another version: {error}") from None
     if origin.newest_kind > max(EntryKind):

@@ -214,7 +214,7 @@ def answer_of(own: Own, members: Sequence[Member] = (), applied: int = 0, disk_w
     known = applied if members else 0
     identity = origin.name, origin.uuid, origin.cluster_id, origin.begun
     state = known, origin.backup, round(disk_wait * 1000)
-    return Answer(*identity, reported, own.listed, own.join, *state, newest_kind=int(origin.newest_kind))
+    return Answer(*identity, reported, own.listed, own.join, *state)
 
 
 def admitted(answer: Answer, name: str, address: str, cluster_id: int) -> Member:

@@ -36,11 +36,10 @@ from balancer.cluster.member.member_addresses import moved
 from balancer.cluster.member.member_service import MemberService
 from balancer.cluster.member.membership_changes import MembershipChanges
 from balancer.cluster.member.peer_survey import PeerSurvey
-from balancer.cluster.member.release_gate import GuardedLog, ReleaseGate, report_lost_releases
+from balancer.cluster.member.release_gate import GuardedLog, ReleaseGate
 from balancer.cluster.member.removal import RemovedError, until_removed
 from balancer.cluster.member.replica import Replica
 from balancer.cluster.member.restored_start import discard_copy, make_log
-from balancer.cluster.member.way_back import risks
 from balancer.cluster.peers.frames import Ask, Listed, Member
 from balancer.cluster.peers.hello import PeerIdentity
 from balancer.cluster.peers.peers import Peers, Security
@@ -85,14 +84,11 @@ class MemberSettings:
 
 
 class _Snapshots:
-    def __init__(self, storage: Storage, gate: ReleaseGate) -> None:
+    def __init__(self, storage: Storage) -> None:
         self._storage = storage
-        self._gate = gate
 
     def load(self, mark: SnapshotMark) -> StateMachine:
-        machine = load_state(self._storage, mark)
-        self._gate.loaded(machine)
-        return machine
+        return load_state(self._storage, mark)
 
     def begin_save(self, mark: SnapshotMark, machine: StateMachine) -> Callable[[], None]:
         view = View(machine)
@@ -172,9 +168,6 @@ class RunningMember:
 
     async def _run(self, origin: Origin, stop: asyncio.Event, ready: Callable[[], None]) -> int:
         settings = self._settings
-        for risk in risks(origin.newest_kind, settings.engine, begun=origin.begun, zookeeper=bool(settings.zookeeper)):
-            report = log.warning if risk.certain else log.info
-            report(events.WAY_BACK_AT_RISK, setting=risk.setting, reason=risk.reason)
         peers = self._peers = Peers(
             self._identity(origin, origin.cluster_id if origin.begun else 0),
             on_frame=lambda _sender, _frame: None,
@@ -226,7 +219,6 @@ class RunningMember:
             await asyncio.to_thread(make_log, self._disk, _identity_of(begin.origin), begin)
         storage, recovered = self._make_log(begin)
         await first.begin(begin)
-        report_lost_releases(origin, begin.origin)
         return begin.recorded(), storage, recovered
 
     def _make_log(self, begin: Begin) -> tuple[Storage, Recovered]:
@@ -255,14 +247,15 @@ class RunningMember:
             node_id=origin.node_id,
             client=api.url,
         )
-        gate = self._release_gate(origin, machine)
+        gate = ReleaseGate(self._disk, origin, peers.newest_kind)
+        peers.needed_kind = gate.needed_kind
         service.guard_by(gate)
         service.progress_interval = settings.progress_interval
         node = self._node(origin, storage, recovered)
         driver = self.driver = Driver(
             links=peers,
             storage=GuardedLog(storage, gate),
-            snapshots=_Snapshots(storage, gate),
+            snapshots=_Snapshots(storage),
             watchers=service,
             pace=AdaptiveTick(TICK, settings.election),
         )
@@ -271,7 +264,6 @@ class RunningMember:
         changes = self._connect(gate, replica, driver, service)
         watching = asyncio.ensure_future(watch_disk(driver, settings.name, service.write_failure))
         removed = asyncio.ensure_future(until_removed(origin, node.status, peers.ask))
-        learning = asyncio.ensure_future(gate.learn(service.members, peers.ask))
         try:
             self.own.begin(service)
             driver.start(replica)
@@ -298,7 +290,6 @@ class RunningMember:
         finally:
             watching.cancel()
             removed.cancel()
-            learning.cancel()
             changes.close()
             await self.own.close()
             await api.close()
@@ -341,14 +332,6 @@ class RunningMember:
             election_ticks=max(3, round(self._settings.election / TICK)),
             heartbeat_ticks=max(1, round(self._settings.heartbeat / TICK)),
         )
-
-    def _release_gate(self, origin: Origin, machine: StateMachine) -> ReleaseGate:
-        """Return the gate that refuses members with releases that cannot read the data. Blocks."""
-        assert self._peers is not None
-        gate = ReleaseGate(self._disk, origin, self._peers.newest_kind)
-        gate.loaded(machine)
-        self._peers.needed_kind = gate.needed_kind
-        return gate
 
     def _use(self, origin: Origin, membership: Membership) -> None:
         assert self._peers is not None

@@ -85,8 +85,8 @@ class MemberService(CoordinationService):
 
     async def apply(self, request: Request, caller: Caller = ANYONE) -> msgspec.Struct:
         """Submit the command. This member computes the answer itself, when it applies the command."""
-        kind = kind_for(request, caller.user)
-        if kind and self._gate is not None and not self._gate.allows(kind):
+        kind = kind_for(request)
+        if self._gate is not None and not self._gate.allows(kind):
             await self._gate.open(kind, self.members)
         try:
             answer = await self._ask(partial(self._running.replica.submit, request, caller=caller))
@@ -145,10 +145,6 @@ class MemberService(CoordinationService):
         own = self._own_state()
         clients = dict(self.tree_clients()) if ask.wants_clients else None
         return msgspec.structs.replace(answer, clients=clients, links=own.links, slow_sync_ms=own.slow_sync_ms)
-
-    @property
-    def needed_kind(self) -> int:
-        return 0 if self._gate is None else int(self._gate.needed_kind())
 
     async def renew(self, lease: int) -> int:
         return await self._ask_leader(lease, renew=True)

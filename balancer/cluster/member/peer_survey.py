@@ -40,10 +40,8 @@ class PeerSurvey:
         for member, answer in zip(others, answers, strict=True):
             if isinstance(answer, str):
                 unasked.append(UnaskedMember(member.name, answer))
-            elif answer.clients is None:
-                unasked.append(UnaskedMember(member.name, "it runs an older release, which does not report them"))
             else:
-                clients |= {number: (member.name, *client) for number, client in answer.clients.items()}
+                clients |= {number: (member.name, *client) for number, client in (answer.clients or {}).items()}
         return Connected(clients, tuple(unasked))
 
     async def _answer(self, member: Member, question: Ask) -> Answer | str:

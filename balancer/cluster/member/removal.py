@@ -77,7 +77,7 @@ async def until_removed(
         except PeerError:
             return None
 
-    # A founder belongs to the cluster from the start. Older releases have not saved when a member joined.
+    # A founder belongs to the cluster from the start. A stored origin may lack the index at which a member joined.
     member_at = _newest((origin.joined_at or None) if origin.joined else 0, status())
     while True:
         await sleep_about(LOOK)

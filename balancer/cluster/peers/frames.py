@@ -15,7 +15,7 @@ from typing import Annotated, Any, Literal, get_args
 import msgspec
 
 from balancer.cluster.engine.interface import EngineName
-from balancer.cluster.engine.log_entry import EntryKind, SnapshotMark
+from balancer.cluster.engine.log_entry import SnapshotMark
 from balancer.cluster.engine.ready import Envelope
 from balancer.cluster.paxos import message as paxos
 from balancer.cluster.raft import message as raft
@@ -138,8 +138,7 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, tag="answer"):
     the members that it knows now. `listed` has the members of its configuration file, sorted. `applied` is the log
     index at which the cluster had these `members`, or 0 if this index is unknown. `backup` is set if the member founds
     a cluster from a backup. `disk_wait_ms` is the time for which the present operation of its disk has lasted.
-    `clients` has the address and user of each connected ZooKeeper session, if the question wants them. Older releases
-    ignore the last fields.
+    `clients` has the address and user of each connected ZooKeeper session, if the question wants them.
     """
 
     name: Name
@@ -153,7 +152,7 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, tag="answer"):
     backup: RestoredFrom | None = None
     disk_wait_ms: Number = 0
     clients: dict[Number, tuple[Words, Words]] | None = None
-    newest_kind: Number = EntryKind.MEMBERSHIP  # as in its file `origin`
+    unused: Number = 0  # holds the position of the next fields
     links: tuple[Number, ...] | None = None  # the members to which it is connected in both directions
     slow_sync_ms: Number = 0
 

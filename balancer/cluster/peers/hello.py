@@ -30,7 +30,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from balancer.cluster.engine.log_entry import EntryKind, NodeId
+from balancer.cluster.engine.log_entry import BASE_KIND, EntryKind, NodeId
 from balancer.cluster.peers.frames import (
     ADDRESS_MAX,
     FrameError,
@@ -49,7 +49,7 @@ from balancer.config.schema.addresses import split_port
 from balancer.errors import BalancerError
 from balancer.transport.tls.x509 import Certificate
 
-VERSION = 1
+VERSION = 2
 OLDEST = 1  # the oldest version of the handshake that this program can use
 SECRET_MIN = 16
 NONCE_SIZE = 32
@@ -82,8 +82,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     secured: bool
     address: _Address = ""
     tls: bool = False
-    newest_kind: Number = EntryKind.MEMBERSHIP  # releases up to 0.1.0 do not send this field
-    engine: Name = "raft"  # releases that have only Raft do not send this field
+    newest_kind: Number = EntryKind.MEMBERSHIP  # with the defaults, an outdated member gets the reason for its refusal
+    engine: Name = "raft"
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True, tag="proof"):
@@ -173,7 +173,7 @@ class Handshake(msgspec.Struct):
     tls: bool = False
     tls_required: bool = False
     channel: Channel = Channel()
-    needed_kind: int = EntryKind.COMMAND
+    needed_kind: int = BASE_KIND
     peer: PeerIdentity | None = None
     accepted: bool = False
     outgoing: Seal | None = None
@@ -287,14 +287,13 @@ class Handshake(msgspec.Struct):
         self._proven = True
         if foreign := self._foreign(peer):
             raise HelloError(foreign)
+        if peer.newest_kind < self.needed_kind:
+            raise HelloError(
+                f"the release of {peer.name} is too old for this cluster: install the release of {self.own.name} "
+                f"there, and restart it once; its data is kept"
+            )
         if peer.engine != self.own.engine:
             raise HelloError(_different_engines(self.own, peer))
-        if peer.newest_kind < self.needed_kind:
-            data = "users" if self.needed_kind == EntryKind.USER_COMMAND else "ZooKeeper nodes"
-            raise HelloError(
-                f"{peer.name} runs an older release, which cannot read the {data} of this cluster: install the same "
-                f"release on {peer.name} as on {self.own.name}"
-            )
         if self.purpose == "link":
             reason = objection(self.own, peer, self.known, self.expected)
             if reason:
@@ -368,7 +367,7 @@ def objection(own: PeerIdentity, peer: PeerIdentity, known: Mapping[NodeId, Memb
 def _different_engines(own: PeerIdentity, peer: PeerIdentity) -> str:
     """Describe the conflict of engines. The text is the same for both directions, so the log reports one problem."""
     engines = " and ".join(sorted(f"{member.name} runs {member.engine}" for member in (own, peer)))
-    return f"{engines}: all members need the same `coordination.embedded.engine`. Releases without this key run raft"
+    return f"{engines}: all members need the same `coordination.embedded.engine`"
 
 
 def refusal(reason: str) -> bytes:

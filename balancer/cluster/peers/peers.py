@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
-from balancer.cluster.engine.log_entry import NodeId
+from balancer.cluster.engine.log_entry import BASE_KIND, NodeId
 from balancer.cluster.peers.connection import End, Ending, PeerConnection, PeerError, PeerLimits
 from balancer.cluster.peers.frames import (
     ENGINE_MESSAGES,
@@ -96,7 +96,7 @@ class Peers:
         self.counters: dict[NodeId, PeerCounters] = {}
         self.others = PeerCounters()  # for all peers that are not members
         # Returns an `EntryKind`. Peers whose program cannot apply entries of this kind are refused.
-        self.needed_kind: Callable[[], int] = lambda: 0
+        self.needed_kind: Callable[[], int] = lambda: BASE_KIND
         self._newest_kinds: dict[NodeId, int] = {}
         self._security = security or Security()
         self._limits = limits or PeerLimits()

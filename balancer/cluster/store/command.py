@@ -19,7 +19,7 @@ from balancer.cluster.store.requests import (
     PutRequest,
     TxnRequest,
 )
-from balancer.cluster.store.requests_of_users import USER_CHANGES, UserChange
+from balancer.cluster.store.requests_of_users import UserChange
 from balancer.cluster.store.responses import (
     CompactionResponse,
     DeleteRangeResponse,
@@ -30,7 +30,7 @@ from balancer.cluster.store.responses import (
     TxnResponse,
 )
 from balancer.cluster.store.responses_of_users import AuthChangeResponse
-from balancer.cluster.store.tree.commands import TREE_CHANGES, TREE_CHANGES_2, TreeChange, Written
+from balancer.cluster.store.tree.commands import TREE_CHANGES, TreeChange, Written
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
@@ -75,7 +75,7 @@ type Result = (
 )
 
 
-class Command(msgspec.Struct, frozen=True, array_like=True):
+class Command(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """A request as the log stores it.
 
     - `session` and `seq` identify the request, so that it is executed once. If `session` is 0, each copy in the log is
@@ -98,23 +98,10 @@ class Command(msgspec.Struct, frozen=True, array_like=True):
     login: Number = 0
 
 
-class _CommandWithoutUser(msgspec.Struct, frozen=True, array_like=True):
-    """The form of a command in releases up to 0.1, which have no users."""
-
-    session: Number
-    seq: Number
-    answered_below: Number
-    request: Request
-    decided_term: Number = 0
-
-
-class _TreeCommand(Command, frozen=True, array_like=True):
-    """A command with one more element, so that its first byte shows its kind. The decoder ignores that element."""
+class _TreeCommand(Command, frozen=True, array_like=True, omit_defaults=False):
+    """A command with more elements, so that its first byte shows its kind. The decoder ignores these elements."""
 
     padding: int = 0
-
-
-class _TreeCommand2(_TreeCommand, frozen=True, array_like=True):
     more_padding: int = 0
 
 
@@ -144,14 +131,8 @@ class Caller(NamedTuple):
 ANYONE = Caller()
 """The caller in a cluster without users."""
 
-_KINDS = {b"\x97": EntryKind.USER_COMMAND, b"\x98": EntryKind.TREE_COMMAND, b"\x99": EntryKind.TREE_COMMAND_2}
+_KINDS = {b"\x98": EntryKind.TREE_COMMAND, b"\x99": EntryKind.TREE_COMMAND_2}
 """By the first byte of a command, which has the number of elements of its msgpack array."""
-_LATER_CHANGES: dict[type, EntryKind] = {
-    **dict.fromkeys(USER_CHANGES, EntryKind.USER_COMMAND),
-    **dict.fromkeys(TREE_CHANGES, EntryKind.TREE_COMMAND),
-    **dict.fromkeys(TREE_CHANGES_2, EntryKind.TREE_COMMAND_2),
-}
-_PADDED = {EntryKind.TREE_COMMAND: _TreeCommand, EntryKind.TREE_COMMAND_2: _TreeCommand2}
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Command)
@@ -159,17 +140,14 @@ _decoder = msgspec.msgpack.Decoder(Command)
 
 def encode(command: Command) -> bytes:
     """Encode a command as the data of a log entry. Transactions must have passed `checks.check_txn`."""
-    if command.user or type(command.request) in _LATER_CHANGES:
-        padded = _PADDED.get(kind_for(command.request, command.user))
-        return _encoder.encode(padded(*msgspec.structs.astuple(command)) if padded else command)
-    return _encoder.encode(
-        _CommandWithoutUser(command.session, command.seq, command.answered_below, command.request, command.decided_term)
-    )
+    if kind_for(command.request) is EntryKind.TREE_COMMAND_2:
+        command = _TreeCommand(*msgspec.structs.astuple(command))
+    return _encoder.encode(command)
 
 
-def kind_for(request: Request, user: str) -> EntryKind:
-    """Return the kind of the log entry for a command with this `request` and this `user`."""
-    return _LATER_CHANGES.get(type(request)) or (EntryKind.USER_COMMAND if user else EntryKind.COMMAND)
+def kind_for(request: Request) -> EntryKind:
+    """Return the kind of the log entry for a command with this `request`."""
+    return EntryKind.TREE_COMMAND_2 if type(request) in TREE_CHANGES else EntryKind.COMMAND
 
 
 def kind_of(data: bytes) -> EntryKind:

@@ -27,8 +27,8 @@ JUMP_PER_SECOND = 100_000
 EPOCH = 1_577_836_800
 """The start of 2020, from which the clock counts JUMP_PER_SECOND revisions for each second.
 
-It lies years before any backup, so the clock is ahead of the restores of releases up to 0.7. Until 2051, revisions keep
-the 14 digits that Lua prints, as in the scripts of Redis.
+It lies years before any backup, so the clock is ahead of the revisions in each of them. Until 2051, revisions keep the
+14 digits that Lua prints, as in the scripts of Redis.
 """
 
 JUMP_MOST = CLIENTS_FROM // 1024

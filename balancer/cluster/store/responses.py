@@ -202,7 +202,7 @@ class PeerState(msgspec.Struct, frozen=True, omit_defaults=True):
     applied: int = 0
     problem: str = ""
     links: tuple[int, ...] = ()  # the members to which it is connected in both directions
-    reports_links: bool = False  # releases up to 0.7 do not
+    reports_links: bool = False  # an etcd does not, nor a member that was not asked
     slow_sync_ms: int = 0  # 0 unless its disk is slow
 
 

@@ -2,8 +2,7 @@
 
 A snapshot starts with MAGIC, which contains the number of the format. Blocks follow. Each block consists of a length (4
 bytes, big-endian) and that many bytes of msgpack. `_SECTIONS` defines the order of the blocks. If there never were
-users or roles, the snapshot has no block for them. Releases that do not support users can then read the snapshot. The
-same holds for ZooKeeper's tree.
+users or roles, the snapshot has no block for them. The same holds for ZooKeeper's tree.
 
 The last block has two checks: a digest of all earlier bytes, and the hash of the state. The reader computes the hash
 again from the state that it restored. This reveals damage as well as bugs in writing and reading.

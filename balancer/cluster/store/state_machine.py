@@ -128,7 +128,6 @@ class StateMachine:
         self.applied_term = 0
         self.quota = quota
         self._refused = 0  # bytes of the last write that found no room; only for reports, so no snapshot has it
-        self.saw_second_rules = False  # only a hint for proposers, so no snapshot has it
         self._prepared: _Prepared | None = None
         self.leases = Leases()
         self.space = KeySpace(self.leases)
@@ -297,7 +296,6 @@ class StateMachine:
         return LeaseRevokeResponse(self._header())
 
     def _open_session(self, request: OpenSession) -> LeaseGrantResponse:
-        self.saw_second_rules |= isinstance(request, OpenSession2)
         if not (isinstance(request, OpenSession2) and self.has_reserved_session):
             self._check_room(LEASE_COST + NODE_COST)
         self.leases.check_grant(request.session, request.ttl)
@@ -306,11 +304,10 @@ class StateMachine:
         return LeaseGrantResponse(self._header(), request.session, ttl)
 
     def _write(self, request: Write) -> Written:
-        self.saw_second_rules |= isinstance(request, Write2)
         plan = self._prepared.plan if self._prepared else writes.Plan(self.tree, request)
         sum(self._prepared.steps if self._prepared else plan.decide())
         if plan.room:
-            # A write that only the first rules refuse is sent again, and is no sign of a full store.
+            # A stored write that only the first rules refuse is no sign of a full store.
             self._check_room(plan.room, report=plan.draft.growth > 0 or plan.written.failed == writes.OPERATIONS_MAX)
         if not plan.written.error:
             plan.draft.commit()
@@ -397,7 +394,7 @@ class StateMachine:
         for number, session in self.sessions:
             numbers += (number, session.answered_below, len(session.answers), *session.answers)
         state = ",".join(map(str, numbers)).encode()
-        # If there never were users, the hash must be the same as in older releases, which do not support users.
+        # Users and the tree count only once they were used, because stored snapshots and backups have such hashes.
         if self.users.revision != FIRST_REVISION:
             state += self.users.digest_with(self.sessions.owners())
         if self.tree.zxid:

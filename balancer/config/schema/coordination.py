@@ -162,8 +162,7 @@ class Embedded(Base):
     )
     zookeeper: ZooKeeper | None = key(
         None,
-        description="Also serve the clients of ZooKeeper: an address, or a mapping. Unset: off, because after the "
-        "first client, releases up to 0.3 cannot run the cluster any more.",
+        description="Also serve the clients of ZooKeeper: an address, or a mapping. Unset: off.",
     )
     heartbeat: Annotated[float, duration("10ms", "5s")] = key(
         "50ms",

@@ -6,7 +6,7 @@ drained in the whole cluster:
     /balancer/drained/NAME  {"version": 1, "backends": [{"pool": "web", "name": "a", "drain": "...", "work": 3}]}
 
 Invariant: once a balancer has written the entry for a drain, it sends no new requests to that backend. Until a balancer
-has written the entry, its work counts as unknown. Balancers of release 0.1.0 never write an entry.
+has written the entry, its work counts as unknown.
 
 During an upgrade, a balancer has no key below /balancer/nodes/ for a moment, but its workers still have requests. So
 the old supervisor writes a value without entries, which marks its work as unknown. This value stays until the new

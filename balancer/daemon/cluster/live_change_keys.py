@@ -42,7 +42,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     version: int = VERSION
     weight: Weight | None = None
     drained: bool = False
-    keep_sessions: bool = False  # balancers of version 0.1.0 ignore this, and move the sessions to other backends
+    keep_sessions: bool = False
     by: str = ""
     at: str = ""
 
@@ -59,7 +59,7 @@ class _SavedChange(msgspec.Struct, frozen=True):
 class _Saved(msgspec.Struct, frozen=True, kw_only=True):
     version: int
     changes: tuple[_SavedChange, ...]
-    cluster: int = 0  # the id of the cluster that had the changes; 0 in files of older releases
+    cluster: int = 0  # the id of the cluster that had the changes; 0 if a stored file lacks it
 
 
 def key_of(pool: str, name: str) -> str:

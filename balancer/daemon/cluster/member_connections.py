@@ -78,16 +78,10 @@ class MemberConnections:
         self._prefixes = tuple(sorted({prefix.encode("utf-8", "surrogatepass") for prefix in prefixes}))
         self._send_prefixes()
 
-    def began(self, channel: Channel[MemberMessage], *, accepts: bool) -> None:
-        """Call this when the member process serves.
-
-        `accepts` is False if its version does not support private connections.
-        """
-        if accepts:
-            self._channel = channel
-            self._send_prefixes()
-        else:
-            self.problem = "its release is older than that of this balancer; `balancer upgrade` starts the same one"
+    def began(self, channel: Channel[MemberMessage]) -> None:
+        """Call this when the member process serves."""
+        self._channel = channel
+        self._send_prefixes()
         self._settled.set()
 
     def reported(self, report: MemberReport) -> None:

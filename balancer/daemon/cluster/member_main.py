@@ -64,7 +64,6 @@ class MemberProgram:
         self._attaching: set[asyncio.Task[None]] = set()
         self._survey: asyncio.Task[object] | None = None
         self._survey_due = 0.0
-        self._reports_waits = orders.reports_waits
         self._surveyed: object = None  # what this member knew when the last survey began
         self._channel: Channel[MemberMessage] = Channel(
             socket.socket(fileno=orders.channel),
@@ -160,7 +159,7 @@ class MemberProgram:
 
     def _report_wait(self) -> None:
         bootstrap = self._member.bootstrap
-        if self._reports_waits and bootstrap is not None and bootstrap.waits_for:
+        if bootstrap is not None and bootstrap.waits_for:
             self._send(MemberWaits(bootstrap.waits_for, bootstrap.unreached))
 
     def _survey_if_due(self, service: MemberService, status: Status) -> None:
@@ -213,7 +212,7 @@ def main() -> None:
         # The supervisor should try again: the data is fine, and an operator may correct the file.
         sys.exit(EXIT_TRANSIENT)
     try:
-        check_founding(orders.cluster, orders.records or [orders.record])
+        check_founding(orders.cluster, orders.records)
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             code = runner.run(_main(orders, secret))
     except StartRefusedError as error:

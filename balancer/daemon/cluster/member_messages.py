@@ -23,10 +23,8 @@ class MemberStart(msgspec.Struct, frozen=True):
     client: int
     log: Log
     hosts: tuple[str, ...] = ()
-    record: str = ""  # a supervisor of an older release names only one
     records: tuple[str, ...] = ()
     zookeeper: int = -1
-    reports_waits: bool = False  # supervisors up to 0.7 do not understand `MemberWaits`
 
     def without_descriptors(self) -> MemberStart:
         return msgspec.structs.replace(self, channel=-1, peer=-1, client=-1, zookeeper=-1)
@@ -35,9 +33,7 @@ class MemberStart(msgspec.Struct, frozen=True):
 class MemberReady(msgspec.Struct, frozen=True, tag="ready"):
     """The member reports that its HTTP API answers.
 
-    `private` is True if the member understands `MemberConnection` and `MemberPrefixes`. Members of releases up to 0.1
-    would exit if they got one of these messages. The member can be that old if an older release was installed while the
-    supervisor was running.
+    A supervisor of 0.9.0 can start this member from replaced files, and connects to it only if `private` is True.
     """
 
     private: bool = False
@@ -64,7 +60,7 @@ class MemberReport(msgspec.Struct, frozen=True, tag="report"):
     full: bool = False
     lost_lines: dict[str, int] = {}
     disk_wait: float = 0.0  # seconds that the present operation of the disk has lasted
-    sizes: tuple[int, int] | None = None  # bytes of keys, and of ZooKeeper's nodes
+    sizes: tuple[int, int] = (0, 0)  # bytes of keys, and of ZooKeeper's nodes
     slow_sync: float = 0.0  # seconds that a sync takes, if the disk is slow
     tolerance: Tolerance | None = None
     addresses: dict[str, str] = {}  # of all members, by name

@@ -68,7 +68,7 @@ class MemberProcess:
     - `bind=False`: the addresses are bound only by `run`, because the member of another daemon uses them until then.
     - `hosts`: names that clients may use in the Host header, in addition to the member's address in `members`.
     - `early`: a member that was started early, with the same orders, and still runs.
-    - `record`: the path of the file that shows that this balancer had a member before (founding_guard.py).
+    - `records`: the paths of the files that show that this balancer had a member before (founding_guard.py).
     """
 
     def __init__(
@@ -228,7 +228,7 @@ class MemberProcess:
     @property
     def orders(self) -> MemberStart:
         """The start parameters of the member, without file descriptors."""
-        return MemberStart(self._cluster, -1, -1, -1, self._log, self._hosts, reports_waits=True)
+        return MemberStart(self._cluster, -1, -1, -1, self._log, self._hosts)
 
     async def stop(self) -> None:
         """Stop the member in an orderly way, and kill it if this takes too long."""
@@ -267,10 +267,10 @@ class MemberProcess:
     def _received(self, received: Received[MemberMessage]) -> None:
         received.close_descriptors()
         match received.message:
-            case MemberReady(private):
+            case MemberReady():
                 self._restarts.ready(monotonic())
                 if self._channel is not None:
-                    self.connections.began(self._channel, accepts=private)
+                    self.connections.began(self._channel)
                 log.info(events.MEMBER_READY, name=self._cluster.name, address=self.url, engine=self._cluster.engine)
                 self.serves = True
                 self.served()

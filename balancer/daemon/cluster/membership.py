@@ -226,10 +226,8 @@ def _low_tolerance(tolerance: Tolerance, lost: Sequence[str]) -> _Found:
         yield problem_kinds.TOLERANCE_LOW.problem(text, remedy=" ".join(tolerance.remedies())), RESTART
 
 
-def _full(sizes: tuple[int, int] | None) -> Problem:
+def _full(sizes: tuple[int, int]) -> Problem:
     text = "its store is full, so it refuses new keys and locks"
-    if sizes is None:  # the member has an older release
-        return problem_kinds.STORE_FULL.problem(text)
     where = " `balancer cluster status` shows where most of them are." if sizes[1] > sizes[0] else ""
     return problem_kinds.STORE_FULL.problem(f"{text}: {shares(*sizes)}", remedy=remedy_when_full(*sizes) + where)
 

@@ -57,10 +57,7 @@ _OWN_LEASES = 8
 
 
 class _Value(msgspec.Struct, frozen=True, kw_only=True):
-    """The value of a balancer's key. `pools` is always empty, but it is a part of the format.
-
-    Releases before 0.9.0 do not write `release`, and ignore it.
-    """
+    """The value of a balancer's key. `pools` is always empty, but it is a part of the format."""
 
     pools: dict[str, str] = {}
     version: int = VERSION
@@ -94,7 +91,7 @@ class Nodes:
         return self._balancers.values.keys()
 
     def release_of(self, name: str) -> str:
-        """Return the version of a balancer in `live`, or "" if it is older than 0.9.0."""
+        """Return the version of a balancer in `live`."""
         return self._balancers.values[name]
 
     @property

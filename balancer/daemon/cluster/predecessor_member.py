@@ -1,7 +1,7 @@
 """Finds the member process of the supervisor that an upgrade replaces, with its settings and its data directory.
 
-Released supervisors send nothing about their member. So the facts come from /proc: every release starts its member with
-the orders as the last argument, and every member keeps the file `lock` of its data directory open.
+A supervisor sends nothing about its member. So the facts come from /proc: a member has its orders as the last
+argument, and keeps the file `lock` of its data directory open.
 
 Invariant: the member process is only observed.
 """

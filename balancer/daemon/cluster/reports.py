@@ -40,19 +40,16 @@ class Reports:
         """Set the function that returns the current report of this balancer."""
         self._describe = describe
 
-    def of_live(self) -> dict[str, Report | None]:
+    def of_live(self) -> dict[str, Report]:
         """Return the published report of each running balancer, also of this one. It never waits for the cluster.
 
-        None stands for a release before 0.9.0. A later release whose report has not arrived yet, or is unreadable,
-        gets a report that is not ready, with the reason NOT_REPORTED.
+        A balancer whose report has not arrived yet, or is unreadable, gets a report that is not ready, with the reason
+        NOT_REPORTED.
         """
         return {name: self._report_of(name) for name in sorted(self._nodes.live)}
 
-    def _report_of(self, name: str) -> Report | None:
-        release = self._nodes.release_of(name)
-        if not release:
-            return None
-        return self._published.values.get(name) or Report(release=release, reason=NOT_REPORTED)
+    def _report_of(self, name: str) -> Report:
+        return self._published.values.get(name) or Report(release=self._nodes.release_of(name), reason=NOT_REPORTED)
 
     async def run(self) -> None:
         published = self._published

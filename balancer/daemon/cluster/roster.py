@@ -25,7 +25,6 @@ KNOWN_FOR: Final = 24 * 3600.0
 READ_WITHIN: Final = 1.0  # seconds; after that, the names of the last read are used
 _VALUE: Final = b'{"version":1}'
 _MISSING: Final = "it is stopped, or cut off from the cluster"
-_TOO_OLD: Final = "it is older than 0.9.0, and does not report its state"
 
 
 class Roster:
@@ -85,9 +84,7 @@ class Roster:
             lease.retire()
 
 
-def _row_of(name: str, report: Report | None) -> BalancerStatus:
-    if report is None:
-        return BalancerStatus(name=name, state="unknown", reason=_TOO_OLD)
+def _row_of(name: str, report: Report) -> BalancerStatus:
     if report.reason == NOT_REPORTED:
         return BalancerStatus(name=name, state="unknown", reason=NOT_REPORTED, version=report.release)
     return BalancerStatus(

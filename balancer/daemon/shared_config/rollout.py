@@ -32,9 +32,9 @@ _SETTLED_WITHIN: Final = 60.0
 
 @dataclass(frozen=True, kw_only=True)
 class Balancers:
-    """`live()` has None for those that are too old. `ask` returns a final verdict, or None if the balancer has left."""
+    """`ask` returns a final verdict, or None if the balancer has left."""
 
-    live: Callable[[], Mapping[str, Report | None]]
+    live: Callable[[], Mapping[str, Report]]
     missing: Callable[[], Awaitable[Sequence[str]]]
     ask: Callable[[str, Order], Awaitable[Verdict | None]]
 
@@ -97,12 +97,7 @@ class Rollout:
 
     async def _check(self, order: Order) -> list[str]:
         """Return the balancers that include the name. The one with the least traffic comes first, such as a standby."""
-        live, verdicts, absent = await self._ask_all(order)
-        reports = {name: report for name, report in live.items() if report is not None}
-        for name in sorted(live.keys() - reports.keys()):
-            self._say(
-                name, "too old for a shared configuration, so it keeps its own file; upgrade it to 0.9.0 or later"
-            )
+        reports, verdicts, absent = await self._ask_all(order)
         users, refusing = [], []
         described: Sequence[str] = ()
         for name, verdict in verdicts.items():
@@ -127,11 +122,11 @@ class Rollout:
             self._allow_unused({name for report in reports.values() for name in report.shared})
         return sorted(users, key=lambda name: (reports[name].per_second, name))
 
-    async def _ask_all(self, order: Order) -> tuple[dict[str, Report | None], dict[str, Verdict | None], set[str]]:
+    async def _ask_all(self, order: Order) -> tuple[dict[str, Report], dict[str, Verdict | None], set[str]]:
         """Return the reports, the verdicts, and the missing balancers. One that joins meanwhile is asked too, because
         it would otherwise be in none of these.
         """
-        live: dict[str, Report | None] = {}
+        live: dict[str, Report] = {}
         verdicts: dict[str, Verdict | None] = {}
         while True:
             missing = await self._balancers.missing()
@@ -139,9 +134,8 @@ class Rollout:
             if not new:
                 return live, verdicts, set(missing)
             live |= new
-            names = [name for name, report in new.items() if report is not None]
-            answers = await asyncio.gather(*(self._balancers.ask(name, order) for name in names))
-            verdicts.update(zip(names, answers, strict=True))
+            answers = await asyncio.gather(*(self._balancers.ask(name, order) for name in new))
+            verdicts.update(zip(new, answers, strict=True))
 
     def _allow_unused(self, others: set[str]) -> None:
         """A file such as site-new.yaml must not silently become a second name."""

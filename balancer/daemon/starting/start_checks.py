@@ -14,7 +14,6 @@ from typing import Final
 
 import msgspec
 
-from balancer.cluster.member.way_back import risks
 from balancer.config import model
 from balancer.config.load import Loaded
 from balancer.config.model.effective_access_log import log_places
@@ -54,7 +53,7 @@ class StartChecks:
     def __call__(self, loaded: Loaded) -> list[Problem]:
         """Return the problems. Pass this object to `read_config` as its argument `further`."""
         self._of_cores(loaded)
-        found = [*self._of_addresses(loaded.config), *self._of_user(loaded), *self._of_way_back(loaded.config)]
+        found = [*self._of_addresses(loaded.config), *self._of_user(loaded)]
         found += self._of_member_address(loaded.config)
         return check_named_files(loaded) + [
             loaded.source.problem(place, text, warning=warning) for place, text, warning in found
@@ -90,19 +89,6 @@ class StartChecks:
         member = None if config.coordination is None else config.coordination.embedded
         if member is not None and (loopback := find_loopback(member, member.members)):
             yield ("coordination", "embedded", "members", member.name), f"{loopback.text}. {loopback.remedy}", True
-
-    def _of_way_back(self, config: model.Config) -> Iterator[Finding]:
-        member = None if config.coordination is None else config.coordination.embedded
-        if member is None:
-            return
-        from balancer.cluster.member.bootstrap import new_origin, origin_in  # other files need none of its imports
-
-        origin = origin_in(member.data_dir) or new_origin(member.name)
-        for risk in risks(origin.newest_kind, member.engine, begun=origin.begun, zookeeper=bool(member.zookeeper)):
-            if risk.certain:
-                yield ("coordination", "embedded", risk.setting), risk.reason, True
-            else:
-                self.notes.append(risk.reason)
 
     def _of_user(self, loaded: Loaded) -> list[Finding]:
         config = loaded.config

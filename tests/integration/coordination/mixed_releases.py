@@ -9,22 +9,18 @@ import sys
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Mapping
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-import pytest
-
-from balancer.cluster.storage.errors import EXIT_SUSPECT
 from tests.support.cluster.three_balancers import NAMES, PATIENCE
 from tests.support.daemons.daemon import wait_until
 from tests.support.daemons.installation import SOURCES, Installation
-from tests.support.daemons.releases import RELEASES
+from tests.support.daemons.releases import BASELINE
 from tests.support.network.certificates import issued, tls_files
 from tests.support.network.ports import free_ports
 
-RELEASED = RELEASES["0.1.0"]
 SECRET = "a secret of members of several releases"
 SNAPSHOT_EVERY = 50
 _PROGRAM = Path(__file__).with_name("member_of_any_release.py")
@@ -33,16 +29,6 @@ _PROGRAM = Path(__file__).with_name("member_of_any_release.py")
 def certificates() -> dict[str, str]:
     """Return the files for the setting `tls` of a member on loopback. The clients in these tests use the same files."""
     return tls_files(issued("127.0.0.1"))
-
-
-def install_released(folder: Path) -> Path:
-    """Install release 0.1.0 below `folder`, and return the folder for PYTHONPATH."""
-    installation = Installation(folder)
-    installation.put_commit(RELEASED)
-    # Compile the modules once. Otherwise each member would compile them at its first start.
-    environ = {**os.environ, "PYTHONPATH": str(folder), "PYTHONDONTWRITEBYTECODE": ""}
-    subprocess.run([sys.executable, "-c", "import balancer.consensus.member"], check=True, cwd=folder, env=environ)
-    return folder
 
 
 def asked(url: str, path: str, body: Mapping[str, Any], tls: ssl.SSLContext | None) -> dict[str, Any] | None:
@@ -57,24 +43,24 @@ def asked(url: str, path: str, body: Mapping[str, Any], tls: ssl.SSLContext | No
 
 
 class MixedReleases:
-    """Three members on loopback. `start` chooses the release of each member. The member keeps its data.
+    """Three members on loopback. Each runs today's code or that of the baseline, and keeps its data."""
 
-    `released` is the result of `install_released`, and `tls` the setting of members with today's code. With `https`,
-    the test uses encrypted connections to the members.
-    """
-
-    def __init__(self, folder: Path, released: Path, *, tls: Mapping[str, Any] | None = None) -> None:
+    def __init__(self, folder: Path) -> None:
         self.folder = folder
-        ports = free_ports(6)
+        ports = free_ports(9)
         self.peers = dict(zip(NAMES, ports[:3], strict=True))
-        self.clients = dict(zip(NAMES, ports[3:], strict=True))
+        self.clients = dict(zip(NAMES, ports[3:6], strict=True))
+        self.zookeepers = {name: f"127.0.0.1:{port}" for name, port in zip(NAMES, ports[6:], strict=True)}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self._released = released
-        self._tls = tls
-        self.https: ssl.SSLContext | None = None
 
-    def start(self, name: str, *, old: bool, **orders: Any) -> None:
-        """Start a member with release 0.1.0, or with today's code."""
+    @cached_property
+    def _baseline(self) -> Path:
+        installation = Installation(self.folder / "baseline")
+        installation.put_commit(BASELINE)
+        return installation.folder
+
+    def start(self, name: str, *, old: bool = False, **orders: Any) -> None:
+        """Start a member with today's code, or with that of the baseline if `old` is True."""
         settings = {
             "name": name,
             "members": {each: f"127.0.0.1:{port}" for each, port in self.peers.items()},
@@ -82,11 +68,10 @@ class MixedReleases:
             "secret": SECRET,
             "peer": f"127.0.0.1:{self.peers[name]}",
             "client": f"127.0.0.1:{self.clients[name]}",
+            "zookeeper": self.zookeepers[name],
             "snapshot_every": SNAPSHOT_EVERY,
         }
-        if self._tls is not None and not old:
-            settings["tls"] = self._tls
-        site = self._released if old else SOURCES.parent
+        site = self._baseline if old else SOURCES.parent
         with (self.folder / f"{name}.log").open("ab") as log:
             self.processes[name] = subprocess.Popen(
                 [sys.executable, str(_PROGRAM), json.dumps(settings | orders)],
@@ -102,17 +87,6 @@ class MixedReleases:
         self.processes[name].send_signal(number)
         return self.processes[name].wait(PATIENCE)
 
-    def exchange(self, name: str, *, old: bool) -> None:
-        """Stop a member, and start it with another release. It serves when this returns."""
-        self.stop(name)
-        self.start(name, old=old)
-        self.serve(name)
-
-    def refuses_to_start(self, name: str, *, old: bool) -> bool:
-        """Start a member, and return whether it ended with the exit code after which it is not started again."""
-        self.start(name, old=old)
-        return self.processes[name].wait(PATIENCE) == EXIT_SUSPECT
-
     def serve(self, *names: str) -> None:
         """Wait until these members accept writes."""
         for name in names:
@@ -124,25 +98,17 @@ class MixedReleases:
 
     def url(self, name: str) -> str:
         """Return the URL of a member for clients."""
-        return f"{'https' if self.https else 'http'}://127.0.0.1:{self.clients[name]}"
+        return f"http://127.0.0.1:{self.clients[name]}"
 
     def asked(self, name: str, path: str, body: Mapping[str, Any]) -> dict[str, Any] | None:
         """Send a request to a member. Returns the answer, or None if there was no answer or an error."""
-        return asked(self.url(name), path, body, self.https)
+        return asked(self.url(name), path, body, None)
 
     def ask(self, name: str, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
         """Send a request that must succeed to a member, and return the answer."""
         answer = self.asked(name, path, body)
         assert answer is not None, self.said()
         return answer
-
-    def refusal(self, name: str, path: str, body: Mapping[str, Any]) -> str:
-        """Send a request that a member must refuse, and return the message of the error."""
-        url = self.url(name) + path
-        with pytest.raises(urllib.error.HTTPError) as refused:
-            urllib.request.urlopen(url, json.dumps(body).encode(), timeout=PATIENCE)
-        with refused.value as answer:
-            return str(json.load(answer)["message"])
 
     def leader(self) -> str | None:
         """Return the name of the leader."""

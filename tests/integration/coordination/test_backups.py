@@ -33,11 +33,10 @@ from balancer.cluster.store.responses import JUMP_LEAST, KeyValue
 from tests.support.cluster.coordination_own import Own
 from tests.support.cluster.engines import chosen_engine, with_engine
 from tests.support.daemons.daemon import Daemon, wait_until
-from tests.support.daemons.releases import RELEASES
 from tests.support.network.ports import free_ports
 from tests.support.running.tiers import scaled
 
-RELEASE = Path(__file__).parents[2] / "released" / RELEASES["0.1.0"]
+RELEASE = Path(__file__).parents[2] / "released" / "4896d45"
 PATIENCE = 60.0
 KEYS = 30
 """How many keys each writer writes."""

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from balancer.cli.main import main
 from balancer.client.tls import Tls
-from tests.integration.coordination.mixed_releases import SECRET, asked, certificates, install_released
+from tests.integration.coordination.mixed_releases import SECRET, asked, certificates
 from tests.integration.coordination.steady_use import SteadyUse, longest_gap
 from tests.integration.coordination.test_shared_config import TOKEN, get
 from tests.support.clients.steady_load import SteadyLoad
@@ -20,7 +20,7 @@ from tests.support.cluster.engines import chosen_engine
 from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, configuration, merged, put, value_at
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.installation import Installation
-from tests.support.daemons.releases import LAST_RELEASE, LAST_VERSION
+from tests.support.daemons.releases import BASELINE
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.ports import free_ports
 from tests.support.origins.echo_origin import running_origins
@@ -80,11 +80,21 @@ def test_a_new_address_that_is_in_use_is_logged_after_an_upgrade(tmp_path: Path)
         assert "already in use" in failed["error"]
 
 
+@pytest.mark.ci
+def test_the_daemon_reports_that_the_member_of_its_successor_is_down(tmp_path: Path) -> None:
+    peer, client = free_ports(2)
+    with Daemon(configuration("n1", {"n1": peer}, client, tmp_path / "data") | {"workers": 1}, tmp_path) as daemon:
+        assert wait_until(lambda: put(client), PATIENCE), daemon.stderr
+        (tmp_path / "data" / "identity").write_text("damaged")
+        status, answer = upgrade(daemon)
+        assert (status, "its cluster member is down: it " in str(answer)) == (409, True), answer
+        assert wait_until(lambda: daemon.events("daemon.upgrade_incomplete"), PATIENCE)
+
+
 class Moving(Three):
-    """Three daemons of release 0.1.0 with signed links. `tls` has the settings that a member gets at its next start."""
+    """Three daemons with signed links. `tls` has the settings that a member gets at its next start."""
 
     def __init__(self, folder: Path) -> None:
-        self._released = install_released(folder / "released")
         (folder / "secret").write_text(SECRET)
         self.tls: dict[str, dict[str, Any]] = {}
         super().__init__(folder, extra=self._member)
@@ -93,18 +103,10 @@ class Moving(Three):
         more = {"tls": self.tls[name]} if name in self.tls else {}
         return {"workers": 1, "coordination": {"embedded": {"peer_secret_file": str(self.folder / "secret"), **more}}}
 
-    def start(self, name: str) -> Daemon:
-        """Start a daemon. It runs today's code if it has settings for TLS, and release 0.1.0 otherwise."""
-        environ = {} if name in self.tls else {"PYTHONPATH": str(self._released)}
-        folder = self.folder / name
-        self.daemons[name] = Daemon(self.configuration(name), folder, environ=environ, current_folder=folder)
-        return self.daemons[name]
-
 
 @pytest.mark.full
 @pytest.mark.timeout(900)
-@pytest.mark.raft_only("release 0.1.0 has no other engine")
-def test_daemons_of_release_0_1_become_an_encrypted_cluster_under_load(tmp_path: Path) -> None:
+def test_daemons_become_an_encrypted_cluster_under_load(tmp_path: Path) -> None:
     """The two rounds of docs/how-to/running-a-cluster.md: first both forms of connections, then only encrypted ones."""
     with Moving(tmp_path) as three:
         assert three.serving(), three.said()
@@ -136,7 +138,7 @@ def test_daemons_of_release_0_1_become_an_encrypted_cluster_under_load(tmp_path:
 
 
 class Released(Three):
-    """Three daemons of the last release in front of one origin. Each has its own installation."""
+    """Three daemons of the baseline in front of one origin. Each has its own installation."""
 
     def __init__(self, folder: Path, origin: int) -> None:
         self.installations: dict[str, Installation] = {}
@@ -156,7 +158,7 @@ class Released(Three):
     def start(self, name: str) -> Daemon:
         folder = self.folder / name
         installed = self.installations[name] = Installation(folder / "site")
-        installed.put_commit(LAST_RELEASE)
+        installed.put_commit(BASELINE)
         environ = installed.environ | {"PORT": str(self.ports[name])}
         self.daemons[name] = Daemon(self.configuration(name), folder, environ=environ, current_folder=folder)
         return self.daemons[name]
@@ -204,8 +206,9 @@ class Released(Three):
 
 
 @pytest.mark.ci
+@pytest.mark.both_engines
 @pytest.mark.timeout(900)
-def test_a_rolling_upgrade_from_the_last_release_fails_no_request(tmp_path: Path) -> None:
+def test_a_rolling_upgrade_from_the_baseline_fails_no_request(tmp_path: Path) -> None:
     """Nor does the move to a shared configuration, by the steps of docs/how-to/running-a-cluster.md."""
     with running_origins(1) as (origin,), Released(tmp_path, origin) as three, ExitStack() as clients:
         assert three.serving(), three.said()
@@ -218,13 +221,12 @@ def test_a_rolling_upgrade_from_the_last_release_fails_no_request(tmp_path: Path
         ]
         for name in three.daemons:
             printed = three.upgrade(name)
-            assert LAST_VERSION in printed
+            assert "99.0" in printed
             for load in loads:
                 load.go_on(5)
             if name == "n1":
-                lines = three.push(name, "--dry-run").splitlines()
-                too_old = [line.split(":")[0] for line in lines if "too old" in line]
-                assert too_old == (["n2", "n3"] if LAST_VERSION == "0.8.0" else [])
+                checked = three.push(name, "--dry-run")
+                assert all(f"{each}: does not include" in checked for each in NAMES), checked
         assert "version 1 of site is stored" in three.push("n3")
         for name in three.daemons:
             three.include_site(name)

@@ -12,34 +12,22 @@ import yaml
 from click.testing import CliRunner, Result
 
 from balancer.cli.main import main
-from balancer.cluster.engine.log_entry import SnapshotMark
-from balancer.cluster.member.bootstrap import ORIGIN, load_origin
-from balancer.cluster.member.bootstrap_rules import membership_of
+from balancer.cluster.member.bootstrap import load_origin
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import EXIT_SUSPECT
-from balancer.cluster.storage.storage import Storage
-from balancer.cluster.storage.wal_record import Identity
-from tests.integration.coordination.mixed_releases import RELEASED, SNAPSHOT_EVERY, MixedReleases
+from tests.integration.coordination.mixed_releases import SNAPSHOT_EVERY, MixedReleases
 from tests.support.cluster.three_balancers import NAMES, PATIENCE
-from tests.support.daemons.installation import Installation
-from tests.support.daemons.releases import RELEASES
 
 pytestmark = pytest.mark.ci
 
 BOTH_WAYS = pytest.mark.parametrize(("engine", "other"), [("raft", "paxos"), ("paxos", "raft")])
-RAFT_RELEASES = pytest.mark.parametrize("commit", [RELEASED, RELEASES["0.2.0"]])
 ADVICE = "all members need the same `coordination.embedded.engine`"
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[MixedReleases]:
-    """Members with today's code. After `install`, a member can also run a released version."""
-    with MixedReleases(tmp_path, tmp_path / "released") as members:
+    with MixedReleases(tmp_path) as members:
         yield members
-
-
-def install(cluster: MixedReleases, commit: str) -> None:
-    Installation(cluster.folder / "released").put_commit(commit)
 
 
 def listed(cluster: MixedReleases, *names: str) -> dict[str, str]:
@@ -57,7 +45,7 @@ def output_of(cluster: MixedReleases, *words: str, at: str = "n1") -> str:
 
 
 def start_alone(cluster: MixedReleases, engine: str) -> None:
-    cluster.start("n1", old=False, engine=engine, members=listed(cluster, "n1"))
+    cluster.start("n1", engine=engine, members=listed(cluster, "n1"))
 
 
 def files_of(cluster: MixedReleases, name: str) -> dict[str, bytes]:
@@ -95,43 +83,18 @@ def test_a_member_refuses_the_data_of_the_other_engine(cluster: MixedReleases, e
     assert output_of(cluster, "kv", "get", "color").strip() == "green"
 
 
-def empty_the_log(disk: OsDisk) -> None:
-    """Replace the log by the log of a member that has just begun. Such a log is the same for each engine."""
-    origin = load_origin(disk)
-    assert origin is not None
-    for name in set(disk.names()) - {ORIGIN}:
-        disk.unlink(name)
-    identity = Identity(origin.cluster_id, origin.node_id, origin.uuid)
-    Storage.create(disk, identity, SnapshotMark(0, 0, membership_of(origin.members))).close()
-
-
-@RAFT_RELEASES
-def test_an_older_release_refuses_the_data_of_paxos_even_if_the_log_is_empty(
-    cluster: MixedReleases, commit: str
-) -> None:
-    install(cluster, commit)
-    start_alone(cluster, "paxos")
-    cluster.serve("n1")
-    cluster.stop("n1")
-    empty_the_log(OsDisk(str(cluster.folder / "n1")))
-    before = files_of(cluster, "n1")
-    assert cluster.refuses_to_start("n1", old=True)
-    assert "the file `origin` in the data directory is of another version" in cluster.log_of("n1")
-    assert files_of(cluster, "n1") == before
-
-
 # ---- the other members
 
 
 def test_a_cluster_is_founded_only_after_the_operator_has_corrected_the_engine(cluster: MixedReleases) -> None:
     for name, engine in (("n1", "paxos"), ("n2", "paxos"), ("n3", "raft")):
-        cluster.start(name, old=False, engine=engine)
+        cluster.start(name, engine=engine)
     for name in ("n1", "n2"):
         until_logged(cluster, f"{name} runs paxos and n3 runs raft: {ADVICE}", name, "n3")
     assert not any(has_begun(cluster, name) for name in NAMES)
 
     cluster.stop("n3")
-    cluster.start("n3", old=False, engine="paxos")
+    cluster.start("n3", engine="paxos")
     cluster.serve(*NAMES)
     for name in NAMES:
         first = output_of(cluster, "status", "--json", at=name).splitlines()[0]
@@ -143,7 +106,7 @@ def test_a_cluster_is_founded_only_after_the_operator_has_corrected_the_engine(c
 @BOTH_WAYS
 def test_a_member_is_added_only_with_the_engine_of_the_cluster(cluster: MixedReleases, engine: str, other: str) -> None:
     start_alone(cluster, engine)
-    join = partial(cluster.start, "n2", old=False, join=True, members=listed(cluster, "n1", "n2"))
+    join = partial(cluster.start, "n2", join=True, members=listed(cluster, "n1", "n2"))
     join(engine=other)
     cluster.serve("n1")
     reason = f"n1 runs {engine} and n2 runs {other}: {ADVICE}"
@@ -161,39 +124,6 @@ def test_a_member_is_added_only_with_the_engine_of_the_cluster(cluster: MixedRel
     cluster.serve("n2")
 
 
-@RAFT_RELEASES
-def test_an_older_release_neither_founds_nor_joins_a_cluster_with_paxos(cluster: MixedReleases, commit: str) -> None:
-    install(cluster, commit)
-    both = listed(cluster, "n1", "n2")
-    reason = f"n1 runs paxos and n2 runs raft: {ADVICE}"
-    cluster.start("n1", old=False, engine="paxos", members=both)
-    cluster.start("n2", old=True, members=both)
-    until_logged(cluster, reason, "n1", "n2")
-    assert not any(has_begun(cluster, name) for name in both)
-
-    for name in both:
-        cluster.stop(name)
-    start_alone(cluster, "paxos")
-    cluster.start("n2", old=True, members=both, join=True)
-    cluster.serve("n1")
-    address = f"http://127.0.0.1:{cluster.peers['n2']}"
-    cluster.until(lambda: reason in command(cluster, "members", "add", address).output)
-    assert len(output_of(cluster, "members", "--json").splitlines()) == 1
-
-
-@RAFT_RELEASES
-def test_an_older_release_can_form_a_cluster_with_raft(cluster: MixedReleases, commit: str) -> None:
-    install(cluster, commit)
-    both = listed(cluster, "n1", "n2")
-    cluster.start("n1", old=False, engine="raft", members=both)
-    cluster.start("n2", old=True, members=both)
-    cluster.serve(*both)
-    cluster.stop("n1")
-    cluster.start("n1", old=True, members=both)  # the released version can use the directory of today's code
-    cluster.serve(*both)
-    assert json.loads(output_of(cluster, "status", "--json").splitlines()[0])["engine"] == "raft"
-
-
 # ---- backups
 
 
@@ -208,7 +138,7 @@ def restore(cluster: MixedReleases, file: Path, engine: str, *names: str) -> Non
         embedded = {"name": name, "members": members, "data_dir": str(data), "engine": engine}
         config.write_text(yaml.safe_dump({"coordination": {"embedded": embedded}}))
         output_of(cluster, "snapshot", "restore", str(file), str(config))
-        cluster.start(name, old=False, engine=engine, members=members)
+        cluster.start(name, engine=engine, members=members)
     cluster.serve(*names)
 
 

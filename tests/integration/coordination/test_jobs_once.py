@@ -64,7 +64,7 @@ def test_a_mark_ends_although_its_lease_was_renewed(url: str) -> None:
     asyncio.run(scenario())
 
 
-def test_older_releases_and_this_one_understand_each_others_marks(url: str) -> None:
+def test_stored_marks_count_with_and_without_a_timestamp(url: str) -> None:
     async def scenario() -> None:
         async with Coordination(url) as client, client.lock("mixed") as grant:
             once = Once(client, "mixed", 600)
@@ -72,9 +72,11 @@ def test_older_releases_and_this_one_understand_each_others_marks(url: str) -> N
                 await client.put("mixed.done", str(grant.token), lease=lease)
                 assert await once.is_done()
             assert not await once.is_done()
+            await client.put("mixed.done", f'{{"token":7,"finished":{time.time()},"version":1}}')
+            assert await once.is_done(), "the stored form with a timestamp"
             await once.mark(grant)
             mark = await client.get("mixed.done")
             assert mark is not None
-            assert mark.lease, "older releases skip the job while the key exists"
+            assert mark.lease, "the cluster deletes the mark"
 
     asyncio.run(scenario())

@@ -8,12 +8,11 @@ import pytest
 from click.testing import CliRunner
 
 from balancer.cli.main import main
-from tests.support.cluster.engines import chosen_engine
 from tests.support.cluster.three_balancers import PATIENCE, configuration, merged, put, value_at
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.queries import get
-from tests.support.daemons.releases import RELEASES
+from tests.support.daemons.releases import BASELINE
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.ports import free_ports
 
@@ -94,12 +93,9 @@ def test_a_restart_founds_an_empty_cluster_only_on_purpose(alone: Alone, tmp_pat
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("commit", [RELEASES["0.2.0"], RELEASES["0.3.0"]])
-def test_the_member_of_a_released_version_is_protected(alone: Alone, tmp_path: Path, commit: str) -> None:
-    if commit == RELEASES["0.2.0"] and chosen_engine() != "raft":
-        pytest.skip("this release has only Raft")
+def test_the_member_of_the_baseline_is_protected(alone: Alone, tmp_path: Path) -> None:
     installed = Installation(tmp_path / "installed")
-    installed.put_commit(commit)
+    installed.put_commit(BASELINE)
     with Daemon(alone.config(), tmp_path, environ=installed.environ, current_folder=installed.folder) as daemon:
         alone.write(daemon)
         installed.put("9.0.0")

@@ -20,8 +20,8 @@ from balancer.cluster.store.requests import (
     RequestOp,
     TxnRequest,
 )
-from tests.integration.coordination.mixed_releases import install_released
-from tests.support.daemons.installation import SOURCES
+from tests.support.daemons.installation import SOURCES, Installation
+from tests.support.daemons.releases import BASELINE
 
 _PROGRAM = Path(__file__).with_name("state_of_any_release.py")
 _KEYS = 40
@@ -102,6 +102,7 @@ def states(log: list[bytes], site: Path) -> str:
 @pytest.mark.parametrize("length", [600, pytest.param(4_000, marks=pytest.mark.full)])
 def test_two_releases_reach_the_same_state_from_the_same_log(length: int, tmp_path: Path) -> None:
     log = log_of(Random(length), length)
-    old = states(log, install_released(tmp_path))
+    Installation(tmp_path).put_commit(BASELINE)
+    old = states(log, tmp_path)
     assert len(old.splitlines()) == 6
     assert states(log, SOURCES.parent) == old

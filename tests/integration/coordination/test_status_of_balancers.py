@@ -73,7 +73,7 @@ def test_three_members_see_each_other_and_their_differences(tmp_path: Path) -> N
         for _ in range(30):
             assert get(second.address("web"), "/")[0] == 200
         third.stop()
-        write_key(three.clients["n1"], "/balancer/nodes/old\x1b[2J", '{"pools": {}, "version": 1}')
+        write_key(three.clients["n1"], "/balancer/nodes/old\x1b[2J", '{"pools": {}, "version": 1, "release": "0.9.0"}')
 
         def has_news() -> bool:
             row = rows_at(first)["n2"]
@@ -84,7 +84,7 @@ def test_three_members_see_each_other_and_their_differences(tmp_path: Path) -> N
         lines = [" ".join(line.split()) for line in shown.stdout.splitlines()]
         assert shown.exit_code == 0
         assert any(line.startswith(f"n1 {__version__} ready {alike} 0 0 ") for line in lines), lines
-        assert {"n3 - missing - - - -", "old?[2J older than 0.9.0 unknown - - - -"} <= set(lines)
+        assert {"n3 - missing - - - -", "old?[2J 0.9.0 unknown - - - -"} <= set(lines)
         assert "the fingerprints differ" in shown.stdout
         assert "hunter2" not in shown.stdout
         problems = command(first, "status", "--cluster", "--problems")

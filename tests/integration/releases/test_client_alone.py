@@ -11,7 +11,7 @@ import pytest
 
 from balancer.client import NotAcquiredError, blocking
 from tests.support.daemons.installation import Installation
-from tests.support.daemons.releases import LAST_RELEASE, RELEASES
+from tests.support.daemons.releases import BASELINE
 from tests.support.etcd.etcd_thread import ThreadedEtcd
 from tests.support.network.certificates import issued, tls_files
 
@@ -64,9 +64,8 @@ def test_the_client_has_the_lower_bounds_of_the_daemon(project: Path) -> None:
     assert set(client["project"]["dependencies"]) < set(daemon["project"]["dependencies"])
 
 
-@pytest.mark.parametrize("commit", [RELEASES["0.5.0-preview"], RELEASES["0.5.0"], LAST_RELEASE])
-def test_the_released_client_and_this_one_exclude_each_other(tmp_path: Path, commit: str) -> None:
-    Installation(tmp_path).put_commit(commit)
+def test_the_client_of_the_baseline_and_this_one_exclude_each_other(tmp_path: Path) -> None:
+    Installation(tmp_path).put_commit(BASELINE)
     code = """
 import asyncio, os, sys
 import balancer.client

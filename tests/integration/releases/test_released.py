@@ -25,10 +25,9 @@ from tests.released.interfaces import FOLDER, LISTS, promised
 from tests.support.cluster import zookeeper as zk
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import PATIENCE, get
-from tests.support.daemons.releases import RELEASES
 from tests.support.network.ports import free_ports
 
-RELEASE_FOLDERS = [FOLDER / commit for commit in RELEASES.values()]
+RELEASE_FOLDERS = [store.parent for store in sorted(FOLDER.glob("*/store.tar.xz"))]
 # A store of Raft is in the folder of its release, and a store of Paxos in the subfolder `paxos`.
 STORES = [
     pytest.param(folder, engine, id=f"{release.name}-{engine}")
@@ -36,10 +35,6 @@ STORES = [
     for engine, folder in (("raft", release), ("paxos", release / "paxos"))
     if folder.is_dir()
 ]
-
-
-def test_the_table_of_releases_has_each_release_that_left_a_store() -> None:
-    assert {store.parent for store in FOLDER.glob("*/store.tar.xz")} == set(RELEASE_FOLDERS)
 
 
 def test_released_configurations_are_accepted() -> None:

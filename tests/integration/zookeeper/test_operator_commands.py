@@ -8,12 +8,11 @@ from click.testing import CliRunner
 from balancer.cli.main import main
 from tests.integration.zookeeper.three_members import ThreeMembers
 from tests.support.cluster import zookeeper as zk
-from tests.support.cluster.engines import chosen_engine
 from tests.support.cluster.three_balancers import NAMES, PATIENCE
 from tests.support.daemons.daemon import wait_until
 
 
-def test_one_member_shows_sessions_nodes_and_lost_releases(tmp_path: Path) -> None:
+def test_one_member_shows_sessions_and_nodes(tmp_path: Path) -> None:
     def run(*words: str, code: int = 0) -> str:
         result = CliRunner().invoke(main, ["cluster", "--endpoints", f"127.0.0.1:{three.clients['n1']}", *words])
         assert result.exit_code == code, result.output
@@ -25,9 +24,7 @@ def test_one_member_shows_sessions_nodes_and_lost_releases(tmp_path: Path) -> No
     with ThreeMembers(tmp_path) as three:
         assert wait_until(lambda: all(map(three.accepts_writes, NAMES)), PATIENCE)
         assert run("sessions").startswith("no ZooKeeper sessions")
-        first = run("user", "add", "ann", "--new-password-file", str(secret))
-        assert ("from now on, releases up to 0.1" in first) == (chosen_engine() == "raft")
-        assert "releases" not in run("role", "add", "second")
+        run("user", "add", "ann", "--new-password-file", str(secret))
         with zk.Client(three.addresses["n1"]) as holder, zk.Client(three.addresses["n2"]) as waiter:
             holder.call(zk.create("/l"))
             for client in (holder, waiter):
@@ -43,7 +40,6 @@ def test_one_member_shows_sessions_nodes_and_lost_releases(tmp_path: Path) -> No
             assert json.loads(run("snapshot", "status", "--json", backup))["nodes"] == 3
             status = run("status")
         assert "3 nodes and 2 ZooKeeper sessions" in status
-        assert "releases up to 0.3 cannot" in status
         assert "no ZooKeeper node" in run("sessions", "/missing", code=1)
         assert "balancer cluster sessions" in zk.word(three.addresses["n1"], "cons")
         run(*root, "auth", "enable")

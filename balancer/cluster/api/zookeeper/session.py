@@ -18,15 +18,26 @@ from collections.abc import Awaitable, Callable, Sequence
 from hmac import compare_digest
 from typing import Final
 
+import msgspec
+
 from balancer.clock import monotonic, wall
 from balancer.cluster.api.service import CoordinationService
-from balancer.cluster.api.zookeeper import rules, wire
+from balancer.cluster.api.zookeeper import wire
 from balancer.cluster.api.zookeeper.claims import Claim, Claims
 from balancer.cluster.api.zookeeper.logins import Logins, password_id
+from balancer.cluster.engine.limits import Limits
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import LOGIN_FAILED, NO_SPACE, PERMISSION_DENIED
 from balancer.cluster.store.requests import LeaseRevokeRequest
-from balancer.cluster.store.tree.commands import Error, OpenSession, Operation, ResumeSession, TreeError, Write, Written
+from balancer.cluster.store.tree.commands import (
+    Error,
+    OpenSession2,
+    Operation,
+    ResumeSession,
+    TreeError,
+    Write2,
+    Written,
+)
 from balancer.config.model import ZooKeeper
 from balancer.errors import BalancerError
 
@@ -34,6 +45,7 @@ RENEW_EVERY: Final = 1  # seconds
 ASK_AGAIN: Final = 0.05  # seconds between two questions while there is no leader
 CLOSE_EARLY: Final = 0.2  # seconds by which the end of a connection precedes that of its lease
 LOGIN_BYTES: Final = 1024
+WRITE_BYTES: Final = Limits().proposal_bytes_max - 4096  # the rest is for the command's numbers and user
 NO_LOGIN: Final = "it has not logged in as a user of the cluster that may read the key /zookeeper"
 _ERRORS: Final = {NO_SPACE.message: Error.QUOTA_EXCEEDED, PERMISSION_DENIED.message: Error.NO_AUTH}
 
@@ -134,7 +146,8 @@ class ClientSession:
             return
         if self.is_new:
             began, hashed = monotonic(), hashlib.sha256(self._password).digest()
-            await self._apply(OpenSession(self.number, hashed, self._timeout_ms, self._ttl, self.connection))
+            opening = OpenSession2(self.number, hashed, self._timeout_ms, self._ttl, self.connection)
+            await self._service.apply(opening, self.logins.caller)
             self._renewed_at = began
         else:
             await self._service.apply(ResumeSession(self.number, self.connection), self.logins.caller)
@@ -214,16 +227,16 @@ class ClientSession:
             return Written(self._service.machine.tree.zxid, error=refused.error)
         return written
 
-    def _command(self, operations: Sequence[Operation]) -> Write:
+    def _command(self, operations: Sequence[Operation]) -> Write2:
         identities, operations = self.logins.for_log(self._service.machine.tree, operations)
-        return Write(self.number, self.connection, round(wall() * 1000), identities, operations)
+        return Write2(self.number, self.connection, round(wall() * 1000), identities, operations)
 
-    async def _apply(self, command: OpenSession | Write) -> object:
-        return await rules.apply(self._service, command, self.logins.caller, explain=self._explain)
-
-    async def _write(self, command: Write) -> Written:
+    async def _write(self, command: Write2) -> Written:
+        if len(msgspec.msgpack.encode(command)) > WRITE_BYTES:  # invalid UTF-8 triples when it is decoded
+            self._explain("its write is too large for an entry of the log")
+            return Written(self._service.machine.tree.zxid, error=Error.BAD_ARGUMENTS)
         try:
-            written = await self._apply(command)
+            written = await self._service.apply(command, self.logins.caller)
         except CoordinationError as error:
             if error.message not in _ERRORS:
                 raise

@@ -1,6 +1,7 @@
 """The commands that change the tree, and their answers. Numbers and names are those of ZooKeeper's protocol."""
 
 import enum
+from typing import get_args
 
 import msgspec
 
@@ -138,7 +139,8 @@ class DeleteContainers(msgspec.Struct, frozen=True, tag="tree containers"):
     paths: tuple[str, ...]
 
 
-# A log must replay with the results that its clients got. So other rules need other commands.
+# A log must replay with the results that its clients got. So other rules need other commands. Members propose only the
+# two below, but stored logs also have `OpenSession` and `Write`, which follow the first rules.
 
 
 class OpenSession2(OpenSession, frozen=True, tag="tree open 2"):
@@ -150,8 +152,7 @@ class Write2(Write, frozen=True, tag="tree write 2"):
 
 
 type TreeChange = OpenSession | ResumeSession | Write | DeleteContainers | OpenSession2 | Write2
-TREE_CHANGES = frozenset((OpenSession, ResumeSession, Write, DeleteContainers))
-TREE_CHANGES_2 = frozenset((OpenSession2, Write2))
+TREE_CHANGES = frozenset(get_args(TreeChange.__value__))
 
 
 class Written(msgspec.Struct, frozen=True, tag="tree written", omit_defaults=True):

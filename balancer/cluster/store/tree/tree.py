@@ -1,7 +1,7 @@
 """The nodes and sessions of the tree, with their indexes, size and digest.
 
 Invariant: only `put_all` and `put_session` change them. A tree that was never used adds nothing to the size, the hash
-and the snapshot of the state, so that releases without a tree agree on these.
+and the snapshot of the state, so the hash in a stored snapshot without a tree stays valid.
 """
 
 import enum

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Iterable
 from random import Random
 
-import msgspec
 import pytest
 
 from balancer.cluster.api import long_answers, tree_survey
@@ -104,13 +103,11 @@ def test_members_that_cannot_report_their_clients_are_named() -> None:
     async def ask(address: str, question: Ask) -> Answer:
         if address == "d":
             raise PeerError(Ending(End.LOST, "refused"))
-        answer = Answer(address, address.encode(), applied=1)
-        return msgspec.structs.replace(answer, clients={2: ("y:2", "ann")}) if address == "b" else answer
+        return Answer(address, address.encode(), applied=1, clients={2: ("y:2", "ann")})
 
-    members = [Member(1, name, name, name.encode()) for name in "abcd"]
+    members = [Member(1, name, name, name.encode()) for name in "abd"]
     found = asyncio.run(PeerSurvey(Ask("a", b"a"), ask).connected(members, {1: ("x:1", "")}))
     assert found.clients == {1: ("a", "x:1", ""), 2: ("b", "y:2", "ann")}
-    old, down = found.unasked
-    assert (old.name, down.name) == ("c", "d")
-    assert "older release" in old.problem
+    [down] = found.unasked
+    assert down.name == "d"
     assert "not reached" in down.problem

@@ -120,7 +120,7 @@ def readers_of_code(source: str) -> list[str]:
 
 def test_bug_22_nothing_here_can_read_a_pickle(project: Path) -> None:
     sources = sorted((project / "balancer").rglob("*.py"))
-    assert [path for path in sources if path.parent.name == "consensus"]
+    assert [path for path in sources if path.parent.name == "raft"]
     assert {str(path): found for path in sources if (found := readers_of_code(path.read_text(encoding="utf-8")))} == {}
 
 

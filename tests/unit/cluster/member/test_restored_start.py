@@ -4,11 +4,10 @@ import io
 from collections.abc import Callable
 from random import Random
 
-import msgspec
 import pytest
 
 from balancer.cluster.engine.log_entry import SnapshotMark
-from balancer.cluster.member.bootstrap import BACKUP, ORIGIN, load_origin, new_origin, save_origin
+from balancer.cluster.member.bootstrap import BACKUP, load_origin, new_origin, save_origin
 from balancer.cluster.member.bootstrap_rules import Agree, Begin, Origin, Own, decide
 from balancer.cluster.member.member import load_state
 from balancer.cluster.member.restored_start import discard_copy, make_log, prepare
@@ -197,24 +196,6 @@ def test_a_backup_that_was_damaged_after_the_preparation_is_refused() -> None:
     disk.flip(BACKUP, 250)
     with pytest.raises(IdentityError, match="restore the backup again"):
         begun(disk)
-
-
-def test_release_0_1_refuses_a_prepared_directory() -> None:
-    """Otherwise, this release would ignore the backup and found an empty cluster."""
-
-    class OriginOf01(msgspec.Struct, frozen=True):
-        name: str
-        uuid: bytes
-        cluster_id: int = 0
-
-    disk = SimulatedDisk()
-    prepared(disk)
-    body = disk.read(ORIGIN)[len(b"BLNCRORG1\n") + 16 :]
-    with pytest.raises(msgspec.ValidationError):
-        msgspec.msgpack.decode(body, type=OriginOf01)
-    begun(disk)
-    body = disk.read(ORIGIN)[len(b"BLNCRORG1\n") + 16 :]
-    assert msgspec.msgpack.decode(body, type=OriginOf01).name == "n1"
 
 
 NOW = 1_800_000_000

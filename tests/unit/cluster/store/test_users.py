@@ -6,16 +6,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from balancer.cluster.engine.log_entry import EntryKind
 from balancer.cluster.store import users
 from balancer.cluster.store.command import (
     Caller,
-    Command,
     RegisterSession,
     Request,
-    encode,
-    kind_for,
-    kind_of,
 )
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import (
@@ -280,17 +275,7 @@ def test_space_for_users_is_limited_but_deleting_users_is_always_possible(monkey
 # ---- forms of commands, snapshots and hashes
 
 
-@pytest.mark.parametrize(
-    ("request_", "user", "new"),
-    [(PutRequest(b"a"), "", False), (PutRequest(b"a"), "app", True), (AddUser("app"), "", True)],
-)
-def test_only_commands_that_need_users_are_encoded_in_the_new_format(request_: Request, user: str, new: bool) -> None:
-    """A cluster sends the new form only if all its members can read it."""
-    kind = EntryKind.USER_COMMAND if new else EntryKind.COMMAND
-    assert kind_of(encode(Command(1, 2, 3, request_, user=user))) is kind_for(request_, user) is kind
-
-
-def test_without_users_snapshots_and_hashes_are_the_same_as_in_release_0_1() -> None:
+def test_without_users_snapshots_and_hashes_keep_their_stored_form() -> None:
     machine = Machine()
     machine.do(RegisterSession())
     session = machine.do(RegisterSession(client=True)).session

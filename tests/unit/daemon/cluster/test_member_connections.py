@@ -62,7 +62,7 @@ def test_a_connection_opens_as_soon_as_the_member_serves() -> None:
         await asyncio.sleep(0)
         assert not opening.done()
         member.read()
-        connections.began(member.channel, accepts=True)
+        connections.began(member.channel)
         with await opening as ours:
             await until(lambda: member.sockets)
             ours.send(b"hello")
@@ -77,12 +77,12 @@ def test_each_member_gets_the_prefixes_that_the_balancer_reads() -> None:
     async def scenario(connections: MemberConnections, member: Member) -> None:
         member.read()
         connections.allow_reading(["/b/", "/a/", "/a/"])
-        connections.began(member.channel, accepts=True)
+        connections.began(member.channel)
         connections.allow_reading(["/c/"])
         await until(lambda: len(member.messages) == 2)
         assert member.messages == [MemberPrefixes((b"/a/", b"/b/")), MemberPrefixes((b"/c/",))]
         connections.interrupted()
-        connections.began(member.channel, accepts=True)
+        connections.began(member.channel)
         await until(lambda: len(member.messages) == 3)
         assert member.messages[-1] == MemberPrefixes((b"/c/",))
 
@@ -91,7 +91,7 @@ def test_each_member_gets_the_prefixes_that_the_balancer_reads() -> None:
 
 def test_a_member_that_hangs_gets_a_limited_number_of_connections() -> None:
     async def scenario(connections: MemberConnections, member: Member) -> None:
-        connections.began(member.channel, accepts=True)
+        connections.began(member.channel)
         count = 0
         with pytest.raises(ConnectionError, match="it does not accept connections"):
             while count < 1000:
@@ -105,23 +105,9 @@ def test_a_member_that_hangs_gets_a_limited_number_of_connections() -> None:
     run(scenario)
 
 
-def test_an_older_member_gets_no_message_that_it_does_not_know() -> None:
-    async def scenario(connections: MemberConnections, member: Member) -> None:
-        member.read()
-        connections.allow_reading(["/a/"])
-        connections.began(member.channel, accepts=False)
-        with pytest.raises(ConnectionError, match="balancer upgrade"):
-            await connections.open()
-        member.channel.close()
-        await asyncio.sleep(0.01)
-        assert member.messages == []
-
-    run(scenario)
-
-
 def test_a_caller_does_not_wait_if_the_member_will_not_run_again() -> None:
     async def scenario(connections: MemberConnections, member: Member) -> None:
-        connections.began(member.channel, accepts=True)
+        connections.began(member.channel)
         connections.interrupted()
         opening = asyncio.ensure_future(connections.open())
         await asyncio.sleep(0)

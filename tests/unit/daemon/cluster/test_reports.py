@@ -89,21 +89,6 @@ def test_traffic_is_written_only_after_a_large_step_and_not_too_often() -> None:
     run(scenario)
 
 
-def test_an_older_balancer_has_no_report_even_if_one_was_left_behind() -> None:
-    async def scenario(store: Store) -> None:
-        async with running(store, "n1") as (first,):
-            client = store.client()[0]
-            await client.put(nodes.PREFIX + "old", b'{"pools": {}, "version": 1}')
-            await client.put(PREFIX + "old", b'{"version": 1, "release": "0.9.0"}')
-            await until(lambda: first.reports.of_live() == {"n1": first.report, "old": None})
-            with capture_logs() as logged:
-                await client.put(nodes.PREFIX + "old", b'{"version": 1, "release": "0.9.0"}')
-                await until(lambda: first.reports.of_live()["old"] == Report(release="0.9.0"))
-            assert logged == []
-
-    run(scenario)
-
-
 @pytest.mark.parametrize(
     "value",
     [

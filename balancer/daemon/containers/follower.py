@@ -1,3 +1,0 @@
-"""Supervisors up to 0.5.0 may import this path after their package was replaced. Remove it with release 1.0.0."""
-
-from balancer.daemon.sources.containers.follower import Follower  # noqa: F401

@@ -1,1 +1,0 @@
-"""The former place of `balancer.config.labels`, which reads the labels of containers."""
