@@ -2,7 +2,7 @@
 
 An input has a few connections on one poller, with and without TLS. Their protocols also act from inside their
 callbacks, on any connection, and splice to any. Peers split the wire anywhere, update keys, damage records and reset.
-Inputs with odd numbers use io_uring, if the machine allows it. The model:
+The model:
 
 - Content arrives in order, and completely unless one side has broken the connection. What the kernel had before a
   reset arrives too.
@@ -344,19 +344,13 @@ class World:
         return bool(calls)
 
     def busy_turn(self) -> None:
-        """In such a turn, the layer reads ahead and defers small writes. The bystanders act between a read and its
-        delivery.
-        """
+        """In such a turn, the layer defers small writes."""
         self.bystanders.wake(self._act_often)
-        for each in self.connections:
-            if self.random.random() < 0.5:
-                each.let_peer_act()
         self.turn()
 
     def _act_often(self) -> None:
         for _ in range(self.random.randrange(4)):
             self.random.choice(self.connections).act()
-        self.bystanders.answer()
 
     def run_until(self, is_done: Callable[[Connection], object], what: str) -> None:
         deadline, moved = time.monotonic() + PATIENCE, True
@@ -392,12 +386,9 @@ def judge(seed: int, number: int) -> str:
     check(not extension.TLS_MISSING, extension.TLS_MISSING)
     before = open_sockets()
     world = World(Random(f"{seed}:{number}"))
-    _layer.use_ring(number % 2 == 1)
-    had_ring = _layer.has_ring()
     with ExitStack() as stack:
         label = world.play(stack)
     world.turn()
-    check(_layer.has_ring() == had_ring, "the ring has failed")
     check(open_sockets() <= before, "a descriptor stays open")
     protocols = list(map(weakref.ref, world.connections))
     world.connections.clear()

@@ -33,10 +33,7 @@ def is_local_failure(error: OSError, host: str) -> bool:
 
 
 def readable(fd: int) -> bool:
-    """Whether `fd` has data, an error or the end of the connection that the event loop has not reported yet.
-
-    For a transport of the data path, use `has_unread_input`, because the socket layer reads ahead.
-    """
+    """Whether `fd` has data, an error or the end of the connection that the event loop has not reported yet."""
     _poll.register(fd, select.POLLIN | select.POLLRDHUP)
     try:
         return bool(_poll.poll(0))

@@ -44,16 +44,10 @@ def read_single_records(transport: asyncio.Transport, single: bool) -> None:
         switch(single)
 
 
-def has_read_ahead(transport: asyncio.BaseTransport) -> bool:
-    """Whether the transport has taken input from its socket that the protocol has not got. Needs no system call."""
-    ask = getattr(transport, "has_read_ahead", None)
-    return ask is not None and bool(ask())
-
-
 def has_unread_input(transport: asyncio.BaseTransport) -> bool:
     """Whether data, an error or the end of the connection waits for the protocol. False if the socket is closed."""
     fd = descriptor_of(transport)
-    return fd >= 0 and (has_read_ahead(transport) or readable(fd))
+    return fd >= 0 and readable(fd)
 
 
 def take_write_delay(transport: asyncio.Transport) -> float:

@@ -7,6 +7,8 @@ from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
 
+import pytest
+
 from balancer.transport.sockets.layer.extension import MISSING
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.pausing import pause, resume
@@ -14,7 +16,7 @@ from tests.support.daemons.queries import HELLO, PATIENCE, configuration
 from tests.support.network.bystanders import BUSY
 from tests.support.network.readable import is_readable
 
-# For a request that is safe to repeat, the pool does not ask the kernel. It sees only what the layer has read ahead.
+# For a request that is safe to repeat, the pool relies on the events that the socket layer has collected.
 METHODS = ("POST",) if MISSING else ("POST", "GET")
 
 
@@ -38,13 +40,14 @@ def wait_for_arrival(sock: socket.socket) -> None:
     assert wait_until(is_acknowledged, PATIENCE)
 
 
-def test_stray_bytes_in_a_busy_turn_do_not_become_the_response_of_another_client(tmp_path: Path) -> None:
+@pytest.mark.parametrize("bystanders", [0, BUSY])
+def test_stray_bytes_do_not_become_the_response_of_another_client(tmp_path: Path, bystanders: int) -> None:
     with ExitStack() as stack:
         origin = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         origin.settimeout(PATIENCE)
         daemon = stack.enter_context(Daemon(configuration(workers=1, ports=[origin.getsockname()[1]]), tmp_path))
         worker, address = daemon.workers()[0], daemon.address("web")
-        clients = [stack.enter_context(closing(HTTPConnection(*address, timeout=PATIENCE))) for _ in range(BUSY + 2)]
+        clients = [stack.enter_context(closing(HTTPConnection(*address, timeout=PATIENCE))) for _ in range(bystanders + 2)]
         first, second, *others = clients
         for client in clients:
             client.request("GET", "/hello")
@@ -68,4 +71,4 @@ def test_stray_bytes_in_a_busy_turn_do_not_become_the_response_of_another_client
             if is_readable(origin, 0):
                 idle = stack.enter_context(answer(origin, b"second"))
             assert second.getresponse().read() == b"second", method
-            assert [client.getresponse().read() for client in others] == [HELLO] * BUSY
+            assert [client.getresponse().read() for client in others] == [HELLO] * bystanders

@@ -1,4 +1,4 @@
-"""Connections that make a turn of the socket layer busy, so that it reads ahead and defers small writes."""
+"""Connections that make a turn of the socket layer busy, so that it defers small writes."""
 
 import asyncio
 import socket
@@ -27,10 +27,6 @@ class Bystanders(asyncio.Protocol):
         self._action = action
         for peer in self.peers:
             peer.send(b".")
-
-    def answer(self) -> None:
-        """Give the turn's other deferred writes company, so that they leave in a row."""
-        self.transports[0].write(b".")
 
     def data_received(self, data: bytes) -> None:
         action, self._action = self._action, None

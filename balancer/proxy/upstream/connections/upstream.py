@@ -85,7 +85,7 @@ class Upstream(BackendStream):
 
     __slots__ = (
         "_got_fin",
-        "_has_read_ahead",
+        "_may_have_input",
         "_is_spoiled",
         "_may_be_stale",
         "_on_flushed",
@@ -137,7 +137,7 @@ class Upstream(BackendStream):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)  # uvloop's transports do not inherit from it
         # Each reuse asks, so the method is looked up once. uvloop's transports lack it, and `bool()` is False.
-        self._has_read_ahead: Callable[[], bool] = getattr(transport, "has_read_ahead", bool)
+        self._may_have_input: Callable[[], bool] = getattr(transport, "may_have_input", bool)
         self.transport.set_write_buffer_limits(HIGH_WATER)
         self.opened = monotonic()
         if self.connections.tls is not None:
@@ -443,10 +443,11 @@ class Upstream(BackendStream):
             self._wheel.watch(self)
 
     def is_broken(self, poll: bool = True) -> bool:
-        """Whether an idle connection has an end, an error or unexpected data. Only `poll` asks the kernel."""
-        if self._has_read_ahead():
-            return True
-        if not poll:
+        """Whether an idle connection has an end, an error or unexpected data.
+
+        Without `poll`, the kernel is asked only if the socket layer has an event that it has not served yet.
+        """
+        if not poll and not self._may_have_input():
             return False
         fd = descriptor_of(self.transport)  # each POST comes here, and `has_unread_input` would look it up again
         return fd < 0 or readable(fd)

@@ -13,14 +13,6 @@ def take_newest() -> int:
 def begin_handshake(address: int, /) -> ssl.SSLError | None:
     """Let a new TLS connection process its input. Return the error, or None if it needs more input."""
 
-def use_ring(wanted: bool, /) -> None:
-    """Make the reads and writes of busy turns with io_uring, if this process may. Only the calling thread can use the
-    ring. Under a seccomp filter, this forks and waits for the child.
-    """
-
-def has_ring() -> bool:
-    """Whether `use_ring` has opened a ring in this process, and the ring has not failed since."""
-
 class Transport(asyncio.Transport):
     """It is its own `get_extra_info("socket")`. A write after `close` or `connection_lost` does nothing.
 
@@ -43,8 +35,8 @@ class Transport(asyncio.Transport):
     def may_have_ended(self) -> bool:
         """Whether epoll has reported a FIN, an error or urgent data. It also does that while reading is paused."""
 
-    def has_read_ahead(self) -> bool:
-        """Whether the layer has taken input from the socket that the protocol has not got. `poll` does not see it."""
+    def may_have_input(self) -> bool:
+        """Whether epoll has reported input, and no read has emptied the socket since. Needs no system call."""
 
     def write_last(self, data: bytes, /) -> None:
         """`write`, and without TLS `write_eof`."""

@@ -8,7 +8,6 @@ import re
 import ssl
 
 SWITCH = "BALANCER_NO_SOCKET_LAYER"
-RING_SWITCH = "BALANCER_NO_IO_URING"
 
 
 def _tls_error(text: str) -> ssl.SSLError:

@@ -9,7 +9,7 @@ import ssl
 import uvloop.loop
 
 from balancer.transport.sockets.layer import _layer
-from balancer.transport.sockets.layer.extension import RING_SWITCH, TLS_MISSING
+from balancer.transport.sockets.layer.extension import TLS_MISSING
 from balancer.transport.sockets.layer.handshake import Handshake
 from balancer.transport.sockets.layer.opening import Opening
 from balancer.transport.sockets.loop_transports import Factory, LoopTransports, Target, new_socket
@@ -25,7 +25,6 @@ class LayerTransports(LoopTransports):
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)
         self._poller = _layer.Poller(loop.call_soon, self._failed)
-        _layer.use_ring(not os.environ.get(RING_SWITCH))
         self.accept = self._poller.accept
         loop.add_reader(self._poller.fileno(), self._poller.turn)
         self._waits_directly = False

@@ -25,11 +25,11 @@ from typing import Any
 import pytest
 
 from balancer.transport.sockets.acceptor import Acceptor, accept_socket
-from balancer.transport.sockets.layer.extension import MISSING, RING_SWITCH, TLS_MISSING
+from balancer.transport.sockets.layer.extension import MISSING, TLS_MISSING
 from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.salvage import deliver_rest, salvage_for
 from balancer.transport.sockets.socket_state import RESET, descriptor_of
-from balancer.transport.sockets.transports import allow_half_close, has_read_ahead, has_unread_input, take_write_delay
+from balancer.transport.sockets.transports import allow_half_close, take_write_delay
 from tests.support.network.bystanders import Bystanders
 from tests.support.network.readable import is_readable
 from tests.support.network.tls_records import HANDSHAKE
@@ -65,13 +65,6 @@ every_case, plain, with_tls = cases("", "1.2", "1.3"), cases(""), cases("1.2", "
 # For properties in which neither the role nor the version of TLS has a part.
 as_server, as_client = cases("", "1.3", roles=("server",)), cases("", "1.3", roles=("client",))
 only_layer = partial(cases, roles=("client",), kinds=("layer",))
-both_calls = pytest.mark.usefixtures("calls")
-
-
-@pytest.fixture(params=["io_uring", "plain_calls"])
-def calls(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """How the layer reads and sends in a busy turn. Other turns always use plain calls."""
-    monkeypatch.setenv(RING_SWITCH, "" if request.param == "io_uring" else "1")
 
 
 def pause(user: User) -> None:
@@ -207,83 +200,6 @@ async def test_a_protocol_with_a_buffer_can_take_over_and_give_back(case: Case) 
 # ---- deferred writes
 
 
-async def read_in_busy_turn(link: Link, then: Callable[[], object]) -> None:
-    """Let b"first" arrive, and call `then` when the layer has read it but not delivered it."""
-    from balancer.transport.sockets.layer import _layer  # it may not be built
-
-    if not _layer.has_ring():
-        pytest.skip("the layer reads ahead only with io_uring")
-    layer: Any = link.transports
-    seen: list[tuple[bool, bool]] = []
-
-    def act() -> None:
-        seen.append((has_read_ahead(link.transport), has_unread_input(link.transport)))
-        then()
-
-    await link.settle()
-    with closing(Bystanders(layer.adopt)) as bystanders:
-        bystanders.wake(act)
-        link.peer.put(link.peer.sealed(b"first"))
-        link.peer.pump()
-        assert is_readable(descriptor_of(link.transport), PATIENCE)
-        await link.until(lambda: seen)
-    assert seen == [(True, True)]
-
-
-@only_layer("", "1.3")
-@pytest.mark.parametrize("more", [b"", b" second"])
-async def test_input_that_was_read_ahead_waits_for_a_paused_protocol(case: Case, more: bytes) -> None:
-    async with linked(case) as link:
-        await read_in_busy_turn(link, link.transport.pause_reading)
-        link.peer.put(link.peer.sealed(more))
-        await link.settle()
-        assert link.user.data == b""
-        assert has_unread_input(link.transport)
-        link.transport.resume_reading()
-        await link.until(lambda: link.user.data == b"first" + more)
-        assert not has_read_ahead(link.transport)
-
-
-@only_layer("")
-async def test_splicing_does_not_overtake_input_that_was_read_ahead(case: Case) -> None:
-    async with linked(case) as link:
-        transport: Any = link.transport
-        await read_in_busy_turn(link, transport.pause_reading)
-        link.peer.sock.sendall(b" second")
-        assert is_readable(transport, PATIENCE)
-        transport.resume_reading()
-        assert transport.splice_to(transport, 100) == 0
-        await link.until(lambda: link.user.data == b"first second")
-
-
-@only_layer("")
-async def test_a_small_buffer_gets_input_that_was_read_ahead_in_parts(case: Case) -> None:
-    buffer, parts = bytearray(2), list[bytes]()
-
-    class Small(User):
-        def get_buffer(self, sizehint: int) -> bytearray:
-            return buffer
-
-        def buffer_updated(self, size: int) -> None:
-            parts.append(bytes(buffer[:size]))
-
-    async with linked(case) as link:
-        await read_in_busy_turn(link, partial(link.transport.set_protocol, Small()))
-        await link.until(lambda: parts == [b"fi", b"rs", b"t"])
-        link.transport.set_protocol(link.user)
-
-
-@only_layer("")
-async def test_a_close_with_input_that_was_read_ahead_resets_the_connection(case: Case) -> None:
-    async with linked(case) as link:
-        link.peer.reads = False
-        await read_in_busy_turn(link, link.transport.close)
-        await link.until(lambda: link.user.lost)
-        assert is_readable(link.peer.sock, PATIENCE)
-        with pytest.raises(ConnectionResetError):
-            link.peer.sock.recv(1)
-
-
 async def write_in_busy_turn(link: Link, then: Callable[[], object]) -> None:
     """Write b"first", which must be deferred, and call `then` directly afterwards."""
     layer: Any = link.transports
@@ -291,7 +207,6 @@ async def write_in_busy_turn(link: Link, then: Callable[[], object]) -> None:
 
     def act() -> None:
         link.transport.write(b"first")
-        bystanders.answer()
         was_sent.append(link.peer.pump())
         then()
 
@@ -302,7 +217,6 @@ async def write_in_busy_turn(link: Link, then: Callable[[], object]) -> None:
     assert was_sent == [False]
 
 
-@both_calls
 @only_layer("", "1.3")
 @pytest.mark.parametrize("method", ["is_closing", "write_eof", "close", "abort"])
 async def test_a_deferred_write_arrives_whatever_follows_it(case: Case, method: str) -> None:
@@ -312,7 +226,6 @@ async def test_a_deferred_write_arrives_whatever_follows_it(case: Case, method: 
         await link.until(lambda: link.peer.received == b"first")
 
 
-@both_calls
 @only_layer("", "1.3")
 @pytest.mark.parametrize("size", [1, 20_000])
 async def test_no_write_overtakes_a_deferred_one(case: Case, size: int) -> None:
@@ -321,7 +234,6 @@ async def test_no_write_overtakes_a_deferred_one(case: Case, size: int) -> None:
         await link.until(lambda: link.peer.received == b"first" + LARGE[:size])
 
 
-@both_calls
 @only_layer("")
 @pytest.mark.parametrize("method", ["fileno", "takes_direct_output", "get_write_buffer_size"])
 async def test_a_question_about_the_output_sends_a_deferred_write(case: Case, method: str) -> None:
@@ -336,7 +248,6 @@ async def test_a_question_about_the_output_sends_a_deferred_write(case: Case, me
         await link.until(lambda: link.peer.received == b"first second")
 
 
-@both_calls
 @only_layer("")
 async def test_a_deferred_write_that_the_kernel_refuses_pauses_the_writer(case: Case, tmp_path: Path) -> None:
     async with linked(case, address=str(tmp_path / "s")) as link:
@@ -351,7 +262,6 @@ async def test_a_deferred_write_that_the_kernel_refuses_pauses_the_writer(case: 
         await link.until(lambda: link.peer.received.endswith(b"first") and "resume_writing" in link.user.calls)
 
 
-@both_calls
 @only_layer("", "1.3")
 async def test_a_deferred_write_that_fails_ends_the_connection(case: Case) -> None:
     async with linked(case) as link:
@@ -360,7 +270,6 @@ async def test_a_deferred_write_that_fails_ends_the_connection(case: Case) -> No
         assert isinstance(link.user.error, ConnectionError)
 
 
-@both_calls
 @only_layer("")
 async def test_the_delay_of_a_write_in_a_blocked_process_is_told_once(case: Case) -> None:
     async with linked(case) as link:
@@ -369,7 +278,6 @@ async def test_the_delay_of_a_write_in_a_blocked_process_is_told_once(case: Case
         assert take_write_delay(link.transport) == 0
 
 
-@both_calls
 @only_layer("")
 async def test_more_writes_than_a_batch_holds_arrive(case: Case) -> None:
     async with unopened(case) as link:
