@@ -64,7 +64,6 @@ FOR_SOME_USERS = (
     "passlib",
     "requests",
     "zlib_ng",
-    "zstandard",
 )
 
 

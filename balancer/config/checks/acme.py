@@ -1,7 +1,6 @@
 """Checks of automatic certificates."""
 
 from collections.abc import Iterator
-from importlib.util import find_spec
 
 from balancer.config.checks.dns_providers import check_dns_provider
 from balancer.config.model.acme import public_names
@@ -40,8 +39,6 @@ def without_certificates(place: Path, source: Source) -> Iterator[Problem]:
 
 
 def _whole(acme: Acme, place: Path, source: Source) -> Iterator[Problem]:
-    if find_spec("acme") is None:
-        yield source.problem(place, "needs the Python package acme, which is not installed; run pip install acme")
     if not acme.agree_to_terms and not source.damaged((*place, "agree_to_terms")):
         given = source.given((*place, "agree_to_terms"))
         yield source.problem(

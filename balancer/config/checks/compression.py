@@ -1,4 +1,4 @@
-"""Checks the compression of responses: the packages for the algorithms, and the media types."""
+"""Checks the compression of responses: whether this Python has zstd, and the media types."""
 
 from collections.abc import Iterator
 from importlib.util import find_spec
@@ -8,9 +8,6 @@ from balancer.config.reading.source import Path, Source
 from balancer.config.schema.compression import Compression
 from balancer.config.schema.file import File
 from balancer.errors import Problem
-
-PACKAGES = {"br": "brotli", "zstd": "zstandard"}
-"""The package for each algorithm. gzip needs none."""
 
 
 def check_compression(file: File, source: Source) -> Iterator[Problem]:
@@ -23,16 +20,12 @@ def check_compression(file: File, source: Source) -> Iterator[Problem]:
 def _section(section: Compression | None, place: Path, source: Source) -> Iterator[Problem]:
     if section is None:
         return
-    # By default, the balancer leaves out algorithms whose package is not installed. So only algorithms that the file
-    # names are checked.
-    if "algorithms" in section.model_fields_set:
-        for index, name in enumerate(section.algorithms):
-            if name in PACKAGES and find_spec(PACKAGES[name]) is None:
-                yield source.problem(
-                    (*place, "algorithms", index),
-                    f"{name} needs the Python package {PACKAGES[name]}, which is not installed; run "
-                    f"pip install {PACKAGES[name]}, or write gzip",
-                )
+    # Of the default algorithms, workers leave out zstd if Python lacks it.
+    if "algorithms" in section.model_fields_set and "zstd" in section.algorithms and find_spec("_zstd") is None:
+        yield source.problem(
+            (*place, "algorithms", section.algorithms.index("zstd")),
+            "zstd needs the module compression.zstd, and this Python was built without it; write br or gzip",
+        )
     if not section.types and not source.damaged((*place, "types")):
         yield source.problem((*place, "types"), "is empty, so nothing is compressed; remove it, or write compress: off")
     for index, name in enumerate(section.types):

@@ -22,29 +22,26 @@ SLOW_COST: Final = 14
 """If a bcrypt hash has at least this cost, checking a password takes more than a second."""
 SLOW_ROUNDS: Final = 500_000
 """If a SHA-crypt hash has at least this number of rounds, checking a password takes about a second or more."""
-LIBCRYPT: Final = "libcrypt"
-"""This library of the system checks the hashes that `mkpasswd` writes. It is not a Python package."""
 
 
 class Kind(NamedTuple):
-    """A kind of hash. `package` is the package that checks it, or "". `weak` is the reason not to use it any more."""
+    """A kind of hash. `weak` is the reason not to use it any more."""
 
     pattern: re.Pattern[bytes]
-    package: str = ""
     weak: str = ""
 
 
 KINDS: Final = {
-    "bcrypt": Kind(re.compile(rb"\$2[aby]\$(?P<cost>\d\d)\$" + _BASE + rb"{53}"), "bcrypt"),
-    "sha256": Kind(re.compile(rb"\$5\$(?:rounds=(?P<rounds>\d+)\$)?[^$]{0,16}\$" + _BASE + rb"{43}"), "passlib"),
-    "sha512": Kind(re.compile(rb"\$6\$(?:rounds=(?P<rounds>\d+)\$)?[^$]{0,16}\$" + _BASE + rb"{86}"), "passlib"),
-    "yescrypt": Kind(re.compile(rb"\$y\$" + _BASE + rb"+\$" + _BASE + rb"{0,86}\$" + _BASE + rb"{43}"), LIBCRYPT),
-    "apr1": Kind(re.compile(rb"\$apr1\$[^$]{0,8}\$" + _BASE + rb"{22}"), "passlib"),
-    "md5": Kind(re.compile(rb"\$1\$[^$]{0,8}\$" + _BASE + rb"{22}"), "passlib"),
+    "bcrypt": Kind(re.compile(rb"\$2[aby]\$(?P<cost>\d\d)\$" + _BASE + rb"{53}")),
+    "sha256": Kind(re.compile(rb"\$5\$(?:rounds=(?P<rounds>\d+)\$)?[^$]{0,16}\$" + _BASE + rb"{43}")),
+    "sha512": Kind(re.compile(rb"\$6\$(?:rounds=(?P<rounds>\d+)\$)?[^$]{0,16}\$" + _BASE + rb"{86}")),
+    "yescrypt": Kind(re.compile(rb"\$y\$" + _BASE + rb"+\$" + _BASE + rb"{0,86}\$" + _BASE + rb"{43}")),
+    "apr1": Kind(re.compile(rb"\$apr1\$[^$]{0,8}\$" + _BASE + rb"{22}")),
+    "md5": Kind(re.compile(rb"\$1\$[^$]{0,8}\$" + _BASE + rb"{22}")),
     "{SHA}": Kind(re.compile(rb"\{SHA\}[+/0-9A-Za-z]{27}="), weak="is fast to guess, because it has no salt"),
     "{SSHA}": Kind(re.compile(rb"\{SSHA\}[+/0-9A-Za-z]{28,}={0,2}"), weak="is fast to guess"),
     "{PLAIN}": Kind(re.compile(rb"\{PLAIN\}.*"), weak="is the password itself"),
-    "crypt": Kind(re.compile(_BASE + rb"{13}"), "passlib", weak="covers only the first 8 characters of the password"),
+    "crypt": Kind(re.compile(_BASE + rb"{13}"), weak="covers only the first 8 characters of the password"),
 }
 """The kinds by name."""
 
@@ -75,10 +72,6 @@ class PasswordLines(NamedTuple):
     users: Mapping[bytes, bytes]
     wrong: tuple[tuple[int, str], ...]
     doubts: tuple[tuple[int, str], ...]
-
-    @property
-    def packages(self) -> list[str]:
-        return sorted({KINDS[kind_of(stored)].package for stored in self.users.values()} - {""})
 
 
 def read_lines(content: bytes, *, thorough: bool = False) -> PasswordLines:

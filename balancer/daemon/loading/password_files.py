@@ -1,12 +1,11 @@
 """Reads and checks files with passwords. This module runs in the process that has permission to read these files."""
 
 from collections.abc import Iterator
-from importlib.util import find_spec
 
 from balancer.config.load import Loaded
 from balancer.config.model import BasicAuth
 from balancer.config.reading.source import Path
-from balancer.config.schema.password_lines import KINDS, LIBCRYPT, PasswordLines, kind_of, read_lines, summary
+from balancer.config.schema.password_lines import PasswordLines, kind_of, read_lines, summary
 from balancer.daemon.loading.page_checks import parts_with_places
 from balancer.daemon.loading.tls_checks import Finding, unreadable_because
 from balancer.errors import BalancerError
@@ -85,11 +84,8 @@ def _file(path: str, spot: Path) -> Iterator[Finding]:
 
 
 def _missing(lines: PasswordLines) -> str:
-    """Return the package or system support that is needed for the passwords in `lines` but is missing, or ""."""
-    for package in lines.packages:
-        if package != LIBCRYPT and find_spec(package) is None:
-            return f"needs the Python package {package}, which is not installed; run pip install {package}"
-    own = next((stored for stored in lines.users.values() if KINDS[kind_of(stored)].package == LIBCRYPT), b"")
+    """Return a problem if `lines` have a hash of yescrypt, and the system's libcrypt cannot check it. Otherwise ""."""
+    own = next((stored for stored in lines.users.values() if kind_of(stored) == "yescrypt"), b"")
     if own:
         # Import this only if necessary, because few files have such hashes.
         from balancer.proxy.gates.password_hashes import system_crypt

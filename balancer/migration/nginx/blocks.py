@@ -5,6 +5,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
+import crossplane  # type: ignore[import-untyped]
 from msgspec import Struct
 
 from balancer.migration.plan import Loss, MigrationError, Place, Plan
@@ -232,12 +233,6 @@ def _missing(path: str, place: Place, *, is_one: bool) -> list[Directive]:
 
 
 def _parsed(text: str, name: str) -> list[dict[str, Any]]:
-    try:
-        import crossplane  # type: ignore[import-untyped]
-    except ImportError:
-        raise MigrationError(
-            "files of nginx need the Python package crossplane, which is not installed; run pip install crossplane"
-        ) from None
     masked = _BRACED.sub(_MASKED, text)
     with memory_file(masked.encode("utf-8")) as path:  # crossplane reads only files in UTF-8
         payload = crossplane.parse(path, single=True, check_ctx=False, check_args=False)

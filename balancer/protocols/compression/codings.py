@@ -31,7 +31,7 @@ _GZIP_WINDOW: Final = 16 + 15  # adding 16 selects the gzip format
 # encoder from 140 KB to 60 KB for gzip, and from 840 KB to 130 KB for zstd. Events become only a little larger.
 _GZIP_WINDOW_EVENTS: Final = 16 + 13
 _GZIP_MEMORY_EVENTS: Final = 6
-_ZSTD_EVENTS: Final = {"window_log": 15, "hash_log": 13, "chain_log": 13}
+_ZSTD_EVENTS: Final = {"compression_level": ZSTD_LEVEL, "window_log": 15, "hash_log": 13, "chain_log": 13}
 
 UNKNOWN: Final = -1
 EVENTS: Final = -2  # an event stream, which may stay open for long
@@ -79,11 +79,8 @@ class Coding:
 
 @cache
 def coding(name: str) -> Coding | None:
-    """Return the coding of an algorithm, or None if its package is not installed. There is one object per algorithm."""
-    try:
-        return _MAKERS[name]()
-    except ImportError:
-        return None
+    """Return the one coding of an algorithm, or None for zstd if this Python was built without it."""
+    return _MAKERS[name]()
 
 
 class _Gzip:
@@ -145,31 +142,35 @@ class _Zstd:
 
     __slots__ = ("_for_events", "_library", "_thread")
 
-    def __init__(self) -> None:
-        self._library: Any = import_module("zstandard")
-        self._for_events = self._library.ZstdCompressionParameters.from_level(ZSTD_LEVEL, **_ZSTD_EVENTS)
+    def __init__(self, library: Any) -> None:
+        self._library = library
+        self._for_events = {library.CompressionParameter[name]: value for name, value in _ZSTD_EVENTS.items()}
         self._thread = threading.local()
 
     def encode(self, data: bytes) -> bytes:
         compressor: Any = getattr(self._thread, "compressor", None)
         if compressor is None:
-            compressor = self._library.ZstdCompressor(level=ZSTD_LEVEL)
+            compressor = self._library.ZstdCompressor(ZSTD_LEVEL)
             self._thread.compressor = compressor
-        encoded: bytes = compressor.compress(data)
+        encoded: bytes = compressor.compress(data, compressor.FLUSH_FRAME)
         return encoded
 
     def encoder(self, length: int) -> Encoder:
-        zstandard = self._library
         if length == EVENTS:
-            made = zstandard.ZstdCompressor(compression_params=self._for_events).compressobj()
+            made = self._library.ZstdCompressor(options=self._for_events)
         else:
-            made = zstandard.ZstdCompressor(level=ZSTD_LEVEL).compressobj(size=length)  # a short body needs less memory
-        return Encoder(made.compress, partial(made.flush, zstandard.COMPRESSOBJ_FLUSH_BLOCK), made.flush)
+            made = self._library.ZstdCompressor(ZSTD_LEVEL)
+        if length >= 0:
+            made.set_pledged_input_size(length)  # a short body needs less memory
+        return Encoder(made.compress, partial(made.flush, made.FLUSH_BLOCK), made.flush)
 
 
-def _zstd() -> Coding:
-    zstd = _Zstd()
+def _zstd() -> Coding | None:
+    library = _optional_module("compression.zstd")
+    if library is None:
+        return None
+    zstd = _Zstd(library)
     return Coding("zstd", zstd.encode, zstd.encoder, _SMALL_BYTES_FAST)
 
 
-_MAKERS: Final = {"gzip": _gzip, "br": _brotli, "zstd": _zstd}
+_MAKERS: Final[dict[str, Callable[[], Coding | None]]] = {"gzip": _gzip, "br": _brotli, "zstd": _zstd}

@@ -72,7 +72,7 @@ class EncodedResponse:
 
 
 class ResponseEncoding(ResponseFilter):
-    """The compression of one route's responses. Algorithms whose packages are not installed are left out."""
+    """The compression of one route's responses. zstd is left out if this Python lacks it."""
 
     __slots__ = ("_codings", "_min_size", "_offer", "_offer_for_events", "_types")
 

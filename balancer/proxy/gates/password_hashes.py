@@ -24,7 +24,7 @@ _LIBRARIES: Final = ("libcrypt.so.1", "libcrypt.so.2", None)  # None: musl has t
 
 
 def is_right(password: bytes, stored: bytes) -> bool:
-    """Whether `stored` is a hash of `password`. Raises ImportError if a package is missing."""
+    """Whether `stored` is a hash of `password`."""
     if b"\0" in password:  # no password has this byte, and some libraries would ignore what follows it
         return False
     kind = kind_of(stored)

@@ -11,6 +11,8 @@ from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final, Literal, NamedTuple
 
+import google_crc32c
+
 from balancer.errors import BalancerError
 from balancer.protocols.http1.mapped_addresses import plain_address
 
@@ -132,7 +134,7 @@ def _check_additions(header: bytes, place: int) -> None:
             raise ProxyHeaderError("the header of the PROXY protocol ends within a value")
         if header[begin - 3] == _CHECKSUM:
             without = header[:begin] + bytes(place - begin) + header[place:]
-            if header[begin:place] != crc32c(without).to_bytes(4, "big"):
+            if header[begin:place] != google_crc32c.value(without).to_bytes(4, "big"):
                 raise ProxyHeaderError("the checksum in the header of the PROXY protocol is wrong")
 
 
@@ -166,20 +168,3 @@ def _digits(packed: bytes) -> bytes:
     if len(packed) == 4:
         return str(IPv4Address(packed)).encode("ascii")
     return b":".join(b"%x" % number for number in struct.unpack("!8H", packed))
-
-
-def crc32c(data: bytes) -> int:
-    """Return the checksum that the PROXY protocol uses (RFC 4960, appendix B). O(bytes), about 0.1 us each."""
-    rest = 0xFFFFFFFF
-    for byte in data:
-        rest = _TABLE[(rest ^ byte) & 0xFF] ^ (rest >> 8)
-    return rest ^ 0xFFFFFFFF
-
-
-def _table_entry(number: int) -> int:
-    for _ in range(8):
-        number = (number >> 1) ^ (0x82F63B78 if number & 1 else 0)
-    return number
-
-
-_TABLE: Final = tuple(_table_entry(number) for number in range(256))

@@ -6,11 +6,11 @@ import socket
 import struct
 import zlib
 from collections.abc import Callable
+from compression import zstd
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 import brotli
-import zstandard
 
 from tests.fuzz.versions.transcript import plain, summary
 
@@ -25,7 +25,7 @@ _boundary = re.compile(rb"multipart/byteranges; boundary=([^\r]+)").search
 _DECODERS: dict[bytes, Callable[[bytes], bytes]] = {
     b"gzip": lambda data: zlib.decompressobj(31).decompress(data),
     b"br": lambda data: brotli.Decompressor().process(data),
-    b"zstd": lambda data: zstandard.ZstdDecompressor().decompressobj().decompress(data),
+    b"zstd": lambda data: zstd.ZstdDecompressor().decompress(data),
 }
 
 
@@ -178,7 +178,7 @@ class Message:
     def text(self) -> bytes:
         head, body = self.head, bytes(self.body)
         if body and (coding := _coding(head)):
-            with suppress(zlib.error, brotli.error, zstandard.ZstdError):  # then the bytes are compared as they are
+            with suppress(zlib.error, brotli.error, zstd.ZstdError):  # then the bytes are compared as they are
                 body = b"(decoded) " + _DECODERS[coding[1].lower()](body)
                 head = _LENGTH.sub(rb"\1-", head)  # it depends on the library that compresses
         if boundary := _boundary(head):

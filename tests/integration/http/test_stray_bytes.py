@@ -47,7 +47,9 @@ def test_stray_bytes_do_not_become_the_response_of_another_client(tmp_path: Path
         origin.settimeout(PATIENCE)
         daemon = stack.enter_context(Daemon(configuration(workers=1, ports=[origin.getsockname()[1]]), tmp_path))
         worker, address = daemon.workers()[0], daemon.address("web")
-        clients = [stack.enter_context(closing(HTTPConnection(*address, timeout=PATIENCE))) for _ in range(bystanders + 2)]
+        clients = [
+            stack.enter_context(closing(HTTPConnection(*address, timeout=PATIENCE))) for _ in range(bystanders + 2)
+        ]
         first, second, *others = clients
         for client in clients:
             client.request("GET", "/hello")

@@ -3,11 +3,11 @@
 import time
 import zlib
 from collections.abc import Iterable
+from compression import zstd
 from random import Random
 from typing import Any
 
 import brotli  # type: ignore[import-untyped]
-import zstandard
 
 from tests.support.clients.raw_client import unread_at_peer, unsent
 from tests.support.daemons.scripted import Message, Talk
@@ -112,4 +112,4 @@ def streaming_decoder(name: str) -> Any:
     """A decoder of the library for a content coding."""
     if name == "gzip":
         return zlib.decompressobj(31)
-    return brotli.Decompressor() if name == "br" else zstandard.ZstdDecompressor().decompressobj()
+    return brotli.Decompressor() if name == "br" else zstd.ZstdDecompressor()

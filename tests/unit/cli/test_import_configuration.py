@@ -1,6 +1,5 @@
 """`balancer import`: the places of its output, and the files that it refuses."""
 
-import sys
 from pathlib import Path
 
 import pytest
@@ -131,15 +130,6 @@ def test_the_from_option_selects_the_product_to_import(tmp_path: Path) -> None:
     path.write_text(HAPROXY)
     assert "imported from HAProxy" in run(path).stderr
     assert run(path, "--from", "nginx").exit_code == 2
-
-
-def test_the_message_shows_how_to_install_crossplane_if_it_is_missing(
-    site: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(sys.modules, "crossplane", None)
-    result = run(site)
-    assert result.exit_code == 2
-    assert "run pip install crossplane" in result.stderr
 
 
 def test_omissions_are_listed_under_their_site_with_the_worst_first(tmp_path: Path) -> None:

@@ -105,12 +105,6 @@ def test_a_probable_mistake_causes_a_warning(acme: str, more: dict[str, str], ri
     assert problem.warning
 
 
-def test_the_error_for_a_missing_package_names_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("balancer.config.checks.acme.find_spec", lambda name: None)
-    (problem,) = problems("{agree_to_terms: true}")
-    assert "run pip install acme" in problem.message
-
-
 def test_by_default_only_public_names_get_certificates() -> None:
     hosts = [
         "a.com",

@@ -75,14 +75,15 @@ def test_types_that_are_already_compressed_cause_a_warning() -> None:
     assert "image/png is compressed already" in warning.message
 
 
-@pytest.mark.parametrize("text", ["br", "{algorithms: [gzip, br]}", "[gzip, br]"])
-def test_an_algorithm_that_the_file_names_must_be_installed(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
-    monkeypatch.setitem(sys.modules, "brotli", None)
-    with pytest.raises(ConfigError, match="run pip install brotli, or write gzip"):
+@pytest.mark.parametrize("text", ["zstd", "{algorithms: [gzip, zstd]}", "[gzip, zstandard]"])
+def test_a_python_without_zstd_refuses_a_file_that_names_it(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
+    assert loaded(text).warnings == []
+    monkeypatch.setitem(sys.modules, "_zstd", None)
+    with pytest.raises(ConfigError, match="this Python was built without it; write br or gzip"):
         loaded(text)
 
 
-def test_a_default_algorithm_that_is_not_installed_causes_no_warning(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "brotli", None)
-    monkeypatch.setitem(sys.modules, "zstandard", None)
+def test_a_python_without_zstd_accepts_the_default_and_other_algorithms(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "_zstd", None)
+    assert loaded("[br, gzip]").warnings == []
     assert loaded("on").warnings == []

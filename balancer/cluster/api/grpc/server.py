@@ -70,11 +70,7 @@ class GrpcApi:
     async def _load(self) -> None:
         methods = {name: each for name, each in self._dispatcher.methods.items() if name.split("/")[0] in PACKAGES}
         kinds = [kind for method in methods.values() for kind in (method.kind, method.answer_kind)]
-        try:
-            codec = await asyncio.to_thread(Codec, [*kinds, *streams.KINDS, *health.KINDS])
-        except ImportError as error:
-            problem = f"this member needs the Python package protobuf for gRPC ({error}); install the balancer again"
-            raise CoordinationError(Code.UNIMPLEMENTED, problem) from None
+        codec = await asyncio.to_thread(Codec, [*kinds, *streams.KINDS, *health.KINDS])
         streaming, probes = streams.GrpcStreams(self._dispatcher, codec), health.GrpcHealth(codec)
         handlers: dict[str, Handler] = {
             **{name: partial(self._unary, codec, method) for name, method in methods.items()},

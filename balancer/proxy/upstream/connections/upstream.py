@@ -85,9 +85,9 @@ class Upstream(BackendStream):
 
     __slots__ = (
         "_got_fin",
-        "_may_have_input",
         "_is_spoiled",
         "_may_be_stale",
+        "_may_have_input",
         "_on_flushed",
         "_persists",
         "_request_ended",

@@ -36,7 +36,6 @@ def test_the_users_of_a_file_are_read() -> None:
     found = read_lines(content)
     assert found.users == {b"ann": BCRYPT, b"bob": APR1, b"jos\xc3\xa9": SHA512}
     assert (found.wrong, found.doubts) == ((), ())
-    assert found.packages == ["bcrypt", "passlib"]
 
 
 def test_users_are_read_from_a_file_that_windows_saved() -> None:

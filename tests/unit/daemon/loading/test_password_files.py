@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from balancer.config.load import load
-from balancer.daemon.loading import password_files
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.file_contents import read_replaced
 from balancer.daemon.loading.password_files import FILE_BYTES, PREFIX
@@ -67,13 +66,6 @@ def test_wrong_lines_are_named_by_their_numbers(folder: Path) -> None:
     assert wrong.warning
     assert old.warning
     assert not any(word in f"{wrong}{old}" for word in ("hunter2", "bob", "eve", "AcWi"))
-
-
-def test_missing_package_is_named_with_its_command(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(password_files, "find_spec", lambda name: None)
-    (found,) = problems(folder, "good", "good")
-    assert "needs the Python package bcrypt, which is not installed; run pip install bcrypt" in found.message
-    assert not found.warning
 
 
 def test_hashes_that_the_system_does_not_know_are_a_problem(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,11 +5,11 @@ import random
 import sys
 import zlib
 from collections.abc import Callable
+from compression import zstd
 from typing import Any
 
 import brotli
 import pytest
-import zstandard
 
 from balancer.config.schema.file import json_schema
 from balancer.protocols.compression.codings import (
@@ -29,7 +29,7 @@ def decoder(name: str) -> Callable[[bytes], bytes]:
     made: Any = {
         "gzip": lambda: zlib.decompressobj(31).decompress,
         "br": lambda: brotli.Decompressor().process,
-        "zstd": lambda: zstandard.ZstdDecompressor().decompressobj().decompress,
+        "zstd": lambda: zstd.ZstdDecompressor().decompress,
     }
     return made[name]()  # type: ignore[no-any-return]
 
@@ -89,6 +89,15 @@ def test_gzip_of_real_json_is_at_most_a_tenth_larger_than_that_of_zlib(length: i
     assert len(made("gzip").encode(body)) <= 1.1 * len(zlib.compress(body, 4, 31))
 
 
-def test_an_algorithm_without_its_package_is_not_available(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "brotli", None)
-    assert coding.__wrapped__("br") is None
+def test_zstd_is_not_available_in_a_python_without_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "compression.zstd", None)
+    assert coding.__wrapped__("zstd") is None
+
+
+@pytest.mark.parametrize(("length", "window"), [(EVENTS, 32 * 1024), (4000, 4000), (UNKNOWN, 2 * 1024 * 1024)])
+def test_the_window_of_zstd_is_small_for_events_and_short_bodies(length: int, window: int) -> None:
+    encoder = made("zstd").encoder(length)
+    frame = encoder.add(TEXT[:2000]) + encoder.end(TEXT[2000:4000])
+    limit = {zstd.DecompressionParameter.window_log_max: (window - 1).bit_length()}
+    decode = zstd.ZstdDecompressor(options=limit).decompress
+    assert b"".join(decode(frame[start : start + 100]) for start in range(0, len(frame), 100)) == TEXT[:4000]

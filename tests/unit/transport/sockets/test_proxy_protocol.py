@@ -3,6 +3,7 @@
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
 
+import google_crc32c
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -15,7 +16,6 @@ from balancer.transport.sockets.proxy_protocol import (
     ConnectionEnds,
     ProxyHeaderError,
     Version,
-    crc32c,
     header_end,
     header_for,
     parse_header,
@@ -135,7 +135,6 @@ def test_data_without_a_header_is_refused_at_once(data: bytes) -> None:
 
 
 def test_a_valid_checksum_is_accepted() -> None:
-    assert crc32c(b"123456789") == 0xE3069283  # the check value of CRC-32C
     empty = binary((0x03, bytes(4)), (0x04, b"padding"))
-    header = binary((0x03, crc32c(empty).to_bytes(4, "big")), (0x04, b"padding"))
+    header = binary((0x03, google_crc32c.value(empty).to_bytes(4, "big")), (0x04, b"padding"))
     assert parse_header(header) == IPV4

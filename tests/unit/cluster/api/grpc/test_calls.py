@@ -3,7 +3,6 @@
 import asyncio
 import socket
 import struct
-import sys
 
 import pytest
 from aetcd.rpc import rpc_pb2 as pb
@@ -247,17 +246,13 @@ def test_a_full_store_has_an_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
     run(scenario)
 
 
-@pytest.mark.parametrize("missing", ["libnghttp2", "protobuf"])
-def test_a_missing_part_is_named_and_json_still_works(monkeypatch: pytest.MonkeyPatch, missing: str) -> None:
-    if missing == "protobuf":
-        monkeypatch.setitem(sys.modules, "google.protobuf.message", None)
-    else:
-        monkeypatch.setattr(session, "MISSING", "libnghttp2 was not found")
+def test_without_libnghttp2_it_is_named_and_json_still_works(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(session, "MISSING", "libnghttp2 was not found")
 
     async def scenario(member: GrpcMember, client: RawClient) -> None:
         code, text = await client.begin("KV/Put").end()
         assert code == 12
-        assert missing in text
+        assert "libnghttp2" in text
         ours, theirs = socket.socketpair()
         await member.server.attach(theirs)
         reader, writer = await asyncio.open_unix_connection(sock=ours)
