@@ -41,6 +41,7 @@ class Retryable(StrEnum):
     NEVER = "never"
     ALWAYS = "always"  # nothing of the request was sent
     IDEMPOTENT = "idempotent"  # the backend may have processed the request
+    SAFE = "safe"  # the backend may still process it, and so overwrite a later write
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -495,7 +496,7 @@ OVERTAKEN = _row(
 
 # Ended by the backend.
 ATTEMPT_TIMEOUT = _row(
-    "attempt_timeout", _U, Phase.RESPONSE_HEAD, 504, Retryable.IDEMPOTENT, counts=True,
+    "attempt_timeout", _U, Phase.RESPONSE_HEAD, 504, Retryable.SAFE, counts=True,
     proxy_status="http_response_timeout",
     cause="the backend does not answer in time, within `timeouts.attempt`",
     remedy=_LATE,
@@ -553,14 +554,14 @@ GOAWAY_ERROR = _row(  # the request may be the cause, so no other backend gets i
     "`large_client_header_buffers` of nginx.",
 )
 FIRST_BYTE_TIMEOUT = _row(
-    "first_byte_timeout", _U, Phase.RESPONSE_HEAD, 504, Retryable.IDEMPOTENT, counts=True,
+    "first_byte_timeout", _U, Phase.RESPONSE_HEAD, 504, Retryable.SAFE, counts=True,
     proxy_status="http_response_timeout",
     cause="the backend does not answer in time",
     remedy="Look for what the application waits for, such as a database. If it needs this time, raise "
     "`timeouts.first_byte` of the pool. If all backends are overloaded, add `adaptive_concurrency: true`.",
 )
 BACKEND_UNHEALTHY = _row(  # the health checks have already counted the failure
-    "backend_unhealthy", _U, Phase.RESPONSE_HEAD, 504, Retryable.IDEMPOTENT, proxy_status="http_response_timeout",
+    "backend_unhealthy", _U, Phase.RESPONSE_HEAD, 504, Retryable.SAFE, proxy_status="http_response_timeout",
     cause="the backend does not answer, and its health checks fail",
     remedy=_LATE,
 )
@@ -616,7 +617,7 @@ ROLE_LOST_IN_CONNECT = _row(
     remedy=_ROLE,
 )
 ROLE_LOST = _row(
-    "role_lost", _U, Phase.RESPONSE_HEAD, 502, Retryable.IDEMPOTENT, proxy_status="connection_terminated",
+    "role_lost", _U, Phase.RESPONSE_HEAD, 502, Retryable.SAFE, proxy_status="connection_terminated",
     cause="the backend lost its role before it answered",
     remedy=_ROLE,
 )

@@ -27,6 +27,7 @@ from balancer.config import model
 from balancer.errors import (
     ATTEMPT_TIMEOUT,
     BACKEND_UNHEALTHY,
+    COMPLETED,
     CONNECT_FAILED,
     FIRST_BYTE_TIMEOUT,
     POOL_DOWN,
@@ -36,7 +37,7 @@ from balancer.errors import (
     Retryable,
 )
 from balancer.health.pages import page_of
-from balancer.health.retry import RetryRule
+from balancer.health.retry import RetryRule, may_still_run
 from balancer.health.retry_budget import RetryBudget
 
 if TYPE_CHECKING:
@@ -56,6 +57,7 @@ class GiveUp(Enum):
     NEVER = "not repeated: no setting allows another attempt after this ending"
     UNLISTED = "not repeated: `retry.when` of the pool does not list this failure"
     UNSAFE = "not repeated: the backend may have processed the request, and its method is not idempotent"
+    MAY_RUN = "not repeated: the backend may still carry out this write, and so overwrite a later one"
     NOT_KEPT = "not repeated: the body was too large to keep it for another attempt"
     OVERLOADED = "not repeated: the request timed out, and the other backends were overloaded"
     DROPPED = "not repeated: several backends dropped this request, and may have crashed because of it"
@@ -140,7 +142,8 @@ class PoolPolicy:
         return status >= 400
 
     def could_retry(self, request: Request) -> bool:
-        return self.retry is not None and self.retry.attempts > 1 and request.repeatable and not request.uploading
+        """Whether another attempt can follow, also if the backend hangs."""
+        return self.retry is not None and self.retry.attempts > 1 and request.may_overlap and not request.uploading
 
     def works(self, now: float) -> bool:
         """Whether a backend without recent failures has room."""
@@ -540,6 +543,8 @@ class Failover:
             return GiveUp.NEVER if outcome.retryable is Retryable.NEVER and not status else GiveUp.UNLISTED
         if not rule.allows(outcome, status, repeatable=self._request.repeatable):
             return GiveUp.UNSAFE
+        if may_still_run(outcome, status) and not self._request.may_overlap:
+            return GiveUp.MAY_RUN
         if not kept:
             return GiveUp.NOT_KEPT
         if course is Course.STAY or (course is Course.WAIT and not self._can_afford(outcome.reason, now)):
@@ -566,6 +571,8 @@ class Failover:
             return GiveUp.UNLISTED
         if not self._request.repeatable:
             return GiveUp.UNSAFE
+        if may_still_run(COMPLETED, status) and not self._request.may_overlap:
+            return GiveUp.MAY_RUN
         if not kept:
             return GiveUp.NOT_KEPT
         if self._pool.sessions.after_failure(self._failed_home()) is Course.STAY:

@@ -12,6 +12,7 @@ still work on them. A PUT or DELETE that is carried out late could overwrite a n
 """
 
 TOO_MANY_REQUESTS = 429
+GATEWAY_TIMEOUT = 504  # the backend is a proxy, and has stopped waiting for its own backend
 # With these statuses, the backend works correctly but does not support the request. HAProxy does not count these
 # statuses as failures either.
 NOT_A_FAULT = frozenset((501, 505))
@@ -58,6 +59,11 @@ def failure_reason(outcome: Outcome, status: int) -> str:
     return ""
 
 
+def may_still_run(outcome: Outcome, status: int) -> bool:
+    """Whether a backend may go on with a failed attempt. `status` is 0 without a response."""
+    return status == GATEWAY_TIMEOUT or outcome.retryable is Retryable.SAFE
+
+
 class RetryRule:
     """The compiled section `retry` of a pool.
 
@@ -95,12 +101,12 @@ class RetryRule:
     def after_failure(self, outcome: Outcome, *, repeatable: bool) -> bool:
         """Whether to retry after a failure before the first byte of a response.
 
-        `repeatable` means that the method is idempotent, or that the route allows retries of all requests. If nothing
-        was sent, all methods can be retried.
+        `repeatable` means that the request may be repeated after this failure, although it was sent. If nothing was
+        sent, all methods can be retried.
         """
         if outcome.reason not in self._reasons:
             return False
-        return outcome.retryable is Retryable.ALWAYS or (repeatable and outcome.retryable is Retryable.IDEMPOTENT)
+        return repeatable or outcome.retryable is Retryable.ALWAYS
 
     def after_status(self, status: int, *, repeatable: bool) -> bool:
         """Whether a response with this status may be dropped for another attempt."""

@@ -55,8 +55,8 @@ Each request, attempt and connection ends with one of these reasons. You find it
 
 - **Status** is what the client gets if its response has not begun. Otherwise, and with `-`, the connection or stream
   is closed. The status 499 is only logged.
-- **Retry** says whether another backend can get the request: always, because nothing of it was sent, or only if its
-  method is idempotent.
+- **Retry** says whether another backend can get the request: always, because nothing of it was sent, only if its
+  method is idempotent, or only if it is safe (GET, HEAD, OPTIONS), because the backend may still carry it out.
 
 The metric `balancer_request_errors_total` has one more reason, `{error_response}`: {words}.
 

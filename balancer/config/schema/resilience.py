@@ -368,7 +368,8 @@ class Retry(Base):
         "handshake failed or took too long. reset: the connection ended, or the response was invalid. "
         "timeout: `first_byte` or `attempt` was exceeded, or the health checks of the backend get no "
         "answer. Statuses from 400 to 599 are possible as well. If a part of the request was sent, only idempotent "
-        "methods are repeated, unless the route allows more. These: all of them are failures of the backend. A 500 is "
+        "methods are repeated, and after a timeout or 504 only GET, HEAD and OPTIONS, unless the route has "
+        "`retry_non_idempotent`. These: all of them are failures of the backend. A 500 is "
         "not in the list, because it is usually the application's answer to this request. A request that the "
         "backend of its sticky session has received is repeated only if you write this key.",
     )

@@ -436,8 +436,8 @@ class Route(Base):
     )
     retry_non_idempotent: Boolean = key(
         False,
-        description="Also retry POST and other methods that are not idempotent. false: a backend may have processed "
-        "the request before it failed (RFC 9110 section 9.2.2).",
+        description="Retry all methods like GET: also POST, and also a PUT or DELETE that timed out. false: a backend "
+        "may have processed the request before it failed (RFC 9110 section 9.2.2), or may do so later.",
     )
     upgrades: Annotated[list[Annotated[str, of("protocol", _upgrade)]], OneOrMany()] = key(
         list,

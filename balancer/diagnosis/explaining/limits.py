@@ -7,7 +7,7 @@ import msgspec
 
 from balancer.config import model
 from balancer.config.schema.path_pattern import Groups
-from balancer.health.retry import IDEMPOTENT, SAFE, RetryRule
+from balancer.health.retry import GATEWAY_TIMEOUT, IDEMPOTENT, SAFE, RetryRule
 from balancer.protocols.grpc import Call, is_connect_stream
 from balancer.proxy.upstream.backend_kinds import Kind
 from balancer.proxy.upstream.buffering import response_limit
@@ -52,7 +52,7 @@ def pool_limits(
         timeouts = {"connect": timeouts["connect"], "attempt": timeouts["attempt"], "tunnel_idle": pool.tunnel_idle}
     limits = {
         "timeouts": ", ".join(f"{key} {seconds_text(value)}" for key, value in timeouts.items() if value is not None),
-        "retry": _retry_text(pool.retry, repeatable=method in IDEMPOTENT or route.retry_non_idempotent, method=method),
+        "retry": _retry_text(pool.retry, route, method),
     }
     if call is not None:
         has_deadline = call.timeout < math.inf
@@ -120,11 +120,16 @@ def _hedge_text(hedge: str | float, route: model.Route, method: bytes) -> str:
     return f"another backend gets a copy if the response {late}"
 
 
-def _retry_text(retry: model.Retry | None, *, repeatable: bool, method: bytes | None) -> str:
+def _retry_text(retry: model.Retry | None, route: model.Route, method: bytes | None) -> str:
     if retry is None or RetryRule(retry).total == 1:
         return "off"
-    if repeatable:
-        return f"up to {RetryRule(retry).attempts} attempts, after {', '.join(retry.when)}"
+    attempts = f"up to {RetryRule(retry).attempts} attempts"
+    if method in SAFE or route.retry_non_idempotent:
+        return f"{attempts}, after {', '.join(retry.when)}"
+    if method in IDEMPOTENT:
+        when = [word for word in retry.when if word not in ("timeout", str(GATEWAY_TIMEOUT))]
+        text = f"{attempts}, after {', '.join(when)}" if when else "none"
+        return text if len(when) == len(retry.when) else f"{text}; a write that timed out is not repeated"
     because = "" if method is None else f", because {method.decode('ascii')} is not idempotent"
     return ("only after connect_failure" if "connect_failure" in retry.when else "none") + because
 

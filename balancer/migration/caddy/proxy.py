@@ -23,7 +23,7 @@ _ATTEMPTS_MAX: Final = 10
 _RENEGOTIATES: Final = ("once", "freely")
 _REPEATS: Final = (
     "If a backend got a request and did not answer, Caddy repeats only GET. Here all idempotent methods are "
-    "repeated, such as PUT and DELETE. `retry.when: [connect_failure]` prevents this."
+    "repeated, such as PUT and DELETE, unless they timed out. `retry.when: [connect_failure]` prevents this."
 )
 
 

@@ -75,6 +75,9 @@ class TcpExchange(Exchange):
     def is_repeatable(self) -> bool:
         return True
 
+    def may_overlap(self) -> bool:
+        return True  # no backend gets data before its connection is chosen
+
     def refusal(self, outcome: Outcome, fields: bytes = b"") -> LocalReply:
         """Only the outcome of the result is used, because the client may not speak HTTP."""
         return local_replies.for_outcome(outcome, None, None, fields)

@@ -14,7 +14,6 @@ from balancer.errors import (
     POOL_FULL,
     Outcome,
 )
-from balancer.health.retry import SAFE
 from balancer.proxy.upstream.attempt import Attempt
 from balancer.proxy.upstream.context import UpstreamContext
 from balancer.proxy.upstream.pool_plan import PoolPlan
@@ -145,7 +144,7 @@ class Picker:
             head.method,
             head.target,
             repeatable=requester.is_repeatable(),
-            may_overlap=head.method in SAFE or (destination is not None and destination.repeatable),
+            may_overlap=requester.may_overlap(),
             uploading=requester.uploading,
             key=key,
             homes=homes,

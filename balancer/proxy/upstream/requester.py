@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, ClassVar
 from balancer.balancing.backend import BackendState
 from balancer.clock import monotonic
 from balancer.errors import EXCHANGE_TIMEOUT, Outcome
-from balancer.health.retry import IDEMPOTENT
+from balancer.health.retry import IDEMPOTENT, SAFE
 from balancer.protocols.grpc import Call
 from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.proxy.upstream import long_responses
@@ -101,6 +101,10 @@ class Requester(ResponseSink):
     def is_repeatable(self) -> bool:
         """Whether the request may be repeated although a backend may have processed it (RFC 9110 section 9.2.2)."""
         return self.head.method in IDEMPOTENT or (self.destination is not None and self.destination.repeatable)
+
+    def may_overlap(self) -> bool:
+        """Whether a second backend may get the request while the first one may still work on it."""
+        return self.head.method in SAFE or (self.destination is not None and self.destination.repeatable)
 
     def may_wait(self) -> bool:
         """Whether waiting out a restart of the backends is better than an error."""

@@ -71,6 +71,7 @@ class Http2Upstream(Watched):
         "scheme",
         "server_name",
         "session",
+        "timed_out",
         "tls_problem",
         "transport",
         "usable",
@@ -88,6 +89,7 @@ class Http2Upstream(Watched):
         self.limit = 0  # of streams
         self.usable = True
         self.closed = False
+        self.timed_out = False  # the kernel has given up, so the backend may not know of the end
         self.tls_problem = ""
         self.owner = NO_OWNER
         self.idle_since = self.asked_at = self.probed_at = math.inf
@@ -133,6 +135,7 @@ class Http2Upstream(Watched):
         return False
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self.timed_out = isinstance(exc, TimeoutError)
         self.tls_problem = certificate_refusal(exc)
         if not self.closed:
             deliver_rest(self.transport, self.data_received, exc)

@@ -13,6 +13,7 @@ from balancer.errors import (
     BACKEND_HEAD_LIMIT,
     BAD_RESPONSE,
     BAD_RESPONSE_BODY,
+    FIRST_BYTE_TIMEOUT,
     GOAWAY_ERROR,
     RESPONSE_HEAD_TOO_LARGE,
     STALE_CONNECTION,
@@ -30,7 +31,7 @@ from balancer.protocols.http2.client_session import COMPLETE, MALFORMED, OPEN, T
 from balancer.protocols.http2.session import CANCEL, ENHANCE_YOUR_CALM, NO_ERROR, REFUSED_STREAM
 from balancer.proxy.upstream.connections.http2_window import FIRST_WINDOW, Window
 from balancer.proxy.upstream.connections.stale_connections import AT_ONCE
-from balancer.proxy.upstream.connections.upstream import CUT_BODY, CUT_HEAD
+from balancer.proxy.upstream.connections.upstream import CUT_BODY, CUT_HEAD, UNACKNOWLEDGED
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseReceiver
 
@@ -282,6 +283,8 @@ class Http2Stream(BackendStream):
         elif goaway > 0:
             outcome, detail = self._goaway_error(GOAWAY_ERROR)
             self.fail(outcome, detail)
+        elif self._connection.timed_out and self.deadline != math.inf:  # a call without a deadline stays UNAVAILABLE
+            self.fail(FIRST_BYTE_TIMEOUT, UNACKNOWLEDGED)
         elif self._connection.may_be_stale and monotonic() - self._sent_at <= AT_ONCE:
             self.fail(STALE_CONNECTION, "a reused connection was closed before a response")
         else:

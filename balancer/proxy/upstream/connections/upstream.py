@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from balancer.clock import monotonic
 from balancer.errors import (
+    FIRST_BYTE_TIMEOUT,
     RESET_BY_BACKEND,
     STALE_CONNECTION,
     TLS_FAILED,
@@ -64,6 +65,7 @@ FULL_READ: Final = 64 * 1024
 FLUSH_SECONDS: Final = 30.0
 CLOSE_SECONDS: Final = 5.0  # for the close_notify of a backend that has all data
 CUT_BODY: Final = "the backend closed the connection inside the body"
+UNACKNOWLEDGED: Final = "the connection timed out, because the backend has acknowledged nothing"
 CUT_HEAD: Final = "the backend closed the connection before a response"
 # With TLS 1.3, a server checks our certificate after our side of the handshake is complete (RFC 8446 section 4.4.2.4).
 _IN_RENEGOTIATION: Final = ("ALERT_HANDSHAKE_FAILURE", "NO_RENEGOTIATION")  # the first handshake is over by then
@@ -195,6 +197,8 @@ class Upstream(BackendStream):
             return TLS_FAILED, refusal
         if isinstance(error, ssl.SSLError) and (error.reason or "").endswith(_IN_RENEGOTIATION):
             return TLS_RENEGOTIATION, f"the backend has ended TLS: {error.reason}"
+        if isinstance(error, TimeoutError):
+            return FIRST_BYTE_TIMEOUT, UNACKNOWLEDGED
         if not self._may_be_stale:
             return UPSTREAM_RESET, CUT_HEAD
         self.dropped = dropped_request(self, error, self._sent, self._sent_at)
