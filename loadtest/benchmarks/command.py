@@ -29,7 +29,7 @@ from loadtest.harness import report
 from loadtest.harness.builds import command_words
 from loadtest.harness.processes import RunError, core_busy_seconds, environment
 from loadtest.harness.sites import build_at, running_site
-from tests.support.daemons.releases import LAST_VERSION
+from tests.support.daemons.releases import BASELINE_VERSION
 
 _INSTALL_SECONDS = 150
 _LOOK_SECONDS = 2.0  # at the load of the machine
@@ -180,9 +180,9 @@ def _measure_parts(
 @click.option("--rounds", type=click.IntRange(min=1), help="Rounds of each part, in place of its default.")
 @click.option("--stored", is_flag=True, help="Measure nothing, and write the page from the stored results.")
 @click.option("--quick", is_flag=True, help="Show that all works: one round of few rows, into a temporary folder.")
-@click.option("--gates", is_flag=True, help="Exit with 1 if a figure is worse than in the last release.")
+@click.option("--gates", is_flag=True, help="Exit with 1 if a figure is worse than in the baseline.")
 @click.option("--balancer", metavar="COMMAND", help="Measure VENV/bin/balancer, and not a new installation.")
-@click.option("--earlier", default="", metavar="COMMAND", help="For the gates: VENV/bin/balancer of the last release.")
+@click.option("--earlier", default="", metavar="COMMAND", help="For the gates: VENV/bin/balancer of the baseline.")
 @click.option("--other-python", default="", metavar="COMMAND", help="For usual: VENV/bin/balancer of another Python.")
 @click.option(
     "--nginx",
@@ -220,7 +220,7 @@ def main(
     if stored and (names or rounds or quick):
         raise click.UsageError("--stored measures nothing; leave out --part, --rounds and --quick")
     if gates and not stored and not newer["earlier"]:
-        raise click.UsageError(f"the gates compare two versions in one run; name release {LAST_VERSION} with --earlier")
+        raise click.UsageError(f"the gates compare two versions in one run; name {BASELINE_VERSION} with --earlier")
     target, results, failed = PROJECT, RESULTS, []
     if quick:
         target = Path(tempfile.mkdtemp(prefix="benchmarks-quick-"))
@@ -241,7 +241,7 @@ def main(
         again = " ".join(f"--part {name}" for name in failed)
         raise click.ClickException(f"the page has the earlier results of the parts that failed; repeat with {again}")
     if gates:
-        found = list(rulings(read_records(results), LAST_VERSION))
-        click.echo(f"Ratios to {LAST_VERSION}, with their 95 % intervals:")
+        found = list(rulings(read_records(results), BASELINE_VERSION))
+        click.echo(f"Ratios to {BASELINE_VERSION}, with their 95 % intervals:")
         click.echo("\n".join(line for _, line in found))
         sys.exit(0 if all(met for met, _ in found) else 1)

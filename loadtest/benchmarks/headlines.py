@@ -58,7 +58,7 @@ def front_rows(records: Mapping[str, Record]) -> Iterator[tuple[str, ...]]:
 
 
 def _brief(version: str) -> str:
-    """For example "after 0.6.0" for a build between releases. The sections of the page have the whole version."""
+    """For example "after 0.9.0" for a build between releases. The sections of the page have the whole version."""
     release, is_later, _ = version.removesuffix(" (compiled)").partition(".post")
     return f"after {release}" if is_later else release
 

@@ -1,4 +1,4 @@
-"""The gates of the benchmarks: no figure is worse than in the last release.
+"""The gates of the benchmarks: no figure is worse than in the baseline.
 
 Both versions take turns in one run, so the machine cancels out, and no stored figure sets a limit. Each gate judges the
 ratio of the two. It is unmet if its whole 95 % interval is more than MARGIN on the worse side.

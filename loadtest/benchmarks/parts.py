@@ -58,7 +58,7 @@ class Order:
     rounds: int
     quick: bool
     other_python: tuple[str, ...] = ()  # the command of the same balancer in another Python
-    earlier: tuple[str, ...] = ()  # the command of the last release, for the parts that have gates
+    earlier: tuple[str, ...] = ()  # the command of the baseline, for the parts that have gates
 
     @property
     def versions(self) -> dict[str, tuple[str, ...]]:
@@ -460,7 +460,7 @@ def _changes_of(results: Mapping[int, changes.Result]) -> Samples:
 
 
 def _large(order: Order) -> Samples:
-    """The last release has its own run with the balancer, because two Pythons share pages, which lowers their PSS."""
+    """The baseline has its own run with the balancer, because two Pythons share pages, which lowers their PSS."""
     samples = _large_with({OURS: order.balancer, "haproxy": order.others["haproxy"]}, order)
     if order.earlier:
         samples.beside_earlier = _large_with(order.versions, order, 1 if order.quick else _GATE_REPEATS).rows
@@ -480,7 +480,7 @@ def _large_with(commands: Mapping[str, Sequence[str]], order: Order, repeats: in
 @dataclass(frozen=True, slots=True)
 class Part:
     """`rounds` is the default, and the fewest that the page calls reliable. The seconds are for two quiet cores,
-    without the last release.
+    without the baseline.
     """
 
     measure: Callable[[Order], Samples]

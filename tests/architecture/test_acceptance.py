@@ -47,7 +47,7 @@ def test_a_failed_check_stops_no_other_and_is_the_only_one_to_be_repeated(tmp_pa
 
     def accept(failing: str, *options: str) -> tuple[int, list[str]]:
         environ = {"PATH": f"{tmp_path}/bin:/usr/bin:/bin", "FAILING": failing}
-        command = [script, *options, "last"]
+        command = [script, *options]
         done = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=60, check=False)
         return done.returncode, done.stdout.strip().splitlines()
 

@@ -83,14 +83,6 @@ def test_links_have_existing_targets() -> None:
     assert [(label(page), link) for page, text in texts() for link in broken_links(page, text)] == []
 
 
-def test_the_first_page_leads_to_the_pages_that_released_examples_name() -> None:
-    examples = (path for path in _OF_OTHER_VERSIONS.glob("*/config/**/*") if path.is_file())
-    named = {name for path in examples for name in re.findall(r"\bdocs/[a-z-]+\.md", path.read_text(encoding="utf-8"))}
-    assert len(named) > 5
-    first_page = (PROJECT / "docs/README.md").read_text(encoding="utf-8")
-    assert [name for name in named if f"[{Path(name).name}](" not in first_page] == []
-
-
 def test_the_readme_names_the_last_release() -> None:
     assert f"The last release is {RELEASE}. " in (PROJECT / "README.md").read_text(encoding="utf-8")
 

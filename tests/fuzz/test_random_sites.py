@@ -1,4 +1,4 @@
-"""Checks that random sites answer as in the last release, and that this comparison finds a small difference."""
+"""Checks that random sites answer as in the baseline, and that this comparison finds a small difference."""
 
 import sys
 from contextlib import ExitStack
@@ -10,20 +10,20 @@ from loadtest.harness.source_copies import copy_source
 from tests.fuzz.random_sites.comparison import RandomSite
 from tests.fuzz.random_sites.corrections import CORRECTIONS
 from tests.support.daemons.installation import require_commit
-from tests.support.daemons.releases import LAST_RELEASE
+from tests.support.daemons.releases import BASELINE
 
 
 @pytest.fixture(scope="module")
-def last_release(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
+def baseline(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
     """Its command. HTTP/2 needs the C extensions, but not their speed."""
-    require_commit(LAST_RELEASE)
+    require_commit(BASELINE)
     source = tmp_path_factory.mktemp("release") / "source"
     compiler = source.with_name("gcc")
     compiler.write_text('#!/bin/sh\nexec gcc "$@" -O0 -g0\n')  # the -O3 of setup.py would override CFLAGS
     compiler.chmod(0o755)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("CC", str(compiler))
-        copy_source(LAST_RELEASE, source, interpreted=True)
+        copy_source(BASELINE, source, interpreted=True)
     return ["env", f"--chdir={source}", f"PYTHONPATH={source}", sys.executable, "-m", "balancer"]
 
 
@@ -36,11 +36,11 @@ def last_release(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
         *(pytest.param(seed, 3000, marks=pytest.mark.full) for seed in range(2, 5)),
     ],
 )
-def test_only_listed_corrections_differ_from_the_last_release(
-    last_release: list[str], tmp_path: Path, seed: int, requests: int
+def test_only_listed_corrections_differ_from_the_baseline(
+    baseline: list[str], tmp_path: Path, seed: int, requests: int
 ) -> None:
     with ExitStack() as stack:
-        result = RandomSite(seed, requests, tmp_path, stack).compare(last_release, (), CORRECTIONS)
+        result = RandomSite(seed, requests, tmp_path, stack).compare(baseline, (), CORRECTIONS)
     assert not result.differences, "\n".join(result.differences[:10])
     expected = ("forwarded", "401", "403", *CORRECTIONS)
     assert [label for label in expected if not result.counts[label]] == []

@@ -1,11 +1,11 @@
-"""Checks that clients and backends get the same from the working tree as from the last release."""
+"""Checks that clients and backends get the same from the working tree as from the baseline."""
 
 import pytest
 
 from tests.fuzz.versions.comparison import running
 from tests.fuzz.versions.site import ROUTES
 from tests.support.daemons.installation import require_commit
-from tests.support.daemons.releases import LAST_RELEASE
+from tests.support.daemons.releases import BASELINE
 from tests.support.running.tiers import scaled
 
 SEED = 20261226
@@ -22,9 +22,9 @@ RARE_PATHS = (
 
 @pytest.mark.full
 @pytest.mark.timeout(0)
-def test_clients_and_backends_get_the_same_as_from_the_last_release() -> None:
-    require_commit(LAST_RELEASE)
-    with running(LAST_RELEASE) as pair:
+def test_clients_and_backends_get_the_same_as_from_the_baseline() -> None:
+    require_commit(BASELINE)
+    with running(BASELINE) as pair:
         result = pair.compare(SEED, scaled(30_000))
     assert not result.differences, "\n\n".join(result.differences)
     assert not [label for label in (*RARE_PATHS, *(f"route: {name}" for name in ROUTES)) if not result.counts[label]]

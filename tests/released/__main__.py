@@ -1,9 +1,10 @@
-"""Adds the interfaces and example configurations of this checkout to the promises. It never removes one."""
+"""Makes the interfaces and example configurations of this checkout the promises."""
 
 import argparse
+import shutil
 import subprocess
 
-from tests.released.interfaces import FOLDER, LISTS, promised
+from tests.released.interfaces import FOLDER, LISTS
 
 PROJECT = FOLDER.parents[1]
 
@@ -18,23 +19,23 @@ def main() -> None:
         parser.error(f"{commit} is no commit or tag of this repository")
     if _git("diff", "--name-only", release, "--", "balancer", "config"):
         parser.error(f"balancer/ or config/ differs from {commit}: run this in a checkout of the release")
-    _add_names()
-    _add_examples(release)
+    _write_names()
+    _write_examples(release)
 
 
-def _add_names() -> None:
+def _write_names() -> None:
     for name, current in LISTS.items():
-        lines = sorted(promised(name).union(current()))
+        lines = sorted(set(current()))
         (FOLDER / name).write_text("".join(f"{line}\n" for line in lines))
 
 
-def _add_examples(release: str) -> None:
+def _write_examples(release: str) -> None:
+    for examples in FOLDER.glob("*/config"):
+        shutil.rmtree(examples)
     for name in _git("ls-files", "config").splitlines():
-        content = (PROJECT / name).read_bytes()
-        if all(kept.read_bytes() != content for kept in FOLDER.glob(f"*/{name}")):
-            copy = FOLDER / release / name
-            copy.parent.mkdir(parents=True, exist_ok=True)
-            copy.write_bytes(content)
+        copy = FOLDER / release / name
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(PROJECT / name, copy)
 
 
 def _git(*arguments: str) -> str:

@@ -1,4 +1,4 @@
-"""Lists the public interfaces of this checkout, in the form of the lists that hold the promises of all releases."""
+"""Lists the public interfaces of this checkout, in the form of the lists that hold the promises of the baseline."""
 
 import inspect
 from collections.abc import Callable, Iterable, Iterator

@@ -41,6 +41,12 @@ class Wire(asyncio.Transport):
     def write(self, data):
         self._unread += data
 
+    def pause_reading(self):
+        pass
+
+    def resume_reading(self):
+        pass
+
     def get_write_buffer_size(self):
         return 0
 
@@ -194,6 +200,18 @@ def test_a_write_succeeds_if_its_acl_changes_on_the_way(member, holder):
     holder.send(zk.set_data("/lock", b"1"))
     root.call(zk.set_acl("/lock", HASH))
     assert holder.reply().body.aversion == 1
+
+
+def test_a_write_that_is_too_large_for_the_log_is_refused(member, holder):
+    assert holder.call(zk.delete(b"/" + b"\xff" * 1_000_000)).error == Error.BAD_ARGUMENTS
+    assert "too large for an entry" in member.reasons[-1]
+    assert holder.call(zk.set_data("/lock", bytes(1_000_000))).error == Error.OK
+
+
+def test_a_large_multi_and_an_x509_acl_are_accepted(member, holder):
+    assert holder.call(zk.multi(*[zk.check("/lock", -1)] * 2_500, zk.set_data("/lock", b"1"))).error == Error.OK
+    assert holder.call(zk.get_data("/lock")).body[0] == b"1"
+    assert holder.call(zk.create("/deploy", acl=[(zk.ALL, "x509", "CN=deploy")])).error == Error.OK
 
 
 def test_the_scheme_auth_cannot_blow_up_a_write(member):

@@ -1,7 +1,7 @@
-"""Searches for simulated sites at which the defaults serve fewer requests in time than those of the last two
-releases, or than models of nginx and HAProxy. A lost login counts as three failed requests.
+"""Searches for simulated sites at which the defaults serve fewer requests in time than those of the baseline,
+or than models of nginx and HAProxy. A lost login counts as three failed requests.
 
-The exit status is 1 if a site is over 2 points worse than in the better release, unless it is listed as an intended
+The exit status is 1 if a site is over 2 points worse than in the baseline, unless it is listed as an intended
 difference. It is also 1 if more than 1 % of the sites are over 2 points worse than with both models.
 
 The default seeds are not for tuning: use others while you change a rule. `--rules` switches each rule off in turn, and
@@ -24,7 +24,7 @@ from loadtest.resilience.harm.releases import objections, regressions, score_of,
 from loadtest.resilience.harm.rules import Gain, gains
 from loadtest.resilience.harm.site import START
 from tests.support.daemons.intended_differences import INTENDED
-from tests.support.daemons.releases import PREDECESSORS
+from tests.support.daemons.releases import BASELINE
 
 HARMED_MAX = 0.01
 _COLUMNS = 11  # of `--seed`
@@ -57,17 +57,14 @@ def _list_sites(heading: str, results: Sequence[Comparison]) -> None:
 
 
 def passes_gate(scores: dict[int, float], processes: int) -> bool:
-    """Compare `scores` with those of the last two releases, and print the result."""
+    """Compare `scores` with those of the baseline, and print the result."""
     seeds = list(scores)
-    released = {version: scores_at(commit, seeds, processes) for version, commit in PREDECESSORS.items()}
-    found = regressions(scores, released)
-    print(
-        f"\nOver {HARM:g} points worse than the better of {' and '.join(released)}: {len(found)} of {len(seeds)} sites"
-    )
+    found = regressions(scores, scores_at(BASELINE, seeds, processes))
+    print(f"\nOver {HARM:g} points worse than the baseline {BASELINE}: {len(found)} of {len(seeds)} sites")
     for each in found:
         site = draw(each.seed)
-        figures = ", ".join(f"{version} {points:.1f}" for version, points in each.released.items())
-        print(f"seed {each.seed}: {site.trouble}: {each.points:.1f} points, {figures}; {described(site)}")
+        figures = f"{each.points:.1f} points, baseline {each.baseline:.1f}"
+        print(f"seed {each.seed}: {site.trouble}: {figures}; {described(site)}")
         if each.name in INTENDED:
             print(f"  intended: {INTENDED[each.name]}")
     reasons = objections(found, seeds, INTENDED)
@@ -97,11 +94,10 @@ def report_site(seed: int) -> None:
 def report_means(seed: int, repeats: int) -> None:
     """One draw of requests can miss the gate by chance. The means show whether the site is really worse."""
     try:
-        released = {version: scores_at(commit, [seed], repeats=repeats) for version, commit in PREDECESSORS.items()}
+        baseline = scores_at(BASELINE, [seed], repeats=repeats)[seed]
     except RunError as error:
         raise click.ClickException(str(error)) from error
-    figures = ", ".join(f"{version} {points[seed]:.1f}" for version, points in released.items())
-    print(f"mean of {repeats} other draws of requests: {score_of(seed, repeats):.1f} points, {figures}")
+    print(f"mean of {repeats} other draws of requests: {score_of(seed, repeats):.1f} points, baseline {baseline:.1f}")
 
 
 def report_rules(results: Sequence[dict[str, Gain]]) -> None:
@@ -123,12 +119,12 @@ def report_rules(results: Sequence[dict[str, Gain]]) -> None:
     help="The range of seeds. Each seed gives one site.",
 )
 @click.option("--seed", type=int, help="Show the site of this seed in detail.")
-@click.option("--repeats", type=click.IntRange(1), help="With --seed: compare with the releases over so many draws.")
+@click.option("--repeats", type=click.IntRange(1), help="With --seed: compare with the baseline over so many draws.")
 @click.option("--trouble", default="", metavar="TEXT", help="Only the sites whose trouble has this text in its name.")
 @click.option("--backends", type=int, default=sys.maxsize, help="Only sites with at most so many, which are quicker.")
 @click.option("--processes", type=click.IntRange(1), default=1, show_default=True, help="Simulations at once.")
 @click.option("--rules", is_flag=True, help="Switch each rule off in turn.")
-@click.option("--commit", help="Judge the code of this commit, and only by the releases.")
+@click.option("--commit", help="Judge the code of this commit, and only by the baseline.")
 def main(
     *,
     seeds: tuple[int, int],

@@ -1,8 +1,8 @@
-"""The release gate: today's defaults against those of earlier commits, at the same sites with the same requests.
+"""The release gate: today's defaults against those of the baseline, at the same sites with the same requests.
 
 A commit runs today's sites in its own simulator. That process calls `print_scores`.
 
-Invariant: the modules that draw and run sites import only names that the last two releases have too.
+Invariant: the modules that draw and run sites import only names that the baseline has too.
 """
 
 import json
@@ -24,11 +24,11 @@ from loadtest.resilience.harm.draws import draw
 
 
 class Regression(NamedTuple):
-    """`points` is the `score` of the judged code, and `released` that of each release, by version."""
+    """`points` is the `score` of the judged code, and `baseline` that of the baseline."""
 
     seed: int
     points: float
-    released: dict[str, float]
+    baseline: float
 
     @property
     def name(self) -> str:
@@ -67,21 +67,18 @@ def _scores_in(directory: Path, repeats: int, seeds: Sequence[int]) -> dict[int,
     return dict(zip(seeds, result["scores"], strict=True))
 
 
-def regressions(scores: Mapping[int, float], released: Mapping[str, Mapping[int, float]]) -> list[Regression]:
-    """Return the sites that are over HARM points worse than the better release. `released` is by version."""
-    found = []
-    for seed, points in scores.items():
-        earlier = {version: each[seed] for version, each in released.items()}
-        if points < max(earlier.values()) - HARM:
-            found.append(Regression(seed, points, earlier))
-    return found
+def regressions(scores: Mapping[int, float], baseline: Mapping[int, float]) -> list[Regression]:
+    """Return the sites that are over HARM points worse than in the baseline."""
+    return [
+        Regression(seed, points, baseline[seed]) for seed, points in scores.items() if points < baseline[seed] - HARM
+    ]
 
 
 def objections(found: Sequence[Regression], seeds: Collection[int], intended: Collection[str]) -> list[str]:
     """Return why the gate fails. `seeds` are those of all sites that have run."""
     worse = {each.name for each in found}
     listed = {site_name(seed) for seed in seeds}.intersection(intended)
-    unlisted = [f"{name} is worse than in a release" for name in sorted(worse - listed)]
+    unlisted = [f"{name} is worse than in the baseline" for name in sorted(worse - listed)]
     outdated = [f"{name} is listed as an intended difference, but is not worse" for name in sorted(listed - worse)]
     return unlisted + outdated
 

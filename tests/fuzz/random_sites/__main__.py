@@ -24,7 +24,7 @@ def main() -> int:
     parser.add_argument(
         "--keep", type=Path, metavar="FOLDER", help="gets the file and the cases of a site that differs"
     )
-    parser.add_argument("--corrections", action="store_true", help="allow what is corrected since the last release")
+    parser.add_argument("--corrections", action="store_true", help="allow what is corrected since the baseline")
     arguments = parser.parse_args()
     for seed in range(arguments.seed, arguments.seed + arguments.sites):
         with TemporaryDirectory(prefix="sites-") as folder, ExitStack() as stack:

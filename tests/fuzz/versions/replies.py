@@ -17,12 +17,6 @@ BEGIN_REQUEST, END_REQUEST, PARAMS, STDIN, STDOUT, STDERR = 1, 3, 4, 5, 6, 7  # 
 _GRAMMAR = Grammar([], [])
 # `retry.when` cannot list these failures, so their retry would depend on what the worker remembers of the last seconds.
 _ABOVE_599 = re.compile(rb"(?<=HTTP/1\.[0-9] )[6-9](?=[0-9]{2})")
-_MAY_BE_REPAIRED = re.compile(
-    rb"(?<!\r)\n|HTTP/(?!1\.[01] \d{3}[ \r])|length:\s*0\d|(?:\d|chunked) *\t|\n[0-9a-f]+(?:[ \t]*;[^\r]*)?[ \t]+\r"
-    rb"|HTTP/1\.0.*chunked|upgrade:.*upgrade:"
-    rb"|length:[ \t]*(\d+)[ \t]*(?:,|\r.*length:)[ \t]*0*\1\b|\n[^\r:]+:[^\r]*[\x01-\x08\x0b\x0c\x0e-\x1f\x7f]",
-    re.IGNORECASE | re.DOTALL,
-)
 _FRESHNESS = (
     *(b"max-age=3600",) * 3, *(b"max-age=0",) * 6, b"no-cache", b"max-age=0, must-revalidate", b"no-store", b"private",
     b"max-age=1, stale-while-revalidate=3600\r\nAge: 100", b"max-age=1\r\nAge: 100",
@@ -161,7 +155,7 @@ def _http(rng: Random, page: _Page, request: bytes) -> Reply:
         parts = [b"HTTP/1.1 101 Switching\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n", page.body[:50]]
         labels = []
     elif chance > 0.85:
-        parts = [_ABOVE_599.sub(b"5", _without_repairs(rng, upgrade=upgrade))]
+        parts = [_ABOVE_599.sub(b"5", _GRAMMAR.response(rng, upgrade=upgrade))]
         labels = ["reply: of the fuzzer"]
     elif chance > 0.83:
         parts, labels = [one(rng, _BAD_HEADS)], ["reply: invalid head"]
@@ -215,14 +209,6 @@ def _framed(rng: Random, page: _Page, *, bodiless: bool) -> list[bytes]:
         interims.append(interim_draft(rng).bytes())
         page.labels.append("reply: 1xx")
     return [*interims, b"\r\n".join((b"HTTP/1.1 %d Said" % page.status, *page.lines, b"\r\n")), body]
-
-
-def _without_repairs(rng: Random, *, upgrade: bool) -> bytes:
-    """Draw a response of the fuzzer. 0.7.0 refuses the sloppy ones, so only `tests.fuzz.responses` judges these."""
-    while True:
-        response = _GRAMMAR.response(rng, upgrade=upgrade)
-        if not _MAY_BE_REPAIRED.search(response):
-            return response
 
 
 def _records(rng: Random, page: _Page) -> Reply:

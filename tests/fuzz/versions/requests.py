@@ -234,7 +234,5 @@ def _add_odd_fields(rng: Random, request: Request) -> None:
     """Add the fields of a request of the fuzzer, which may contradict each other."""
     request.labels.append("request: odd fields")
     request.lines += [line for line in request_draft(rng).lines if not line.lower().startswith((b"host", *_FRAMING))]
-    for repeated in [line for line in request.lines if line.lower().startswith(b"expect")][1:]:
-        request.lines.remove(repeated)  # 0.7.0 answers 417
     if request.version != b"HTTP/2" and rng.random() < 0.1:
         request.target = b"http://a.example" + request.target

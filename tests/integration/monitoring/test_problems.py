@@ -24,7 +24,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from balancer.cli.main import main
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import get
-from tests.support.daemons.releases import RELEASES
+from tests.support.daemons.releases import BASELINE
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.scripted import Message, Talk, ok
 from tests.support.daemons.situations import CHECK, REQUESTS_MAX, Application, Client, Stage
@@ -37,7 +37,7 @@ from tests.support.real_parts.programs import require_program
 pytestmark = [pytest.mark.ci, pytest.mark.real_part("promtool")]
 
 PATIENCE = 120.0  # a stall of the machine can cause a true problem, which lasts up to 75 s
-RELEASED = Path(__file__).parents[2] / "released" / RELEASES["0.3.0"] / "config" / "monitoring"
+RELEASED = Path(__file__).parents[2] / "released" / BASELINE[:7] / "config" / "monitoring"
 MINUTES = 12  # every alert fires within this time
 _OF_BUSY_MACHINES = ("worker_overloaded", "pool_slow", "backend_slow", "backend_hangs")
 _OUT = "backend_ejected|backend_half_open|backend_failing"

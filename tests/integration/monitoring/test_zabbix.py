@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.queries import configuration
-from tests.support.daemons.releases import RELEASES
+from tests.support.daemons.releases import BASELINE
 from tests.support.daemons.scripted import Origin
 from tests.support.monitoring.monitored_balancer import ODD_NAME, TOKEN, monitored_balancer, wait_for_none
 from tests.support.monitoring.monitoring_files import FOLDER
@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.full, pytest.mark.real_part("zabbix_server", "zabbix",
 ITEMS_OF_EACH = 5  # of each pool and each backend
 _SECRET = 1  # a type of macros
 _NOT_MONITORED = 1  # a status of hosts
-RELEASED = Path(__file__).parents[2] / "released" / RELEASES["0.3.0"] / "config" / "monitoring"
+RELEASED = Path(__file__).parents[2] / "released" / BASELINE[:7] / "config" / "monitoring"
 
 
 @pytest.fixture(scope="module", params=[FOLDER, RELEASED], ids=["current", "released"])

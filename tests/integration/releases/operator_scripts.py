@@ -1,4 +1,4 @@
-"""What operators put into scripts. Each must also run with the last two releases, so it uses only their commands."""
+"""What operators put into scripts. Each must also run with the baseline, so it uses only its commands."""
 
 import shutil
 import subprocess

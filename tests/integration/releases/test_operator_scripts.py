@@ -1,4 +1,4 @@
-"""Operators' scripts end with the same exit statuses and effects as in the last two releases."""
+"""Operators' scripts end with the same exit statuses and effects as in the baseline."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack, chdir
@@ -12,7 +12,7 @@ from tests.integration.releases.operator_scripts import SCRIPTS
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.intended_differences import INTENDED
-from tests.support.daemons.releases import PREDECESSORS
+from tests.support.daemons.releases import BASELINE, BASELINE_VERSION
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -42,16 +42,16 @@ class Versions:
     def _site(self, version: str) -> tuple[dict[str, str], Daemon]:
         if version not in self._sites:
             folder = self._folders.mktemp("version")
-            environ = {} if version == TODAY else _install(version, folder / "site")
+            environ = {} if version == TODAY else _install(folder / "site")
             site = self._stack.enter_context(Daemon(site_file(), folder, environ=environ, current_folder=folder))
             assert version == TODAY or site.events("daemon.started", version=version), site.stderr
             self._sites[version] = environ, site
         return self._sites[version]
 
 
-def _install(version: str, folder: Path) -> dict[str, str]:
+def _install(folder: Path) -> dict[str, str]:
     installation = Installation(folder)
-    installation.put_commit(PREDECESSORS[version])
+    installation.put_commit(BASELINE)
     return installation.environ
 
 
@@ -61,33 +61,29 @@ def versions(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Versions]:
         yield Versions(tmp_path_factory, stack)
 
 
-def entry_of(script: str, version: str) -> str:
-    return f"script {script}, {version}"
+def entry_of(script: str) -> str:
+    return f"script {script}"
 
 
 def cases() -> Iterator[object]:
-    """CI compares a script with the newest release that it must equal. `full` makes all other comparisons."""
     for script in SCRIPTS:
-        equal = [version for version in PREDECESSORS if entry_of(script, version) not in INTENDED]
-        in_ci = [] if script in COSTLY else equal[-1:]
-        for version in PREDECESSORS:
-            marks = [pytest.mark.ci if version in in_ci else pytest.mark.full]
-            if script == "restart_with_a_bad_file":
-                marks.append(pytest.mark.real_part("systemctl", "unshare"))
-            yield pytest.param(script, version, marks=marks)
+        marks = [pytest.mark.full if script in COSTLY else pytest.mark.ci]
+        if script == "restart_with_a_bad_file":
+            marks.append(pytest.mark.real_part("systemctl", "unshare"))
+        yield pytest.param(script, marks=marks)
 
 
-@pytest.mark.parametrize(("script", "version"), list(cases()))
-def test_a_script_differs_from_a_release_only_if_that_is_listed(versions: Versions, script: str, version: str) -> None:
-    old, new = versions.played(script, version), versions.played(script, TODAY)
+@pytest.mark.parametrize("script", list(cases()))
+def test_a_script_differs_from_the_baseline_only_if_that_is_listed(versions: Versions, script: str) -> None:
+    old, new = versions.played(script, BASELINE_VERSION), versions.played(script, TODAY)
     comparison = "\n".join(ndiff(old.record, new.record))
-    print(f"- {version}, + {TODAY}\n{comparison}\n---- {version}\n{old.output}---- {TODAY}\n{new.output}")
-    if entry_of(script, version) in INTENDED:
+    print(f"- baseline, + {TODAY}\n{comparison}\n---- baseline\n{old.output}---- {TODAY}\n{new.output}")
+    if entry_of(script) in INTENDED:
         assert old.record != new.record, "there is no difference, so remove the entry from INTENDED"
     else:
         assert old.record == new.record
 
 
 def test_each_listed_script_is_compared() -> None:
-    compared = {entry_of(script, version) for script in SCRIPTS for version in PREDECESSORS}
+    compared = set(map(entry_of, SCRIPTS))
     assert [entry for entry in INTENDED if entry.startswith("script ") and entry not in compared] == []

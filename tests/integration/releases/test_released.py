@@ -39,7 +39,7 @@ STORES = [
 
 def test_released_configurations_are_accepted() -> None:
     files = [file for file in sorted(FOLDER.glob("*/config/**/*.yaml")) if "\nlisteners:" in file.read_text()]
-    assert len(files) > 40
+    assert len(files) > 20
     for file in files:
         load(file.read_bytes(), str(file), {"HOME": "/root"}, cores=2, base=str(file.parent))
 

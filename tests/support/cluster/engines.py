@@ -30,10 +30,7 @@ def terms_per_election(voters: int) -> int:
 
 
 def with_engine(text: str) -> str:
-    """Return the text of a configuration file, with the chosen engine for its member.
-
-    The default engine is not written, because released versions do not know the key.
-    """
+    """Return the text of a configuration file, with the chosen engine for its member, unless that is the default."""
     if chosen_engine() == DEFAULT:
         return text
     member = _below(_below(yaml.compose(text), "coordination"), "embedded")

@@ -15,15 +15,6 @@ from tests.support.real_parts.programs import in_ci
 
 SOURCES = Path(balancer.__file__).parent
 _BYTE_CODE = Path(__file__).with_name("__pycache__") / "commits"
-_LINUX_NAMES = """
-import ctypes, fcntl, os
-if not hasattr(os, "memfd_create"):
-    vars(fcntl).update(F_ADD_SEALS=1033, F_SEAL_SEAL=1, F_SEAL_SHRINK=2, F_SEAL_GROW=4)
-    vars(os).update(MFD_CLOEXEC=1, MFD_ALLOW_SEALING=2)
-    os.memfd_create = lambda name, flags=1: ctypes.CDLL(None).memfd_create(name.encode(), flags)
-    os.pidfd_open = lambda pid, flags=0: ctypes.CDLL(None).syscall(434, pid, flags)
-"""
-"""Releases up to 0.3.0 need these names, which conda's builds of Python lack."""
 
 
 def require_commit(commit: str) -> None:
@@ -76,9 +67,6 @@ class Installation:
         archive = subprocess.check_output(["git", "archive", commit, "balancer"], cwd=SOURCES.parent)
         with self._replacement() as staged:
             subprocess.run(["tar", "x"], cwd=staged.folder, input=archive, check=True)
-            if b"fcntl.F_SEAL_SHRINK" in archive:
-                with (staged.package / "__init__.py").open("a") as file:
-                    file.write(_LINUX_NAMES)
             staged._share_byte_code(_BYTE_CODE / commit)
 
     @contextmanager

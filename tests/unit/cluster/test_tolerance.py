@@ -47,7 +47,7 @@ def test_the_number_and_its_causes(size, state, failures, is_low, causes) -> Non
     assert "may fail" in tolerance.summary()
 
 
-def test_a_link_between_two_older_members_is_neither_a_promise_nor_a_problem() -> None:
+def test_a_link_between_two_members_of_an_etcd_is_neither_a_promise_nor_a_problem() -> None:
     tolerance = cluster(3, old=[2, 3])
     assert (tolerance.is_known, tolerance.is_low) == (False, False)
     assert tolerance.summary() == "the failure tolerance is at most 1 (the links between n2, n3 were not reported)"

@@ -51,7 +51,6 @@ class Balancer:
         self.installation = Installation(self.folder / "installed")  # while it is empty, the tests' package runs
         self.temporary_folder = self.folder / "tmp"
         self.temporary_folder.mkdir()
-        self.has_old_keeper = False
         self.includes_shared = False
         self.port, self.admin_port, self.peer_port, self.client_port = free_ports(4)
         admin_url = f"http://127.0.0.1:{self.admin_port}"

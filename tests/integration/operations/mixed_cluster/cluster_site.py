@@ -26,7 +26,7 @@ from tests.support.cluster import three_balancers
 from tests.support.cluster.engines import chosen_engine
 from tests.support.daemons import usual_site
 from tests.support.daemons.daemon import wait_until
-from tests.support.daemons.releases import LAST_RELEASE
+from tests.support.daemons.releases import BASELINE
 
 PHOTO = Random(0).randbytes(100_000)
 PANORAMA = Random(1).randbytes(12_000_000)  # more than the buffers of the sockets hold
@@ -36,7 +36,7 @@ PANORAMA = Random(1).randbytes(12_000_000)  # more than the buffers of the socke
 class Size:
     hosts: Sequence[str]
     workers: int
-    old_balancers: int  # so many begin with the last release
+    old_balancers: int  # so many begin with the baseline
 
 
 class Site:
@@ -66,14 +66,13 @@ class Site:
         self.old_balancers = self.balancers[: size.old_balancers]
 
     def start(self, released: Path | None) -> None:
-        """`released` is the compiled package of the last release. Without it, that release runs interpreted."""
+        """`released` is the compiled package of the baseline. Without it, it runs interpreted."""
         self.journal.note(f"the site is in {self.folder}")
         for balancer in self.old_balancers:
-            balancer.has_old_keeper = True
             if released:
                 balancer.installation.put_copy(released)
             else:
-                balancer.installation.put_commit(LAST_RELEASE)
+                balancer.installation.put_commit(BASELINE)
         self._write("token", TOKEN.encode(), 0o600)
         self._write("rules.py", site_file.RULES.encode(), 0o644)
         self._write("public/files/photo.jpg", PHOTO, 0o644)

@@ -62,10 +62,7 @@ def kill_certificate_process(site: Site, rng: Random) -> None:
 
 
 def kill_supervisor(site: Site, rng: Random, number: signal.Signals = signal.SIGKILL) -> None:
-    # The keeper of 0.7.0 stays through an upgrade, and cannot replace a supervisor.
-    if all(balancer.has_old_keeper for balancer in site.victims):
-        kill_keeper(site, rng)
-    balancer = rng.choice([balancer for balancer in site.victims if not balancer.has_old_keeper])
+    balancer = rng.choice(site.victims)
     workers = balancer.pids("worker")
     _kill(site, balancer, "supervisor", rng, number)
     assert wait_until(lambda: not any(map(is_alive, workers)), 2 * PATIENCE), "the old workers stay"
@@ -86,7 +83,6 @@ def kill_keeper(site: Site, rng: Random) -> None:
         balancer.daemon.process.wait()
         assert wait_until(lambda: not any(map(is_alive, processes)), PATIENCE), "a process outlives its keeper"
         balancer.start(site.text(balancer))
-        balancer.has_old_keeper = False
     site.wait_for_cluster()
 
 

@@ -19,7 +19,7 @@ _NOT_STORED = ("nothing was changed", "no version was stored", "; rolled back at
 
 
 def push_first_version(site: Site) -> None:
-    """No file includes it yet, and the other balancers may still run the last release."""
+    """No file includes it yet, and the other balancers may still run the baseline."""
     _write_edition(site, site.spared)
     assert any(site.command(site.spared, *_PUSH) == 0 for _ in range(_ATTEMPTS)), "the first push does not succeed"
 

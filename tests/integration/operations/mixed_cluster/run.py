@@ -1,6 +1,6 @@
 """A run: the clients begin, the balancers are upgraded one by one, and then several lanes of actions play at once.
 
-Each balancer includes the shared configuration after its upgrade, because the last release refuses that.
+Each balancer includes the shared configuration after its upgrade.
 The seed determines the actions of each lane, but not how the lanes meet.
 """
 

@@ -535,23 +535,6 @@ def test_restored_members_form_a_cluster_only_if_they_have_the_same_backup(
     assert words in decision.words
 
 
-def test_older_releases_ignore_the_backup_field_of_an_answer() -> None:
-    class AnswerOf01(msgspec.Struct, frozen=True, array_like=True, tag="answer"):
-        name: str
-        uuid: bytes
-        cluster_id: int = 0
-        begun: bool = False
-        members: tuple[Member, ...] = ()
-        listed: tuple[Listed, ...] = ()
-        join: bool = False
-        applied: int = 0
-
-    answer = told(restored("n2"))
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(answer), type=AnswerOf01).uuid == answer.uuid
-    old = AnswerOf01("n2", uuid("n2"), listed=listed(names(3)))
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(old), type=Answer) == told(Origin("n2", uuid("n2")))
-
-
 BACKUPS = (None, RestoredFrom(FILE, 5), RestoredFrom(OTHER_FILE, 5))
 
 

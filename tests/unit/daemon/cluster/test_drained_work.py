@@ -91,8 +91,6 @@ def test_the_report_of_an_earlier_drain_does_not_count(tmp_path: Path) -> None:
 
 
 def test_a_balancer_without_reports_stays_unknown(tmp_path: Path) -> None:
-    """Release 0.1.0 sends no reports."""
-
     async def scenario(store: Store) -> None:
         async with balancers(store, tmp_path, "n1") as (first,):
             task = asyncio.create_task(Nodes(store.link("old")).run())

@@ -112,7 +112,7 @@ def test_another_balancer_gets_the_duty_at_once_when_its_owner_stops() -> None:
     run(scenario)
 
 
-def test_candidates_in_the_queue_come_first_as_those_of_earlier_releases() -> None:
+def test_candidates_in_the_queue_come_first() -> None:
     async def scenario(store: Store) -> None:
         client, _ = store.client()
         async with balancers(store, 2) as made:
