@@ -1,20 +1,20 @@
 """The admin API: metrics, probes, the state of the pools, and changes of backends.
 
 Every request is checked twice. Its Host field must be an IP address, `localhost` or a configured name. Without this
-check, a web page could reach the API through a browser, with a domain that resolves to this machine (DNS rebinding). If
-a token is configured, every request must contain this token, except requests for /livez and /readyz (see `tokens`).
+check, a web page could reach the API through a browser, with a domain that resolves to this machine (DNS rebinding).
+Then its token decides what it may do (see `tokens`). /livez and /readyz need none.
 Error messages explain the mistake in the request and reveal nothing about the daemon.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from typing import Protocol
 from urllib.parse import parse_qs, unquote
 
 import msgspec
 
 from balancer import __version__
-from balancer.admin import deployments
+from balancer.admin import deployments, token_proof
 from balancer.admin.cache import CacheStatus
 from balancer.admin.change_requests import BadRequestError, ChangeRequests, check_change
 from balancer.admin.changes import (
@@ -35,7 +35,7 @@ from balancer.admin.problems.kinds import Problem
 from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.scrape import Scrapes
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
-from balancer.admin.tokens import PROBES, READABLE, Access, Tokens, TokenSource
+from balancer.admin.tokens import PROBES, READABLE, Access, Tokens, TokenSource, TrustedRequest, problems_without_values
 from balancer.config.schema.addresses import normal_name
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.api.host_check import HostCheck
@@ -128,9 +128,8 @@ class AdminApi:
         further: Paths | None = None,
     ) -> None:
         self._view = view
-        self._summary_text = Coalesced(self._make_excerpt_text)
-        self._pools_text = Coalesced(self._make_pools_text)
-        self._status_text = Coalesced(self._make_status_text)
+        self._public_reports = _Reports(view, changes, shown=problems_without_values)
+        self._full_reports = _Reports(view, changes, shown=list)
         self._tokens = tokens
         self._hosts = HostCheck(hosts)
         self._changes = changes
@@ -155,6 +154,13 @@ class AdminApi:
         }
 
     async def __call__(self, request: Request) -> Response:
+        return await self._answer(request, is_owner=False)
+
+    async def answer_owner(self, request: Request) -> Response:
+        """For a Unix socket that only its owner can open. It replaces a generated token, but not a written one."""
+        return await self._answer(request, is_owner=True)
+
+    async def _answer(self, request: Request, *, is_owner: bool) -> Response:
         if not self._hosts.accepts(request.headers.get("host", "")):
             return error_response(
                 403, "host_refused", "the Host must be an IP address, localhost, or a name in admin.hosts"
@@ -164,14 +170,11 @@ class AdminApi:
         is_probe = request.method in READ and request.path in PROBES  # a probe must not wait for a disk
         tokens = Tokens() if is_probe else await self._tokens.current()
         access = tokens.access(request.headers.get("authorization", ""))
-        if access is Access.NONE and request.path not in PROBES:
-            return error_response(
-                401, "token_required", "send Authorization: Bearer TOKEN", (("www-authenticate", "Bearer"),)
-            )
-        if access is Access.READ and (request.method not in READ or request.path not in READABLE):
-            return error_response(
-                403, "read_only", "this token only reads metrics and status; use the token of admin.token_file"
-            )
+        has_token = access is Access.FULL
+        if has_token or (is_owner and tokens.full is None):
+            request = TrustedRequest(*msgspec.structs.astuple(request))
+        elif refusal := _refusal(request, access, is_written=tokens.full is not None):
+            return refusal
         address, names = _pattern_of(request.path)
         methods = self._addresses.get(address)
         if methods is None:
@@ -184,7 +187,7 @@ class AdminApi:
             return error_response(503, "not_ready", "the daemon is still starting; try again in a moment")
         try:
             if request.method not in READ:
-                check_change(request, with_token=tokens.full is not None)
+                check_change(request, with_token=has_token)
             return await handler(request, *names)
         except BadRequestError as error:
             return error_response(error.status, error.code, str(error))
@@ -209,22 +212,43 @@ class AdminApi:
 
     async def _pools(self, request: Request) -> Response:
         query = parse_qs(request.query, keep_blank_values=True)
+        reports = self._reports_for(request)
         if "only" in query:
-            text = await self._make_excerpt_text(set(query["only"]))
+            text = await reports.make_excerpt_text(set(query["only"]))
         elif "summary" in query:
-            text = await self._summary_text()
+            text = await reports.summary_text()
         else:
-            text = await self._pools_text()
+            text = await reports.pools_text()
         return Response(200, text, "application/json")
 
     async def _status(self, request: Request) -> Response:
-        return Response(200, await self._status_text(), "application/json")
+        return Response(200, await self._reports_for(request).status_text(), "application/json")
+
+    def _reports_for(self, request: Request) -> _Reports:
+        return self._full_reports if isinstance(request, TrustedRequest) else self._public_reports
 
     async def _containers(self, request: Request) -> Response:
         return json_response(self._view.containers())
 
     async def _coordination(self, request: Request) -> Response:
         return json_response(await self._view.coordination() or {"enabled": False})
+
+    async def _config(self, request: Request) -> Response:
+        return json_response({"differs": await self._changes.differs(), "generation": self._view.generation()})
+
+
+class _Reports:
+    """The JSON of the status and the pools. `shown` returns problems as the readers of these texts may see them."""
+
+    def __init__(
+        self, view: SupervisorView, changes: SupervisorChanges, shown: Callable[[Iterable[Problem]], list[Problem]]
+    ) -> None:
+        self._view = view
+        self._changes = changes
+        self._shown = shown
+        self.summary_text = Coalesced(self.make_excerpt_text)
+        self.pools_text = Coalesced(self._make_pools_text)
+        self.status_text = Coalesced(self._make_status_text)
 
     async def _make_pools_text(self) -> bytes:
         pools = await self._view.pools()
@@ -233,10 +257,10 @@ class AdminApi:
         whole = Excerpt(problems=problems, pools=pools, last_minute=await self._view.last_minute())
         return await self._text_of(whole, own)
 
-    async def _make_excerpt_text(self, names: Collection[str] | None = None) -> bytes:
+    async def make_excerpt_text(self, names: Collection[str] | None = None) -> bytes:
         excerpt = await self._view.excerpt(names)
         if excerpt is None:
-            return await self._pools_text()
+            return await self.pools_text()
         return await self._text_of(excerpt, own=[])
 
     async def _text_of(self, excerpt: Excerpt, own: list[Problem]) -> bytes:
@@ -246,8 +270,8 @@ class AdminApi:
             if place % _POOLS_PER_TURN == 0:
                 await asyncio.sleep(0)
         known = {
-            "problems": excerpt.problems,
-            "remarks": own,
+            "problems": self._shown(excerpt.problems),
+            "remarks": self._shown(own),
             "certificates": self._view.certificates(),
             "pools": pools,
             "last_minute": excerpt.last_minute,
@@ -274,14 +298,26 @@ class AdminApi:
     async def _make_status_text(self) -> bytes:
         pools = await self._view.pools()
         known = {
-            "problems": await self._view.listed_problems(await self._view.problems(), pools),
+            "problems": self._shown(await self._view.listed_problems(await self._view.problems(), pools)),
             "generation": self._view.generation(),
             "version": __version__,
         }
         return msgspec.json.encode(known) + b"\n"
 
-    async def _config(self, request: Request) -> Response:
-        return json_response({"differs": await self._changes.differs(), "generation": self._view.generation()})
+
+def _refusal(request: Request, access: Access, *, is_written: bool) -> Response | None:
+    """Return the answer to a request without full access, or None if it may pass."""
+    is_readable = request.method in READ and (request.path in READABLE or request.path == token_proof.PATH)
+    if (access is Access.READ and is_readable) or (access is Access.NONE and request.path in PROBES):
+        return None
+    if access is Access.READ and is_written:
+        return error_response(
+            403, "read_only", "this token only reads metrics and status; use the token of admin.token_file"
+        )
+    advice = "" if is_written else "; `balancer token` prints it, for root and for the account that started the daemon"
+    return error_response(
+        401, "token_required", f"send Authorization: Bearer TOKEN{advice}", (("www-authenticate", "Bearer"),)
+    )
 
 
 def json_response(value: object) -> Response:

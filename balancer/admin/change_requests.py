@@ -1,7 +1,7 @@
 """Handles the requests that change something. This module checks the HTTP request, calls `SupervisorChanges`, and
 returns the result to the client.
 
-If no token protects the API, such a request must have the content type application/json. The reason: a web page can
+Without a token, such a request must have the content type application/json. The reason: a web page can
 make a browser send a form to another site. But the page can send JSON only if the other site permits it (WHATWG Fetch,
 CORS-safelisted request headers).
 """
@@ -112,7 +112,7 @@ class ChangeRequests:
 def check_change(request: Request, *, with_token: bool) -> None:
     """Raise BadRequestError if the request is not allowed to make a change.
 
-    `with_token` is true if a token protects the API.
+    Only a private Unix socket lets it in without a token, and a tunnel can lead a browser there.
     """
     kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
     if kind != "application/json" and not with_token:

@@ -1,7 +1,7 @@
 """What each token of the admin API allows.
 
-Invariant: the read token opens only the paths in READABLE, so a new path is closed to it. If a read token exists, the
-answers of these paths quote no values of the configuration, for any caller.
+Invariant: read access opens only the paths in READABLE, so a new path is closed to it. Their answers quote values of
+the configuration only for a `TrustedRequest`.
 """
 
 import hmac
@@ -10,14 +10,19 @@ from collections.abc import Iterable
 from enum import Enum, auto
 from typing import Final, NamedTuple, Protocol
 
+from msgspec.structs import replace
+
+from balancer.admin.problems.kinds import FILE_REFUSED, Problem
 from balancer.telemetry import events
 from balancer.telemetry.recent_events import LoggedEvent, Value
+from balancer.transport.api.http_message import Request
 
 PROBES: Final = ("/livez", "/readyz")
 # Left out: `config` and `containers` quote the configuration, `explain` confirms guesses of its secrets, and `requests`
 # has the paths of users, which can be links for a login.
 _OF_MONITORING: Final = ("status", "pools", "overview", "history", "events", "cluster", "cluster/balancers")
-READABLE: Final = frozenset((*PROBES, "/metrics", *(f"/api/v1/{name}" for name in _OF_MONITORING)))
+_MEMBER: Final = "/api/v1/upgrade/member"  # a predecessor asks this, and may not know the token
+READABLE: Final = frozenset((*PROBES, "/metrics", _MEMBER, *(f"/api/v1/{name}" for name in _OF_MONITORING)))
 _PLACE: Final = re.compile(r".*?:\d+:\d+(?=: )")
 _QUOTED: Final = re.compile(r"`.*", re.DOTALL)
 
@@ -28,20 +33,26 @@ class Access(Enum):
     FULL = auto()
 
 
+class TrustedRequest(Request, frozen=True):
+    """A request with full access."""
+
+
 class Tokens(NamedTuple):
-    """Without a `full` token, every caller may do everything."""
+    """`full` and `read` are written in files. Without `full`, every caller may read, and `generated` allows the rest.
+
+    Only `full` signs for the cluster, because each balancer generates another token.
+    """
 
     full: str | None = None
     read: str | None = None
+    generated: str | None = None
 
     def access(self, authorization: str) -> Access:
-        if self.full is None:
-            return Access.FULL
         scheme, _, given = authorization.partition(" ")
-        for token, access in ((self.full, Access.FULL), (self.read, Access.READ)):
+        for token, access in ((self.full or self.generated, Access.FULL), (self.read, Access.READ)):
             if token and hmac.compare_digest(given.strip().encode(), token.encode()) and scheme.lower() == "bearer":
                 return access
-        return Access.NONE
+        return Access.READ if self.full is None else Access.NONE
 
     async def current(self) -> Tokens:
         return self
@@ -55,6 +66,13 @@ def places_of(mistakes: Iterable[str]) -> list[str]:
     """Return only where the mistakes of a configuration are. Their messages quote the wrong values."""
     places = (found[0] if (found := _PLACE.match(mistake)) else "the file" for mistake in mistakes)
     return [f"{place}: `balancer check` and the log have the reason" for place in dict.fromkeys(places)]
+
+
+def problems_without_values(problems: Iterable[Problem]) -> list[Problem]:
+    return [
+        replace(each, details=tuple(places_of(each.details))) if each.kind == FILE_REFUSED.name else each
+        for each in problems
+    ]
 
 
 def without_values(logged: LoggedEvent) -> dict[str, Value]:

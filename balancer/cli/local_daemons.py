@@ -1,9 +1,9 @@
-"""Finds the daemon that a command without `--admin` means, and the token of a local daemon.
+"""Finds the daemon that a command without `--admin` means, and the written token of a local daemon.
 
 A daemon is known by its runtime folder, never by its address alone: two files often have the same default address.
 
 Invariant: a token goes only to an address of this machine, and only if a trusted file names both. Its author must be
-root, this account, or the owner of the token.
+root, this account, or the owner of the token. The listener must belong to the account that has started the daemon.
 """
 
 import os
@@ -20,11 +20,22 @@ import msgspec
 
 from balancer.cli.config_argument import DEFAULT_FILE
 from balancer.cli.daemon_processes import started_in
+from balancer.cli.socket_owners import listening_accounts
 from balancer.config.reading.files import BYTES_MAX
 from balancer.daemon.privileges.daemon_record import DaemonRecord
-from balancer.daemon.privileges.runtime_dir import ADMIN_URL, LOCK, RECORD, digest_of, is_guarded
+from balancer.daemon.privileges.runtime_dir import (
+    ADMIN_URL,
+    LOCK,
+    RECORD,
+    SYSTEM,
+    digest_of,
+    is_guarded,
+    temporary_folder,
+)
 from balancer.errors import BalancerError
 from balancer.text_encoding import EncodingError, decoded
+from balancer.transport.api.blocking_client import Connection
+from balancer.transport.api.connection_names import peer_uid
 
 if TYPE_CHECKING:
     from balancer.cli.admin_settings import AdminSettings
@@ -37,6 +48,24 @@ type Intent = Literal["read", "change", "stop"]
 
 class NoDaemonError(BalancerError):
     """No daemon was found or reached, or it is unclear which one is meant."""
+
+
+class Directories(NamedTuple):
+    url: str  # the admin address
+    runtime: Path
+    state: Path
+
+
+class WrittenToken(NamedTuple):
+    value: str
+    accounts: frozenset[int]  # those that may have opened the daemon's admin address
+
+    def may_go_to(self, connection: Connection) -> bool:
+        """Another account may listen at the address while the daemon is down, or at [::1] for `localhost`."""
+        if connection.socket.family == socket.AF_UNIX:
+            return peer_uid(connection.socket) in self.accounts
+        listeners = listening_accounts(*connection.peer[:2])
+        return bool(listeners) and listeners <= self.accounts
 
 
 class _Daemon(NamedTuple):
@@ -65,6 +94,16 @@ class LocalDaemons:
         self._uid = uid
         self._bases = [Path(base) for base in dict.fromkeys((environ.get("XDG_RUNTIME_DIR", ""), *bases)) if base]
         self.notes: list[str] = []  # about the choice, for the user
+
+    @classmethod
+    def of_this_account(cls) -> LocalDaemons:
+        return cls(os.environ, os.geteuid(), _bases())
+
+    def directories(self) -> list[Directories]:
+        """Return those of the running daemons whose runtime directory this account may read."""
+        running = (each for each in self._running() if each.record.state_dir)
+        found = (Directories(each.record.url, each.folder, Path(each.record.state_dir)) for each in running)
+        return list(dict.fromkeys(found))
 
     def choose(self, intent: Intent = "read") -> str:
         """Return the admin address of the daemon of ./balancer.yaml, or else of the only one. Raises NoDaemonError."""
@@ -112,28 +151,34 @@ class LocalDaemons:
     def _is_copy_for(self, daemon: _Daemon, path: str) -> bool:
         """A copy that also leads to the daemon's admin address cannot have run beside it, as a trial does."""
         try:
-            copy, _ = _read(os.path.realpath(path), BYTES_MAX)
-            original, _ = _read(os.path.realpath(daemon.record.config), BYTES_MAX)
+            copy, _ = read_regular_file(os.path.realpath(path), BYTES_MAX)
+            original, _ = read_regular_file(os.path.realpath(daemon.record.config), BYTES_MAX)
             return copy == original and self._settings_in(path)[0].url == daemon.record.url
         except OSError:
             return False
 
-    def token_for(self, url: str) -> str | None:
-        """Return the best token of the daemon at `url` that this account may read."""
-        if not _is_local(url):
-            return None
-        for daemon in self._with_tokens():
-            if _by_loopback(daemon.record.url) != _by_loopback(url):
+    def token_for(self, url: str) -> WrittenToken | None:
+        """Return the best written token of the daemon at `url` that this account may read."""
+        urls = {_by_loopback(url).replace("//localhost:", f"//{host}:") for host in ("127.0.0.1", "[::1]")}
+        for daemon in self._running():
+            if _by_loopback(daemon.record.url) not in urls or not _is_local(daemon.record.url):
                 continue
             for path in daemon.record.token_files:
                 with suppress(OSError, ValueError, EncodingError):  # the command then asks for --token-file
-                    content, owner = _read(os.path.realpath(path))
+                    content, owner = read_regular_file(os.path.realpath(path))
                     token = decoded(content).strip()
                     if daemon.author in (0, self._uid, owner) and token and token.isprintable():
-                        return token
+                        return WrittenToken(token, self._accounts_of(daemon))
         return None
 
-    def _with_tokens(self) -> Iterator[_Daemon]:
+    def _accounts_of(self, daemon: _Daemon) -> frozenset[int]:
+        """The author of the record binds ports, and the daemon's `user` binds Unix sockets."""
+        accounts = {0, self._uid, daemon.author}
+        if daemon.record.url.startswith("unix:") or not daemon.pid:  # without a pid, the author is that of the file
+            accounts.add(daemon.folder.stat().st_uid)
+        return frozenset(accounts)
+
+    def _running(self) -> Iterator[_Daemon]:
         found = self._in_default_folders()
         yield from (each for each in found if each.may_run)
         for path in (DEFAULT_FILE, SYSTEM_FILE):
@@ -198,8 +243,13 @@ class LocalDaemons:
     def _settings_in(self, path: str) -> tuple[AdminSettings, int]:
         from balancer.cli.admin_settings import admin_settings  # most commands need neither YAML nor the schema
 
-        content, author = _read(os.path.realpath(path), BYTES_MAX)
+        content, author = read_regular_file(os.path.realpath(path), BYTES_MAX)
         return admin_settings(content, path, self._environ), author
+
+
+def _bases() -> tuple[str, ...]:
+    """Return the folders in which `runtime_dir.default_path` creates the runtime folders."""
+    return (SYSTEM, f"/run/user/{os.geteuid()}", temporary_folder())
 
 
 def _lies_here(path: str) -> bool:
@@ -208,20 +258,20 @@ def _lies_here(path: str) -> bool:
 
 def _daemon_in(folder: Path) -> _Daemon:
     """Raises OSError. The record may be missing, or be that of a killed daemon."""
-    content, author = _read(folder / ADMIN_URL)
+    content, author = read_regular_file(folder / ADMIN_URL)
     daemon = _Daemon(folder, DaemonRecord(content.decode("utf-8", "replace").strip()), author)
     with suppress(OSError, ValueError, msgspec.DecodeError):
-        content, author = _read(folder / RECORD)
+        content, author = read_regular_file(folder / RECORD)
         record = msgspec.json.decode(content, type=DaemonRecord)
         if record.url == daemon.record.url:
             daemon = _Daemon(folder, record, author)
     with suppress(OSError, ValueError):
-        content, _ = _read(folder / LOCK)
+        content, _ = read_regular_file(folder / LOCK)
         daemon = daemon._replace(pid=int(content))
     return daemon
 
 
-def _read(path: str | Path, size_max: int = _SMALL_FILE_MAX) -> tuple[bytes, int]:
+def read_regular_file(path: str | Path, size_max: int = _SMALL_FILE_MAX) -> tuple[bytes, int]:
     """Return the content and the owner. Raises OSError, also for a FIFO or a link, which another user may have made."""
     descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
     try:

@@ -35,6 +35,7 @@ _COMMANDS = {
     "weight": _Entry("weight", "Set the weight of a backend."),
     "cache": _Entry("cache", "Remove responses from the cache."),
     "notify": _Entry("notify", "Send a test message to the webhook for problems."),
+    "token": _Entry("token", "Print the admin token, for the dashboard and for scripts."),
     "cluster": _Entry("cluster.command", "Use the locks, elections, keys and members of the cluster."),
     "config": _Entry("shared_config", "Push or roll back the configuration that a cluster shares."),
     "import": _Entry("import_configuration", "Convert a configuration of nginx, HAProxy, Caddy or Traefik."),

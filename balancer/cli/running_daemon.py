@@ -1,9 +1,9 @@
 """The options with which commands name a daemon, and their requests to its admin address."""
 
 import functools
-import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlsplit
@@ -11,11 +11,11 @@ from urllib.parse import quote, urlsplit
 import click
 import msgspec
 
-from balancer.cli.local_daemons import Intent, LocalDaemons, NoDaemonError
-from balancer.daemon.privileges.runtime_dir import SYSTEM, temporary_folder
+from balancer.cli.generated_token import Lookup, look_up
+from balancer.cli.local_daemons import Intent, LocalDaemons, NoDaemonError, WrittenToken
 from balancer.errors import BalancerError
 from balancer.text_encoding import EncodingError, decoded
-from balancer.transport.api import blocking_client
+from balancer.transport.api.blocking_client import Connection
 from balancer.transport.api.http_client import ExchangeError, HttpClientError, Response
 
 REFUSED = click.ClickException.exit_code
@@ -52,13 +52,15 @@ class _Changed(msgspec.Struct):
 class RunningDaemon:
     """The daemon with the admin address `url`. Raises NoDaemonError if this is not a valid address.
 
-    If the daemon asks for a token, `local` looks for it.
+    With `local`, it looks for the token: a generated one for each request, and a written one if the daemon asks for it.
     """
 
     def __init__(self, url: str, token: str | None = None, local: LocalDaemons | None = None) -> None:
         self.url = _normal(url)
         self.token = token
         self._local = local
+        self._written: WrittenToken | None = None
+        self._obstacle = ""  # why the last request had no generated token
 
     def ask(
         self,
@@ -87,23 +89,42 @@ class RunningDaemon:
             if method == "GET":
                 raise
             raise RefusedError(f"interrupted, {_MAY_APPLY}") from None
-        if answer.status == 401 and self.token is not None and self._local is None:
-            raise RefusedError(f"{self.url} refused the token; check that --token-file names the file of this daemon")
         if answer.status == 401:
-            raise RefusedError(
-                f"{self.url} requires a token; add --token-file FILE. The token of a local daemon is found if this "
-                "account may read its file, and if --admin is left out or has the first address of `admin.bind`"
-            )
+            raise self._token_refusal()
         if answer.status not in good:
             raise _refusal(self.url, answer)
         return answer
 
+    def local_token(self) -> str:
+        """Return the token that this account can find. Raises the exceptions of `ask`."""
+        self.ask("/api/v1/status")  # only a daemon with a written token refuses this at first
+        if self._written is not None:
+            return self._written.value
+        try:
+            with closing(Connection(self.url, _TIMEOUT)) as connection:
+                lookup = look_up(connection)
+        except HttpClientError as error:
+            raise NoDaemonError(str(error)) from None
+        if lookup.token is None:
+            raise self._token_refusal() if lookup.obstacle else RefusedError(f"{self.url} has no token")
+        return lookup.token
+
+    def _token_refusal(self) -> RefusedError:
+        if self._obstacle:
+            return RefusedError(f"{self.url} requires a token. {self._obstacle}")
+        if self.token is not None:
+            return RefusedError(f"{self.url} refused the token; check that --token-file names the file of this daemon")
+        return RefusedError(
+            f"{self.url} requires a token; add --token-file FILE. The token of a local daemon is found if this "
+            "account may read its file, and if --admin is left out or has the first address of `admin.bind`"
+        )
+
     def _find_token(self) -> bool:
-        """Return whether there is a new token. It can be rotated during a long command."""
-        refused = self.token
+        """Return whether there is a new written token. It can be rotated during a long command."""
+        refused = self._written
         if self._local is not None:
-            self.token = self._local.token_for(self.url)
-        return self.token not in (None, refused)
+            self._written = self._local.token_for(self.url)
+        return self._written not in (None, refused)
 
     def decoded[T](self, answer: Response, kind: type[T]) -> T:
         try:
@@ -123,8 +144,31 @@ class RunningDaemon:
             return []
 
     def _exchange(self, method: str, path: str, body: bytes, timeout: float) -> Response:
-        headers = (("authorization", f"Bearer {self.token}"),) if self.token else ()
-        return blocking_client.exchange(self.url, path, body, timeout=timeout, method=method, headers=headers)
+        with closing(Connection(self.url, timeout)) as connection:
+            token = self.token
+            if self._written is not None and self._written.may_go_to(connection):
+                token = self._written.value
+            elif self._local is not None:
+                lookup = self._look_up(connection)
+                if lookup.answer is not None and lookup.answer.status == HTTPStatus.SERVICE_UNAVAILABLE:
+                    return lookup.answer  # no supervisor runs, or it has too many connections
+                token = lookup.token
+            if connection.is_reusable:
+                return connection.ask(method, path, body, [("authorization", f"Bearer {token}")] if token else [])
+        # The server has closed the connection. If it was a daemon that steps down, its successor needs a new proof.
+        if token is not None:
+            return self._exchange(method, path, body, timeout)
+        with closing(Connection(self.url, timeout)) as connection:
+            return connection.ask(method, path, body)
+
+    def _look_up(self, connection: Connection) -> Lookup:
+        try:
+            lookup = look_up(connection)
+        except ExchangeError as error:
+            error.sent = False  # the command itself was not
+            raise
+        self._obstacle = lookup.obstacle
+        return lookup
 
 
 def backend_path(pool: str, backend: str) -> str:
@@ -200,7 +244,7 @@ def daemon_at(
     Errors are printed as messages. The exit status is 1 if the daemon refused the request, and 2 if the daemon was not
     reached. `instead` is further advice for the second case.
     """
-    local = LocalDaemons(os.environ, os.geteuid(), _bases())
+    local = LocalDaemons.of_this_account()
     try:
         url = admin or local.choose(intent)
         print_notes(local.notes)
@@ -209,11 +253,6 @@ def daemon_at(
         raise _NotReachedError(f"{error}\nOr {instead}." if instead else str(error)) from None
     except RefusedError as error:
         raise click.ClickException(str(error)) from None
-
-
-def _bases() -> tuple[str, ...]:
-    """Return the folders in which `runtime_dir.default_path` creates the runtime folders."""
-    return (SYSTEM, f"/run/user/{os.geteuid()}", temporary_folder())
 
 
 def _token_of(file: Path | None) -> str | None:

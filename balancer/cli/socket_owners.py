@@ -6,8 +6,11 @@ import socket
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import islice, takewhile
 from pathlib import Path
 from urllib.parse import urlsplit
+
+from balancer.transport.api.connection_names import plain_ip
 
 _TCP_LISTEN = "0A"
 
@@ -41,20 +44,33 @@ def _unix_inodes(path: str) -> Iterator[str]:
 def _tcp_inodes(url: str) -> Iterator[str]:
     parts = urlsplit(url)
     hosts = {ipaddress.ip_address(entry[4][0]) for entry in socket.getaddrinfo(parts.hostname, None)}
+    return (fields[9] for fields in _listeners(hosts, parts.port or 80))
+
+
+def listening_accounts(host: str, port: int) -> set[int]:
+    """Return who has opened the sockets that get the connections to this IP address of this machine."""
+    address = plain_ip(host)
+    wildcard = type(address)(0)
+    return {int(fields[7]) for fields in _listeners({address, wildcard}, port)}
+
+
+def _listeners(hosts: set[ipaddress.IPv4Address | ipaddress.IPv6Address], port: int) -> Iterator[list[str]]:
     local_versions = {host.version for host in hosts if host.is_loopback or host.is_unspecified}
-    for line in (*_lines("tcp"), *_lines("tcp6")):
-        fields = line.split()
-        digits, _, port = fields[1].partition(":")
-        if fields[3] != _TCP_LISTEN or int(port, 16) != (parts.port or 80):
+    for fields in (*_listening("tcp"), *_listening("tcp6")):
+        digits, _, its_port = fields[1].partition(":")
+        if int(its_port, 16) != port:
             continue
         words = (int(digits[start : start + 8], 16) for start in range(0, len(digits), 8))
         address = ipaddress.ip_address(b"".join(struct.pack("=I", word) for word in words))
         if address in hosts or (address.is_unspecified and address.version in local_versions):
-            yield fields[9]
+            yield fields
 
 
-def _lines(table: str) -> list[str]:
-    try:
-        return os.fsdecode(Path("/proc/self/net", table).read_bytes()).splitlines()[1:]
-    except FileNotFoundError:  # for example, IPv6 is switched off
-        return []
+def _listening(table: str) -> Iterator[list[str]]:
+    """The kernel lists listening sockets first. The connections of a busy machine would take seconds to read."""
+    return takewhile(lambda fields: fields[3] == _TCP_LISTEN, map(str.split, _lines(table)))
+
+
+def _lines(table: str) -> Iterator[str]:
+    with suppress(FileNotFoundError), Path("/proc/self/net", table).open("rb") as file:  # IPv6 may be switched off
+        yield from (os.fsdecode(line).removesuffix("\n") for line in islice(file, 1, None))

@@ -1,12 +1,13 @@
 """`balancer upgrade`: replace the running version by the installed one."""
 
-import asyncio
+import time
 
 import click
 import msgspec
 
+from balancer.cli.local_daemons import NoDaemonError
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, print_notes, with_daemon
-from balancer.daemon.handover.successor_member import final_state
+from balancer.daemon.handover.successor_member import ANSWERS_WITHIN, LOOK_EVERY, PATH, MemberState, Patience
 
 # The time limit for an upgrade in seconds. A large configuration on a busy machine can need minutes. The daemon has its
 # own time limit for each step, and reports which step took too long. To let that report arrive, this limit is longer
@@ -30,7 +31,7 @@ def command(daemon: RunningDaemon) -> None:
     Exit status: 0 done, 1 refused or the new member is down, 2 no daemon reached.
     """
     result = daemon.decoded(daemon.ask("/api/v1/upgrade", "POST", timeout=_TIMEOUT), _Upgraded)
-    member = asyncio.run(final_state(daemon.url, daemon.token))
+    member = _final_member_state(daemon)
     if failure := member.failure(result.version):
         raise RefusedError(failure)
     if member.state == "waiting":
@@ -41,3 +42,15 @@ def command(daemon: RunningDaemon) -> None:
         click.echo(f"version {result.version} was started again and serves now")
     else:
         click.echo(f"version {result.version} serves now, and has replaced {result.before}")
+
+
+def _final_member_state(daemon: RunningDaemon) -> MemberState:
+    patience = Patience()
+    while True:
+        try:
+            found = daemon.decoded(daemon.ask(PATH, timeout=ANSWERS_WITHIN), MemberState)
+        except (NoDaemonError, RefusedError) as error:  # the new version may have another admin address or token
+            found = MemberState("unknown", str(error))
+        if patience.ends_with(found):
+            return found
+        time.sleep(LOOK_EVERY)

@@ -26,6 +26,7 @@ from balancer.daemon.admin.admin_view import AdminView
 from balancer.daemon.admin.cluster_deployments import ClusterDeployments
 from balancer.daemon.admin.deployments import Deployments
 from balancer.daemon.admin.explanations import Explanations
+from balancer.daemon.admin.generated_token import GeneratedToken
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.own_report import OwnReport
 from balancer.daemon.admin.process import process_paths
@@ -259,7 +260,8 @@ class Components:
 
     def _make_admin(self, opened: Opened) -> None:
         self._missing = MissingParts(self.config, opened.files)
-        self.tokens = TokenFiles(self.config.admin, opened.tokens)
+        generated = None if self.config.admin.token_file else GeneratedToken(opened.state.generated_token)
+        self.tokens = TokenFiles(self.config.admin, opened.tokens, generated)
         self.stored_deployments = self._make_stored_deployments()
         self._shared = self._make_shared_config(opened)
         self.view: AdminView = AdminView(
@@ -316,6 +318,8 @@ class Components:
         further |= self._deployments.paths | self._notifier.paths
         further |= process_paths(lambda: self.config, lambda: self.view.draining)
         further |= self._own_report.paths
+        if generated is not None:
+            further |= generated.paths
         if self.stored_deployments is not None:
             self.view.preconditions.append(self.stored_deployments.readiness)
         if self._shared is not None:

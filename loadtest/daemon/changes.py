@@ -82,7 +82,7 @@ async def _churn(daemon: Daemon, port: int, result: Result) -> None:
         name, path = f"new-{number // 2}", "/api/v1/pools/p0/backends"
         entry = json.dumps({"name": name, "address": f"127.0.0.1:{port}"})
         line, body = (f"DELETE {path}/{name}", "") if number % 2 else (f"POST {path}", entry)
-        fields = f"Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {len(body)}"
+        fields = f"{daemon.admin_headers}Content-Length: {len(body)}"
         reader, writer = await asyncio.open_connection(*daemon.admin)
         try:
             writer.write(f"{line} HTTP/1.1\r\n{fields}\r\nConnection: close\r\n\r\n{body}".encode())

@@ -28,6 +28,7 @@ from typing import cast
 import click
 import uvloop
 
+from loadtest.admin_token import generated_token
 from loadtest.harness.processes import environment, tree
 
 TRAFFIC_GATE_MS = 100.0
@@ -67,6 +68,11 @@ class Daemon:
     file: Path
     web: Address
     admin: Address
+    admin_headers: str = ""  # lines for a request that changes something
+
+    def __post_init__(self) -> None:
+        token = generated_token("http://{}:{}".format(*self.admin))
+        self.admin_headers = f"Host: localhost\r\nContent-Type: application/json\r\nAuthorization: Bearer {token}\r\n"
 
     async def reload(self, text: str) -> tuple[float, float]:
         """Write the file and have it put to use: (when that was asked for, when the answer came), monotonic seconds.
@@ -75,7 +81,7 @@ class Daemon:
         """
         self.file.write_text(text)
         reader, writer = await asyncio.open_connection(*self.admin)
-        head = b"POST /api/v1/reload HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+        head = f"POST /api/v1/reload HTTP/1.1\r\n{self.admin_headers}".encode()
         began = time.monotonic()
         status, body = await ask(reader, writer, head + b"Content-Length: 0\r\n\r\n")
         ended = time.monotonic()

@@ -50,7 +50,6 @@ from balancer.admin.status import (
     needed_pools,
     time_text,
 )
-from balancer.admin.tokens import places_of
 from balancer.admin.traffic import Tallies, Tally, Traffic, no_tallies, total
 from balancer.admin.udp_listeners import UdpListeners
 from balancer.clock import cpu_time, monotonic, wall
@@ -261,8 +260,7 @@ class AdminView:
         labels = (RELOAD_RESULTS[0 if result.ok else 1],)
         self.counted.set(metrics.CONFIG_RELOADS, labels, self.counted.values(metrics.CONFIG_RELOADS, labels)[0] + 1)
         self.counted.set(metrics.CONFIG_LAST_RELOAD_SUCCESS, (), float(result.ok))
-        mistakes = result.problems if self.config.admin.read_token_file is None else places_of(result.problems)
-        self._refused = None if result.ok else _refusal(mistakes)
+        self._refused = None if result.ok else _refusal(result.problems)
 
     def readiness(self) -> str | None:
         self._probed_at = monotonic()

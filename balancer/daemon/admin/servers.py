@@ -5,16 +5,20 @@ metrics port cannot lock out an operator.
 """
 
 import asyncio
+import os
+import stat
 
 from balancer.admin.api import AdminApi
 from balancer.admin.metrics_port import MetricsPort
 from balancer.admin.problems.kinds import PART_MISSING, Problem
 from balancer.config.model import Config, Listener
+from balancer.daemon.privileges.privileges import as_starter
 from balancer.daemon.workers.listening_sockets import ListeningSocket, ListeningSockets
 from balancer.transport.api.http_server import HttpServer
 from balancer.transport.api.public_server import PublicServer
 
 _ADMIN = "admin"
+_OWNER = "owner"  # admin sockets that only their owner can open
 _METRICS = "metrics"
 _METRICS_BODY_MAX = 1024  # bytes; no path there reads a body, but a misdirected command should learn its mistake
 
@@ -36,15 +40,26 @@ def port_problems(config: Config, sockets: ListeningSockets) -> list[Problem]:
     return [PART_MISSING.problem(text, remedy="Free the port or change `metrics.bind`, then run `balancer upgrade`.")]
 
 
+def _is_private(path: str) -> bool:
+    """The file decides, because an inherited socket may have another mode than the configuration says."""
+    try:
+        with as_starter():
+            return bool(path) and not os.stat(path).st_mode & (stat.S_IWGRP | stat.S_IWOTH)
+    except OSError:
+        return False
+
+
 class AdminServers:
     def __init__(self, api: AdminApi) -> None:
         self._servers = {
             _ADMIN: HttpServer(api),
+            _OWNER: HttpServer(api.answer_owner),
             _METRICS: PublicServer(MetricsPort(api.monitoring_paths), body_max=_METRICS_BODY_MAX),
         }
 
     async def start(self, listening: ListeningSocket) -> None:
-        await self._servers[listening.listener].start(listening.sock)
+        is_private = listening.listener == _ADMIN and _is_private(listening.bind.path)
+        await self._servers[_OWNER if is_private else listening.listener].start(listening.sock)
 
     def stop_accepting(self) -> None:
         for server in self._servers.values():

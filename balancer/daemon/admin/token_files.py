@@ -9,6 +9,7 @@ from pathlib import Path
 
 from balancer.admin.tokens import Tokens
 from balancer.config.model import Admin
+from balancer.daemon.admin.generated_token import GeneratedToken
 from balancer.daemon.loading.file_states import Look, look_at
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.telemetry import events
@@ -19,14 +20,17 @@ log = get_logger()
 
 
 class TokenFiles:
-    def __init__(self, admin: Admin, first: Tokens) -> None:
+    def __init__(self, admin: Admin, first: Tokens, generated: GeneratedToken | None = None) -> None:
         self._admin = admin
         self._paths = [path for path in (admin.token_file, admin.read_token_file) if path]
         self._tokens = first
+        self._generated = generated
         self._seen: dict[str, Look] = {}
         self.problems: list[str] = []
 
     async def current(self) -> Tokens:
+        if self._generated is not None:
+            return Tokens(generated=self._generated.value)
         if self._paths and (seen := await look_at(self._paths)) != self._seen:
             self._seen = seen
             self.problems = []

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from itertools import chain
 from operator import attrgetter
 
@@ -14,7 +15,7 @@ from balancer.admin.history import HOUR, History, Piece
 from balancer.admin.overview import ORDERS, PROBLEMS_MAX, Overview, Selection, Tables, refresh_seconds
 from balancer.admin.query import Query, bad_query
 from balancer.admin.status import time_text
-from balancer.admin.tokens import without_values
+from balancer.admin.tokens import TrustedRequest, problems_without_values, without_values
 from balancer.admin.traffic import PARTS, Traffic, no_tallies, total
 from balancer.clock import monotonic, wall
 from balancer.config.model import Route
@@ -109,6 +110,9 @@ class TrafficView:
         view, tallies = self._view, no_tallies()
         config, pools = view.config, await view.pools(tallies)
         problems = await view.listed_problems(await view.problems(), pools)
+        values = isinstance(request, TrustedRequest)
+        if not values:
+            problems = problems_without_values(problems)
         seconds = round(view.traffic.attempts.seconds(monotonic()), 1)
         tables = Tables(problems, tallies, seconds, selection)
         overview = Overview(
@@ -120,16 +124,12 @@ class TrafficView:
             problems_total=len(problems),
             last_minute=total(tallies["listener"].values()).lately(seconds),
             listeners=await tables.listeners(config, view.udp_listeners(), view.http3_listeners()),
-            routes=await tables.routes(config, self._summary),
+            routes=await tables.routes(config, partial(_summary, values=values)),
             pools=await tables.pools(pools),
             backends=await tables.backends(pools),
             cache=view.cache_status(),
         )
         return json_response(overview)
-
-    def _summary(self, route: Route) -> tuple[str, str]:
-        values = self._view.config.admin.read_token_file is None
-        return rule_of(route.match, values=values), action_of(route, values=values)
 
     async def _curves(self, request: Request) -> Response:
         query = Query(request, "kind", "name", "fine")
@@ -162,12 +162,16 @@ class TrafficView:
                 "level": each.level,
                 "event": each.event,
                 "meaning": EVENTS[each.event].help if each.event in EVENTS else "",
-                "fields": each.fields if self._view.config.admin.read_token_file is None else without_values(each),
+                "fields": each.fields if isinstance(request, TrustedRequest) else without_values(each),
                 **({"count": each.count, "first_time": time_text(each.began)} if fold else {}),
             }
             for each in chosen
         ]
         return json_response({"total": len(logged), "events": shown})
+
+
+def _summary(route: Route, *, values: bool) -> tuple[str, str]:
+    return rule_of(route.match, values=values), action_of(route, values=values)
 
 
 async def _in_turns(steps: Iterator[None]) -> None:

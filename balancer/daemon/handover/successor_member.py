@@ -15,8 +15,8 @@ from balancer.transport.api.http_client import HttpClientError
 
 PATH: Final = "/api/v1/upgrade/member"
 STARTS_WITHIN: Final = 90.0  # seconds to load a full store on a busy machine
-_ANSWERS_WITHIN: Final = 40.0  # the successor waits at most 30 s for the admin address
-_LOOK_EVERY: Final = 0.1
+ANSWERS_WITHIN: Final = 40.0  # the successor waits at most 30 s for the admin address
+LOOK_EVERY: Final = 0.1
 # A state counts after this many seconds. Most first starts end sooner.
 _PATIENCE: Final = {"starting": STARTS_WITHIN, "waiting": 1.5, "unknown": 3.0}
 
@@ -38,21 +38,31 @@ class MemberState(msgspec.Struct, frozen=True):
         )
 
 
+class Patience:
+    """Decides when a state has lasted long enough to be the result."""
+
+    def __init__(self) -> None:
+        self._since: dict[str, float] = {}
+
+    def ends_with(self, found: MemberState) -> bool:
+        now = monotonic()
+        return now >= self._since.setdefault(found.state, now) + _PATIENCE.get(found.state, 0.0)
+
+
 async def final_state(url: str, token: str | None) -> MemberState:
     """Wait for the member of the daemon with the admin address `url`."""
     headers = (("authorization", f"Bearer {token}"),) if token else ()
-    since: dict[str, float] = {}
+    patience = Patience()
     while True:
         try:
             with closing(Server(url)) as server:
-                answer = await server.exchange(PATH, b"", timeout=_ANSWERS_WITHIN, method="GET", headers=headers)
+                answer = await server.exchange(PATH, b"", timeout=ANSWERS_WITHIN, method="GET", headers=headers)
             if answer.status != 200:
                 found = MemberState("unknown", f"{url} answers with the status {answer.status}")
             else:
                 found = msgspec.json.decode(answer.body, type=MemberState)
         except (HttpClientError, msgspec.DecodeError) as error:
             found = MemberState("unknown", str(error))
-        now = monotonic()
-        if now >= since.setdefault(found.state, now) + _PATIENCE.get(found.state, 0.0):
+        if patience.ends_with(found):
             return found
-        await asyncio.sleep(_LOOK_EVERY)
+        await asyncio.sleep(LOOK_EVERY)

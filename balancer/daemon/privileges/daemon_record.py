@@ -1,4 +1,4 @@
-"""What a daemon tells local commands in its runtime folder: its address, its configuration file and its token files.
+"""What a daemon tells local commands in its runtime folder: its address, and the paths of its files.
 
 A command sends the content of a named file to the named address. So the record belongs to the account that has started
 the daemon. Otherwise the `user` of the workers could make root's commands send it any file.
@@ -19,6 +19,7 @@ class DaemonRecord(msgspec.Struct, frozen=True):
     url: str
     config: str = ""
     token_files: tuple[str, ...] = ()  # the token that allows the most comes first
+    state_dir: str = ""
 
     def save(self, runtime: os.PathLike[str]) -> None:
         """Raises OSError."""

@@ -38,6 +38,7 @@ SHARED_CHANGES = "cluster-changes.json"
 DEPLOYMENT_MARKS = "cluster-deployments.json"  # which of the stored deployments this balancer has dealt with
 SESSION_HISTORY = "session-history.json"  # the former names of the backends of sticky pools
 SESSION_SECRET = "session-secret"  # the secret for the cookies of sticky sessions
+GENERATED_TOKEN = "generated-token"  # the admin token, unless the configuration names one
 EARLIER_MEMBER = "member-data-dir"  # the path of the data directory of the last cluster member that served
 _SAVED = (LIVE_CHANGES, SHARED_CHANGES, DEPLOYMENT_MARKS, SESSION_SECRET, SESSION_HISTORY, EARLIER_MEMBER)
 # Caches, which the next daemon uses until their sources answer:
@@ -309,7 +310,7 @@ def _as_root_in(path: Path) -> Iterator[None]:
 def _make_ours(path: Path) -> None:
     """Make the current user the owner of the folder and of the daemon's files in it. Other files are not changed."""
     with _as_root_in(path):
-        for name in (LOCK, RUNNING, ADMIN_URL, *_SAVED, *_CACHES):
+        for name in (LOCK, RUNNING, ADMIN_URL, GENERATED_TOKEN, *_SAVED, *_CACHES):
             with suppress(FileNotFoundError):
                 os.chown(path / name, os.getuid(), os.getgid(), follow_symlinks=False)
         os.chown(path, os.getuid(), os.getgid())

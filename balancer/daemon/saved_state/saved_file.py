@@ -81,6 +81,10 @@ class SavedFile:
         if self.content is not None and not any(map(self._is_at, self.places)):
             self.overwrite(self.content)
 
+    def was_changed_outside(self) -> bool:
+        """Whether somebody has deleted or changed the file since it was saved."""
+        return self.survives_restart and not any(map(self._is_at, self.places))
+
     def _is_at(self, path: Path) -> bool:
         try:
             return not runtime_dir.folder_problem(path.parent) and path.read_bytes() == self.content
@@ -125,7 +129,7 @@ class SavedFile:
         if problem == self.problem:
             return
         self.problem = problem
-        if self.survives_restart:
+        if self.survives_restart or self.path.name == runtime_dir.GENERATED_TOKEN:
             log.warning(events.STATE_NOT_SAVED, path=folder, error=error, remedy=REMEDY)
         elif self.path.name == runtime_dir.SESSION_SECRET:
             log.warning(events.SESSION_SECRET_NOT_SAVED, path=str(self.path), error=error)

@@ -1,7 +1,6 @@
 """The state folder: the one home of all files that must survive a reboot.
 
 It is the `runtime_dir` if the file has that key, and otherwise a folder on disk that is named after the file's path.
-It is created when there is something to keep.
 
 Invariant: only the daemon in charge writes or deletes, so a failed start or upgrade leaves all as it was.
 """
@@ -102,6 +101,8 @@ class StateFolder:
             self.member_data_dir,
             self.session_history,
         ]
+        # Not in `_files`: every start makes one, so it does not show that a site has used the folder.
+        self.generated_token = self._file(runtime_dir.GENERATED_TOKEN)
         self._earlier: list[Path] = []  # the folders to clear when all files are saved
         self._copies: list[Path] = []  # these have no other purpose, so they are removed
 
@@ -116,7 +117,7 @@ class StateFolder:
         candidates = [self.path, self._runtime, *(predecessor or ()), *others, default, *self._copies]
         folders = [folder for folder in dict.fromkeys(candidates) if self._claim(folder)]
         self._earlier = [folder for folder in folders if os.path.realpath(folder) != os.path.realpath(self.path)]
-        for file in self._files:
+        for file in (*self._files, self.generated_token):
             name = file.path.name
             try:
                 if predecessor is None:
@@ -198,10 +199,14 @@ class StateFolder:
             "the path of the member's data": self.member_data_dir,
             "the history of sticky backends": self.session_history,
         }
-        return [f"{what} cannot be saved, so {file.risk}" for what, file in files.items() if file.risk]
+        found = [f"{what} cannot be saved, so {file.risk}" for what, file in files.items() if file.risk]
+        token = self.generated_token
+        if token.problem and not token.survives_restart:  # commands also find it in the runtime folder
+            found.append(f"the admin token cannot be saved, so commands cannot change anything: {token.problem}")
+        return found
 
     def begin_saving(self) -> None:
-        for file in self._files:
+        for file in (*self._files, self.generated_token):
             file.may_write = True
             file.flush()
 
@@ -211,7 +216,7 @@ class StateFolder:
         if not all(file.survives_reboot for file in self._files):
             return
         self._save_mark()
-        names = [file.path.name for file in self._files]
+        names = [file.path.name for file in (*self._files, self.generated_token) if file.survives_reboot]
         while self._earlier:
             folder = self._earlier.pop()
             try:

@@ -3,6 +3,7 @@
 import os
 import sys
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 
 from balancer.config.model import Admin
 from balancer.daemon.privileges.daemon_record import DaemonRecord
@@ -28,9 +29,9 @@ def print_addresses(listeners: Iterable[tuple[str, str]], member: str | None, ow
     return len(lines)
 
 
-def tell_commands(runtime: RuntimeDir, url: str, config_path: str, admin: Admin) -> None:
+def tell_commands(runtime: RuntimeDir, url: str, config_path: str, admin: Admin, state: Path) -> None:
     token_files = tuple(os.path.abspath(path) for path in (admin.token_file, admin.read_token_file) if path)
-    record = DaemonRecord(url, given_path.find(config_path, os.environ), token_files)
+    record = DaemonRecord(url, given_path.find(config_path, os.environ), token_files, os.path.abspath(state))
     runtime.write(ADMIN_URL, f"{url}\n")
     try:
         record.save(runtime.path)

@@ -1,4 +1,4 @@
-"""One HTTP/1.1 request without an event loop, for commands: they would spend longer on the import of asyncio.
+"""HTTP/1.1 requests without an event loop, for commands: they would spend longer on the import of asyncio.
 
 Errors are those of `balancer/client/http.py`, with the same texts and the same meaning of `sent`.
 """
@@ -9,6 +9,7 @@ import selectors
 import socket
 import threading
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import Any
 
@@ -35,31 +36,42 @@ _READ_MAX = 64 * 1024
 type _Place = tuple[int, Any]  # a family and an address, in the form of the socket module
 
 
-def exchange(
-    url: str, path: str, body: bytes, *, timeout: float, method: str, headers: Iterable[tuple[str, str]] = ()
-) -> Response:
-    """Send a request and return the whole answer, within `timeout` seconds. Raises HttpClientError."""
-    until = monotonic() + timeout
-    host, port, socket_path = address_of(url)
-    request = request_head(method, path, host_field(host, port), (*JSON_HEADERS, *headers), len(body)) + body
-    patience = min(timeout, CONNECT_SECONDS)
-    connected_by = monotonic() + patience
-    try:
-        places = [(socket.AF_UNIX, socket_path)] if socket_path else _resolve(host, port, connected_by)
-        connection = _connect(places, connected_by)
-    except TimeoutError:
-        raise ExchangeError(f"no connection to {url}", sent=False, timeout=patience) from None
-    except OSError as error:
-        raise ExchangeError(f"cannot talk to {url}: {reason_of(error)}", sent=False) from None
-    except ValueError as error:  # the host name is not valid
-        raise ExchangeError(f"cannot talk to {url}: {error}", sent=False) from None
-    try:
-        with connection:
-            return _ask(connection, request, until)
-    except TimeoutError:
-        raise ExchangeError(f"no complete answer from {url}", sent=True, timeout=timeout) from None
-    except ExchangeError as error:
-        raise ExchangeError(f"{url}: {error}", sent=True) from None
+class Connection:
+    """A connection to `url`. It and all its requests share `timeout` seconds. All methods raise HttpClientError."""
+
+    def __init__(self, url: str, timeout: float) -> None:
+        self._url = url
+        self._timeout = timeout
+        self._until = monotonic() + timeout
+        host, port, socket_path = address_of(url)
+        self._host_field = host_field(host, port)
+        self.is_reusable = True  # False if the server has said that it closes the connection
+        patience = min(timeout, CONNECT_SECONDS)
+        connected_by = monotonic() + patience
+        try:
+            places = [(socket.AF_UNIX, socket_path)] if socket_path else _resolve(host, port, connected_by)
+            self.socket, self.peer = _connect(places, connected_by)
+        except TimeoutError:
+            raise ExchangeError(f"no connection to {url}", sent=False, timeout=patience) from None
+        except OSError as error:
+            raise ExchangeError(f"cannot talk to {url}: {reason_of(error)}", sent=False) from None
+        except ValueError as error:  # the host name is not valid
+            raise ExchangeError(f"cannot talk to {url}: {error}", sent=False) from None
+
+    def ask(self, method: str, path: str, body: bytes = b"", headers: Iterable[tuple[str, str]] = ()) -> Response:
+        """Send a request and return the whole answer."""
+        request = request_head(method, path, self._host_field, (*JSON_HEADERS, *headers), len(body)) + body
+        try:
+            answer = _ask(self.socket, request, self._until)
+        except TimeoutError:
+            raise ExchangeError(f"no complete answer from {self._url}", sent=True, timeout=self._timeout) from None
+        except ExchangeError as error:
+            raise ExchangeError(f"{self._url}: {error}", sent=True) from None
+        self.is_reusable = answer.keeps_connection
+        return answer.response()
+
+    def close(self) -> None:
+        self.socket.close()
 
 
 def _time_left(until: float) -> float:
@@ -90,8 +102,8 @@ def _resolve(host: str, port: int, until: float) -> list[_Place]:
     return result
 
 
-def _connect(places: Sequence[_Place], until: float) -> socket.socket:
-    """Return the first socket that connects. The next address is tried after a failure, or after STAGGER."""
+def _connect(places: Sequence[_Place], until: float) -> tuple[socket.socket, Any]:
+    """Return the first socket that connects, and its peer. The next address follows a failure, or STAGGER."""
     waiting = list(reversed(places))
     failure = OSError("the name has no address")
     with selectors.DefaultSelector() as attempts:
@@ -109,7 +121,9 @@ def _connect(places: Sequence[_Place], until: float) -> socket.socket:
                     ended: socket.socket = attempts.unregister(key.fileobj).data
                     code = ended.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
                     if not code:
-                        return ended
+                        with suppress(OSError):  # the server has reset the connection since then
+                            return ended, ended.getpeername()
+                        code = errno.ECONNRESET
                     ended.close()
                     failure = OSError(code, os.strerror(code))
         finally:
@@ -130,7 +144,7 @@ def _begin_connecting(family: int, address: Any) -> socket.socket:
     return made
 
 
-def _ask(connection: socket.socket, request: bytes, until: float) -> Response:
+def _ask(connection: socket.socket, request: bytes, until: float) -> _Answer:
     answer = _Answer()
     try:
         connection.settimeout(_time_left(until))
@@ -142,7 +156,7 @@ def _ask(connection: socket.socket, request: bytes, until: float) -> Response:
         raise
     except OSError:
         raise answer.cut_off() from None
-    return answer.response()
+    return answer
 
 
 class _Answer:
@@ -150,6 +164,7 @@ class _Answer:
 
     def __init__(self) -> None:
         self.is_complete = False
+        self.keeps_connection = False
         self._parser = httptools.HttpResponseParser(self)
         self._status = 0
         self._head_size = 0
@@ -191,6 +206,7 @@ class _Answer:
         status = self._parser.get_status_code()
         if not self._status and status >= 200:
             self._status = status
+            self.keeps_connection = self._parser.should_keep_alive()
 
     def on_body(self, body: bytes) -> None:
         if not self.is_complete:

@@ -82,10 +82,14 @@ class BodyStream:
 
 
 class Client(msgspec.Struct, frozen=True):
-    """The client of a connection. `common_name` comes from its verified certificate, and is "" if there is none."""
+    """The client of a connection. `common_name` comes from its verified certificate, and is "" if there is none.
+
+    `connection` is as in `connection_names`.
+    """
 
     address: str = ""
     common_name: str = ""
+    connection: str = ""
 
 
 UNKNOWN_CLIENT = Client()

@@ -67,7 +67,7 @@ def change(daemon: Daemon, pool: Pool, before: State, after: State) -> None:
                 changes["state"] = "drain"
             if changes:
                 path = f"/api/v1/pools/{pool_name(pool)}/backends/{name}"
-                connection.request("PATCH", path, json.dumps(changes), {"Content-Type": "application/json"})
+                connection.request("PATCH", path, json.dumps(changes), daemon.admin_headers)
                 response = connection.getresponse()
                 assert (response.status, response.read())[0] == 200
 

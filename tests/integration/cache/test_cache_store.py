@@ -201,7 +201,7 @@ def test_purges_work_during_an_upgrade(daemon: Daemon, origin: Origin, selection
             version += 1
             for _ in range(2):
                 try:
-                    admin.request("POST", "/api/v1/cache/purge", body, {"Content-Type": "application/json"})
+                    admin.request("POST", "/api/v1/cache/purge", body, daemon.admin_headers)
                     answer = admin.getresponse()
                     break
                 except ConnectionError:  # the old daemon closes its idle connections

@@ -110,7 +110,7 @@ class Ours:
         connection = http.client.HTTPConnection(*self.daemon.admin_address, timeout=PATIENCE)
         with closing(connection):
             path = f"/api/v1/pools/{pool}/backends/{backend}"
-            connection.request("PATCH", path, json.dumps(change), {"Content-Type": "application/json"})
+            connection.request("PATCH", path, json.dumps(change), self.daemon.admin_headers)
             response = connection.getresponse()
             assert response.status == 200, response.read()
 

@@ -37,7 +37,7 @@ def served(daemon: Daemon, path: str) -> str:
 def call(daemon: Daemon, method: str, path: str, **body: object) -> None:
     """Send a change to the admin address, as the commands do."""
     with closing(http.client.HTTPConnection(*daemon.admin_address, timeout=PATIENCE)) as connection:
-        connection.request(method, f"/api/v1/{path}", json.dumps(body), {"Content-Type": "application/json"})
+        connection.request(method, f"/api/v1/{path}", json.dumps(body), daemon.admin_headers)
         answer = connection.getresponse()
         assert answer.status == 200, answer.read().decode() + daemon.stderr
 

@@ -122,7 +122,7 @@ def call(daemon: Daemon, method: str, path: str, body: object = None) -> tuple[i
     """Send a request to the admin API. Returns the status and the decoded answer."""
     with closing(http.client.HTTPConnection(*daemon.admin_address, timeout=30)) as connection:
         data = b"" if body is None else json.dumps(body).encode()
-        connection.request(method, path, data, {"Content-Type": "application/json"})
+        connection.request(method, path, data, daemon.admin_headers)
         answer = connection.getresponse()
         return answer.status, json.loads(answer.read())
 

@@ -115,7 +115,7 @@ class Bench:
     def ask(self, question: Question) -> bytes:
         with closing(http.client.HTTPConnection(*self.daemon.admin_address, timeout=PATIENCE)) as connection:
             body = msgspec.json.encode(question)
-            connection.request("POST", "/api/v1/explain", body, {"Content-Type": "application/json"})
+            connection.request("POST", "/api/v1/explain", body, self.daemon.admin_headers)
             response = connection.getresponse()
             answer = response.read()
         assert response.status == 200, answer

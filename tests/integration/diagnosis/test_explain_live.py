@@ -141,6 +141,6 @@ def test_routes_of_containers_are_explained(tmp_path: Path) -> None:
 )
 def test_the_api_refuses_bad_questions(daemon: Daemon, body: bytes, code: str) -> None:
     with closing(http.client.HTTPConnection(*daemon.admin_address, timeout=PATIENCE)) as connection:
-        connection.request("POST", "/api/v1/explain", body, {"Content-Type": "application/json"})
+        connection.request("POST", "/api/v1/explain", body, daemon.admin_headers)
         response = connection.getresponse()
         assert (response.status, json.loads(response.read())["error"]["code"]) == (400, code)

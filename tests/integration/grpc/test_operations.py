@@ -91,7 +91,7 @@ class Service:
     def set_state(self, name: str, state: str) -> None:
         with closing(http.client.HTTPConnection(*self.daemon.admin_address, timeout=STEP_SECONDS)) as connection:
             path = f"/api/v1/pools/servers/backends/{name}"
-            connection.request("PATCH", path, json.dumps({"state": state}), {"Content-Type": "application/json"})
+            connection.request("PATCH", path, json.dumps({"state": state}), self.daemon.admin_headers)
             response = connection.getresponse()
             assert response.status == 200, response.read()
 

@@ -101,7 +101,7 @@ def test_an_operator_ends_the_tunnels_of_one_backend(scene: Scene, origin: Origi
     with Ends(scene, origin, "/ended") as ended, Ends(scene, origin, "/other/kept") as kept:
         path = f"/api/v1/pools/web/backends/{quote(f'127.0.0.1:{origin.port}', safe='')}"
         with closing(HTTPConnection(*scene.daemon.admin_address, timeout=PATIENCE)) as connection:
-            connection.request("PATCH", path, '{"tunnels": "end"}', {"Content-Type": "application/json"})
+            connection.request("PATCH", path, '{"tunnels": "end"}', scene.daemon.admin_headers)
             assert connection.getresponse().status == 200
         assert ended.client.rest() == (b"", "fin")
         assert ended.backend.rest() == (b"", "fin")

@@ -59,7 +59,7 @@ def listeners() -> dict[str, Any]:
 def drain(daemon: Daemon, port: int, state: str) -> None:
     with closing(http.client.HTTPConnection(*daemon.admin_address, timeout=PATIENCE)) as connection:
         path = f"/api/v1/pools/origins/backends/127.0.0.1:{port}"
-        connection.request("PATCH", path, json.dumps({"state": state}), {"Content-Type": "application/json"})
+        connection.request("PATCH", path, json.dumps({"state": state}), daemon.admin_headers)
         assert connection.getresponse().status == 200
 
 

@@ -126,7 +126,7 @@ def page(browser: Page, daemon: Daemon) -> Iterator[Page]:
 
 def api(daemon: Daemon, path: str, method: str = "GET", body: object = None) -> Any:
     data = None if body is None else json.dumps(body).encode()
-    request = Request(f"{daemon.admin}/api/v1/{path}", data, {"Content-Type": "application/json"}, method=method)
+    request = Request(f"{daemon.admin}/api/v1/{path}", data, daemon.admin_headers, method=method)
     with urlopen(request, timeout=PATIENCE) as answer:
         return json.load(answer)
 

@@ -42,7 +42,7 @@ def test_names_with_accents_are_equal_in_each_unicode_form(tmp_path: Path) -> No
         assert drained.stderr.decode() == f"note: pool {CAFE} now has no working backend for new clients\n"
         as_typed = f"PATCH /api/v1/pools/{CAFE}/backends/сервер HTTP/1.1\r\nHost: localhost\r\n"
         body = json.dumps({"weight": 3}).encode()
-        fields = f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\nConnection: close\r\n\r\n"
+        fields = f"Authorization: Bearer {daemon.token}\r\nContent-Length: {len(body)}\r\nConnection: close\r\n\r\n"
         with socket.create_connection(daemon.admin_address, timeout=PATIENCE) as client:
             client.sendall((as_typed + fields).encode() + body)
             assert client.recv(1000).startswith(b"HTTP/1.1 200 ")

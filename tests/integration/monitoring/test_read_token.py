@@ -17,6 +17,7 @@ from tests.support.daemons.scripted import PATIENCE
 FULL, READ = "full-token", "read-token"
 OPEN = ("/metrics", "/livez", "/readyz", "/api/v1/status", "/api/v1/pools", "/api/v1/overview", "/api/v1/events")
 OPEN += ("/api/v1/history?kind=pool&name=app", "/api/v1/cluster", "/api/v1/cluster/balancers", "/api/v1/events?fold=1")
+OPEN += ("/api/v1/upgrade/member",)
 
 
 def configuration(folder: Path, secret: str = "SECRET", headers: object = None) -> dict:

@@ -51,7 +51,7 @@ class Address:
 @pytest.fixture
 def address() -> Iterator[Address]:
     supervisor = Supervisor()
-    with served(AdminApi(supervisor, Tokens(), frozenset(), supervisor)) as url:
+    with served(AdminApi(supervisor, Tokens(), frozenset(), supervisor).answer_owner) as url:
         yield Address(supervisor, url)
 
 

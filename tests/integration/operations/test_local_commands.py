@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 import pytest
 from click.testing import CliRunner, Result
 
-from balancer.cli import local_daemons, running_daemon
+from balancer.cli import local_daemons
 from balancer.cli.main import main
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.queries import configuration
@@ -34,7 +34,7 @@ def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Daemon]:
             (folder / token).write_text(f"the-{token}-token")
             (folder / token).chmod(0o600)
         patch.chdir(base)
-        patch.setattr(running_daemon, "_bases", lambda: [name])
+        patch.setattr(local_daemons, "_bases", lambda: [name])
         patch.setattr(local_daemons, "SYSTEM_FILE", str(base / "system.yaml"))
         admin = {"bind": {"path": "admin.sock", "mode": "0666"}, "token_file": "full", "read_token_file": "read"}
         with Daemon(configuration(workers=1, admin=admin, runtime_dir=str(base / "balancer-site")), folder) as daemon:

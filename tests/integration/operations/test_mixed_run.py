@@ -292,7 +292,7 @@ class Run:
         connection = http.client.HTTPConnection(*self.daemon.admin_address, timeout=RELOADED_WITHIN)
         with closing(connection):
             text = None if body is None else json.dumps(body)
-            connection.request(method, path, text, {"Content-Type": "application/json"})
+            connection.request(method, path, text, self.daemon.admin_headers)
             response = connection.getresponse()
             return response.status, json.loads(response.read())
 

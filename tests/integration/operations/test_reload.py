@@ -76,7 +76,7 @@ def reload(daemon: Daemon, new: dict[str, Any] | str | None = None) -> dict[str,
 def ask_for_reload(daemon: Daemon) -> None:
     """Reload through the admin API, and wait for any answer."""
     with closing(http.client.HTTPConnection(*daemon.admin_address, timeout=PATIENCE)) as connection:
-        connection.request("POST", "/api/v1/reload", b"", {"Content-Type": "application/json"})
+        connection.request("POST", "/api/v1/reload", b"", daemon.admin_headers)
         connection.getresponse().read()
 
 

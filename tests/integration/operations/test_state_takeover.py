@@ -80,7 +80,7 @@ class Site:
         ):
             body = json.dumps({"owner": "job", **order}).encode()
             url = f"{self.daemon.admin}/api/v1/pools/web/deployment"
-            urlopen(Request(url, body, {"Content-Type": "application/json"}), timeout=SOON).close()
+            urlopen(Request(url, body, self.daemon.admin_headers), timeout=SOON).close()
         for words in (["drain", "web", self.new[0]], ["weight", "web", self.new[1], "7"]):
             result = CliRunner().invoke(main, [*words, "--admin", self.daemon.admin])
             assert result.exit_code == 0, result.output

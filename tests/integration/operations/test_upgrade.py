@@ -163,7 +163,7 @@ def state(daemon: Daemon, name: str) -> str:
 def patch(daemon: Daemon, name: str, change: dict[str, Any]) -> None:
     with closing(http.client.HTTPConnection(*daemon.admin_address, timeout=PATIENCE)) as connection:
         path = f"/api/v1/pools/web/backends/{name}"
-        connection.request("PATCH", path, json.dumps(change), {"Content-Type": "application/json"})
+        connection.request("PATCH", path, json.dumps(change), daemon.admin_headers)
         assert connection.getresponse().status == 200
 
 

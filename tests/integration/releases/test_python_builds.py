@@ -39,7 +39,7 @@ def page(daemon: Daemon) -> bytes:
 
 def purge(daemon: Daemon) -> None:
     with closing(http.client.HTTPConnection(*daemon.admin_address, timeout=PATIENCE)) as connection:
-        connection.request("POST", "/api/v1/cache/purge", b'{"all": true}', {"Content-Type": "application/json"})
+        connection.request("POST", "/api/v1/cache/purge", b'{"all": true}', daemon.admin_headers)
         response = connection.getresponse()
         assert response.status == 200, response.read()
 

@@ -130,7 +130,7 @@ def test_new_connections_avoid_a_drained_backend(scene: Scene, origins: list[Str
         with origins[0].accept() as one, origins[1].accept() as other:  # `least_connections` gives one to each
             path = f"/api/v1/pools/both/backends/{quote(origins[0].address, safe='')}"
             with closing(http.client.HTTPConnection(*scene.daemon.admin_address, timeout=8)) as admin:
-                admin.request("PATCH", path, json.dumps({"state": "drain"}), {"Content-Type": "application/json"})
+                admin.request("PATCH", path, json.dumps({"state": "drain"}), scene.daemon.admin_headers)
                 assert admin.getresponse().status == 200
             for _ in range(3):
                 with scene.connect("both") as later, greeted(later, origins[1]):

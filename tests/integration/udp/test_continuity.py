@@ -97,7 +97,7 @@ def test_only_the_sessions_of_a_removed_backend_move(open_site):
 def test_sessions_follow_a_backend_that_an_operator_adds_and_deletes(open_site):
     def change(method, path, body=None):
         with closing(http.client.HTTPConnection(*site.daemon.admin_address, timeout=30)) as connection:
-            connection.request(method, f"/api/v1/pools/app/backends{path}", body, {"Content-Type": "application/json"})
+            connection.request(method, f"/api/v1/pools/app/backends{path}", body, site.daemon.admin_headers)
             assert connection.getresponse().status < 300
 
     site = open_site()

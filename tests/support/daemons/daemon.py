@@ -16,6 +16,8 @@ from urllib.parse import urlsplit
 
 import yaml
 
+from balancer.daemon.privileges.runtime_dir import GENERATED_TOKEN
+from loadtest.admin_token import generated_token
 from tests.support.cluster.engines import with_engine
 
 READY_SECONDS = 100.0
@@ -28,6 +30,12 @@ _FIRST_PAUSE, _LONGEST_PAUSE = 0.01, 0.05  # seconds between two checks of a con
 
 class DaemonFailedError(AssertionError):
     """The daemon ended before it was ready, or did not become ready in time. Carries what it said."""
+
+
+class AdminAddress(tuple[str, int]):
+    """Host and port. `queries.get` sends the generated token to such an address."""
+
+    daemon: Daemon
 
 
 class Daemon:
@@ -170,12 +178,27 @@ class Daemon:
         return parts.hostname, parts.port
 
     @property
-    def admin_address(self) -> tuple[str, int]:
+    def admin_address(self) -> AdminAddress:
         """Host and port of the admin address."""
         parts = urlsplit(self.admin)
         assert parts.hostname is not None
         assert parts.port is not None
-        return parts.hostname, parts.port
+        address = AdminAddress((parts.hostname, parts.port))
+        address.daemon = self
+        return address
+
+    @property
+    def token(self) -> str | None:
+        """The generated token. None if the file names a token, or if the release generates none."""
+        with suppress(FileNotFoundError):  # this also works while the supervisor is frozen
+            return (self.runtime_dir / GENERATED_TOKEN).read_text().strip()
+        return generated_token(self.admin)
+
+    @property
+    def admin_headers(self) -> dict[str, str]:
+        """The headers of a script's request to the admin API."""
+        token = self.token
+        return {"Content-Type": "application/json"} | ({"Authorization": f"Bearer {token}"} if token else {})
 
     # ---- its processes
 

@@ -9,7 +9,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from tests.support.daemons.daemon import Daemon
+from tests.support.daemons.daemon import AdminAddress, Daemon
 from tests.support.daemons.fresh_counts import with_fresh_counts
 
 PATIENCE = 60.0
@@ -39,7 +39,8 @@ def get(address: tuple[str, int], target: str, timeout: float = PATIENCE) -> tup
     """Status and body of a GET on a connection of its own."""
     connection = http.client.HTTPConnection(*address, timeout=timeout)
     with closing(connection):
-        connection.request("GET", target)
+        has_token = isinstance(address, AdminAddress) and target.startswith("/api/")
+        connection.request("GET", target, headers=address.daemon.admin_headers if has_token else {})
         response = connection.getresponse()
         return response.status, response.read()
 

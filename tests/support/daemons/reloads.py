@@ -33,7 +33,7 @@ def by_request(daemon: Daemon, query: str = "") -> Reloaded:
     """`POST /api/v1/reload`. The status and the body have to agree."""
     connection = http.client.HTTPConnection(*daemon.admin_address, timeout=PATIENCE)
     with closing(connection):
-        connection.request("POST", f"/api/v1/reload{query}", headers={"Content-Type": "application/json"})
+        connection.request("POST", f"/api/v1/reload{query}", headers=daemon.admin_headers)
         response = connection.getresponse()
         told = json.loads(response.read())
     assert response.status == (200 if told.get("ok") else 422), (response.status, told)

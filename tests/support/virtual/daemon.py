@@ -146,6 +146,8 @@ class VirtualDaemon:
             upgrade=upgrade,
         )
         self._stack.callback(self._stop)
+        if (token := opened.state.generated_token.content) and not loaded.config.admin.token_file:
+            self.admin_headers["authorization"] = f"Bearer {token.decode().strip()}"
         await parts.reloader.start(loaded.config, dict(loaded.files), parts.workers.slots)
         is_sole = asyncio.Event()
         self._background(parts.run(is_sole))

@@ -105,7 +105,7 @@ def ask(
         headers["authorization"] = authorization
 
     async def scenario() -> tuple[Response, bytes]:
-        response = await (api or AdminApi(View(), Tokens(), frozenset(), Supervisor()))(
+        response = await (api or AdminApi(View(), Tokens(), frozenset(), Supervisor()).answer_owner)(
             Request(method, target, "1.1", headers)
         )
         return response, await whole(response)

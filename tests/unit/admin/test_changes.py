@@ -39,7 +39,7 @@ def ask(
     """
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
     request = Request(method, target, "1.1", {"host": "127.0.0.1", **headers}, data)
-    response = asyncio.run(AdminApi(supervisor, Tokens(token), frozenset(), supervisor)(request))
+    response = asyncio.run(AdminApi(supervisor, Tokens(token), frozenset(), supervisor).answer_owner(request))
     assert isinstance(response.body, bytes)
     return response.status, json.loads(response.body), response
 
@@ -364,7 +364,7 @@ def test_the_error_for_a_wrong_method_lists_the_allowed_methods(path: str, allow
 
 
 @pytest.mark.parametrize(("method", "path"), CHANGING)
-def test_web_forms_cannot_change_anything_even_if_no_token_is_configured(method: str, path: str) -> None:
+def test_web_forms_cannot_change_anything_even_at_a_socket_that_needs_no_token(method: str, path: str) -> None:
     def check(row: tuple[str | None, bool]) -> None:
         kind, taken = row
         supervisor = Supervisor()

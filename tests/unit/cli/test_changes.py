@@ -35,7 +35,7 @@ class Here:
 @pytest.fixture
 def here() -> Iterator[Here]:
     supervisor = Supervisor()
-    with served(AdminApi(supervisor, Tokens(), frozenset(), supervisor)) as url:
+    with served(AdminApi(supervisor, Tokens(), frozenset(), supervisor).answer_owner) as url:
         yield Here(supervisor, url)
 
 
@@ -69,7 +69,7 @@ def test_a_host_selects_the_backends_at_all_its_ports() -> None:
     web = model.Pool(name="web", backends=(backend("a", host="10.0.0.7", port=80), backend("b", host="10.0.0.8")))
     api = model.Pool(name="api", backends=(backend("a", host="10.0.0.7", port=81),))
     supervisor = Supervisor(file_of(web, api))
-    with served(AdminApi(supervisor, Tokens(), frozenset(), supervisor)) as url:
+    with served(AdminApi(supervisor, Tokens(), frozenset(), supervisor).answer_owner) as url:
         assert Here(supervisor, url).run("drain", "--all-pools", "10.0.0.7").exit_code == 0
         assert Here(supervisor, url).run("drain", "--all-pools", "10.0.0").exit_code == 1
     drained = [
@@ -91,7 +91,7 @@ def test_an_address_selects_a_whole_backend_only_if_its_host_name_has_no_other()
 def test_a_drain_is_refused_if_the_name_stands_for_different_servers(tmp_path: Path) -> None:
     pools = [model.Pool(name=name, backends=(backend("a", port=port),)) for name, port in (("x", 1), ("y", 2))]
     supervisor = Supervisor(file_of(*pools))
-    with served(AdminApi(supervisor, Tokens(), frozenset(), supervisor)) as url:
+    with served(AdminApi(supervisor, Tokens(), frozenset(), supervisor).answer_owner) as url:
         result = Here(supervisor, url).run("drain", "--all-pools", "a")
     assert result.stderr == "Error: a is 127.0.0.1:1 in pool x, 127.0.0.1:2 in pool y; give the address\n"
     assert (result.exit_code, len(supervisor.live)) == (1, 0)

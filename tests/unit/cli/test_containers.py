@@ -33,7 +33,7 @@ class View(Supervisor):
 
 
 def shown(view: View, *words: str) -> tuple[int, str]:
-    with served(AdminApi(view, Tokens(), frozenset(), Supervisor())) as url:
+    with served(AdminApi(view, Tokens(), frozenset(), Supervisor()).answer_owner) as url:
         result = CliRunner().invoke(command, ["--admin", url, *words])
     return result.exit_code, result.output
 

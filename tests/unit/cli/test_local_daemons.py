@@ -72,10 +72,10 @@ def test_the_file_of_the_system_is_the_last_resort(local: LocalDaemons) -> None:
 
 
 def test_the_best_readable_token_is_taken(local: LocalDaemons) -> None:
-    assert local.token_for(SITE) == "full-token"
+    assert local.token_for(SITE).value == "full-token"
     Path("full").unlink()
     os.mkfifo("full")
-    assert local.token_for(SITE) == "read-token"
+    assert local.token_for(SITE).value == "read-token"
 
 
 @pytest.mark.parametrize(("url", "pid"), [(TRIAL, DEAD), ("http://elsewhere.test:1", 0)])
@@ -89,7 +89,7 @@ def test_another_account_can_name_only_its_own_token(local: LocalDaemons) -> Non
     os.chown("base/balancer-site/daemon.json", 12345, 12345)
     assert local.token_for(SITE) is None
     os.chown("full", 12345, 12345)
-    assert local.token_for(SITE) == "full-token"
+    assert local.token_for(SITE).value == "full-token"
 
 
 @pytest.mark.parametrize(

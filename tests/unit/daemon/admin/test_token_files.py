@@ -14,12 +14,12 @@ async def test_tokens_follow_their_files(tmp_path: Path, unusable: bytes | None)
     full, read = tmp_path / "full", tmp_path / "read"
     tokens = TokenFiles(Admin(token_file=str(full), read_token_file=str(read)), Tokens("full", "read"))
     full.write_text("new-full\n")
-    assert await tokens.current() == ("new-full", "read")
+    assert await tokens.current() == Tokens("new-full", "read")
     read.write_text("new-read\n")
-    assert await tokens.current() == ("new-full", "new-read")
+    assert await tokens.current() == Tokens("new-full", "new-read")
     assert tokens.problems == []
     full.unlink()
     if unusable is not None:
         full.write_bytes(unusable)
-    assert await tokens.current() == ("new-full", "new-read")
+    assert await tokens.current() == Tokens("new-full", "new-read")
     assert len(tokens.problems) == 1

@@ -4,16 +4,21 @@ import asyncio
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
 from balancer.client.http import Server
-from balancer.transport.api import blocking_client
+from balancer.transport.api.blocking_client import Connection
 from balancer.transport.api.http_client import HEAD_MAX, ExchangeError, Response
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nRetry-After: 3\r\n\r\nok"
+
+
+def exchange(url: str, path: str, body: bytes, *, timeout: float, method: str, headers=()) -> Response:
+    with closing(Connection(url, timeout)) as connection:
+        return connection.ask(method, path, body, headers)
 
 
 @contextmanager
@@ -50,7 +55,7 @@ def of_both_clients(url: str, timeout: float = 10) -> object:
         finally:
             server.close()
 
-    result = outcome(lambda: blocking_client.exchange(url, "/a", b"{}", **options))
+    result = outcome(lambda: exchange(url, "/a", b"{}", **options))
     assert result == outcome(lambda: asyncio.run(with_loop()))
     return result
 
@@ -90,7 +95,7 @@ def test_a_server_that_refuses_or_hangs() -> None:
         assert of_both_clients(url) == (f"cannot talk to {url}: Connection refused", False)
         server.listen()
         with pytest.raises(ExchangeError, match=r"no complete answer from .* within 0\.5 s") as raised:
-            blocking_client.exchange(url, "/", b"", timeout=0.5, method="GET")
+            exchange(url, "/", b"", timeout=0.5, method="GET")
         assert raised.value.sent
 
 
@@ -103,7 +108,7 @@ def test_a_silent_address_of_a_name_does_not_hide_the_next(monkeypatch: pytest.M
     ):
         records = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", each.getsockname()) for each in (full, working)]
         monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: records)
-        assert blocking_client.exchange("http://admin.test", "/", b"", timeout=10, method="GET").body == b"ok"
+        assert exchange("http://admin.test", "/", b"", timeout=10, method="GET").body == b"ok"
         records.pop()
         with pytest.raises(ExchangeError, match=r"no connection to http://admin\.test within 0\.1 s"):
-            blocking_client.exchange("http://admin.test", "/", b"", timeout=0.1, method="GET")
+            exchange("http://admin.test", "/", b"", timeout=0.1, method="GET")
