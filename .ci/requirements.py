@@ -11,14 +11,11 @@ SETTINGS = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"
 BUILD = SETTINGS["build-system"]["requires"]
 RUNTIME = SETTINGS["project"]["dependencies"]
 EXTRAS = SETTINGS["project"]["optional-dependencies"]
-RECIPES = PROJECT / "tests" / "integration" / "coordination" / "recipes" / "requirements.txt"
 
 
 def all_requirements() -> list[str]:
-    """Return all that a build, a release or a test asks pip for, except the project itself."""
-    recipes = RECIPES.read_text(encoding="utf-8").splitlines()
-    lines = chain(BUILD, RUNTIME, *EXTRAS.values(), *SETTINGS["dependency-groups"].values(), recipes)
-    return [line for line in lines if line and not line.startswith(("#", "balancer["))]
+    """Return all that a build, a release or a test asks pip for, except the recipes' programs."""
+    return list(chain(BUILD, RUNTIME, *EXTRAS.values(), *SETTINGS["dependency-groups"].values()))
 
 
 def lowest_constraints() -> list[str]:

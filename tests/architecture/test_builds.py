@@ -15,7 +15,11 @@ from packaging.utils import canonicalize_name
 
 PROJECT = Path(__file__).resolve().parents[2]
 REQUIREMENTS = runpy.run_path(str(PROJECT / ".ci" / "requirements.py"))
-PINS = (PROJECT / ".ci" / "constraints.txt").read_text().splitlines()[1:]
+RECIPES = (PROJECT / "tests/integration/coordination/recipes/requirements.txt").read_text().splitlines()
+PINNED = {
+    "constraints.txt": REQUIREMENTS["all_requirements"](),
+    "recipe-constraints.txt": [line for line in RECIPES if not line.startswith("#")],
+}
 
 FAKE_MYPYC = """
 from setuptools import Extension
@@ -32,14 +36,21 @@ FAULTS = {
 }
 
 
-def test_the_constraints_have_one_version_for_each_name_and_nothing_else() -> None:
-    assert [pin for pin in PINS if not re.fullmatch(r"[a-z0-9-]+==[\w.]+", pin)] == []
-    assert len({pin.partition("==")[0] for pin in PINS}) == len(PINS)
+def pins_in(file: str) -> list[str]:
+    return (PROJECT / ".ci" / file).read_text().splitlines()[1:]
 
 
-def test_each_requirement_is_pinned_within_its_bounds() -> None:
-    versions = dict(pin.split("==") for pin in PINS)
-    for requirement in map(Requirement, REQUIREMENTS["all_requirements"]()):
+@pytest.mark.parametrize("file", PINNED)
+def test_the_constraints_have_one_version_for_each_name_and_nothing_else(file: str) -> None:
+    pins = pins_in(file)
+    assert [pin for pin in pins if not re.fullmatch(r"[a-z0-9-]+==[\w.]+", pin)] == []
+    assert len({pin.partition("==")[0] for pin in pins}) == len(pins)
+
+
+@pytest.mark.parametrize("file", PINNED)
+def test_each_requirement_is_pinned_within_its_bounds(file: str) -> None:
+    versions = dict(pin.split("==") for pin in pins_in(file))
+    for requirement in map(Requirement, PINNED[file]):
         version = versions.get(canonicalize_name(requirement.name))
         assert version is not None, f"run .ci/pin for {requirement}"
         assert version in requirement.specifier, f"run .ci/pin for {requirement}"
