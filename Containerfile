@@ -4,7 +4,8 @@
 # The last word is a clone, or a folder with the wheels of the balancer and of all packages that it needs. In a clone,
 # the folder .git must be there, because the version comes from the commit.
 
-# An image with Python and its module venv. The wheel of a release needs the minor version for which it was built.
+# An image whose `python3` is 3.15 or newer, so not a plain Debian or Ubuntu. The wheel of a release needs the minor
+# version for which it was built.
 ARG BASE=docker.io/library/python:3.15-slim
 
 FROM $BASE AS build
@@ -51,7 +52,7 @@ EXPOSE 8080 8443 8443/udp
 # The check ignores HTTP_PROXY, which would send it to another machine.
 # The daemon answers 503 while it starts or stops. A stop takes as long as the last requests, so allow it two minutes.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
-    CMD ["python", "-c", "from urllib.request import *; build_opener(ProxyHandler({})).open('http://127.0.0.1:9901/readyz')"]
+    CMD ["python3", "-c", "from urllib.request import *; build_opener(ProxyHandler({})).open('http://127.0.0.1:9901/readyz')"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["balancer"]
 CMD ["run", "/etc/balancer/balancer.yaml"]

@@ -38,7 +38,7 @@ def copy_source(version: str, target: Path, *, interpreted: bool = False) -> Non
         raise RunError("the data path was not compiled; `pip install -v .` prints the reason")
     for source in target.glob("balancer/**/_*.c"):
         if not list(source.parent.glob(f"{source.stem}.*.so")):
-            raise RunError(f"{source.name} was not compiled: apt-get install gcc python3-dev")
+            raise RunError(f"{source.name} was not compiled: apt-get install gcc libc6-dev")
     _run([sys.executable, "-m", "compileall", "-q", "balancer"], target)  # valgrind would make this slow
 
 

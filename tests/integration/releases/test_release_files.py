@@ -8,7 +8,9 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import cache
 from pathlib import Path
 from typing import IO
 
@@ -17,6 +19,7 @@ from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
 from balancer.version import version
+from tests.integration.tls.test_tls import server_side
 from tests.support.clients.http3_client import Http3Client
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.clients.visitors import MBIT, VERSIONS, Visitor, visit
@@ -24,20 +27,26 @@ from tests.support.cluster.three_balancers import configuration
 from tests.support.daemons.bare_system import BareSystem, network_of
 from tests.support.daemons.daemon import STOP_SECONDS
 from tests.support.daemons.queries import get
+from tests.support.daemons.scripted import Origin
 from tests.support.daemons.usual_site import SHOP, SOURCES, usual_site
-from tests.support.network.certificates import issued
+from tests.support.network.certificates import authority, issued
 from tests.support.network.ports import free_ports
 from tests.support.real_parts import podman
 
 pytestmark = [
     pytest.mark.full,
     pytest.mark.timeout(1800),
-    pytest.mark.real_part("debootstrap", "dh", "ip", "nsenter", "podman", "runc", "systemctl", "unshare"),
+    pytest.mark.real_part("debootstrap", "dh", "ip", "micromamba", "nsenter", "podman", "runc", "systemctl", "unshare"),
 ]
 
 PROJECT = Path(__file__).resolve().parents[3]
 RELEASE = PROJECT / ".ci" / "release"
 CONSTRAINTS = RELEASE.with_name("constraints.txt")
+MINOR = f"3.{sys.version_info.minor}"
+PYTHON = f"/opt/python{MINOR}"
+SUITES = ["bookworm", "trixie"]
+# These have the same names in Debian 12 and 13 and Ubuntu 24.04, unlike libssl3 and others that got the suffix t64.
+PORTABLE = {"adduser", "ca-certificates", "libc6", "libgcc-s1", "libnghttp2-14", "libstdc++6"}
 CONFIGURATION = """
 admin: {bind: "127.0.0.1:0"}
 shutdown_delay: 10ms
@@ -91,16 +100,19 @@ def files(distributions: Path) -> Path:
 
 
 @pytest.fixture(scope="module")
-def bare(folder: Path) -> BareSystem:
-    """A system without Python."""
-    return BareSystem.new(folder / "bare")
+def bare(folder: Path) -> Callable[[str], BareSystem]:
+    """Returns the system without Python of a release of Debian."""
+    return cache(lambda suite: BareSystem.new(folder / suite, suite))
 
 
 @pytest.fixture(scope="module")
-def with_python(folder: Path, bare: BareSystem) -> BareSystem:
-    """A system with Python, on which users can install a wheel."""
-    system = bare.another(folder / "python")
-    system.run("apt-get install -y --no-install-recommends python3-venv libnghttp2-14")
+def with_python(folder: Path, bare: Callable[[str], BareSystem]) -> BareSystem:
+    """A system with the Python that the manual recommends, on which users can install a wheel."""
+    system = bare(SUITES[0]).another(folder / "python")
+    create = ["micromamba", "create", "-q", "-y", "--always-copy", "--override-channels", "-c", "conda-forge"]
+    place = ["-p", system.path(PYTHON), "--relocate-prefix", PYTHON]
+    subprocess.run([*create, *place, f"python={MINOR}"], check=True, timeout=600)
+    system.run(f"ln -s {PYTHON}/bin/python3 /usr/local/bin; apt-get install -y --no-install-recommends libnghttp2-14")
     return system
 
 
@@ -143,10 +155,26 @@ def answer(command: list[str], **environ: str) -> tuple[int, bytes]:
             process.communicate(timeout=STOP_SECONDS)
 
 
+def test_the_debian_package_needs_nothing_of_the_machine_that_built_it(files: Path, tmp_path: Path) -> None:
+    package = only(files, "*.deb")
+    depends = subprocess.check_output(["dpkg-deb", "--field", package, "Depends"], text=True)
+    assert {each.split()[0] for each in depends.split(",")} <= PORTABLE
+    root = tmp_path / "root"
+    subprocess.run(["dpkg-deb", "--extract", package, root], check=True)
+    libraries = subprocess.check_output(["readelf", "--dynamic", *root.rglob("*.so")], text=True)
+    assert re.findall(r"Library r(?:un)?path: \[(?:.*:)?(/.*)\]", libraries) == []
+    of_build = ["grep", "-rlE", "balancer-(python|release)-", root]
+    assert subprocess.run(of_build, capture_output=True, text=True, check=False).stdout == ""
+    licensed = re.findall(r"^(\S+) \S+: .*\n=+$", (root / "usr/share/doc/balancer/copyright").read_text(), re.M)
+    assert {"python", "openssl", "uvloop"} <= set(licensed)
+    shutil.rmtree(root)
+
+
+@pytest.mark.parametrize("suite", SUITES)
 def test_the_debian_package_starts_a_service_that_loses_no_request_in_an_upgrade(
-    folder: Path, files: Path, bare: BareSystem
+    folder: Path, files: Path, bare: Callable[[str], BareSystem], suite: str
 ) -> None:
-    system = bare.another(folder / "service")
+    system = bare(suite).another(folder / f"service-{suite}")
     system.run("apt-get install -y --no-install-recommends systemd")
     package = only(files, "*.deb")
     with system.boot() as systemd:
@@ -156,7 +184,8 @@ def test_the_debian_package_starts_a_service_that_loses_no_request_in_an_upgrade
 
         shell(f"apt-get install -y {package}")
         assert "(compiled" in shell("balancer --version")
-        python = shell("python3 --version").split()[-1]
+        assert shell("find /usr/bin -name 'python*'") == ""
+        python = shell("/usr/lib/balancer/bin/python3 --version").split()[-1]
         needs = shell("grep -m1 ^Requires-Python: /usr/lib/balancer/lib/*/site-packages/*/METADATA").splitlines()
         assert [line for line in needs if python not in SpecifierSet(line.rpartition(":")[2])] == []
         bundled = re.findall(r"(\S+)-(\S+)\.dist-info", shell("ls /usr/lib/balancer/lib/*/site-packages"))
@@ -181,9 +210,12 @@ def test_the_debian_package_starts_a_service_that_loses_no_request_in_an_upgrade
         assert left == ""
 
 
-def test_the_service_of_the_debian_package_serves_http3_and_locks(folder: Path, files: Path, bare: BareSystem) -> None:
+@pytest.mark.parametrize("suite", SUITES)
+def test_the_service_of_the_debian_package_serves_http3_and_locks(
+    folder: Path, files: Path, bare: Callable[[str], BareSystem], suite: str
+) -> None:
     """The recommended packages suffice, and the restrictions of the unit allow both."""
-    system = bare.another(folder / "http3")
+    system = bare(suite).another(folder / f"http3-{suite}")
     system.run(f"{BACKPORTS}apt-get install -y --no-install-recommends systemd")
     file = system.path("/root/site/balancer.yaml")
     file.write_text(
@@ -201,12 +233,40 @@ def test_the_service_of_the_debian_package_serves_http3_and_locks(folder: Path, 
                 assert systemd.shell(LOCK_SCRIPT, Path("/"), "/usr/bin").split()[-1] == "held"
 
 
+@pytest.mark.parametrize("suite", SUITES)
+def test_the_python_of_the_debian_package_trusts_the_cas_of_the_system(
+    folder: Path, files: Path, bare: Callable[[str], BareSystem], suite: str
+) -> None:
+    system = bare(suite).another(folder / f"cas-{suite}")
+    shutil.copy(only(files, "*.deb"), system.path("/root/balancer.deb"))
+    system.run("apt-get install -y --no-install-recommends /root/balancer.deb")
+    with closing(Origin(tls=server_side("127.0.0.1"))) as origin:
+        system.path("/etc/balancer/site.yaml").write_text(
+            "user: balancer\nadmin: {bind: '127.0.0.1:0'}\nshutdown_delay: 10ms\n"
+            "listeners: {web: {bind: '127.0.0.1:0', pool: app}}\n"
+            f"pools: {{app: {{backends: ['127.0.0.1:{origin.port}'], tls: {{}}}}}}\n"
+        )
+        daemon = system.command("balancer", "run", "/etc/balancer/site.yaml")
+        assert answer(daemon)[0] == 502
+        shutil.copy(authority().cert_path, system.path("/usr/local/share/ca-certificates/company.crt"))
+        system.run("update-ca-certificates")
+        assert answer(daemon)[0] == 200
+        # As a user's function does it, and with the socket layer, which must find the package's OpenSSL.
+        system.path("/root/function.py").write_text(
+            "import urllib.request\nfrom balancer.transport.sockets.layer.extension import TLS_MISSING\n"
+            f"print(urllib.request.urlopen('https://127.0.0.1:{origin.port}/').status, repr(TLS_MISSING))"
+        )
+        assert system.run("/usr/lib/balancer/bin/python3 /root/function.py").endswith("200 ''\n")
+
+
 def install(system: BareSystem, file: Path, packages: Path, **environ: str) -> str:
     """Run the commands of the documentation for a file. `packages` takes the place of the package index."""
     shutil.copytree(packages, system.path("/packages"))
     shutil.copy(file, system.path(f"/root/{file.name}"))
     system.path("/root/balancer.yaml").write_text(CONFIGURATION)
-    script = f"cd /root; python3 -m venv /opt/balancer; /opt/balancer/bin/pip install ./{file.name}"
+    script = (
+        f"cd /root; {PYTHON}/bin/python3 -m venv --clear /opt/balancer; /opt/balancer/bin/pip install ./{file.name}"
+    )
     system.run(script, PIP_NO_INDEX="1", PIP_FIND_LINKS="/packages", **environ)
     assert answer(system.command("/opt/balancer/bin/balancer", "run", "/root/balancer.yaml")) == (200, b"hello")
     return system.run("/opt/balancer/bin/balancer --version")
@@ -235,7 +295,7 @@ def test_the_sources_can_be_installed_on_a_system_with_a_compiler(
 ) -> None:
     """The test does not compile the sources again, because the wheel is built from them."""
     system = with_python.another(folder / "sources")
-    system.run("apt-get install -y --no-install-recommends gcc libc6-dev python3-dev")
+    system.run("apt-get install -y --no-install-recommends gcc libc6-dev")
     assert "(interpreted" in install(system, only(files, "balancer-*.tar.gz"), packages, BALANCER_COMPILE="no")
 
 

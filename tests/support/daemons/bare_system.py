@@ -5,18 +5,13 @@ The mounts of a system exist only in the mount namespaces of the programs that r
 
 import ctypes
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
-
 from tests.support.daemons.real_systemd import RealSystemd
 from tests.support.real_parts.programs import require_program
 
-_SUITES = {(3, 11): "bookworm", (3, 13): "trixie"}
-"""The releases of Debian by their Python."""
 _PATIENCE = 600.0  # seconds, for a download of packages
 _ENVIRON = {
     "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
@@ -53,11 +48,8 @@ class BareSystem:
             path.mkdir(parents=True)
 
     @classmethod
-    def new(cls, folder: Path) -> BareSystem:
-        """Create the system whose `python3` has the same minor version as the Python of the tests."""
-        suite = _SUITES.get(sys.version_info[:2])
-        if suite is None:
-            pytest.skip("no release of Debian has this Python")
+    def new(cls, folder: Path, suite: str) -> BareSystem:
+        """Create a system of this release of Debian, such as bookworm."""
         command = [str(require_program("debootstrap")), "--variant=minbase", suite, str(folder / "debian")]
         done = subprocess.run(command, capture_output=True, text=True, timeout=_PATIENCE, check=False)
         assert done.returncode == 0, done.stdout[-2000:] + done.stderr
