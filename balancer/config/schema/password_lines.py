@@ -29,6 +29,7 @@ class Kind(NamedTuple):
 
     pattern: re.Pattern[bytes]
     weak: str = ""
+    is_slow: bool = True  # a check takes many rounds of hashing
 
 
 KINDS: Final = {
@@ -38,9 +39,11 @@ KINDS: Final = {
     "yescrypt": Kind(re.compile(rb"\$y\$" + _BASE + rb"+\$" + _BASE + rb"{0,86}\$" + _BASE + rb"{43}")),
     "apr1": Kind(re.compile(rb"\$apr1\$[^$]{0,8}\$" + _BASE + rb"{22}")),
     "md5": Kind(re.compile(rb"\$1\$[^$]{0,8}\$" + _BASE + rb"{22}")),
-    "{SHA}": Kind(re.compile(rb"\{SHA\}[+/0-9A-Za-z]{27}="), weak="is fast to guess, because it has no salt"),
-    "{SSHA}": Kind(re.compile(rb"\{SSHA\}[+/0-9A-Za-z]{28,}={0,2}"), weak="is fast to guess"),
-    "{PLAIN}": Kind(re.compile(rb"\{PLAIN\}.*"), weak="is the password itself"),
+    "{SHA}": Kind(
+        re.compile(rb"\{SHA\}[+/0-9A-Za-z]{27}="), weak="is fast to guess, because it has no salt", is_slow=False
+    ),
+    "{SSHA}": Kind(re.compile(rb"\{SSHA\}[+/0-9A-Za-z]{28,}={0,2}"), weak="is fast to guess", is_slow=False),
+    "{PLAIN}": Kind(re.compile(rb"\{PLAIN\}.*"), weak="is the password itself", is_slow=False),
     "crypt": Kind(re.compile(_BASE + rb"{13}"), weak="covers only the first 8 characters of the password"),
 }
 """The kinds by name."""

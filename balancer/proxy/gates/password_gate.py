@@ -43,7 +43,7 @@ def users_of(login: model.BasicAuth, files: Mapping[str, bytes]) -> Users:
 @functools.lru_cache(maxsize=LISTS_REMEMBERED)
 def _users(lines: bytes, content: bytes) -> Users:
     hashes = {**read_lines(lines).users, **read_lines(content).users}
-    slow = next((stored for stored in hashes.values() if KINDS[kind_of(stored)].package), b"")
+    slow = next((stored for stored in hashes.values() if KINDS[kind_of(stored)].is_slow), b"")
     last = b"/" if slow.endswith(b".") else b"."
     return Users(hashes, slow[:-1] + last if slow else b"{SHA}" + b"A" * 27 + b"=")
 
