@@ -28,7 +28,6 @@ from balancer.migration.writer import write
 _UNKNOWN: Final = "this is no configuration of nginx, HAProxy, Caddy or Traefik; if it is one, name it with --from"
 _READERS: Final = {"nginx": read_nginx, "haproxy": read_haproxy, "caddy": read_caddy, "traefik": read_traefik}
 _TRAEFIK: Final = re.compile(r"\btraefik\.")
-_LINES_SHOWN: Final = 5
 _TRIALS_MAX: Final = 50  # each variable that is tried alone costs a whole import
 _LABELS: Final = (
     "no import is needed, because the balancer reads the labels of containers itself; write `containers: {}` into its "
@@ -172,10 +171,6 @@ class _Template:
         plan = _READERS[self._kind](files, environment)
         plan.source = files.name(files.main)
         plan.original = "\n".join(files.texts)
-        for name, lines in files.old_encodings.items():
-            shown = ", ".join(map(str, lines[:_LINES_SHOWN])) + (" and more" if len(lines) > _LINES_SHOWN else "")
-            where = f"{name} is not in UTF-8 (line {shown}), so it was read as Windows-1252."
-            plan.advise(f"{where} Compare the letters that are not English, or save it as UTF-8 and import again.")
         return plan, environment
 
 

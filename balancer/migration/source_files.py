@@ -13,7 +13,7 @@ from typing import Final
 
 from balancer.config.hints.pasted_text import other_format
 from balancer.migration.plan import MigrationError
-from balancer.text_encoding import EncodingError, decoded_leniently
+from balancer.text_encoding import EncodingError, decoded_lines
 
 FILES_MAX: Final = 1000  # our own `include` has the same limit
 # The maximum size of the whole configuration. Only long lists of addresses make a configuration larger.
@@ -24,6 +24,7 @@ _USUAL_FOLDERS: Final = (
     "/etc/traefik",
 )
 _NO_SITES: Final = re.compile(r"/(default\.d|modules(-enabled)?)/\*[^/]*$")
+_COMMENT_LINE: Final = re.compile(rb"(?m)^[ \t]*#[^\r\n\0]*")
 _TEMPLATE: Final = re.compile(r"\{\{.*?\}\}|\{%.*?%\}|<%.*?%>", re.DOTALL)
 
 
@@ -43,8 +44,6 @@ class SourceFiles:
     def __init__(self, main: str) -> None:
         self.main = os.path.abspath(main)
         self.folder = os.path.dirname(self.main)
-        # The files that are not in UTF-8, each with the numbers of its invalid lines. Comments are ignored.
-        self.old_encodings: dict[str, list[int]] = {}
         self.texts: list[str] = []
         self._mounted: list[str] = []
         self._count = 0
@@ -67,13 +66,9 @@ class SourceFiles:
         if other:
             raise MigrationError(f"{self.name(path)} {other}")
         try:
-            text, wrong = decoded_leniently(data)
+            text = decoded_lines(data, _COMMENT_LINE)
         except EncodingError as error:
-            raise MigrationError(f"{self.name(path)}:{error.line}: {error}") from None
-        lines = text.split("\n") if wrong else []
-        wrong = [number for number in wrong if not lines[number - 1].lstrip().startswith("#")]
-        if wrong:
-            self.old_encodings[self.name(path)] = wrong
+            raise MigrationError(f"{self.name(path)}:{error.line}:{error.column}: {error}") from None
         self.texts.append(text)
         return text
 

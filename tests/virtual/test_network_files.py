@@ -97,6 +97,12 @@ def test_a_broken_file_changes_nothing_and_an_empty_one_matches_nobody(
     assert "previous list" not in str(virtual.admin("/api/v1/status"))
 
 
+def test_a_comment_may_have_any_encoding(virtual: VirtualDaemon, listed: Path) -> None:
+    listed.write_text(f"# Büro\r\n{VISITOR} ; Köln\r\n", encoding="cp1252")
+    virtual.start(site("deny: {file: list}", ""))
+    assert statuses(virtual, VISITOR, OTHER) == [403, 200]
+
+
 def test_a_file_that_is_being_written_opens_nothing(virtual: VirtualDaemon, listed: Path) -> None:
     listed.write_text(f"{VISITOR}\n")
     virtual.start(site("allow: {file: list}"))

@@ -1,5 +1,6 @@
 """Reads and checks files of networks, and packs them for the workers. This takes too long for an event loop."""
 
+import re
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
@@ -11,9 +12,10 @@ from balancer.daemon.loading.tls_checks import Finding, unreadable_because
 from balancer.errors import BalancerError
 from balancer.protocols.http1.network_table import NetworkTable, pack
 from balancer.protocols.http1.network_text import NETWORKS_MAX, parse_networks
-from balancer.text_encoding import EncodingError, decoded_leniently
+from balancer.text_encoding import EncodingError, decoded_lines
 
 FILE_BYTES: Final = 16 * 1024 * 1024  # room for NETWORKS_MAX usual lines
+_COMMENT: Final = re.compile(rb"[#;][^\r\n\0]*")
 
 
 class UnfitNetworksError(BalancerError):
@@ -36,7 +38,7 @@ def read_networks(entry: str) -> NetworkFile:
         if len(content) > FILE_BYTES:
             advice = "remove comments, or join neighbours into larger networks"
             raise UnfitNetworksError(f"{path} is larger than {FILE_BYTES // 1024**2} MiB; {advice}")
-        text, _ = decoded_leniently(content)
+        text = decoded_lines(content, _COMMENT)
         return NetworkFile(pack(parse_networks(text, path)), text.endswith("\n"))
     except EncodingError as error:
         raise UnfitNetworksError(f"{path}:{error.line}: {error}") from None

@@ -3,6 +3,7 @@
 Invariant: after the process has changed from root to another user, it acts as root only inside `with as_starter()`.
 """
 
+import codecs
 import grp
 import os
 import pwd
@@ -15,6 +16,7 @@ import msgspec
 
 from balancer.daemon.privileges.descriptor_limit import DESCRIPTORS_MAX
 from balancer.errors import BalancerError
+from balancer.text_encoding import CODECS
 from balancer.transport.sockets.linux import PR_SET_DUMPABLE, drop_capabilities, prctl, set_thread_euid
 
 # A worker needs this many descriptors for listening sockets, logs, the control channel, and connections that it
@@ -24,6 +26,9 @@ BUDGET_MIN = 64
 
 # These numbers are from linux/prctl.h, because Python has no names for them.
 _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL = 47, 4
+
+for _name in CODECS:
+    codecs.lookup(_name)  # after a change of user, the process may be unable to read the files of Python
 
 
 class PrivilegeError(BalancerError):

@@ -1,5 +1,6 @@
 """`balancer import`: the places of its output, and the files that it refuses."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -116,13 +117,17 @@ def test_the_product_is_recognised_from_the_content(text: str, name: str) -> Non
         'http://a.example {\n  respond "Grüße"\n}\n',
     ],
 )
-def test_non_ascii_letters_are_imported_correctly_from_each_encoding(tmp_path: Path, text: str, encoding: str) -> None:
+def test_non_ascii_letters_are_imported_correctly_or_refused(tmp_path: Path, text: str, encoding: str) -> None:
     path = tmp_path / "file"
     path.write_bytes(f"# Büro\n{text}".encode(encoding))
     result = run(path)
+    if encoding == "cp1252":
+        line = text[: text.index("Gr")].count("\n") + 2
+        assert result.exit_code == 2
+        assert re.search(rf"file:{line}:\d+: the byte 0xfc is not UTF-8; save the file as UTF-8", result.stderr)
+        path.write_bytes("# Büro\n".encode(encoding) + text.encode())
+        result = run(path)
     assert "Grüße" in result.stdout
-    line = text[: text.index("Gr")].count("\n") + 2
-    assert (f"file is not in UTF-8 (line {line}), so it was read as" in result.stderr) == (encoding == "cp1252")
 
 
 def test_the_from_option_selects_the_product_to_import(tmp_path: Path) -> None:

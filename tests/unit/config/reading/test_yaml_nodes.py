@@ -86,7 +86,7 @@ def test_a_byte_order_mark_is_skipped() -> None:
         ("é: \x07".encode(), 1, 4, "U+0007"),
         (b"ok: 1\n\xc3\xa9\xff: 2", 2, 2, "0xff is not UTF-8"),
         (b"a: \xff", 1, 4, "0xff is not UTF-8"),
-        (b"\xff\xfea", 1, 1, "begins like a file in UTF-16"),
+        (b"\xff\xfea", 1, 1, "the byte 0x61 is not UTF-16"),
         (b"a: {{ .Values.a }}", 1, 5, "fill in the {{ }} of a template first"),
     ],
 )
