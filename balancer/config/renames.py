@@ -12,7 +12,6 @@ Invariant: each old pool or server has at most one heir, and each new one has at
 from collections import Counter
 from collections.abc import Collection, Hashable, Iterable, Mapping
 from itertools import islice
-from types import MappingProxyType
 from zlib import crc32
 
 import msgspec
@@ -23,7 +22,7 @@ type Place = tuple[str, str]  # the names of a pool and of a backend
 type Address = tuple[str, int, str]  # host, port and path, either resolved or as in the file
 type Server = tuple[str, str, Address]  # the names of a pool and of a backend, and one address of this backend
 type Hosts = Mapping[str, Collection[str]]  # the IP addresses of some host names
-NO_HOSTS: Hosts = MappingProxyType({})
+NO_HOSTS: Hosts = frozendict()
 type _Pools = dict[str, list[Server]]
 type _Purposes = Mapping[str, int]
 

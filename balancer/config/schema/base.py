@@ -13,7 +13,7 @@ from pydantic_core import CoreSchema, core_schema
 from balancer.config import model
 from balancer.config.schema.scalars import is_off, is_on
 
-DERIVED = object()
+DERIVED = sentinel("DERIVED")
 """Marks a key that users may leave out, because the loader adds it before the schema sees the file."""
 
 

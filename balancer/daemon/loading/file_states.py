@@ -13,7 +13,7 @@ from balancer.daemon.privileges.privileges import as_starter
 PATHS_PER_SECOND = 500  # this takes 0.3 % of a core; with more paths, a watcher checks less often
 # Even on a busy machine, fewer seconds pass between reading a file and its first check.
 BEFORE_FIRST_CHECK = 60.0
-_UNKNOWN = object()  # unlike any state
+_UNKNOWN = sentinel("_UNKNOWN")
 
 
 class FileState(NamedTuple):
@@ -36,8 +36,8 @@ class Debouncer:
 
     def __init__(self) -> None:
         self.rests = False
-        self._last = _UNKNOWN
-        self._read = _UNKNOWN
+        self._last: object = _UNKNOWN
+        self._read: object = _UNKNOWN
 
     @property
     def has_changed(self) -> bool:

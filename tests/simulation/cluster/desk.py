@@ -12,7 +12,7 @@ from tests.simulation.cluster.processes import Process, Wait
 if TYPE_CHECKING:
     from tests.simulation.cluster.member import Member
 
-REFUSED = object()
+REFUSED = sentinel("REFUSED")
 """The answer if the member does not run. The request was not done."""
 
 type Answer = Callable[[object], None]
