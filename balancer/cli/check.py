@@ -17,6 +17,7 @@ from balancer.config.reading.shared_parts import shared_in
 from balancer.daemon.loading.config_file import SharedTexts, UnusableFileError, read_config, read_main
 from balancer.errors import ConfigError, Problem
 from balancer.python_process import IS_LINUX
+lazy from balancer.daemon.starting.start_checks import StartChecks  # only Linux has what it imports
 
 BAD = 1
 UNUSABLE = 2
@@ -54,8 +55,6 @@ def _machine_checks(path: str) -> tuple[Callable[[Loaded], list[Problem]], list[
     """Return the checks that depend on this machine, and the list that gets their notes."""
     if not IS_LINUX:
         return nothing_further, [_NOT_LINUX]
-    from balancer.daemon.starting.start_checks import StartChecks
-
     checks = StartChecks(path)
     return checks, checks.notes
 

@@ -11,6 +11,11 @@ from balancer.cli.running_daemon import admin_option, daemon_at, token_option
 from balancer.diagnosis.explaining.explanation import Explanation
 from balancer.diagnosis.explaining.question import Asked, Question, QuestionError, checked
 from balancer.errors import ConfigError
+lazy from balancer.cli.local_config import read_local_config
+lazy from balancer.daemon.loading.config_file import UnusableFileError
+lazy from balancer.daemon.loading.network_files import UnfitNetworksError, read_all_networks
+lazy from balancer.diagnosis.explaining.way import explain
+lazy from balancer.protocols.http1.network_sets import NETWORK_FILES
 
 _TIMEOUT: Final = 60.0  # seconds; the daemon tests every route, and answers only one question at a time
 
@@ -71,13 +76,6 @@ def _from_daemon(question: Question, admin: str | None, token_file: Path | None)
 
 def _from_file(asked: Asked, file: str) -> Explanation:
     """Explain the request from the file, its included files and its networks. Keys and passwords are not read."""
-    # These imports take most of the command's time, and they are not needed when the command asks the daemon.
-    from balancer.cli.local_config import read_local_config
-    from balancer.daemon.loading.config_file import UnusableFileError
-    from balancer.daemon.loading.network_files import UnfitNetworksError, read_all_networks
-    from balancer.diagnosis.explaining.way import explain
-    from balancer.protocols.http1.network_sets import NETWORK_FILES
-
     try:
         config = read_local_config(file).config
         NETWORK_FILES.use(read_all_networks(config))

@@ -13,7 +13,7 @@ import stat
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import Literal, NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
@@ -33,12 +33,10 @@ from balancer.daemon.privileges.runtime_dir import (
     temporary_folder,
 )
 from balancer.errors import BalancerError
-from balancer.text_encoding import EncodingError, decoded
 from balancer.transport.api.blocking_client import Connection
 from balancer.transport.api.connection_names import peer_uid
-
-if TYPE_CHECKING:
-    from balancer.cli.admin_settings import AdminSettings
+lazy from balancer.cli.admin_settings import AdminSettings, admin_settings
+lazy from balancer.text_encoding import EncodingError, decoded
 
 SYSTEM_FILE = "/etc/balancer/balancer.yaml"
 _SMALL_FILE_MAX = 16384  # bytes; enough for three paths, or for a token
@@ -241,8 +239,6 @@ class LocalDaemons:
                 yield _Daemon(folder, DaemonRecord(settings.url, path, settings.token_files), author)
 
     def _settings_in(self, path: str) -> tuple[AdminSettings, int]:
-        from balancer.cli.admin_settings import admin_settings  # most commands need neither YAML nor the schema
-
         content, author = read_regular_file(os.path.realpath(path), BYTES_MAX)
         return admin_settings(content, path, self._environ), author
 

@@ -14,9 +14,9 @@ import msgspec
 from balancer.cli.generated_token import Lookup, look_up
 from balancer.cli.local_daemons import Intent, LocalDaemons, NoDaemonError, WrittenToken
 from balancer.errors import BalancerError
-from balancer.text_encoding import EncodingError, decoded
 from balancer.transport.api.blocking_client import Connection
 from balancer.transport.api.http_client import ExchangeError, HttpClientError, Response
+lazy from balancer.text_encoding import EncodingError, decoded
 
 REFUSED = click.ClickException.exit_code
 NOT_REACHED = 2

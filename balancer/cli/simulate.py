@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -11,10 +11,13 @@ from balancer.config.model import STRATEGY_NAMES, StrategyName
 from balancer.config.schema import scalars
 from balancer.diagnosis.simulation.what_if import WhatIf, listed
 from balancer.errors import BalancerError, ConfigError
-
-if TYPE_CHECKING:
-    from balancer.diagnosis.simulation.access_log import Log
-    from balancer.diagnosis.simulation.load import Load
+lazy from balancer.cli.local_config import read_local_config
+lazy from balancer.cli.simulate_output import as_object, print_comparison
+lazy from balancer.daemon.loading.config_file import UnusableFileError
+lazy from balancer.diagnosis.simulation.access_log import Log
+lazy from balancer.diagnosis.simulation.comparison import Comparison
+lazy from balancer.diagnosis.simulation.input_file import read_input
+lazy from balancer.diagnosis.simulation.load import Load
 
 WEIGHT_MAX = 65535  # as in the configuration
 LIMIT_MAX = 1_000_000
@@ -125,11 +128,6 @@ def command(
 
     Exit status: 0 the results are printed, 1 a file cannot be used, 2 an option is wrong.
     """
-    # These imports load the data path, which `balancer --help` does not need.
-    from balancer.cli.simulate_output import as_object, print_comparison
-    from balancer.diagnosis.simulation.comparison import Comparison
-    from balancer.diagnosis.simulation.input_file import read_input
-
     settings = None if config is None else _settings(config)
     if pool is None and settings is not None and len(settings.pools) == 1:
         pool = settings.pools[0].name
@@ -149,9 +147,6 @@ def command(
 
 
 def _settings(path: str) -> model.Config:
-    from balancer.cli.local_config import read_local_config
-    from balancer.daemon.loading.config_file import UnusableFileError
-
     try:
         return read_local_config(path).config
     except UnusableFileError as error:

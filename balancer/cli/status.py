@@ -28,6 +28,7 @@ from balancer.cli.other_balancers import show_balancers
 from balancer.cli.pool_lines import clients_text, pool_lines
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, daemon_options, with_daemon_to_read
 from balancer.cli.terminal import printable, styled
+lazy from balancer.cli.status_tables import show_certificates, show_pools
 
 # Without --all, at most this many problems are shown. Further problems usually have the same cause.
 _PROBLEMS_MAX = 20
@@ -112,8 +113,6 @@ def command(
         click.echo(_all_clients(known.last_minute, summaries))
     troubled = {(part.pool, part.backend) for problem in problems for part in problem.parts}
     if every or pools or len(summaries) <= TABLES_MAX:
-        from balancer.cli.status_tables import show_pools  # tables need rich, which is slow to import
-
         show_pools(chosen, troubled, every=every)
     else:
         named = {pool for pool, _ in troubled}
@@ -127,8 +126,6 @@ def command(
     if known.cache is not None and not pools:
         click.echo(f"\n{styled('cache', bold=True)}  {summary(known.cache)}")
     if known.certificates and not pools:
-        from balancer.cli.status_tables import show_certificates
-
         show_certificates(known.certificates, every=every)
 
 

@@ -3,21 +3,17 @@
 import os
 from collections.abc import Sequence
 from copy import copy
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
-
-if TYPE_CHECKING:  # rich takes a fifth of a command's start, so only tables load it
-    from rich.console import Console
-    from rich.table import Column, Table
+lazy from rich.console import Console  # rich takes a fifth of a command's start
+lazy from rich.table import Column, Table
 
 # The maximum width of tables in a file or a pipe. Lines can be shorter, because they have no spaces at their end.
 WIDTH_PIPED: Final = 250
 
 
 def table_console() -> Console:
-    from rich.console import Console
-
     console = Console(emoji=False)  # `:100:` in an IPv6 address is no emoji
     return console if console.is_terminal else Console(emoji=False, width=WIDTH_PIPED)
 

@@ -1,6 +1,7 @@
 """Checks the contracts in pyproject.toml: imports go only downward, and modules that make decisions do no I/O."""
 
 import ast
+import re
 import shutil
 import subprocess
 import sys
@@ -26,6 +27,7 @@ BREACHES = (  # the file, its new line, and a part of the report
     ("balancing/__init__.py", "import random", "balancer.balancing -> random"),
     ("balancing/backend.py", "import balancer.telemetry.metrics", "balancing.backend -> balancer.telemetry.metrics"),
     ("errors.py", "import balancer.protocols.http1", "balancer.errors -> balancer.protocols.http1"),
+    ("cli/status.py", "lazy import structlog", "balancer.cli.status -> structlog"),
     ("misc.py", "", "balancer.misc"),  # in no layer
 )
 
@@ -136,6 +138,32 @@ def test_a_daemon_that_serves_imports_none_of_our_modules(project: Path, last: s
     late = {name for module in loaded & files.keys() for name in late_imports(files[module])} & files.keys()
     assert "balancer.transport.tls.member_tls" in late
     assert [name for name in late - loaded if not name.startswith(AT_THE_START)] == []
+
+
+LAZY = re.compile(r"^lazy (import|from) |__lazy_modules__|set_lazy_imports", re.MULTILINE)
+
+
+@pytest.mark.ci
+def test_only_commands_import_lazily(project: Path) -> None:
+    """A daemon would import from files that pip has replaced, and mypyc imports at once.
+
+    The contracts let no other package import a command, so a daemon has only those that `balancer run` loads.
+    """
+    lazy = {
+        ".".join(path.relative_to(project).with_suffix("").parts).removesuffix(".__init__")
+        for path in project.glob("balancer/**/*.py")
+        if LAZY.search(path.read_text(encoding="utf-8"))
+    }
+    assert "balancer.cli.status" in lazy
+    assert {name for name in lazy if not name.startswith("balancer.cli.")} == set()
+
+    code = "import sys, balancer.cli.main, balancer.cli.run; print(*sys.modules)"
+    in_daemon = set(subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60).split())
+    assert lazy & (in_daemon | late_imports(project / "balancer/cli/run.py")) == set()
+
+    compiled = (project / "setup.py").read_text(encoding="utf-8").partition('DATA_PATH = """')[2].partition('"""')[0]
+    assert "proxy" in compiled
+    assert not re.search(r"^cli\b", compiled, re.MULTILINE)
 
 
 @pytest.mark.ci

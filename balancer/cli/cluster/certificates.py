@@ -4,6 +4,8 @@ import errno
 
 import click
 
+lazy from balancer.cli.cluster.certificate_files import CertificateFiles, make_clients, make_members, read_cluster
+
 
 @click.command("certificates")
 @click.argument("config")
@@ -23,9 +25,6 @@ def certificates(config: str, clients: tuple[str, ...], folder: str | None) -> N
     The command prints which files each member needs, and the line for its configuration file. To renew all
     certificates of the directory, also those of clients, run it again and copy the new files. Members need no restart.
     """
-    # These modules and their libraries take a second to load, and no other command of the group needs them.
-    from balancer.cli.cluster.certificate_files import CertificateFiles, make_clients, make_members, read_cluster
-
     cluster = read_cluster(config)
     files = CertificateFiles(config, folder)
     try:

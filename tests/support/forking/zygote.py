@@ -25,13 +25,13 @@ MESSAGE_MAX = 128 * 1024
 
 
 def _import_all_named_in(module: str) -> None:
-    """Also the imports within functions, by which a command delays its costly modules."""
+    """Also lazy imports and those within functions, by which a command delays its costly modules."""
     spec = find_spec(module)
     if spec is None or spec.origin is None:
         raise ModuleNotFoundError(module)
     for node in ast.walk(ast.parse(Path(spec.origin).read_bytes())):
         if isinstance(node, ast.Import | ast.ImportFrom):
-            exec(ast.unparse(node), {})
+            exec(ast.unparse(node).removeprefix("lazy "), {})
 
 
 def _preload(program: str) -> None:
