@@ -12,7 +12,8 @@ from typing import Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from balancer.admin.problems.kinds import FILE_REFUSED, Problem
+from balancer.admin.problems import kinds
+from balancer.admin.problems.kinds import Problem
 from balancer.telemetry import events
 from balancer.telemetry.recent_events import LoggedEvent, Value
 from balancer.transport.api.http_message import Request
@@ -25,6 +26,16 @@ _MEMBER: Final = "/api/v1/upgrade/member"  # a predecessor asks this, and may no
 READABLE: Final = frozenset((*PROBES, "/metrics", _MEMBER, *(f"/api/v1/{name}" for name in _OF_MONITORING)))
 _PLACE: Final = re.compile(r".*?:\d+:\d+(?=: )")
 _QUOTED: Final = re.compile(r"`.*", re.DOTALL)
+_IN_THE_LOG: Final = "the log has the text"
+# These fields quote the configuration, labels, or what a user's program has printed.
+_QUOTING_FIELDS: Final = {
+    events.UPGRADE_FAILED: "error",
+    events.SHARED_CONFIG_PUSHED: "summary",
+    events.LABELS_REFUSED: "problem",
+    events.FUNCTION_FAILED: "error",
+    events.FUNCTION_PRINTED: "text",
+    events.SCRIPT_REPORTED_ERRORS: "message",
+}
 
 
 class Access(Enum):
@@ -62,24 +73,35 @@ class TokenSource(Protocol):
     async def current(self) -> Tokens: ...
 
 
-def places_of(mistakes: Iterable[str]) -> list[str]:
+def _places_of(mistakes: Iterable[str]) -> list[str]:
     """Return only where the mistakes of a configuration are. Their messages quote the wrong values."""
     places = (found[0] if (found := _PLACE.match(mistake)) else "the file" for mistake in mistakes)
     return [f"{place}: `balancer check` and the log have the reason" for place in dict.fromkeys(places)]
 
 
 def problems_without_values(problems: Iterable[Problem]) -> list[Problem]:
-    return [
-        replace(each, details=tuple(places_of(each.details))) if each.kind == FILE_REFUSED.name else each
-        for each in problems
-    ]
+    return [_problem_without_values(each) for each in problems]
+
+
+def _problem_without_values(problem: Problem) -> Problem:
+    match problem.kind:
+        case kinds.FILE_REFUSED.name:
+            return replace(problem, details=tuple(_places_of(problem.details)))
+        case kinds.FUNCTION_DOWN.name:
+            return replace(problem, text=f"{problem.reason}: its process cannot start; the log has the reason")
+        case kinds.CONTAINERS.name if problem.reason == kinds.OF_LABELS:
+            container, _, _ = problem.text.partition(": ")
+            return replace(problem, text=f"{container}: its labels have a mistake; `balancer containers` shows it")
+    return problem
 
 
 def without_values(logged: LoggedEvent) -> dict[str, Value]:
     """Return the fields of an event without the values of the configuration that they quote."""
     fields = logged.fields
     if logged.event == events.RELOAD_REFUSED and isinstance(mistakes := fields.get("problems"), list):
-        return {**fields, "problems": places_of(mistakes)}
+        return {**fields, "problems": _places_of(mistakes)}
+    if name := _QUOTING_FIELDS.get(logged.event):
+        return {**fields, name: _IN_THE_LOG}
     if isinstance(changes := fields.get("changes"), list):
         return {**fields, "changes": [_QUOTED.sub("changed", change) for change in changes]}
     return fields

@@ -33,6 +33,7 @@ from balancer.cli.temporary_daemon import (
     is_free,
     reserve_port,
 )
+from balancer.daemon.privileges.runtime_dir import GENERATED_TOKEN
 
 _NAMES = ("red", "green", "blue")
 _COLUMNS = (*_NAMES, "waiting", FAILED)
@@ -157,7 +158,7 @@ class Backend:
 
 
 class Demo:
-    """The running demo. `cleanup` ends its processes and removes its files. `token` protects the admin address."""
+    """The running demo. `cleanup` ends its processes and removes its files. `token` is needed beyond loopback."""
 
     def __init__(self, cleanup: ExitStack, bind: str, admin_bind: str, token: str | None) -> None:
         folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="balancer-demo-")))
@@ -172,6 +173,7 @@ class Demo:
             click.echo(f"{label} {url}")
         self._url = _reachable(urls["listening demo"])
         self._admin = RunningDaemon(_reachable(urls["admin"]), token)
+        self._token = token or (folder / GENERATED_TOKEN).read_text(encoding="ascii").strip()
         self._clients = Clients(self._url.removeprefix("http://"))
         self._due = time.monotonic()  # when the last request was due
 
@@ -217,9 +219,7 @@ class Demo:
         self._print_dashboard()
 
     def _print_dashboard(self) -> None:
-        click.echo(f"Open the dashboard: {self._admin.url}/")
-        if self._admin.token:
-            click.echo(f"It asks for this token: {self._admin.token}")
+        click.echo(f"Open the dashboard: {self._admin.url}/#token={self._token}")
 
     def _print_state(self, backend: Backend) -> None:
         try:
@@ -283,7 +283,7 @@ def _own_address(context: click.Context, option: click.Parameter, host: str) -> 
     default=LOOPBACK,
     show_default=True,
     callback=_own_address,
-    help="Address of both ports. A container needs 0.0.0.0. Beyond loopback, the dashboard asks for a printed token.",
+    help="Address of both ports. A container needs 0.0.0.0. Beyond loopback, even reading needs the printed token.",
 )
 def command(port: int | None, admin_port: int | None, host: str) -> None:
     """Run three small backends, and a balancer in front of them, on loopback. This needs no configuration file.

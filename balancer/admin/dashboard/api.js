@@ -20,6 +20,18 @@ export const hasToken = () => sessionStorage.getItem(TOKEN_KEY) !== null;
 export const keepToken = (token) => sessionStorage.setItem(TOKEN_KEY, token);
 export const forgetToken = () => sessionStorage.removeItem(TOKEN_KEY);
 
+/** Take the token from a link that ends with `#token=TOKEN`. Browsers send no fragment, so no log gets it. */
+export function takeTokenFromAddress() {
+  const [, token] = location.hash.match(/^#token=([!-~]+)$/) ?? [];
+  if (!token) return false;
+  keepToken(token);
+  history.replaceState(null, "", location.pathname + location.search);
+  return true;
+}
+
+/** Its event "token_required" says that the daemon has refused a request without the right token. */
+export const refusals = new EventTarget();
+
 /** Fetch a path below /api/v1, and return the answer. Throws ApiError. */
 export const read = (path, query = {}) => send("GET", `${path}?${new URLSearchParams(query)}`, undefined, READ_MS);
 
@@ -50,5 +62,6 @@ async function send(method, path, body, patience) {
     throw new ApiError(error.name === "TimeoutError" ? `no answer in ${patience / 1000} s` : "the connection failed");
   }
   if (response.ok) return answer;
+  if (answer?.error?.code === "token_required") refusals.dispatchEvent(new Event("token_required"));
   throw answer?.error?.message ? new ApiError(answer.error.message, answer) : new ApiError(`status ${response.status}`);
 }

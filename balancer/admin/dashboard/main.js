@@ -2,7 +2,7 @@
 //
 // Invariant: one refresh runs at a time. Automatic refreshes stop while the tab is hidden or the page is paused.
 
-import { forgetToken, hasToken, keepToken, outcomeOf, read } from "./api.js";
+import { forgetToken, hasToken, keepToken, outcomeOf, read, refusals, takeTokenFromAddress } from "./api.js";
 import { BackendDialog } from "./backend_dialog.js";
 import { showCache } from "./cache.js";
 import { showCluster } from "./cluster.js";
@@ -34,6 +34,7 @@ let balancers = {};
 let largeRow = ALL_TRAFFIC; // the row that the large plots show
 let cursor = null;
 let paused = false;
+let asksForToken = false; // the form is open
 
 // ---- refreshing
 
@@ -149,15 +150,32 @@ function notice() {
 }
 
 function showTokenForm() {
-  byId("token-form").hidden = !needsToken();
-  byId("reload").hidden = byId("pause").hidden = needsToken();
-  if (needsToken()) {
-    if (hasToken()) show(byId("token-refused"), "The daemon has refused the token.");
-    forgetToken();
-    for (const dialog of document.querySelectorAll("dialog")) dialog.close();
-    byId("token").focus();
-  }
+  byId("token-form").hidden = !asksForToken;
+  byId("reload").hidden = byId("pause").hidden = byId("close-token").hidden = needsToken();
+  byId("enter-token").hidden = hasToken() || asksForToken;
   byId("forget-token").hidden = !hasToken();
+}
+
+function askForToken() {
+  if (hasToken()) show(byId("token-refused"), "The daemon has refused the token.");
+  forgetToken();
+  for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+  asksForToken = true;
+  showTokenForm();
+  byId("token").focus();
+}
+
+function closeTokenForm() {
+  asksForToken = false;
+  show(byId("token-refused"));
+  showTokenForm();
+}
+
+/** Without a written token, the daemon shows its data to everybody. So only a closed path reveals a wrong token. */
+async function tryToken() {
+  closeTokenForm();
+  await outcomeOf(read("process"));
+  refresh();
 }
 
 function showTraffic() {
@@ -182,9 +200,12 @@ byId("token-form").onsubmit = (event) => {
   event.preventDefault();
   keepToken(byId("token").value.trim());
   byId("token").value = "";
-  show(byId("token-refused"));
-  refresh();
+  tryToken();
 };
+byId("enter-token").onclick = askForToken;
+byId("close-token").onclick = closeTokenForm;
+refusals.addEventListener("token_required", askForToken);
+addEventListener("hashchange", () => takeTokenFromAddress() && tryToken());
 byId("forget-token").onclick = () => {
   forgetToken();
   refresh();
@@ -223,4 +244,5 @@ addEventListener("resize", () => {
 });
 document.addEventListener("visibilitychange", () => needsToken() || refreshIn(0));
 
-refresh();
+if (takeTokenFromAddress()) tryToken();
+else refresh();

@@ -594,6 +594,7 @@ ADDRESS_LIST_UNUSABLE = _kind(
     "A file with networks is missing or invalid, so its previous content still applies.",
     "Correct the file. The balancer then uses it without a reload.",
 )
+OF_LABELS = "labels"  # the `reason` of a problem of the next kind that quotes labels
 CONTAINERS = _kind(
     "containers",
     "containers",

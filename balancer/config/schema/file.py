@@ -86,13 +86,12 @@ class Admin(Base):
     bind: Annotated[list[BindForm], OneOrMany()] = key(
         "127.0.0.1:9901",
         description="Address or list of addresses: host:port, [v6]:port, unix:/path, or {path, mode}. 127.0.0.1:9901: "
-        "only programs on this machine can reach metrics and controls. A Unix socket gets mode 0600.",
+        "only programs on this machine can reach it. A Unix socket gets mode 0600, so it needs no generated token.",
     )
     token_file: FilePath | None = key(
         None,
-        description="File with the bearer token that each request must contain. Unset: only possible on loopback, "
-        "where the other users of the machine are trusted, and on a Unix socket, where its file mode "
-        "limits access.",
+        description="File with the bearer token that each request must contain. Unset: only possible on loopback and "
+        "on Unix sockets. The daemon then generates a token, and requests without it can only read metrics and status.",
     )
     read_token_file: FilePath | None = key(
         None,

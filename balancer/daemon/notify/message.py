@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from balancer.admin.problems.kinds import Problem
+from balancer.admin.tokens import problems_without_values
 
 TEXT_MAX: Final = 3800  # characters; Slack divides a text of more than 4,000 into several messages
 PART_MAX: Final = 500  # characters of one cause or remedy, with its escapes
@@ -63,6 +64,7 @@ def _count(problems: int) -> str:
 
 
 def _cause(problem: Problem) -> str:
+    [problem] = problems_without_values([problem])  # a chat has more readers than the configuration
     return _code("; ".join((f"{problem.place}: {problem.text}", *problem.details)))
 
 

@@ -541,3 +541,37 @@ def test_the_page_asks_for_the_token_and_keeps_it_only_in_the_tab(browser: Page,
         browser.press("Enter")
         browser.wait_for("#notice", "The daemon does not answer: the connection failed.")
         browser.leave()
+
+
+def test_everybody_reads_the_page_and_an_action_asks_for_the_generated_token(browser: Page, tmp_path: Path) -> None:
+    with Daemon(configuration(workers=1), tmp_path) as daemon:
+        browser.visit(daemon.admin)
+        browser.load("/")
+        assert "/hello" not in browser.wait_for("#routes", "hello")
+        assert browser.text("#token-form") == ""
+        browser.click("#reload")
+        browser.wait_for("#token-form", "run balancer token on")
+        browser.click("#close-token")
+        assert browser.text("#token-form") == ""
+        browser.click("#enter-token")
+        browser.enter("wrong")
+        browser.press("Enter")
+        browser.wait_for("#token-refused", "refused")
+        browser.enter(daemon.token)
+        browser.press("Enter")
+        browser.wait_for("#routes", "/hello")
+        browser.click("#reload")
+        browser.wait_for("#reload-result", "A reload changes nothing.")
+
+
+def test_a_link_carries_the_token_and_the_page_removes_it_from_the_address(browser: Page, tmp_path: Path) -> None:
+    with Daemon(configuration(workers=1), tmp_path) as daemon:
+        open_dashboard(browser, daemon.admin)
+        browser.wait_for("#routes", "/hello")
+        assert browser.run("location.href") == f"{daemon.admin}/"
+        browser.click("#forget-token")
+        browser.wait_for("#enter-token")
+        browser.run(f"location.hash = 'token={daemon.token}'")  # the link is pasted into the open tab
+        browser.wait_for("#forget-token")
+        assert browser.run("location.href") == f"{daemon.admin}/"
+        assert daemon.token not in daemon.stderr + daemon.stdout

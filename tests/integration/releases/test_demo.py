@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from balancer.cli.local_daemons import LocalDaemons
+from loadtest.admin_token import generated_token
 from tests.support.daemons.daemon import wait_until
 from tests.support.daemons.printed_commands import shell
 
@@ -164,6 +165,13 @@ def test_beyond_loopback_the_admin_address_needs_the_printed_token(tmp_path: Pat
         *_, metrics, status = re.findall(r"^  (\S.*)", (reader.folder / "said").read_text(), re.MULTILINE)
         reader.expect(metrics, "... balancer_requests_total ...")
         reader.expect(status, "... blue ...")
+        assert f"http://127.0.0.1:9901/#token={metrics.split()[-1]}\n" in (reader.folder / "said").read_text()
+
+
+def test_the_link_to_the_dashboard_has_the_token() -> None:
+    with running_demo("--port", "0", "--admin-port", "0") as demo:
+        token = generated_token(f"http://{demo.admin}")
+        assert f"Open the dashboard: http://{demo.admin}/#token={token}" in demo.said
 
 
 def counts(lines: list[str]) -> list[dict[str, int]]:

@@ -13,6 +13,7 @@ REAL = (
     "coordination/test_early_member.py",
     "operations/test_current_folder.py",
     "operations/test_fork_server.py",
+    "operations/test_generated_token.py",
     "operations/test_local_commands.py",
     "operations/test_lost_supervisor.py",
     "operations/test_other_user.py",

@@ -1,5 +1,6 @@
 """The dashboard of a daemon in a real browser."""
 
+from loadtest.admin_token import generated_token
 from tests.support.real_parts.browser_page import Page
 
 # The page shows words between backticks as code. This script puts the backticks back.
@@ -17,9 +18,11 @@ _FIRST_PROBLEM = """(() => {
 
 
 def open_dashboard(page: Page, admin_url: str) -> None:
-    """Load the dashboard, and wait until it shows data."""
+    """Load the dashboard with the generated token, if there is one, and wait until it shows data."""
+    token = generated_token(admin_url)
+    page.leave()  # a new fragment alone would load nothing
     page.visit(admin_url)
-    page.load("/")
+    page.load(f"/#token={token}" if token else "/")
     page.wait_for("#problems h2")
 
 

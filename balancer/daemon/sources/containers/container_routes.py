@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from balancer.admin.containers import ContainerList, ShownContainer, ShownRouter
-from balancer.admin.problems.kinds import CONTAINERS, Problem
+from balancer.admin.problems.kinds import CONTAINERS, OF_LABELS, Problem
 from balancer.backoff import Backoff
 from balancer.config.labels.checked import Checker
 from balancer.config.labels.container import Container
@@ -286,7 +286,8 @@ class ContainerRoutes(Source):
         if self._settings is None:
             return []
         lost = [f"the API {self._settings.api} does not answer: {self._lost}"] if self._lost else []
-        return [CONTAINERS.problem(str(each)) for each in (*lost, *sorted(self._reported))]
+        of_labels = (CONTAINERS.problem(str(each), reason=OF_LABELS) for each in sorted(self._reported))
+        return [*map(CONTAINERS.problem, lost), *of_labels]
 
     def shown(self) -> ContainerList:
         """Return all containers and routers for the command `balancer containers`."""
