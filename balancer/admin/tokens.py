@@ -87,6 +87,9 @@ def _problem_without_values(problem: Problem) -> Problem:
     match problem.kind:
         case kinds.FILE_REFUSED.name:
             return replace(problem, details=tuple(_places_of(problem.details)))
+        case kinds.UPGRADE_FAILED.name:
+            outcome, _, _ = problem.text.partition(": ")
+            return replace(problem, text=f"{outcome}; the log has the reason")
         case kinds.FUNCTION_DOWN.name:
             return replace(problem, text=f"{problem.reason}: its process cannot start; the log has the reason")
         case kinds.CONTAINERS.name if problem.reason == kinds.OF_LABELS:

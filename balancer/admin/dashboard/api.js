@@ -50,7 +50,8 @@ export async function outcomeOf(request) {
 
 async function send(method, path, body, patience) {
   const headers = body ? { "Content-Type": "application/json" } : {};
-  if (hasToken()) headers.Authorization = `Bearer ${sessionStorage.getItem(TOKEN_KEY)}`;
+  const token = sessionStorage.getItem(TOKEN_KEY);
+  if (token !== null) headers.Authorization = `Bearer ${token}`;
   const options = { method, headers, body, cache: "no-store", signal: AbortSignal.timeout(patience) };
   let response, answer;
   try {
@@ -62,6 +63,7 @@ async function send(method, path, body, patience) {
     throw new ApiError(error.name === "TimeoutError" ? `no answer in ${patience / 1000} s` : "the connection failed");
   }
   if (response.ok) return answer;
-  if (answer?.error?.code === "token_required") refusals.dispatchEvent(new Event("token_required"));
+  const isCurrent = token === sessionStorage.getItem(TOKEN_KEY); // the user may have entered another one meanwhile
+  if (isCurrent && answer?.error?.code === "token_required") refusals.dispatchEvent(new Event("token_required"));
   throw answer?.error?.message ? new ApiError(answer.error.message, answer) : new ApiError(`status ${response.status}`);
 }

@@ -315,7 +315,7 @@ def test_a_second_signal_ends_the_daemon_at_once(tmp_path: Path, origin: int) ->
             time.sleep(ONE_STOP)  # sooner it would be the same wish
             assert daemon.stop(timeout=PATIENCE) == 0
         assert not any(map(is_alive, pids))
-        assert os.listdir(daemon.runtime_dir) == ["lock"]
+        assert sorted(os.listdir(daemon.runtime_dir)) == ["generated-token", "lock"]
 
 
 @pytest.mark.ci

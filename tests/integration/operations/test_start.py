@@ -48,7 +48,7 @@ def test_a_ready_daemon_prints_its_addresses_and_serves_there(tmp_path: Path) ->
         assert metric(daemon, "balancer_worker_up") == 2
         assert daemon.stop() == 0
         assert not path.exists()
-        assert os.listdir(daemon.runtime_dir) == ["lock"]
+        assert sorted(os.listdir(daemon.runtime_dir)) == ["generated-token", "lock"]
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,7 @@ def test_a_daemon_of_root_changes_its_user_after_it_has_bound_its_addresses() ->
                 assert "0" not in (real, effective), "more in test_other_user.py"
             assert get(daemon.address("web"), "/hello") == (200, HELLO)
             assert daemon.stop() == 0
-            assert os.listdir(daemon.runtime_dir) == ["lock"]
+            assert sorted(os.listdir(daemon.runtime_dir)) == ["generated-token", "lock"]
 
 
 # ---- other signals
@@ -175,7 +175,6 @@ main()
 def test_commands_get_clear_answers_before_the_first_configuration_is_in_use(tmp_path: Path) -> None:
     """DNS, Kubernetes and functions can delay the start for seconds, while the admin address answers already."""
     (port,) = free_ports(1)
-    admin = ("127.0.0.1", port)
 
     def command(*words: str) -> subprocess.CompletedProcess[str]:
         line = [sys.executable, "-m", "balancer", *words, "--admin", f"127.0.0.1:{port}"]
@@ -189,6 +188,8 @@ def test_commands_get_clear_answers_before_the_first_configuration_is_in_use(tmp
         program = [sys.executable, "-c", WAITS_FOR_A_FILE]
         with Daemon(content, tmp_path, program=program, current_folder=tmp_path, ready_within=0) as daemon:
             assert wait_until(lambda: is_listening(port), PATIENCE)
+            daemon.admin = f"http://127.0.0.1:{port}"  # it has not printed its address yet
+            admin = daemon.admin_address
             for path in ("/metrics", "/api/v1/status", "/api/v1/pools", "/api/v1/overview", "/api/v1/process"):
                 assert get(admin, path)[0] == 200, path
             status, body = get(admin, "/api/v1/config")

@@ -92,9 +92,9 @@ class Daemon:
                 raise
 
     def write(self, configuration: Mapping[str, Any] | str) -> None:
-        """Write the file, with the defaults of the constructor."""
+        """Write the file, with the defaults of the constructor. With `runtime_dir` None, it has no such key."""
         text = configuration if isinstance(configuration, str) else yaml.safe_dump(dict(configuration), sort_keys=False)
-        self.config_path.write_text(self.with_defaults(text))
+        self.config_path.write_text(self.with_defaults(text).replace("\nruntime_dir: null\n", "\n"))
 
     def with_defaults(self, text: str) -> str:
         """The text of a configuration file with the defaults of the constructor."""
