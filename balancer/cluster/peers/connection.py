@@ -6,6 +6,7 @@ It uses only callbacks (asyncio.Protocol), without a task, future or timer per f
 import asyncio
 import contextlib
 import enum
+import os
 import socket
 import ssl
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from balancer.clock import wall
 from balancer.cluster.peers.certificate_checks import explained, fault_of, is_alert
 from balancer.cluster.peers.frames import FRAME_MAX, FrameError, FrameReader, frame_bytes
 from balancer.cluster.peers.hello import HELLO_MAX, Channel, Handshake, HelloError, refusal
+from balancer.cluster.peers.peer_account import account_at
 from balancer.errors import BalancerError
 from balancer.transport.tls.x509 import read_der
 
@@ -211,19 +213,40 @@ class PeerConnection(asyncio.Protocol):
             self.end(End.BROKEN, f"more than {HELLO_MAX} bytes before it was accepted")
             return
         try:
-            self.write(self.handshake.take(payload))
+            reply = self.handshake.take(payload)
         except HelloError as error:
             if error.by_peer:
                 self.end(End.REFUSED_BY_PEER, error.reason)
             else:
                 self.refuse(error.reason)
             return
+        if self.handshake.accepted and self._end_if_stranger():
+            return
+        self.write(reply)
         if self.handshake.accepted:
             if self.handshake.purpose == "link":
                 self._deadline.cancel()
             self._reader.seal = self.handshake.incoming
             self._reader.limit = self.limits.frame
             self._opened(self)
+
+    def _end_if_stranger(self) -> bool:
+        """Without a secret or TLS, only its account shows that a program on this machine is a member."""
+        handshake, transport = self.handshake, self._transport
+        if handshake.secret or handshake.channel.encrypted or not handshake.channel.local:
+            return False
+        if transport is None or not isinstance(peer := transport.get_extra_info("peername"), tuple):
+            return False
+        try:
+            account = account_at(peer, transport.get_extra_info("sockname"))
+        except OSError as error:
+            self.refuse(f"members need a peer_secret_file here, because their accounts are unknown: {error.strerror}")
+            return True
+        if account is None:
+            self.end(End.LOST, "it hung up")
+        elif account not in (0, os.geteuid()):
+            self.refuse("members that run as different accounts need a peer_secret_file")
+        return self.closed
 
 
 def _channel_of(transport: asyncio.Transport, *, accepted: bool) -> Channel:

@@ -17,8 +17,18 @@ from balancer.cluster.engine.log_entry import Entry, NodeId
 from balancer.cluster.paxos.message import Canvass
 from balancer.cluster.peers import link as peer_link
 from balancer.cluster.peers.connection import End, Ending, PeerConnection, PeerError, PeerLimits
-from balancer.cluster.peers.frames import Answer, Ask, Forward, Frame, KeepAlive, Member, encode, frame_bytes
-from balancer.cluster.peers.hello import PeerIdentity
+from balancer.cluster.peers.frames import (
+    Answer,
+    Ask,
+    Forward,
+    Frame,
+    FrameReader,
+    KeepAlive,
+    Member,
+    encode,
+    frame_bytes,
+)
+from balancer.cluster.peers.hello import HELLO_MAX, NONCE_SIZE, Handshake, HelloError, PeerIdentity
 from balancer.cluster.peers.peers import Peers, Security
 from balancer.cluster.raft.message import Append, Heartbeat
 from balancer.config.model import ClusterTls
@@ -1009,3 +1019,33 @@ def test_a_message_of_the_other_engine_ends_the_connection(engine: str, foreign:
     with capture_logs() as logged:
         run(test)
     assert f"a message of {foreign}, but this member runs {engine}" in [line.get("reason") for line in logged]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another account")
+@pytest.mark.parametrize(("security", "refused"), [(None, True), (SECRET, False)])
+def test_another_account_of_this_machine_needs_the_secret(security: Security | None, refused: bool) -> None:
+    async def test() -> None:
+        one = Site(1, security)
+        os.seteuid(65534)
+        try:
+            with socket.socket() as sock:  # a socket belongs to the account that has made it
+                os.seteuid(0)
+                sock.connect(one.sock.getsockname())
+                reader, writer = await asyncio.open_connection(sock=sock.dup())
+        finally:
+            os.seteuid(0)
+        handshake = Handshake(
+            PeerIdentity(NUMBER, 2, uuid(2), "n2"), b"n" * NONCE_SIZE, security.secret if security else b""
+        )
+        frames = FrameReader(HELLO_MAX)
+        writer.write(handshake.begin())
+        with pytest.raises(HelloError, match="different accounts") if refused else contextlib.nullcontext():
+            while not handshake.accepted:
+                frames.feed(await reader.read(4096))
+                while (payload := frames.take()) is not None:
+                    writer.write(handshake.take(payload))
+        writer.close()
+        await writer.wait_closed()
+        await part(one)
+
+    run(test)
