@@ -157,9 +157,9 @@ class LocalDaemons:
 
     def token_for(self, url: str) -> WrittenToken | None:
         """Return the best written token of the daemon at `url` that this account may read."""
-        urls = {_by_loopback(url).replace("//localhost:", f"//{host}:") for host in ("127.0.0.1", "[::1]")}
+        urls = {by_loopback(url).replace("//localhost:", f"//{host}:") for host in ("127.0.0.1", "[::1]")}
         for daemon in self._running():
-            if _by_loopback(daemon.record.url) not in urls or not _is_local(daemon.record.url):
+            if by_loopback(daemon.record.url) not in urls or not is_local(daemon.record.url):
                 continue
             for path in daemon.record.token_files:
                 with suppress(OSError, ValueError, EncodingError):  # the command then asks for --token-file
@@ -286,16 +286,18 @@ def _is_same_file(one: str, other: str) -> bool:
         return False
 
 
-def _by_loopback(url: str) -> str:
+def by_loopback(url: str) -> str:
     return url.replace("//0.0.0.0:", "//127.0.0.1:").replace("//[::]:", "//[::1]:")
 
 
-def _is_local(url: str) -> bool:
+def is_local(url: str) -> bool:
+    return url.startswith("unix:") or is_own_address(urlsplit(url).hostname)
+
+
+def is_own_address(host: str | None) -> bool:
     """Only an address of this machine can be bound. A name does not count, because its address can change."""
-    if url.startswith("unix:"):
-        return True
     try:
-        family, _, _, _, address = socket.getaddrinfo(urlsplit(url).hostname, 0, flags=socket.AI_NUMERICHOST)[0]
+        family, _, _, _, address = socket.getaddrinfo(host, 0, flags=socket.AI_NUMERICHOST)[0]
         with socket.socket(family) as sock:
             sock.bind(address)
     except OSError:

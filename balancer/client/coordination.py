@@ -15,7 +15,7 @@ from balancer.client.backup import Backups
 from balancer.client.calls import Calls
 from balancer.client.claim import Name
 from balancer.client.election import Election
-from balancer.client.endpoints import Endpoints
+from balancer.client.endpoints import Endpoints, FindToken
 from balancer.client.environment import complete_access
 from balancer.client.holder import SHARED
 from balancer.client.kv import Keys, Text, prefix_range, to_bytes
@@ -48,6 +48,7 @@ class Coordination(Keys, Members, Backups, Users):
     - `environ`: the variables of the commands, such as BALANCER_ETCD_CA, which stand in for missing arguments. By
       default, those of the process.
     - `connect`: opens each connection and returns its socket. The addresses are then only names for error messages.
+    - `admin_token`: for commands. It finds the admin token of a member, for calls that have no user's token.
     - `clock` (monotonic seconds) and `rng`: for tests.
 
     Raises NotReachedError if an address is not valid. At the end of the `async with` block, the client stops renewing
@@ -66,6 +67,7 @@ class Coordination(Keys, Members, Backups, Users):
         tls: Tls | None = None,
         environ: Mapping[str, str] | None = None,
         connect: Callable[[], Awaitable[socket.socket]] | None = None,
+        admin_token: FindToken | None = None,
         clock: Callable[[], float] = time.monotonic,
         rng: Random | None = None,
     ) -> None:
@@ -74,7 +76,14 @@ class Coordination(Keys, Members, Backups, Users):
         urls, user, password, tls = complete_access(endpoints, user, password, tls, variables)
         login = Login(user, password if callable(password) else lambda: password, clock) if user else None
         self._endpoints = Endpoints(
-            urls, timeout=timeout, clock=clock, rng=drawn, login=login, tls=tls, connect=connect
+            urls,
+            timeout=timeout,
+            clock=clock,
+            rng=drawn,
+            login=login,
+            tls=tls,
+            connect=connect,
+            admin_token=admin_token,
         )
         self._calls = Calls(self._endpoints, exactly_once=exactly_once)
         self._background = Background()
@@ -89,6 +98,7 @@ class Coordination(Keys, Members, Backups, Users):
             tls=tls,
             environ={},
             connect=connect,
+            admin_token=admin_token,
         )
 
     def __reduce__(self) -> tuple[Callable[[], Coordination], tuple[()]]:

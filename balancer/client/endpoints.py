@@ -7,7 +7,7 @@ same rule ("write at most once": learning/api_guarantees.md, client/v3/retry.go)
 
 import asyncio
 import copy
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import count
@@ -56,6 +56,9 @@ _NOT_HERE = frozenset({LEARNER_REFUSES, "etcdserver: not capable", ONLY_TLS})
 # Every other member would give these refusals, too. So the client does not ask another member.
 _FINAL = frozenset(each.message for each in (UNKNOWN_SESSION, ALREADY_ANSWERED, ANSWER_TOO_LARGE, UNHEALTHY))
 
+type FindToken = Callable[[Server, float], Awaitable[str | None]]
+"""Returns the admin token for a member, or None, within the given seconds. Raises ExchangeError."""
+
 
 class Endpoints:
     """The servers of one cluster. The server that answered last is asked first.
@@ -75,11 +78,13 @@ class Endpoints:
         login: Login | None = None,
         tls: Tls | None = None,
         connect: OpenSocket | None = None,
+        admin_token: FindToken | None = None,
     ) -> None:
         self.timeout = timeout
         self.unanswered_changes = 0
         """Counts the attempts that a member may still apply later."""
         self._login = login
+        self._admin_token = admin_token
         self._tls = tls
         self._clock = clock
         self._rng = rng
@@ -195,7 +200,8 @@ class Endpoints:
                 # Without a majority, the cluster gives no new token. But some calls need no token.
                 token = ""
             share = max(until - self._clock(), _ATTEMPT_LEAST)
-            answer = await server.exchange(path, body, timeout=share, headers=_authorization(token))
+            headers = await self._authorization(server, token, share)
+            answer = await server.exchange(path, body, timeout=share, headers=headers)
             if answer.status == 200:
                 return answer.body
             error = refusal(answer.status, answer.body)
@@ -218,6 +224,11 @@ class Endpoints:
                 return await self._login.token(ask, old)
         except TimeoutError:
             raise NotReachedError("the cluster was not reached: no answer to the log-in in time") from None
+
+    async def _authorization(self, server: Server, token: str, timeout: float) -> Headers:
+        if not token and self._admin_token is not None:
+            token = await self._admin_token(server, timeout) or ""
+        return (("authorization", token),) if token else ()
 
     async def _hedge(
         self, send: Callable[[], Request], delay: float, *, change: bool = False, copies: int = 0
@@ -266,8 +277,9 @@ class Endpoints:
             server = self.current
             try:
                 share = self._share(until, repeatable=repeatable)
+                headers = await self._authorization(server, token, share)
                 sent_at = now()
-                answer = await server.exchange(path, body, timeout=share, headers=_authorization(token))
+                answer = await server.exchange(path, body, timeout=share, headers=headers)
                 if answer.status == 200:
                     self._latency = max(now() - sent_at, self._latency / 2)
                     self._prefer(server)
@@ -312,8 +324,9 @@ class Endpoints:
                 raise ClosedError
             server = self.current
             share = self._share(until, repeatable=True)
-            opened = server.stream(path, body, timeout=share, headers=headers + _authorization(token))
             try:
+                authorization = await self._authorization(server, token, share)
+                opened = server.stream(path, body, timeout=share, headers=headers + authorization)
                 status, lines = await opened.__aenter__()
             except ExchangeError as failure:
                 failures[server.url] = failure.reason
@@ -380,10 +393,6 @@ class Endpoints:
 def _elsewhere(error: RefusedError) -> bool:
     """Whether another member may accept a request that one member refused with `error`."""
     return error.message in _NOT_HERE or (error.code in _ELSEWHERE and error.message not in _FINAL)
-
-
-def _authorization(token: str) -> Headers:
-    return (("authorization", token),) if token else ()
 
 
 async def _refusal(status: int, lines: Lines) -> RefusedError:

@@ -27,6 +27,7 @@ from balancer.daemon.admin.cluster_deployments import ClusterDeployments
 from balancer.daemon.admin.deployments import Deployments
 from balancer.daemon.admin.explanations import Explanations
 from balancer.daemon.admin.generated_token import GeneratedToken
+from balancer.daemon.admin.member_token import MemberToken
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.own_report import OwnReport
 from balancer.daemon.admin.process import process_paths
@@ -325,6 +326,11 @@ class Components:
         if self._shared is not None:
             further |= self._shared.paths
             self.view.preconditions.append(self._shared.follower.why_not_ready)
+        self._member_token = None
+        if self.member is not None:
+            _, admin_url = opened.admin.announced[0]
+            self._member_token = MemberToken(self.member, self.tokens, admin_url)
+            further |= self._member_token.paths
         further[successor_member.PATH] = reading(self._member_state)
         self.admin_api = AdminApi(self.view, self.tokens, frozenset(self.config.admin.hosts), self.operator, further)
 
@@ -412,6 +418,8 @@ class Components:
     async def _run_in_charge(self, is_sole_daemon: asyncio.Event) -> None:
         """Run the tasks that end with `retire`. Some wait until no other daemon runs."""
         at_once: dict[str, Work] = {"statistics": self._traffic.run, "session tickets": self.workers.tickets.run}
+        if self._member_token is not None:
+            at_once["member"] = self._member_token.run
         when_sole: dict[str, Work] = {
             "identity providers": self.providers.keep_saved,
             "saved state": self._state.keep_saved,

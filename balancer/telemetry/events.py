@@ -712,11 +712,6 @@ MEMBER_MOVED = _event(
     "name",
     "reason",
 )
-API_OPEN = _event(
-    "member.api_is_open",
-    "Programs on other machines can use the coordination API without permission. `reason` names the remedy.",
-    *("address", "reason"),
-)
 CLIENT_REFUSED = _event(
     "member.client_refused",
     "A client could not connect to the coordination API, for example because it has no valid certificate. Each reason "

@@ -29,9 +29,9 @@ ENABLE, DISABLE = users.AuthEnableRequest(), users.AuthDisableRequest()
 class Wire(asyncio.Transport):
     """The member's transport and the client's socket in one."""
 
-    def __init__(self, member, certificate):
+    def __init__(self, member, certificate, address="127.0.0.1"):
         fields = {"subject": ((("commonName", certificate),),)} if certificate else None
-        super().__init__({"peername": ("127.0.0.1", 1), "peercert": fields})
+        super().__init__({"peername": (address, 1), "peercert": fields})
         self._loop, self._unread, self.is_closed = member.loop, b"", False
 
     def attach(self, connection):
@@ -99,8 +99,8 @@ class Member(MemoryService):
     def change_password(self, name):
         self.change(users.SetPassword(name, self.run(self.users.passwords.hash("new"))))
 
-    def client(self, *logins, certificate="", session=None):
-        wire = Wire(self, certificate)
+    def client(self, *logins, certificate="", session=None, address="127.0.0.1"):
+        wire = Wire(self, certificate, address)
         self.loop.call_soon(lambda: wire.attach(Connection(self.port)))
         self.loop.settle()
         client = zk.Client(wire, timeout_ms=TIMEOUT * 1000, session=session)
@@ -345,3 +345,14 @@ def test_a_planned_stop_answers_the_running_write_and_begins_no_other(member, ho
     assert holder.reply().body == "/running"
     assert [each.socket.is_closed for each in (holder, idle)] == [True, True]
     assert not member.has("/waiting")
+
+
+def test_with_optional_certificates_another_machine_needs_one_until_users_are_enabled(member):
+    member.users.anonymous_only_on_loopback = True
+    with pytest.raises(ConnectionError):
+        member.client(address="192.0.2.1")
+    assert "needs a certificate" in member.reasons[0]
+    for client in (member.client(), member.client(certificate="app", address="192.0.2.1")):
+        assert client.call(zk.get_data("/")).error == Error.OK
+    member.change(ENABLE)
+    assert member.client("root:pw", address="192.0.2.1").call(zk.get_data("/")).error == Error.OK

@@ -16,6 +16,7 @@ import click
 from balancer.client import environment
 from balancer.client.addresses import DEFAULT, ENDPOINTS
 from balancer.client.coordination import TIMEOUT, Coordination
+from balancer.client.endpoints import FindToken
 from balancer.client.errors import NotReachedError
 from balancer.transport.tls.x509 import read_certificates
 
@@ -100,7 +101,9 @@ def normal(url: str, scheme: str) -> str:
     return text if "://" in text or text.startswith("unix:") else f"{scheme}://{text}"
 
 
-def client_of(context: click.Context, *, timeout: float = TIMEOUT) -> Coordination:
+def client_of(
+    context: click.Context, *, timeout: float = TIMEOUT, admin_token: FindToken | None = None
+) -> Coordination:
     """Return a client for the cluster that the options name. Raises click.UsageError and NotReachedError."""
     user, password = credentials_of(context)
     try:
@@ -116,6 +119,7 @@ def client_of(context: click.Context, *, timeout: float = TIMEOUT) -> Coordinati
         user=user,
         password=password,
         tls=tls,
+        admin_token=admin_token,
         environ={},  # the options have the variables as their defaults
     )
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 import click
 
 from balancer.cli.cluster.access import credentials_of
-from balancer.cli.cluster.client import with_client
+from balancer.cli.cluster.client import with_admin_client
 from balancer.client.coordination import Coordination
 from balancer.client.errors import RefusedError, UnsupportedError
 from balancer.client.login import WITHOUT_USER
@@ -19,7 +19,7 @@ def auth() -> None:
 
 
 @auth.command("enable")
-@with_client
+@with_admin_client
 async def enable(client: Coordination) -> None:
     """Enable users. Each call then needs a user. Before this, give a user to each program that uses the cluster.
 
@@ -54,7 +54,7 @@ async def enable(client: Coordination) -> None:
 
 
 @auth.command("disable")
-@with_client
+@with_admin_client
 async def disable(client: Coordination) -> None:
     """Disable users. Every program that reaches the cluster can then change it. Users and roles are kept."""
     await client.disable_auth()
@@ -62,7 +62,7 @@ async def disable(client: Coordination) -> None:
 
 
 @auth.command("status")
-@with_client
+@with_admin_client
 async def status(client: Coordination) -> None:
     """Print `enabled` if each call needs a user, else `disabled`."""
     click.echo("enabled" if await _enabled(client) else "disabled")

@@ -5,7 +5,7 @@ import functools
 import math
 import os
 import shlex
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
@@ -25,6 +25,7 @@ from balancer.client.errors import NotReachedError, OutcomeUnknownError
 from balancer.client.login import WITHOUT_USER
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.refusals import (
+    CREDENTIAL_NEEDED,
     INVALID_USER_CHANGE,
     LOGIN_FAILED,
     NO_ROOT_ROLE,
@@ -39,6 +40,7 @@ from balancer.cluster.store.refusals import (
     USER_NOT_FOUND,
 )
 from balancer.cluster.store.responses import KeyValue
+lazy from balancer.cli.cluster.local_credential import LocalCredentials
 
 REFUSED = click.ClickException.exit_code
 NOT_REACHED = 2
@@ -48,6 +50,11 @@ _STATUS_SECONDS = 0.5
 _UPDATE_EVERY = 60.0  # seconds between two updates of the list of members, which may change while a lock is held
 _UPDATE_AGAIN = 1.0  # seconds until the next update if the last update has failed
 
+_WITHOUT_CREDENTIAL: Final = (
+    "permission denied: keys below /balancer/, backups, and changes of users and members need a credential. Run the "
+    "command on the member's machine, with sudo or as the account that started its balancer. Or add --user root "
+    "--password-file FILE, with the file of `admin.token_file`, or with what `balancer token` prints there"
+)
 _USER_ADVICE: Final = {
     NO_ROOT_USER.message: "create the user root first: balancer cluster user add root",
     NO_ROOT_ROLE.message: "give root its role first: balancer cluster user grant-role root root",
@@ -85,10 +92,14 @@ class Seconds(click.FloatRange):
         return seconds
 
 
-def with_client(function: Callable[..., Awaitable[int | None]]) -> Callable[..., None]:
+def with_client(
+    function: Callable[..., Awaitable[int | None]],
+    needs_credential: Callable[[Mapping[str, Any]], bool] = lambda _: False,
+) -> Callable[..., None]:
     """Turn a coroutine into a command with access options.
 
-    The coroutine gets a client, and may return an exit status.
+    The coroutine gets a client, and may return an exit status. `needs_credential` gets its parameters, and decides
+    whether the client looks for the admin token of local members.
     """
 
     @endpoints_option
@@ -99,7 +110,8 @@ def with_client(function: Callable[..., Awaitable[int | None]]) -> Callable[...,
         options.pop("endpoints")
 
         async def run() -> int | None:
-            async with client_of(context) as client:
+            admin_token = LocalCredentials().token_for if needs_credential(options) else None
+            async with client_of(context, admin_token=admin_token) as client:
                 try:
                     return await function(client, *args, **options)
                 except NotReachedError as error:
@@ -121,6 +133,9 @@ def with_client(function: Callable[..., Awaitable[int | None]]) -> Callable[...,
         context.exit(code or 0)
 
     return command
+
+
+with_admin_client = functools.partial(with_client, needs_credential=lambda _: True)
 
 
 @asynccontextmanager
@@ -163,6 +178,8 @@ def in_words(error: CoordinationError, context: click.Context) -> click.ClickExc
         return _NotReachedError(str(error))
     if error.message == WITHOUT_USER:
         return click.ClickException(f"{error}: --user and --password-file.")
+    if error.message == CREDENTIAL_NEEDED.message:
+        return click.ClickException(_WITHOUT_CREDENTIAL)
     if error.message == UNHEALTHY.message:
         return click.ClickException(
             f"{error}: nothing was changed, because too few voters would answer afterwards to allow another change. "

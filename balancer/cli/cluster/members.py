@@ -8,7 +8,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from balancer.cli.cluster.access import access_options, endpoints_option
-from balancer.cli.cluster.client import Seconds, with_client
+from balancer.cli.cluster.client import Seconds, with_admin_client, with_client
 from balancer.cli.cluster.guesses import HintingGroup
 from balancer.cli.cluster.member_health import named
 from balancer.cli.terminal import print_table, table_console
@@ -71,7 +71,7 @@ async def show(client: Coordination, as_json: bool) -> None:
 @click.option(
     "--voter", is_flag=True, help="Give it a vote at once, before it has the log. It is safer to promote it later."
 )
-@with_client
+@with_admin_client
 async def add(client: Coordination, peer_urls: tuple[str, ...], voter: bool) -> None:
     """Add a member that has the peer address PEER-URL. Start a balancer before this command, with `join: true`, but
     start an etcd after it.
@@ -90,7 +90,7 @@ async def add(client: Coordination, peer_urls: tuple[str, ...], voter: bool) -> 
 
 @members.command("remove")
 @click.argument("member")
-@with_client
+@with_admin_client
 async def remove(client: Coordination, member: str) -> None:
     """Remove MEMBER from the cluster permanently. It can return only as a new member, with an empty data directory."""
     found = await _find(client, member)
@@ -108,7 +108,7 @@ async def remove(client: Coordination, member: str) -> None:
     metavar="SECONDS",
     help="How long to wait for the member to catch up. 0 tries once.",
 )
-@with_client
+@with_admin_client
 async def promote(client: Coordination, member: str, timeout: float = CATCH_UP_WITHIN) -> None:
     """Wait until the learner MEMBER has caught up with the log, and give it a vote."""
     found = await _find(client, member)

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import click
 
-from balancer.cli.cluster.client import shown, with_client
+from balancer.cli.cluster.client import shown, with_admin_client
 from balancer.client.coordination import Coordination
 from balancer.client.kv import prefix_range
 from balancer.client.users import Permission, PermissionType
@@ -25,7 +25,7 @@ def role() -> None:
 
 @role.command("add")
 @click.argument("role_name", metavar="ROLE")
-@with_client
+@with_admin_client
 async def add(client: Coordination, role_name: str) -> None:
     """Add ROLE. It allows nothing yet."""
     await client.add_role(role_name)
@@ -36,7 +36,7 @@ async def add(client: Coordination, role_name: str) -> None:
 
 @role.command("delete")
 @click.argument("role_name", metavar="ROLE")
-@with_client
+@with_admin_client
 async def delete(client: Coordination, role_name: str) -> None:
     """Delete ROLE, and take it from all users."""
     await client.delete_role(role_name)
@@ -45,7 +45,7 @@ async def delete(client: Coordination, role_name: str) -> None:
 
 @role.command("get")
 @click.argument("role_name", metavar="ROLE")
-@with_client
+@with_admin_client
 async def get(client: Coordination, role_name: str) -> None:
     """Print the permissions of ROLE, one per line."""
     for permission in await client.permissions_of(role_name):
@@ -53,7 +53,7 @@ async def get(client: Coordination, role_name: str) -> None:
 
 
 @role.command("list")
-@with_client
+@with_admin_client
 async def show_all(client: Coordination) -> None:
     """Print the names of all roles, one per line."""
     for name in await client.roles():
@@ -77,7 +77,7 @@ def _range_arguments[F: Callable[..., Any]](function: F) -> F:
     "kind", metavar="read|write|readwrite", type=click.Choice(["read", "write", "readwrite"], case_sensitive=False)
 )
 @_range_arguments
-@with_client
+@with_admin_client
 async def grant_permission(
     client: Coordination, role_name: str, kind: str, key: str, end: str | None, prefix: bool, from_key: bool
 ) -> None:
@@ -93,7 +93,7 @@ async def grant_permission(
 @role.command("revoke-permission")
 @click.argument("role_name", metavar="ROLE")
 @_range_arguments
-@with_client
+@with_admin_client
 async def revoke_permission(
     client: Coordination, role_name: str, key: str, end: str | None, prefix: bool, from_key: bool
 ) -> None:

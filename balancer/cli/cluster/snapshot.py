@@ -11,7 +11,7 @@ import click
 import msgspec
 
 from balancer.atomic_file import replacing
-from balancer.cli.cluster.client import with_client
+from balancer.cli.cluster.client import with_admin_client
 from balancer.cli.local_config import read_local_config
 from balancer.client.coordination import Coordination
 from balancer.client.errors import NotReachedError
@@ -59,7 +59,7 @@ def snapshot() -> None:
     type=click.Path(exists=True, file_okay=False),
     help="Save the data of a stopped member instead. Use this only if a majority of the members is lost for ever.",
 )
-@with_client
+@with_admin_client
 async def save(client: Coordination, file: str, data_dir: str | None) -> None:
     """Save the state of the cluster in FILE. It has every change that was confirmed before the command began.
 

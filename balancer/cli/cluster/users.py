@@ -9,7 +9,7 @@ from typing import Any, Final
 import click
 
 from balancer.cli.cluster.access import password_in
-from balancer.cli.cluster.client import shown, with_client
+from balancer.cli.cluster.client import shown, with_admin_client
 from balancer.client.coordination import Coordination
 from balancer.client.users import ROOT
 
@@ -78,7 +78,7 @@ def user() -> None:
     help="The user has no password. It proves its name with a client certificate that has this common name.",
 )
 @_new_password_option
-@with_client
+@with_admin_client
 async def add(client: Coordination, name: str, no_password: bool, password: str | None) -> None:
     """Add the user NAME. It has no roles yet."""
     await client.add_user(name, password)
@@ -89,7 +89,7 @@ async def add(client: Coordination, name: str, no_password: bool, password: str 
 
 @user.command("delete")
 @click.argument("name")
-@with_client
+@with_admin_client
 async def delete(client: Coordination, name: str) -> None:
     """Delete the user NAME. Programs that are logged in as this user lose their access at once."""
     await client.delete_user(name)
@@ -98,7 +98,7 @@ async def delete(client: Coordination, name: str) -> None:
 
 @user.command("get")
 @click.argument("name")
-@with_client
+@with_admin_client
 async def get(client: Coordination, name: str) -> None:
     """Print the roles of the user NAME, one per line."""
     for role in await client.roles_of(name):
@@ -106,7 +106,7 @@ async def get(client: Coordination, name: str) -> None:
 
 
 @user.command("list")
-@with_client
+@with_admin_client
 async def show_all(client: Coordination) -> None:
     """Print the names of all users, one per line."""
     for name in await client.users():
@@ -116,7 +116,7 @@ async def show_all(client: Coordination) -> None:
 @user.command("passwd")
 @click.argument("name")
 @_new_password_option
-@with_client
+@with_admin_client
 async def passwd(client: Coordination, name: str, password: str) -> None:
     """Change the password of the user NAME. Programs that use it must authenticate again."""
     await client.set_password(name, password)
@@ -126,7 +126,7 @@ async def passwd(client: Coordination, name: str, password: str) -> None:
 @user.command("grant-role")
 @click.argument("name")
 @click.argument("role")
-@with_client
+@with_admin_client
 async def grant_role(client: Coordination, name: str, role: str) -> None:
     """Give ROLE to the user NAME."""
     await client.grant_role(name, role)
@@ -136,7 +136,7 @@ async def grant_role(client: Coordination, name: str, role: str) -> None:
 @user.command("revoke-role")
 @click.argument("name")
 @click.argument("role")
-@with_client
+@with_admin_client
 async def revoke_role(client: Coordination, name: str, role: str) -> None:
     """Take ROLE from the user NAME."""
     await client.revoke_role(name, role)

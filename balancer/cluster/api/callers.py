@@ -3,6 +3,8 @@
 A user authenticates with a token in the field `Authorization`, or with a client certificate. The common name of the
 certificate is then the user name. If a request has both, the token is used.
 
+While users are not enabled, a caller is anonymous unless it has a client certificate or the admin token.
+
 This module logs refused calls. It also logs each change of users, roles and members, together with its author. It never
 logs passwords and tokens.
 """
@@ -13,9 +15,16 @@ from urllib.parse import unquote
 
 from balancer.clock import monotonic
 from balancer.cluster.api.user_calls import UserCalls
-from balancer.cluster.store.command import ANYONE, Caller
+from balancer.cluster.store.command import ANYONE, Caller, Credential
 from balancer.cluster.store.errors import CoordinationError
-from balancer.cluster.store.refusals import INVALID_TOKEN, LOGIN_FAILED, PERMISSION_DENIED, USER_EMPTY
+from balancer.cluster.store.refusals import (
+    CREDENTIAL_NEEDED,
+    INVALID_TOKEN,
+    LOGIN_FAILED,
+    PERMISSION_DENIED,
+    REMOTE_ANONYMOUS,
+    USER_EMPTY,
+)
 from balancer.cluster.store.users import NAME_MAX, OWN_USER
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -42,7 +51,10 @@ REFUSED_WITHIN: Final = 10.0
 Such a client is refused in any case. The limit prevents strangers from holding connections open.
 """
 
-REFUSALS: Final = frozenset(refusal.message for refusal in (INVALID_TOKEN, LOGIN_FAILED, PERMISSION_DENIED, USER_EMPTY))
+REFUSALS: Final = frozenset(
+    refusal.message
+    for refusal in (CREDENTIAL_NEEDED, INVALID_TOKEN, LOGIN_FAILED, PERMISSION_DENIED, REMOTE_ANONYMOUS, USER_EMPTY)
+)
 """The messages of errors about the identity or the rights of a caller.
 
 The messages are compared, and not the codes, because locks and elections report these errors with other codes.
@@ -52,11 +64,15 @@ _SUBJECTS: Final = ("name", "user", "role", "ID", "targetID", "peerURLs")  # the
 
 
 class Access(enum.Enum):
-    """The callers that may call a method, if the cluster has users."""
+    """The callers that may call a method. Without users, only ADMIN needs a credential."""
 
     ANYONE = enum.auto()
     USERS = enum.auto()
     ROOT = enum.auto()  # users with the role `root`
+    ADMIN = enum.auto()  # the same, or without users a caller with a credential
+
+
+_OF_ROOT: Final = (Access.ROOT, Access.ADMIN)
 
 
 class Callers:
@@ -71,35 +87,37 @@ class Callers:
         # For each client, method and reason: the end of the quiet time, and the users that were logged.
         self._logged: dict[tuple[str, str, str], tuple[float, set[str]]] = {}
 
-    @property
-    def matter(self) -> bool:
-        """Whether callers can have different rights. Only then must we find the caller of a request."""
-        return self._own or self._users.enabled
-
     async def of(self, request: Request, access: Access = Access.USERS) -> Caller:
         """Return the caller of `request`. `access` says which callers may call the requested method.
 
         Raises CoordinationError if the request has a token or a certificate that is not valid.
         """
         if self._own:
-            return Caller(OWN_USER)
-        if access is Access.ROOT:
+            return Caller(OWN_USER, credential=Credential.OWN_CONNECTION)
+        if access in _OF_ROOT:
             # For some calls that need `root`, the state machine does not check the caller. This member checks the
             # caller instead, so it must know whether the cluster has users.
             await self._users.learn_of_users()
+        token = _token_of(request)
+        is_admin_token = self._users.admin_token.matches(token or "")
         if not self._users.enabled:
+            if is_admin_token:
+                return Caller(credential=Credential.ADMIN_TOKEN)
+            if request.client.common_name:
+                return Caller(credential=Credential.CERTIFICATE)
+            if access is not Access.ANYONE and not self._users.admits_anonymous(request.client.address):
+                raise REMOTE_ANONYMOUS.error()
             return ANYONE
         if access is Access.ANYONE:
             return ANYONE
-        token = request.headers.get("authorization")
-        if token is not None:
-            if token[:7].lower() == "bearer ":
-                token = token[7:].strip()
+        if token is not None and not is_admin_token:
             return await self._users.caller_of_token(token)
         return await self._users.caller_of_certificate(request.client.common_name)
 
     async def check(self, caller: Caller, access: Access) -> None:
-        if access is Access.ROOT:
+        if access is Access.ADMIN and caller.credential is None and not self._users.enabled:
+            raise CREDENTIAL_NEEDED.error()
+        if access in _OF_ROOT:
             await self._users.check_root(caller)
         elif access is Access.USERS:
             self._users.check_known(caller)
@@ -141,6 +159,13 @@ class Callers:
             return False
         self._logged[problem] = now + QUIET, {user}
         return True
+
+
+def _token_of(request: Request) -> str | None:
+    token = request.headers.get("authorization")
+    if token is not None and token[:7].lower() == "bearer ":
+        return token[7:].strip()
+    return token
 
 
 def _shown(text: str) -> str:

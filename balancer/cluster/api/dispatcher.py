@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from balancer.cluster.api.callers import Access, Callers
+from balancer.cluster.api.callers import Callers
 from balancer.cluster.api.methods import Method, methods_of
 from balancer.cluster.api.required_leader import RequiredLeader
 from balancer.cluster.api.service import CoordinationService
@@ -46,19 +46,18 @@ class Dispatcher:
         """
         callers, access, caller = self.callers, method.access, ANYONE
         try:
-            if callers.matter or access is Access.ROOT:
-                try:
-                    caller = await callers.of(request, access)
-                    await callers.check(caller, access)
-                except CoordinationError:
-                    checks.check(asked)  # as in etcd, an invalid request is reported first
-                    raise
+            try:
+                caller = await callers.of(request, access)
+                await callers.check(caller, access)
+            except CoordinationError:
+                checks.check(asked)  # as in etcd, an invalid request is reported first
+                raise
             if ticket is not None:
                 caller = caller._replace(ticket=ticket())
             try:
                 result = await method.call(asked, caller)
             except CoordinationError as error:
-                if caller.user or error.message != USER_EMPTY.message or not callers.matter:
+                if caller.user or error.message != USER_EMPTY.message or not self.service.users.enabled:
                     raise
                 # Users were enabled, but this member did not know it yet. The call had no effect. So find the user of
                 # the request, and repeat the call.

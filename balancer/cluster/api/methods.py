@@ -52,7 +52,7 @@ class Method(msgspec.Struct, frozen=True):
 _read: Final = partial(Method, reads=True)
 _change: Final = partial(Method, numbered=True)
 _lock: Final = partial(Method, of_lock=True)
-_administrative: Final = partial(Method, access=Access.ROOT, logged=True)
+_administrative: Final = partial(Method, access=Access.ADMIN, logged=True)
 
 
 def methods_of(service: CoordinationService) -> Mapping[str, Method]:
@@ -167,7 +167,7 @@ def _maintenance_methods(service: CoordinationService) -> Mapping[str, Method]:
         "Maintenance/Alarm": _read(messages.AlarmRequest, alarm, messages.AlarmResponse),
         "Maintenance/Defragment": _read(EmptyRequest, defragment, messages.DefragmentResponse, access=Access.ROOT),
         "Maintenance/MoveLeader": _administrative(
-            requests.MoveLeaderRequest, service.move_leader, responses.MoveLeaderResponse
+            requests.MoveLeaderRequest, service.move_leader, responses.MoveLeaderResponse, access=Access.ROOT
         ),
     }
 

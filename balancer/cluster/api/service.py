@@ -24,8 +24,9 @@ from balancer.cluster.api import tree_survey
 from balancer.cluster.api.lock_waits import LockWaits
 from balancer.cluster.api.user_calls import UserCalls
 from balancer.cluster.store import elections, locks, requests, responses
-from balancer.cluster.store.checks import check_txn
-from balancer.cluster.store.command import ANYONE, Caller, RegisterSession, RegisterSessionResponse, Request
+from balancer.cluster.store.anonymous import around_own_keys, check_anonymous, with_own_numbers
+from balancer.cluster.store.checks import check_range, check_txn
+from balancer.cluster.store.command import ANYONE, Caller, Credential, RegisterSession, RegisterSessionResponse, Request
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.key_space import EVERYTHING_ON, bounds
 from balancer.cluster.store.leases import to_propose
@@ -44,7 +45,7 @@ from balancer.cluster.store.revision_log import Changes
 from balancer.cluster.store.state_machine import StateMachine
 from balancer.cluster.store.transactions import is_serializable
 from balancer.cluster.store.tree.tree import BUILT_IN
-from balancer.cluster.store.users import MEMBER_USER, OWN_USER
+from balancer.cluster.store.users import MEMBER_USER, OWN_PREFIX, OWN_USER
 from balancer.cluster.store.watch_index import prefix_end
 from balancer.cluster.store.watches import NO_WATCHER, WatchHub, WatchStream
 
@@ -199,8 +200,13 @@ class CoordinationService(abc.ABC):
         self._own_readable = KeyRanges((prefix, bounds(prefix, prefix_end(prefix))[1]) for prefix in prefixes)
 
     def check(self, caller: Caller, request: object) -> None:
-        """Check the rights of a caller against the present state. This is for calls that do not enter the log."""
+        """Check the rights of a caller against the present state. This is for calls that do not enter the log.
+
+        A `request` of None needs the role `root` if users are enabled, and nothing otherwise.
+        """
         if not self._machine.users.enabled:
+            if request is not None and caller.credential is None:
+                check_anonymous(self._machine.leases, request)
             return
         additional = (
             caller.user == OWN_USER
@@ -209,6 +215,13 @@ class CoordinationService(abc.ABC):
         )
         if not additional:
             self._machine.check_caller(caller, request)
+
+    def is_anonymous(self, caller: Caller) -> bool:
+        return caller.credential is None and not self._machine.users.enabled
+
+    def visible_parts(self, caller: Caller, key: bytes, range_end: bytes) -> list[tuple[bytes, bytes]]:
+        """Return the parts that replace a range for this caller, or nothing if the range stays whole."""
+        return around_own_keys(key, range_end) if range_end and self.is_anonymous(caller) else []
 
     async def check_up_to_date(self, caller: Caller, request: object) -> None:
         """Check the rights of the caller.
@@ -232,7 +245,7 @@ class CoordinationService(abc.ABC):
         if not request.serializable:
             await self.catch_up()
         self.check(caller, request)
-        return self._headed(self._machine.range(request))
+        return self._headed(self._machine.range(request, self.visible_parts(caller, request.key, request.range_end)))
 
     async def put(self, request: requests.PutRequest, caller: Caller = ANYONE) -> responses.PutResponse:
         return await self._do(request, responses.PutResponse, caller)
@@ -240,7 +253,16 @@ class CoordinationService(abc.ABC):
     async def delete_range(
         self, request: requests.DeleteRangeRequest, caller: Caller = ANYONE
     ) -> responses.DeleteRangeResponse:
-        return await self._do(request, responses.DeleteRangeResponse, caller)
+        parts = self.visible_parts(caller, request.key, request.range_end)
+        if not parts:
+            return await self._do(request, responses.DeleteRangeResponse, caller)
+        check_range(request)
+        deletions = [requests.DeleteRangeRequest(key, range_end, request.prev_kv) for key, range_end in parts]
+        operations = tuple(requests.RequestOp(request_delete_range=deletion) for deletion in deletions)
+        done = await self._do(requests.TxnRequest(success=operations), responses.TxnResponse, caller)
+        answers = [each.response_delete_range for each in done.responses if each.response_delete_range is not None]
+        previous = tuple(kv for answer in answers for kv in answer.prev_kvs)
+        return responses.DeleteRangeResponse(done.header, sum(answer.deleted for answer in answers), previous)
 
     async def txn(self, request: requests.TxnRequest, caller: Caller = ANYONE) -> responses.TxnResponse:
         """Apply `success` if all conditions in `compare` are true, else `failure`.
@@ -263,6 +285,9 @@ class CoordinationService(abc.ABC):
 
     async def open_session(self, caller: Caller = ANYONE) -> RegisterSessionResponse:
         """Open a session for a client that numbers its changes. At the limit, the least recently used session ends."""
+        if caller.credential is Credential.ADMIN_TOKEN:
+            # See `anonymous.OWN_NUMBERS`. That remedy does not work here, because members can have different tokens.
+            raise CoordinationError(Code.UNIMPLEMENTED, "a caller with the admin token gets no session")
         return await self._do(RegisterSession(client=True), RegisterSessionResponse, caller)
 
     # ---- leases
@@ -463,6 +488,8 @@ class CoordinationService(abc.ABC):
     # ---- answers
 
     async def _do[R: msgspec.Struct](self, request: Request, kind: type[R], caller: Caller = ANYONE) -> R:
+        if self.is_anonymous(caller):
+            check_anonymous(self._machine.leases, request, caller.ticket)
         own = caller.user == OWN_USER
         answer = await (self._apply_own(request, caller) if own else self.apply(request, caller))
         if not isinstance(answer, kind):  # the client used this number before, for another kind of change
@@ -476,6 +503,8 @@ class CoordinationService(abc.ABC):
         If users are enabled in the meantime, the cluster refuses the command. This method then sends it again with the
         user.
         """
+        if caller.ticket is not None:
+            caller = caller._replace(ticket=with_own_numbers(caller.ticket))
         if not self._machine.users.enabled:
             try:
                 return await self.apply(request, caller._replace(user=""))
@@ -522,7 +551,8 @@ class Watches:
         except CoordinationError:
             self._stream.refuse(request.watch_id, WATCH_DENIED)
         else:
-            self._stream.create(request)
+            skips_own_keys = self._service.visible_parts(self.caller, request.key, request.range_end)
+            self._stream.create(request, OWN_PREFIX if skips_own_keys else None)
         self._service.wake()
 
     async def refuse(self, reason: str) -> None:

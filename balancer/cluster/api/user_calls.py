@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from balancer.cluster.api.admin_token import AdminToken
 from balancer.cluster.api.passwords import Passwords
 from balancer.cluster.api.tokens import Tokens, is_ahead
 from balancer.cluster.store import requests_of_users as requests
@@ -31,7 +32,8 @@ from balancer.cluster.store.refusals import (
 )
 from balancer.cluster.store.responses import ResponseHeader
 from balancer.cluster.store.state_machine import StateMachine
-from balancer.cluster.store.users import MEMBER_USER, User
+from balancer.cluster.store.users import MEMBER_USER, ROOT, User
+from balancer.config.model.tokens import is_loopback
 
 MAJORITY_WAIT: Final = 0.5  # seconds; a log-in without a majority must end before the timeout of its client
 
@@ -55,6 +57,8 @@ class UserCalls:
     def __init__(self, member: Member) -> None:
         self.passwords = Passwords()
         self.tokens = Tokens()
+        self.admin_token = AdminToken()
+        self.anonymous_only_on_loopback = False
         self._member = member
 
     # ---- callers
@@ -96,6 +100,10 @@ class UserCalls:
         """Return the user for a connection that logs in without a token. Raise CoordinationError if that fails."""
         return Caller(name, login=(await self._proven(name, password)).login)
 
+    def admits_anonymous(self, address: str) -> bool:
+        """Whether a client at this IP address may go on without a credential. If users are enabled, they decide."""
+        return not self.anonymous_only_on_loopback or self.enabled or is_loopback(address)
+
     def check_known(self, caller: Caller) -> None:
         """Raise CoordinationError if calls need a user and the caller has none."""
         if self.enabled and not caller.user:
@@ -117,7 +125,7 @@ class UserCalls:
             with suppress(CoordinationError):  # without a majority, use the present state
                 await self._member.catch_up()
             if not self.enabled:
-                raise USERS_NOT_ENABLED.error()
+                return self._admin_login(request)
         user = await self._proven(request.name, request.password)
         if not self._member.machine.users.token_key:
             await self._member.apply(requests.SetTokenKey(secrets.token_bytes(32)), Caller(MEMBER_USER))
@@ -126,6 +134,12 @@ class UserCalls:
             raise USERS_NOT_ENABLED.error()
         token = self.tokens.issue(machine.users, user, machine.applied_index)
         return responses.AuthenticateResponse(self._header(), token)
+
+    def _admin_login(self, request: requests.AuthenticateRequest) -> responses.AuthenticateResponse:
+        """Without users, the admin token is the password of `root`. So each client of etcd can present it."""
+        if request.name != ROOT or not self.admin_token.matches(request.password):
+            raise USERS_NOT_ENABLED.error()
+        return responses.AuthenticateResponse(self._header(), request.password)
 
     async def _proven(self, name: str, password: str) -> User:
         """Return the user if the password is right. Raise CoordinationError if it is wrong.

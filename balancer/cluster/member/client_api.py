@@ -1,7 +1,6 @@
 """The API of a member for its clients, with or without TLS, and for the balancer to which the member belongs.
 
-This module logs refused clients. It also logs a warning if programs on other machines can use the API without
-permission.
+This module logs refused clients.
 """
 
 import asyncio
@@ -16,8 +15,6 @@ from balancer.cluster.api.dispatcher import Dispatcher
 from balancer.cluster.api.json.gateway import Gateway, is_open_ended
 from balancer.cluster.api.service import CoordinationService
 from balancer.cluster.engine.interface import EngineName
-from balancer.cluster.store.errors import CoordinationError
-from balancer.config.checks.open_api import open_api
 from balancer.config.model import Bind, ClusterTls, ZooKeeper
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
@@ -40,7 +37,6 @@ If a client is refused again for the same reason, this is logged once per minute
 """
 DRAIN_WITHIN = 2.5
 """Seconds for running requests at a planned stop. After 5 s, including the handover, a supervisor kills its member."""
-_RETRY = 1.0  # seconds
 GRPC_AFTER = 1.0
 """Seconds until the modules for gRPC are imported, unless a client comes earlier. So they do not delay the first
 election, and are loaded before an upgrade can replace their files.
@@ -51,25 +47,23 @@ class ClientApi:
     """Serves clients at the listening socket `sock`, from `start` until `close`.
 
     `contexts` are made from the files in `tls`. `contexts` and `tls` are None for an API without TLS. `insecure` means
-    that the operator allows other machines to use the API without permission.
+    that clients on other machines need no credential.
     """
 
     def __init__(
         self, sock: socket.socket, tls: ClusterTls | None, contexts: MemberTls | None, *, insecure: bool = False
     ) -> None:
         self._sock = sock
-        self._host, port = sock.getsockname()[:2]
-        self._tls = tls
         self._contexts = contexts
-        self._insecure = insecure
+        self._needs_users = tls is not None and tls.client_auth == "optional" and not insecure
         self._server: HttpServer | None = None
-        self._warning: asyncio.Task[None] | None = None
         self._importing: asyncio.TimerHandle | None = None
         self._zookeeper: ZooKeeperPort | None = None
-        self.url = url_of((self._host, port), tls)
+        self.url = url_of(sock.getsockname()[:2], tls)
 
     async def start(self, service: CoordinationService, hosts: frozenset[str], engine: EngineName) -> None:
         """Serve clients from now on. `hosts` are the host names with which clients may address this member."""
+        service.users.anonymous_only_on_loopback = self._needs_users
         refused = log_refused()
         gateway = Gateway(service, hosts=hosts, engine=engine)
         grpc = cache(partial(_grpc_api, gateway.dispatcher, refused))
@@ -78,7 +72,6 @@ class ClientApi:
         contexts = self._contexts
         tls = None if contexts is None else ServerTls(contexts.for_clients, contexts.required, refused)
         await self._server.start(self._sock, tls)
-        self._warning = asyncio.create_task(warn_if_open(service, self._host, self._tls, insecure=self._insecure))
 
     async def start_zookeeper(self, service: CoordinationService, sock: socket.socket, settings: ZooKeeper) -> None:
         """Serve ZooKeeper's clients at `sock`, with the same certificates."""
@@ -103,8 +96,6 @@ class ClientApi:
             self._zookeeper.close()
         if self._importing is not None:
             self._importing.cancel()
-        if self._warning is not None:
-            self._warning.cancel()
         if self._server is not None:
             await self._server.close(grace=0)
 
@@ -130,23 +121,6 @@ def log_refused() -> Callable[[str, str], None]:
             log.warning(events.CLIENT_REFUSED, client=client, reason=reason, unlogged=unlogged)
 
     return refused
-
-
-async def warn_if_open(service: CoordinationService, host: str, tls: ClusterTls | None, *, insecure: bool) -> None:
-    """Log a warning if programs on other machines can use the API without permission.
-
-    This waits until the member has the whole log, because the log defines the users.
-    """
-    if not open_api(host, tls, insecure=insecure, login=False):
-        return
-    while True:
-        try:
-            await service.catch_up()
-            break
-        except CoordinationError:  # there is no leader yet
-            await asyncio.sleep(_RETRY)
-    if reason := open_api(host, tls, insecure=insecure, login=service.machine.users.enabled):
-        log.warning(events.API_OPEN, address=host, reason=reason)
 
 
 class OwnAccess:

@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from balancer.cluster.api.admin_token import AdminToken
 from balancer.cluster.engine.interface import Engine, EngineName
 from balancer.cluster.engine.log_entry import Membership, SnapshotMark
 from balancer.cluster.engine.refusals import RestoreError, SafetyBrokenError
@@ -122,6 +123,7 @@ class RunningMember:
         self._client = client
         self._zookeeper = zookeeper
         self.own = OwnAccess()
+        self.admin_token = AdminToken()
         self._disk: Disk = OsDisk(settings.data_dir)
         self._rng: Random = SystemRandom()
         self._peer_socket = peer
@@ -250,6 +252,7 @@ class RunningMember:
         gate = ReleaseGate(self._disk, origin, peers.newest_kind)
         peers.needed_kind = gate.needed_kind
         service.guard_by(gate)
+        service.users.admin_token = self.admin_token
         service.progress_interval = settings.progress_interval
         node = self._node(origin, storage, recovered)
         driver = self.driver = Driver(

@@ -4,6 +4,7 @@ sent the request.
 With the session, a request is executed only once, even if it arrives twice (Raft thesis section 6.3).
 """
 
+import enum
 from typing import Annotated, NamedTuple
 
 import msgspec
@@ -116,6 +117,14 @@ class Ticket(NamedTuple):
     answered_below: int
 
 
+class Credential(enum.Enum):
+    """What a caller has shown to a cluster without users."""
+
+    CERTIFICATE = enum.auto()
+    ADMIN_TOKEN = enum.auto()
+    OWN_CONNECTION = enum.auto()  # the private one of the member's balancer
+
+
 class Caller(NamedTuple):
     """The client that makes a call.
 
@@ -126,10 +135,11 @@ class Caller(NamedTuple):
     user: str = ""
     ticket: Ticket | None = None
     login: int = 0
+    credential: Credential | None = None
 
 
 ANYONE = Caller()
-"""The caller in a cluster without users."""
+"""A caller without a user or a credential."""
 
 _KINDS = {b"\x98": EntryKind.TREE_COMMAND, b"\x99": EntryKind.TREE_COMMAND_2}
 """By the first byte of a command, which has the number of elements of its msgpack array."""

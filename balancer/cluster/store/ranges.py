@@ -9,7 +9,7 @@ Special cases are handled like in etcd (etcdserver/txn/range.go):
 - `keys_only` removes the values after sorting, so that a request can still sort by value.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from balancer.cluster.store.key_space import KeySpace
 from balancer.cluster.store.requests import RangeRequest, SortOrder, SortTarget
@@ -25,20 +25,26 @@ _SORT_KEYS: dict[SortTarget, Callable[[KeyValue], bytes | int]] = {
 }
 
 
-def answer(space: KeySpace, request: RangeRequest) -> RangeResponse:
+def answer(space: KeySpace, request: RangeRequest, parts: Sequence[tuple[bytes, bytes]] = ()) -> RangeResponse:
     """Return the response to `request`, with the keys as they were at the requested revision.
 
     Without a requested revision, the response includes the changes of the running transaction. Raise CoordinationError
-    if the revision is compacted or does not exist yet.
+    if the revision is compacted or does not exist yet. If `parts` are given, in ascending order, they replace the range
+    of the request.
     """
+    parts = parts or ((request.key, request.range_end),)
     space.check_revision(request.revision)
     header = ResponseHeader(revision=space.reading_revision)
     if request.count_only:
-        return RangeResponse(header, count=space.count(request.key, request.range_end, request.revision))
+        return RangeResponse(header, count=sum(space.count(*part, request.revision) for part in parts))
     filtered = _has_filter(request)
     # Read one key more than the limit, to see whether there are more keys.
     limit = request.limit + 1 if _stops_early(request) else 0
-    found, count = space.select(request.key, request.range_end, request.revision, limit)
+    found, count = space.select(*parts[0], request.revision, limit)
+    for part in parts[1:]:
+        further, further_count = space.select(*part, request.revision, limit)
+        found = (found + further)[: limit or None]
+        count += further_count
     if filtered:
         found = [kv for kv in found if _passes(request, kv)]
     if request.sort_order != SortOrder.NONE or request.sort_target != SortTarget.KEY:

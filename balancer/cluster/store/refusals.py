@@ -78,6 +78,16 @@ BAD_NAME = Refusal(
     "coordination: the name of a user or role may have up to 256 characters, no control characters, and no colon at "
     "its start",
 )
+CREDENTIAL_NEEDED = Refusal(
+    Code.PERMISSION_DENIED,
+    "coordination: permission denied; keys below /balancer/, backups, and changes of users and members need a "
+    "credential. Log in as root, with the admin token of this member's balancer as the password",
+)
+REMOTE_ANONYMOUS = Refusal(
+    Code.PERMISSION_DENIED,
+    "coordination: permission denied; a client on another machine needs a certificate until users are enabled, unless "
+    "the member has `insecure: true`",
+)
 TOO_MANY_USERS = Refusal(
     Code.RESOURCE_EXHAUSTED, "coordination: users and roles take up all their space; delete some of them first"
 )

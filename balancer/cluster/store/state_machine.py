@@ -5,7 +5,7 @@ module uses no clock and no random numbers, and never depends on the order of a 
 the state, so that the index always matches the state.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from hashlib import blake2b
 from typing import NamedTuple
 
@@ -359,9 +359,9 @@ class StateMachine:
                 raise INVALID_TOKEN.error()
             self._check_rights(caller.user, request)
 
-    def range(self, request: RangeRequest) -> RangeResponse:
+    def range(self, request: RangeRequest, parts: Sequence[tuple[bytes, bytes]] = ()) -> RangeResponse:
         checks.check_range(request)
-        return ranges.answer(self.space, request)
+        return ranges.answer(self.space, request, parts)
 
     def read_txn(self, request: TxnRequest) -> TxnResponse:
         """Execute a read-only transaction (`requests.is_read_only`) without the log."""

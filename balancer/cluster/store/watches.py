@@ -92,10 +92,12 @@ class _Watcher:
 
     A watcher that is behind has delivered all its changes before `next_revision`. A synced watcher has delivered or
     queued all published changes, and ignores changes before `next_revision`. If the revision `next_revision` is
-    delivered in parts, `part` counts its changes that were delivered so far.
+    delivered in parts, `part` counts its changes that were delivered so far. It leaves out the keys that begin with
+    `hidden`.
     """
 
     __slots__ = (
+        "hidden",
         "idle",
         "next_revision",
         "number",
@@ -108,7 +110,10 @@ class _Watcher:
         "synced",
     )
 
-    def __init__(self, stream: WatchStream, number: int, request: WatchCreateRequest, next_revision: int) -> None:
+    def __init__(
+        self, stream: WatchStream, number: int, request: WatchCreateRequest, next_revision: int, hidden: bytes | None
+    ) -> None:
+        self.hidden = hidden
         self.stream = stream
         self.number = number
         self.request = request
@@ -121,8 +126,17 @@ class _Watcher:
         self.reported = 0  # the revision in the last progress report
 
     def wants(self, kv: KeyValue) -> bool:
+        if self.hides(kv):
+            return False
         filters = self.request.filters
         return not filters or (WatchFilter.NOPUT if kv.version else WatchFilter.NODELETE) not in filters
+
+    def hides(self, kv: KeyValue) -> bool:
+        return self.hidden is not None and kv.key.startswith(self.hidden)
+
+    def select(self, changes: LargeChanges) -> LargeChanges:
+        """A large deletion is not visited key by key. So it can name hidden keys, but never their values."""
+        return changes.wanted(self.wants) if self.request.filters or self.hidden else changes
 
 
 class WatchHub:
@@ -172,7 +186,7 @@ class WatchHub:
             if watcher.next_revision > revision:
                 continue
             start, end = bounds(watcher.request.key, watcher.request.range_end)
-            wanted = changes.wanted(watcher.wants) if watcher.request.filters else changes
+            wanted = watcher.select(changes)
             count = wanted.count(start, end)
             if count > min(PART_MAX, left):
                 watcher.next_revision = revision
@@ -281,8 +295,8 @@ class WatchStream:
 
     # ---- requests of the client
 
-    def create(self, request: WatchCreateRequest) -> None:
-        """Create a watch. The response reports that it was created, or why it was not."""
+    def create(self, request: WatchCreateRequest, hidden: bytes | None = None) -> None:
+        """Create a watch, without the keys that begin with `hidden`. The response reports that, or why it was not."""
         if not request.key:
             request = msgspec.structs.replace(request, key=b"\0")
         if refused := self._refused(request):
@@ -290,7 +304,7 @@ class WatchStream:
             return
         number = request.watch_id or self._free_number()
         start = request.start_revision or self._hub.revision + 1
-        watcher = self._watchers[number] = _Watcher(self, number, request, start)
+        watcher = self._watchers[number] = _Watcher(self, number, request, start, hidden)
         self._hub.watchers += 1
         self._answer(WatchResponse(self._header(), number, created=True))
         if start > self._hub.revision:
@@ -390,7 +404,8 @@ class WatchStream:
         return self._response(watcher, revision, changes)
 
     def _response(self, watcher: _Watcher, revision: int, changes: list[KeyValue]) -> WatchResponse:
-        events = [_event(self._hub._space, kv, prev_kv=watcher.request.prev_kv) for kv in changes]
+        prev_kv = watcher.request.prev_kv
+        events = [_event(self._hub._space, kv, prev_kv=prev_kv and not watcher.hides(kv)) for kv in changes]
         header = ResponseHeader(revision=revision)
         more = watcher.part > 0
         if not watcher.request.fragment:
@@ -478,7 +493,7 @@ def _read_on(watcher: _Watcher, space: KeySpace, last: int) -> list[KeyValue]:
 def _read_part(watcher: _Watcher, changes: LargeChanges) -> list[KeyValue]:
     """Return the next changes of a large deletion. `next_revision` stays the same until all parts were read."""
     start, end = bounds(watcher.request.key, watcher.request.range_end)
-    wanted = changes.wanted(watcher.wants) if watcher.request.filters else changes
+    wanted = watcher.select(changes)
     found = wanted.within(start, end, watcher.part, PART_MAX)
     watcher.part += PART_MAX
     if watcher.part >= wanted.count(start, end):

@@ -3,7 +3,6 @@
 import ipaddress
 from collections.abc import Iterator
 
-from balancer.config.checks.open_api import open_api
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema import addresses
 from balancer.config.schema.coordination import Coordination, Embedded, Etcd
@@ -83,11 +82,11 @@ def _etcd(etcd: Etcd, place: Path, source: Source) -> Iterator[Problem]:
             f"no endpoint is reached by TLS; write {plain[0].replace('http:', 'https:')}, or remove tls",
         )
     far = [address for address in plain if not _is_loopback(address.removeprefix("http://"))]
-    if etcd.user is not None and far:
+    if etcd.user is not None and far and not etcd.insecure:
         yield source.problem(
             (*place, "endpoints"),
-            f"the password of {shown(etcd.user)} goes to {far[0]} unencrypted; write https:// if the etcd speaks TLS",
-            warning=True,
+            f"the password of {shown(etcd.user)} goes to {far[0]} unencrypted; write https:// if the etcd speaks TLS, "
+            "or accept this with `insecure: true` in `etcd`",
         )
 
 
@@ -127,42 +126,43 @@ def _zookeeper(embedded: Embedded, place: Path, source: Source) -> Iterator[Prob
         return
     if section.min_session_timeout > section.max_session_timeout:
         yield source.problem((*place, "zookeeper"), "min_session_timeout is above max_session_timeout; lower it")
-    host = addresses.bind_address(section.bind)[0]
-    reason = open_api(host, embedded.tls, insecure=embedded.insecure, login=True)
-    if reason and not source.damaged((*place, "tls")):
-        yield source.problem((*place, "zookeeper"), reason, warning=True)
 
 
 def _protection(embedded: Embedded, far: list[str], place: Path, source: Source) -> Iterator[Problem]:
-    """Warn if unauthorised programs can use the member. `far` has the members on other machines."""
+    """Refuse ports that are open to other machines. `far` has the members on other machines."""
     tls = embedded.tls
-    if far and tls is not None and not tls.required and not source.given((*place, "peer_secret_file")):
+    has_secret = source.given((*place, "peer_secret_file"))
+    if far and tls is not None and not tls.required and not has_secret:
         yield source.problem(
             (*place, "tls", "required"),
             "members accept each other without TLS, so peer_secret_file is required; add it, or remove `required`",
         )
-    unprotected = not source.given((*place, "tls")) and not source.given((*place, "peer_secret_file"))
-    if unprotected and not far and embedded.bind is not None and not _is_loopback(embedded.bind):
-        yield source.problem(
-            (*place, "bind"),
+    if any(source.damaged((*place, name)) for name in ("tls", "insecure", "client")):
+        return  # the effect of the security settings is unknown
+    binds = {"client": embedded.client, "zookeeper": embedded.zookeeper and embedded.zookeeper.bind}
+    public = {name: bind for name, bind in binds.items() if bind and not _is_loopback(bind)}
+    open_ports: dict[str, str] = {}
+    for name, bind in public.items():
+        if tls is None:
+            open_ports[name] = (
+                f"other machines reach {bind} without encryption, so strangers may read and change the keys and locks "
+                "of all programs; add `tls` (`balancer cluster certificates` creates the files)"
+            )
+        elif not tls.required:
+            open_ports[name] = f"other machines reach {bind} without TLS too; remove `required: false` from `tls`"
+    if embedded.bind is not None and not _is_loopback(embedded.bind) and tls is None and not has_secret and not far:
+        open_ports["bind"] = (
             f"other machines reach {embedded.bind}, so strangers may join the cluster and change everything in it; "
-            "write a loopback address, or add tls or peer_secret_file",
-            warning=True,
+            "write a loopback address, add `tls` or `peer_secret_file`"
         )
-    if (tls is None and source.given((*place, "tls"))) or any(
-        source.damaged((*place, name)) for name in ("insecure", "client")
-    ):
-        return  # these keys have errors, so the effect of the security settings is unknown
-    host = addresses.bind_address(embedded.client)[0]
-    if reason := open_api(host, tls, insecure=embedded.insecure, login=True):
-        yield source.problem((*place, "client") if tls is None else (*place, "tls", "required"), reason, warning=True)
-    if not embedded.insecure or (embedded.zookeeper is not None and not _is_loopback(embedded.zookeeper.bind)):
-        return
-    if ipaddress.ip_address(host).is_loopback:
+    if not embedded.insecure:
+        for name, danger in open_ports.items():
+            yield source.problem((*place, name), f"{danger}, or accept this with `insecure: true` in `embedded`")
+    elif not open_ports and not public:
         yield source.problem(
             (*place, "insecure"), f"has no effect: only this machine reaches {embedded.client}; remove it", warning=True
         )
-    elif not open_api(host, tls, insecure=False, login=False):
+    elif not open_ports and tls is not None and tls.client_auth == "required":
         yield source.problem(
             (*place, "insecure"), "has no effect: clients need TLS and a certificate; remove it", warning=True
         )

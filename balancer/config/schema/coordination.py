@@ -71,8 +71,8 @@ class EmbeddedTls(Base):
     )
     client_auth: Annotated[str, choice("required", "optional")] = key(
         "required",
-        description="Whether clients of the API must have a certificate. Members always need one. required: keeps "
-        "strangers out even if the cluster has no users.",
+        description="Whether clients of the API must have a certificate. Members always need one. With `optional`, a "
+        "client on another machine needs a certificate or a user. required: works without users.",
     )
     required: Boolean = key(
         True,
@@ -138,7 +138,7 @@ class Embedded(Base):
         None,
         description="File with a secret of at least 16 bytes that all members share. They use it to prove their "
         "identity and to sign messages. `user` must be able to read the file. Unset: only possible with "
-        "`tls`, or if all members are on loopback.",
+        "`tls`, or if all members are on loopback and run as one account.",
     )
     tls: EmbeddedTls | None = key(
         None,
@@ -147,8 +147,8 @@ class Embedded(Base):
     )
     insecure: Boolean = key(
         False,
-        description="Give no warning if other machines reach the API without encryption, or without a certificate and "
-        "authentication. false: such an API is usually a mistake.",
+        description="Let other machines use the member without encryption, or without a certificate or a user. The "
+        "balancers' own keys stay protected. false: such a port is usually a mistake.",
     )
     join: Boolean = key(
         False,
@@ -224,6 +224,11 @@ class Etcd(Base):
     )
     tls: EtcdTls | None = key(
         None, description="Settings for addresses with `https://`. Unset: the system's CAs are trusted."
+    )
+    insecure: Boolean = key(
+        False,
+        description="Send the password of `user` to other machines with `http://` addresses too. false: whoever reads "
+        "it on the way controls the balancers.",
     )
     name: Name | None = key(
         None,

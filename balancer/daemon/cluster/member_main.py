@@ -29,6 +29,7 @@ from balancer.cluster.storage.errors import EXIT_TRANSIENT
 from balancer.daemon.cluster.founding_guard import check_founding
 from balancer.daemon.cluster.member_messages import (
     REPORT_EVERY,
+    MemberAdmin,
     MemberConnection,
     MemberLogLevel,
     MemberMessage,
@@ -90,6 +91,7 @@ class MemberProgram:
         )
         zookeeper = _listening(orders.zookeeper) if orders.zookeeper >= 0 else None
         self._member = RunningMember(settings, _listening(orders.peer), _listening(orders.client), zookeeper)
+        self._member.admin_token.admin_url = ""
 
     async def run(self) -> int:
         """Run the member until it is asked to stop, or fails. Returns the exit code."""
@@ -112,6 +114,9 @@ class MemberProgram:
                 attaching.add_done_callback(self._attaching.discard)
             case MemberPrefixes(prefixes):
                 self._member.own.allow_reading(prefixes)
+            case MemberAdmin(digest, url):
+                self._member.admin_token.digest = digest
+                self._member.admin_token.admin_url = url
             case MemberStop():
                 self._stop.set()
             case MemberLogLevel(level):

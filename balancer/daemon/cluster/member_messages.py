@@ -84,6 +84,13 @@ class MemberLogLevel(msgspec.Struct, frozen=True, tag="level"):
     level: str
 
 
+class MemberAdmin(msgspec.Struct, frozen=True, tag="admin"):
+    """Tells the member the digest of the admin token, and the admin address."""
+
+    digest: bytes
+    url: str
+
+
 class MemberConnection(msgspec.Struct, frozen=True, tag="connection"):
     """Passes one end of a private connection to the member, as a descriptor, for API requests."""
 
@@ -98,5 +105,12 @@ class MemberPrefixes(msgspec.Struct, frozen=True, tag="prefixes"):
 
 
 MemberMessage = (
-    MemberReady | MemberReport | MemberWaits | MemberStop | MemberLogLevel | MemberConnection | MemberPrefixes
+    MemberReady
+    | MemberReport
+    | MemberWaits
+    | MemberStop
+    | MemberLogLevel
+    | MemberConnection
+    | MemberPrefixes
+    | MemberAdmin
 )

@@ -9,6 +9,7 @@ from functools import partial
 import msgspec
 
 from balancer.clock import monotonic
+from balancer.cluster.api.admin_token import digest_of
 from balancer.cluster.storage.errors import EXIT_REMOVED, EXIT_SUSPECT
 from balancer.config.model import Config, EmbeddedCluster, Log
 from balancer.config.schema.addresses import backend_address
@@ -17,6 +18,7 @@ from balancer.daemon.cluster.early_member import EarlyMember, spawn
 from balancer.daemon.cluster.member_connections import MemberConnections
 from balancer.daemon.cluster.member_messages import (
     REPORT_EVERY,
+    MemberAdmin,
     MemberLogLevel,
     MemberMessage,
     MemberReady,
@@ -113,6 +115,7 @@ class MemberProcess:
         self._channel: Channel[MemberMessage] | None = None
         self._proposals = (0, 0, 0)
         self._reports = 0  # the number of reports that the present process has sent
+        self._admin: MemberAdmin | None = None
         self._stopping = False
         client = self._sockets.get("client")
         address = cluster.client if client is None else bound(cluster.client, client)
@@ -121,6 +124,15 @@ class MemberProcess:
     @property
     def pid(self) -> int | None:
         return None if self._process is None else self._process.pid
+
+    @property
+    def client_address(self) -> tuple[str, int]:
+        """The address that this daemon holds for the member's clients, or ("", 0)."""
+        sock = self._sockets.get("client")
+        if sock is None or sock.fileno() < 0:
+            return "", 0
+        host, port, *_ = sock.getsockname()
+        return host, port
 
     async def run(self) -> None:
         """Keep a member running, until `stop` is called, the member is removed from the cluster, or its data is
@@ -190,6 +202,8 @@ class MemberProcess:
         self._process = process
         self._channel = Channel(ours, MemberMessage, received=self._received, lost=lambda _: None)
         self._proposals, self._reports = (0, 0, 0), 0
+        if self._admin is not None:
+            self._send(self._admin)
         if self._stopping:
             self._send(MemberStop())
         watching = asyncio.ensure_future(keep_running("member", self._watch, process))
@@ -252,6 +266,12 @@ class MemberProcess:
         if self._process is not None:
             self._process.kill()
         self._unbind()
+
+    def set_admin(self, token: str, url: str) -> None:
+        admin = MemberAdmin(digest_of(token), url)
+        if admin != self._admin:
+            self._admin = admin
+            self._send(admin)
 
     def set_level(self, level: str) -> None:
         self._log = msgspec.structs.replace(self._log, level=level)

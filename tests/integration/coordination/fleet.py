@@ -184,7 +184,7 @@ class Fleet(Daemons):
         """The cluster refuses a change for a while after an election."""
 
         def has_changed() -> bool:
-            command = self.spawn("cluster", "members", *words)
+            command = self.spawn("cluster", "--user", "root", "--password-file", "token", "members", *words)
             print(command.communicate()[0])
             return command.returncode == 0
 

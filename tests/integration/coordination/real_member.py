@@ -23,12 +23,14 @@ def main() -> None:
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)  # this also ends a process that is stopped
     wal_segment.SEGMENT_BYTES = int(sys.argv[2])  # before other modules import this value
 
-    from balancer.cluster.member import driver
+    from balancer.cluster.member import driver, member
     from balancer.daemon.cluster import member_main
     from balancer.daemon.cluster.member_messages import MemberStart
     from balancer.transport.sockets.listening import bind_sockets
+    from tests.support.cluster.admin_token import known_admin_token
 
     driver.SNAPSHOT_EVERY = int(sys.argv[3])
+    member.AdminToken = known_admin_token
     orders = msgspec.json.decode(sys.argv[1], type=MemberStart)
     (peer,) = bind_sockets(orders.cluster.peer, 1)
     (client,) = bind_sockets(orders.cluster.client, 1)

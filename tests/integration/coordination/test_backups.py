@@ -30,6 +30,7 @@ from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.store.refusals import UNKNOWN_SESSION
 from balancer.cluster.store.requests import RangeRequest
 from balancer.cluster.store.responses import JUMP_LEAST, KeyValue
+from tests.support.cluster.admin_token import as_operator
 from tests.support.cluster.coordination_own import Own
 from tests.support.cluster.engines import chosen_engine, with_engine
 from tests.support.daemons.daemon import Daemon, wait_until
@@ -121,7 +122,9 @@ def test_clients_notice_that_a_cluster_was_restored_from_a_backup(tmp_path: Path
             assert asked(own.urls[0], "/v3/kv/put", numbered)[0] == 200
             async with writing(client, 2) as confirmed:
                 due = dict(confirmed)
-                await asyncio.to_thread(succeeded, "--endpoints", own.urls[1], "snapshot", "save", str(file))
+                await asyncio.to_thread(
+                    succeeded, "--endpoints", own.urls[1], *as_operator(file.parent), "snapshot", "save", str(file)
+                )
             saved = json.loads(succeeded("snapshot", "status", str(file), "--json"))
             before = await keys_at(client, saved["revision"])
             found = {kv.key: kv.value for kv in before}
@@ -163,7 +166,9 @@ def test_backups_taken_under_load_can_be_restored_unless_they_are_damaged(tmp_pa
                     due = dict(confirmed)
                     began = monotonic()
                     url = own.urls[number % 3]
-                    await asyncio.to_thread(succeeded, "--endpoints", url, "snapshot", "save", str(file))
+                    await asyncio.to_thread(
+                        succeeded, "--endpoints", url, *as_operator(file.parent), "snapshot", "save", str(file)
+                    )
                     times.append(monotonic() - began)
                 whole = file.read_bytes()
                 revision = Backup(file.name, reader(whole)).summary.revision

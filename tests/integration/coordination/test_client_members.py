@@ -18,6 +18,7 @@ from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.large_deletions import LARGE
 from balancer.cluster.store.requests import RangeRequest
 from balancer.cluster.store.responses import EventType
+from tests.support.cluster.admin_token import ADMIN_TOKEN
 from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.coordination_fake import FakeGateway, ok
 from tests.support.cluster.coordination_own import START_SECONDS, Own
@@ -226,7 +227,7 @@ async def remove_leader(urls: list[str], *, at_itself: bool) -> list[str]:
     at = gone.clientURLs[0] if at_itself else next(iter(left.values()))
     async with (
         Coordination([*left.values()], timeout=START_SECONDS) as writer,
-        Coordination([at], timeout=START_SECONDS) as operator,
+        Coordination([at], timeout=START_SECONDS, user="root", password=ADMIN_TOKEN) as operator,
     ):
         await writer.put("w", "0")
         term, after = await term_of(writer), 0

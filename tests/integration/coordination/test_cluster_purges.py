@@ -111,7 +111,9 @@ def test_an_upgrade_neither_repeats_nor_loses_purges(three: Three, origin: Origi
 
 def test_old_purges_are_dropped_and_a_balancer_that_missed_them_purges_everything(three: Three, origin: Origin) -> None:
     async def replace_list() -> bytes:
-        async with Coordination(f"http://127.0.0.1:{three.clients['n1']}") as client:
+        async with Coordination(
+            f"http://127.0.0.1:{three.clients['n1']}", user="root", password=three.daemons["n1"].token
+        ) as client:
             found = await client.get(KEY)
             await client.put(KEY, "no list")
         assert found is not None

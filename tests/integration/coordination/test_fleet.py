@@ -16,7 +16,7 @@ import pytest
 
 from balancer.client.blocking import Coordination
 from balancer.daemon.shared_config.stored_versions import PUSH
-from tests.integration.coordination.fleet import Fleet
+from tests.integration.coordination.fleet import TOKEN, Fleet
 from tests.integration.coordination.real_network import Namespaces, NoNamespacesError
 from tests.support.cluster.three_balancers import NAMES
 from tests.support.daemons.pausing import pause, resume
@@ -46,7 +46,7 @@ def running() -> Iterator[Fleet]:
 
 @pytest.fixture
 def client(running) -> Iterator[Coordination]:
-    with Coordination(f"http://{running.hosts['n1']}:2379") as made:
+    with Coordination(f"http://{running.hosts['n1']}:2379", user="root", password=TOKEN) as made:
         yield made
 
 

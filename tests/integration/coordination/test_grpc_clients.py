@@ -63,6 +63,7 @@ class Member:
     def running(self) -> Iterator[Daemon]:
         with Daemon({"coordination": {"embedded": self._embedded}}, self.folder) as daemon:
             assert wait_until(lambda: daemon.events("member.became_ready"), PATIENCE), daemon.stderr
+            self.token = daemon.token
             yield daemon
 
     def _start(self, words: str, **streams: Any) -> subprocess.Popen[str]:
@@ -146,7 +147,8 @@ def test_members_and_maintenance(member: Member) -> None:
     assert "is healthy" in member.ask("endpoint health")
     assert member.ask("alarm list") == ""
     assert "Finished" in member.ask("defrag")
-    assert "member not found" in member.ask("member remove ffffffffffffffff", fails=True)
+    assert "need a credential" in member.ask("member remove ffffffffffffffff", fails=True)
+    assert "member not found" in member.ask(f"--user root:{member.token} member remove ffffffffffffffff", fails=True)
     assert "balancer cluster snapshot save" in member.ask("snapshot save file", fails=True)
 
 

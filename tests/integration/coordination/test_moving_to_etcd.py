@@ -51,11 +51,11 @@ def test_keys_and_drains_move_to_an_etcd_and_back(tmp_path: Path) -> None:
         assert upgrade(daemon)[0] == 200, daemon.stderr
         assert value_at(port) == "/wA="
         assert "kvs" not in (ask(port, "/v3/kv/range", {"key": LEASED}) or {"kvs": "no answer"})
+        assert wait_until(lambda: daemon.events("cluster.change_copied"), PATIENCE), daemon.stderr
 
-        # On the way back, the new cluster is empty at first. So the balancer must copy the drain itself.
         daemon.write(configuration("n1", {"n1": peer}, client, tmp_path / "new") | traffic)
         assert upgrade(daemon)[0] == 200, daemon.stderr
-        assert wait_until(lambda: daemon.events("cluster.change_copied"), PATIENCE), daemon.stderr
+        assert wait_until(lambda: len(daemon.events("cluster.change_copied")) == 2, PATIENCE), daemon.stderr
         changes = output_of("cluster", "--endpoints", f"127.0.0.1:{client}", "kv", "get", "--prefix", "/balancer/ch")
         assert '"drained":true' in changes
         copy_keys(port, client)

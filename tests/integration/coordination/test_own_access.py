@@ -20,6 +20,7 @@ from balancer.daemon.cluster.compaction import Bounds, Compaction
 from balancer.daemon.cluster.link import MEMBER
 from balancer.daemon.cluster.member_process import MemberProcess
 from balancer.telemetry.aggregate import Aggregate
+from tests.support.cluster.admin_token import ADMIN_TOKEN
 from tests.support.cluster.engines import chosen_engine
 from tests.support.cluster.three_balancers import PATIENCE, members_below
 from tests.support.daemons.pausing import pause, resume
@@ -38,6 +39,7 @@ async def running_member(folder: Path) -> AsyncIterator[MemberProcess]:
         name="n1", members=members, client=client, peer=peer, data_dir=str(folder / "data"), engine=chosen_engine()
     )
     member = MemberProcess(cluster, Log(), Aggregate())
+    member.set_admin(ADMIN_TOKEN, "")
     running = asyncio.ensure_future(member.run())
     try:
         async with asyncio.timeout(PATIENCE):

@@ -105,7 +105,7 @@ class Sharing(Three):
         assert wait_until(lambda: all(map(all_report, NAMES)), PATIENCE), self.said()
 
     def client(self) -> Coordination:
-        return Coordination(f"http://127.0.0.1:{self.clients['n1']}")
+        return Coordination(f"http://127.0.0.1:{self.clients['n1']}", user="root", password=self.token.read_text())
 
 
 def get(url: str, token: str = "") -> tuple[int, str]:
@@ -387,7 +387,9 @@ def test_a_balancer_that_returns_during_the_dry_runs_is_asked_too(three):
     async def push():
         balancers = Balancers(live=live.copy, missing=missing, ask=ask)
         request = PushRequest(name="other", text="routes: []", dry_run=True)
-        async with coordination.Coordination(f"http://127.0.0.1:{three.clients['n1']}") as client:
+        async with coordination.Coordination(
+            f"http://127.0.0.1:{three.clients['n1']}", user="root", password=three.token.read_text()
+        ) as client:
             rollout = Rollout(Push(id="1"), request, client, balancers, None)
             await rollout.run(TOKEN)
         return rollout.push

@@ -41,10 +41,9 @@ def wait_for_states(daemon: Daemon, **states: str) -> dict[str, dict[str, Any]]:
     return rows_at(daemon)
 
 
-def write_key(port: int, key: str, value: str) -> None:
-    assert ask(
-        port, "/v3/kv/put", {"key": b64encode(key.encode()).decode(), "value": b64encode(value.encode()).decode()}
-    )
+def write_key(three: Three, key: str, value: str) -> None:
+    body = {"key": b64encode(key.encode()).decode(), "value": b64encode(value.encode()).decode()}
+    assert ask(three.clients["n1"], "/v3/kv/put", body, token=three.daemons["n1"].token)
 
 
 def test_three_members_see_each_other_and_their_differences(tmp_path: Path) -> None:
@@ -73,7 +72,7 @@ def test_three_members_see_each_other_and_their_differences(tmp_path: Path) -> N
         for _ in range(30):
             assert get(second.address("web"), "/")[0] == 200
         third.stop()
-        write_key(three.clients["n1"], "/balancer/nodes/old\x1b[2J", '{"pools": {}, "version": 1, "release": "0.9.0"}')
+        write_key(three, "/balancer/nodes/old\x1b[2J", '{"pools": {}, "version": 1, "release": "0.9.0"}')
 
         def has_news() -> bool:
             row = rows_at(first)["n2"]

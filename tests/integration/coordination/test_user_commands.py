@@ -32,7 +32,7 @@ PATIENCE = 30.0
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
     """Start a new cluster without users for each test: our own member, or an etcd."""
     if request.param == "ours":
-        with Own(tmp_path) as own:
+        with Own(tmp_path, like_etcd=True) as own:
             yield own.urls[0]
         return
     with Etcd(tmp_path, program=require_etcd(request.param), options=["--bcrypt-cost", "4"]) as etcd:

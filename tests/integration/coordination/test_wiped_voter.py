@@ -30,6 +30,7 @@ from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import EXIT_SUSPECT
 from tests.integration.coordination.real_members import PATIENCE, SECRET, RealMember, RealMembers, running_members
 from tests.integration.coordination.real_network import links_of
+from tests.support.cluster.admin_token import as_operator
 from tests.support.cluster.engines import chosen_engine
 from tests.support.running.tiers import sampled
 
@@ -316,6 +317,7 @@ async def command(line: str, at: Sequence[RealMember]) -> str:
     first, *rest = line.split()
     assert first == "balancer"
     urls = ",".join(member.url for member in at)
+    rest[1:1] = as_operator(at[0].data.parent)
     until = monotonic() + PATIENCE
     while True:
         process = await asyncio.create_subprocess_exec(

@@ -126,7 +126,7 @@ def run(folder: Path, sequences: Iterable[tuple[str, int]], *, member: bool = Fa
             place = folder / version
             place.mkdir()
             theirs[version] = stack.enter_context(_etcd(place, version)).urls[0]
-        ours = MemberEtcd(folder) if member else MemoryEtcd()
+        ours = MemberEtcd(folder) if member else MemoryEtcd(like_etcd=True)
         return asyncio.run(_run(ours, theirs, sequences))
 
 

@@ -12,6 +12,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.cluster.admin_token import ADMIN_TOKEN
+
 pytestmark = pytest.mark.real_part("curl")
 
 DEADLINE = 20.0
@@ -95,7 +97,8 @@ LOG_IN = """curl -L http://localhost:2379/v3/auth/authenticate -X POST -d '{"nam
 
 def test_a_user_authenticates(our_etcd: str) -> None:
     for command in (ADD_USER, ADD_ROLE, GRANT_ROLE, ENABLE):
-        assert curl(command, our_etcd) == "{" + H % 1 + "}"
+        with_admin_token = command.replace("-X POST", f"-H 'Authorization: {ADMIN_TOKEN}' -X POST")
+        assert curl(with_admin_token, our_etcd) == "{" + H % 1 + "}"
     answer = json.loads(curl(LOG_IN, our_etcd))
     assert list(answer) == ["header", "token"]
     assert "user name is empty" in curl(PUT, our_etcd)

@@ -108,7 +108,7 @@ def test_a_new_release_keeps_stored_keys_nodes_users_and_live_changes(
         if users is not None:
             roles = {name: (kv(client, "/v3/auth/user/get", {"name": name}) or {}).get("roles") for name in users}
             assert roles == users
-            assert kv(client, "/v3/auth/enable", {}) is not None
+            assert kv(client, "/v3/auth/enable", {}, daemon.admin_headers) is not None
             assert kv(client, "/v3/auth/authenticate", {"name": "ann", "password": "secret-of-ann"})["token"]
             assert kv(client, "/v3/auth/authenticate", {"name": "ann", "password": "another"}) is None
 
@@ -186,11 +186,11 @@ def nodes_below(client: zk.Client, parent: str) -> Iterator[tuple[str, list[Any]
             yield from nodes_below(client, path)
 
 
-def kv(port: int, path: str, body: dict[str, str]) -> Any:
+def kv(port: int, path: str, body: dict[str, str], headers: dict[str, str] | None = None) -> Any:
     """The answer of the API of a member, or None if it does not answer yet."""
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)) as connection:
         try:
-            connection.request("POST", path, json.dumps(body))
+            connection.request("POST", path, json.dumps(body), headers or {})
             response = connection.getresponse()
             text = response.read()
         except OSError:

@@ -41,11 +41,12 @@ class Single:
     def running(self, serves=zk.serves):
         with Daemon(self.file, self.folder) as daemon:
             assert wait_until(lambda: serves(self.address), PATIENCE)
+            self.token = daemon.token
             yield daemon
         assert "Traceback" not in daemon.stderr
 
     def call(self, path, **body):
-        assert ask(self.api, f"/v3/{path}", body, PATIENCE) is not None
+        assert ask(self.api, f"/v3/{path}", body, PATIENCE, token=self.token) is not None
 
 
 @pytest.fixture(scope="module")

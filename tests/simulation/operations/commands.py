@@ -15,6 +15,7 @@ from balancer.cli.cluster.status import examine
 from balancer.client.errors import Code, CoordinationError, OutcomeUnknownError
 from tests.simulation.operations.laws import Role
 from tests.simulation.operations.machine import Machine
+from tests.support.cluster.admin_token import find_admin_token
 
 if TYPE_CHECKING:
     from tests.simulation.operations.world import World
@@ -78,7 +79,7 @@ class Commands:
         """Return the file of `snapshot save`."""
         while True:
             try:
-                async with self._world.client(self._some()) as client:
+                async with self._world.client(self._some(), admin_token=find_admin_token) as client:
                     return b"".join([part async for part in client.backup()])
             except CoordinationError as error:
                 self._world.note("save: failed", detail=error)
@@ -88,7 +89,7 @@ class Commands:
         self._world.tell(f"members {command} {machine.name}")
         run = inspect.unwrap(getattr(cluster_members, command).callback)
         arguments = ((f"http://{machine.address}",), False) if command == "add" else (machine.name,)
-        async with self._world.client(self._some()) as client:
+        async with self._world.client(self._some(), admin_token=find_admin_token) as client:
             await run(client, *arguments)
 
     def _some(self) -> list[Machine]:

@@ -13,6 +13,7 @@ from balancer.cluster.member.member import MemberSettings, RunningMember
 from balancer.cluster.storage.errors import EXIT_REMOVED, EXIT_SUSPECT
 from tests.simulation.operations.network import CLIENT_PORT, PEER_PORT, Listener, ip_of
 from tests.simulation.operations.processes import Killed, Process, Thread
+from tests.support.cluster.admin_token import ADMIN_DIGEST
 from tests.support.cluster.simulated_disk import Operation, SimulatedDisk
 
 if TYPE_CHECKING:
@@ -182,6 +183,7 @@ class Machine:
         )
         sockets: list[Any] = [Listener(world.network, process, port) for port in (PEER_PORT, CLIENT_PORT)]
         self.member = RunningMember(settings, *sockets)
+        self.member.admin_token.digest = ADMIN_DIGEST
         status = await self.member.run(self._stop, self._ready)
         if process.alive:
             self.exit_status = status

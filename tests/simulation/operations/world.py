@@ -8,6 +8,7 @@ from random import Random
 from typing import Any
 
 from balancer.client import Coordination
+from balancer.client.endpoints import FindToken
 from balancer.cluster.engine.interface import EngineName
 from balancer.cluster.engine.limits import Limits
 from tests.simulation.cluster.laws import BrokenLawError
@@ -114,11 +115,12 @@ class World:
         """Plan a call outside of all processes."""
         self.timeline.at(self.timeline.now + seconds, call, *args)
 
-    def client(self, machines: Sequence[Machine] = ()) -> Coordination:
+    def client(self, machines: Sequence[Machine] = (), *, admin_token: FindToken | None = None) -> Coordination:
         """Return a client with the addresses of these members, or of all members, in a random order."""
         urls = [each.url for each in machines or self.members]
         self.rng.shuffle(urls)
-        return Coordination(urls, clock=self.timeline.time, rng=Random(self.rng.getrandbits(64)))
+        rng = Random(self.rng.getrandbits(64))
+        return Coordination(urls, admin_token=admin_token, clock=self.timeline.time, rng=rng)
 
     def leader(self) -> Machine | None:
         terms = {each: status.term for each in self.members if (status := each.status) and status.leader == status.id}

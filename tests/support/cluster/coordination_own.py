@@ -18,6 +18,7 @@ from balancer.cluster.api.zookeeper import port as zookeeper_port
 from balancer.cluster.member.member import MemberSettings, RunningMember
 from balancer.config.model import Bind, ZooKeeper
 from balancer.daemon.processes.process_setup import collect_in_short_steps, settle_memory
+from tests.support.cluster.admin_token import ADMIN_DIGEST, NoTokenNeeded
 from tests.support.cluster.engines import chosen_engine
 from tests.support.daemons.pausing import pause, resume
 from tests.support.network.ports import free_ports
@@ -36,11 +37,19 @@ class Own:
 
     `election` is their election timeout in seconds. The default is longer than most delays on a busy machine.
     With a `zookeeper_superuser` they serve ZooKeeper's clients too, and delete empty containers soon.
+    With `like_etcd`, changes of users and members need no credential; otherwise they need ADMIN_TOKEN.
     """
 
     def __init__(
-        self, folder: Path, members: int = 1, *, election: float = 0.5, zookeeper_superuser: str | None = None
+        self,
+        folder: Path,
+        members: int = 1,
+        *,
+        election: float = 0.5,
+        zookeeper_superuser: str | None = None,
+        like_etcd: bool = False,
     ) -> None:
+        self._like_etcd = like_etcd
         self._superuser = zookeeper_superuser
         self._election = election
         self._folder = folder
@@ -96,6 +105,8 @@ class Own:
 
     def _run(self, number: int) -> subprocess.Popen[bytes]:
         own = {"MEMBER_DATA": str(self._folder / f"n{number}"), "MEMBER_ELECTION": str(self._election)}
+        if self._like_etcd:
+            own["MEMBER_LIKE_ETCD"] = "yes"
         if self._superuser is not None:
             own |= {"MEMBER_ZOOKEEPER": self.zookeeper_addresses[number], "MEMBER_SUPERUSER": self._superuser}
         with (self._folder / f"n{number}.log").open("ab") as log:
@@ -158,6 +169,9 @@ async def _member(number: int, url: str, peers: list[str]) -> int:
         zookeeper=zookeeper,
     )
     running = RunningMember(settings, listening(peers[number]), listening(url.removeprefix("http://")), sock)
+    running.admin_token.digest = ADMIN_DIGEST
+    if "MEMBER_LIKE_ETCD" in os.environ:
+        running.admin_token = NoTokenNeeded(lambda: running.service)
     settle_memory()
     collect_in_short_steps()
     return await running.run(asyncio.Event())

@@ -52,7 +52,9 @@ class Guarded(Daemons):
                 assert wait_until(daemon.is_ready, READY_SECONDS), daemon.stderr
                 assert wait_until(partial(self._has_joined, name), PATIENCE), daemon.stderr
                 daemon.forget()
-            enable_users(self.urls[0], users or {}, self.tls())
+            written = self._extra.get("admin", {}).get("token_file")
+            token = self.daemons[names[0]].token or Path(written).read_text().strip()
+            enable_users(self.urls[0], users or {}, self.tls(), admin_token=token)
         except BaseException:
             self.close()
             raise

@@ -46,9 +46,13 @@ def merged(base: Mapping[str, Any], more: Mapping[str, Any]) -> dict[str, Any]:
     return result
 
 
-def ask(port: int, path: str, body: dict[str, Any], timeout: float = 10.0) -> dict[str, Any] | None:
+def ask(
+    port: int, path: str, body: dict[str, Any], timeout: float = 10.0, *, token: str | None = None
+) -> dict[str, Any] | None:
     """An answer of the API; None where there was none, or an error."""
     request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", json.dumps(body).encode(), method="POST")
+    if token:
+        request.add_header("Authorization", token)
     try:
         with urllib.request.urlopen(request, timeout=timeout) as answer:
             found: dict[str, Any] = json.load(answer)

@@ -8,6 +8,7 @@ from typing import Self
 
 from balancer.cluster.api.passwords import Passwords
 from balancer.cluster.member.member import MemberSettings, RunningMember
+from tests.support.cluster.admin_token import NoTokenNeeded
 from tests.support.cluster.engines import chosen_engine
 from tests.support.etcd.etcd_http import EtcdHttp
 
@@ -30,6 +31,7 @@ class MemberEtcd:
         data = str(self._folder / "member")
         settings = MemberSettings(name="n1", members={"n1": address}, data_dir=data, engine=chosen_engine())
         member = RunningMember(settings, peer, client)
+        member.admin_token = NoTokenNeeded(lambda: member.service)
         self._running = asyncio.create_task(member.run(self._over))
         http = EtcdHttp(self.url)
         async with asyncio.timeout(START_SECONDS):

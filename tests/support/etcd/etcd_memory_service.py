@@ -19,6 +19,7 @@ from balancer.cluster.store.lessor import Lessor, Renewal
 from balancer.cluster.store.state_machine import StateMachine
 from balancer.cluster.store.users import MEMBER_USER
 from balancer.transport.api.http_server import HttpServer
+from tests.support.cluster.admin_token import ADMIN_DIGEST, NoTokenNeeded
 
 IDENTITY = 0x1234_5678_9ABC_DEF0
 LEAST_TTL = 1  # seconds
@@ -32,6 +33,7 @@ class MemoryService(CoordinationService):
     def __init__(self) -> None:
         super().__init__(StateMachine(), random.Random(1), least_ttl=LEAST_TTL)
         self.users.passwords = Passwords(cost=4)  # the usual cost takes 50 ms for each password
+        self.users.admin_token.digest = ADMIN_DIGEST
         self._lessor = Lessor()
         self._lessor.promote(self.machine.leases, 0.0, 0.0)
         self._look: asyncio.TimerHandle | None = None
@@ -100,8 +102,10 @@ class MemoryService(CoordinationService):
 class MemoryEtcd:
     """The gateway over a `MemoryService` on loopback: `async with MemoryEtcd() as etcd: etcd.url ...`."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, like_etcd: bool = False) -> None:
         self.service = MemoryService()
+        if like_etcd:
+            self.service.users.admin_token = NoTokenNeeded(lambda: self.service)
         self.url = ""
         self._server: HttpServer | None = None
 

@@ -10,25 +10,32 @@ import msgspec
 from balancer.client.http import Server
 from balancer.client.kv import prefix_range
 from balancer.client.tls import Tls
+from tests.support.cluster.admin_token import ADMIN_TOKEN
 from tests.support.etcd.etcd_http import Answer, EtcdHttp
 
 ROOT = "root"
 ROOT_PASSWORD = "secret-of-root"
 
 
-def enable_users(url: str, users: Mapping[str, tuple[str, str]], tls: Tls | None = None) -> None:
+def enable_users(
+    url: str, users: Mapping[str, tuple[str, str]], tls: Tls | None = None, *, admin_token: str = ADMIN_TOKEN
+) -> None:
     """From now on every call needs a user: `users` has (password, prefix) by name, and root may do everything."""
-    asyncio.run(_enable(url, users, tls))
+    asyncio.run(_enable(url, users, tls, admin_token))
 
 
-async def _enable(url: str, users: Mapping[str, tuple[str, str]], tls: Tls | None) -> None:
+async def _enable(url: str, users: Mapping[str, tuple[str, str]], tls: Tls | None, admin_token: str) -> None:
     server = Server(url, tls)
 
     async def ask(path: str, **body: Any) -> None:
-        answer = await server.exchange(f"/v3/auth/{path}", msgspec.json.encode(body), timeout=10)
+        answer = await server.exchange(f"/v3/auth/{path}", msgspec.json.encode(body), timeout=10, headers=headers)
         assert answer.status == 200, answer.body
 
     try:
+        # An etcd refuses this log-in, and needs none.
+        login = msgspec.json.encode({"name": ROOT, "password": admin_token})
+        answer = await server.exchange("/v3/auth/authenticate", login, timeout=10)
+        headers = authorization(msgspec.json.decode(answer.body).get("token", ""))
         for user, (password, prefix) in {ROOT: (ROOT_PASSWORD, ""), **users}.items():
             await ask("user/add", name=user, password=password)
             await ask("role/add", name=user)

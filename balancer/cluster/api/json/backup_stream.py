@@ -43,13 +43,13 @@ class _Body:
 
 
 def backup_route(service: CoordinationService, callers: Callers) -> Route:
-    """Return the route for backups. A backup contains all keys, so the call needs the role `root`, and is logged."""
+    """Return the route for backups. A backup contains all keys, so the call is for administrators, and is logged."""
 
     async def answer(request: Request) -> Response:
         caller = ANYONE
         try:
-            caller = await callers.of(request, Access.ROOT)
-            await callers.check(caller, Access.ROOT)
+            caller = await callers.of(request, Access.ADMIN)
+            await callers.check(caller, Access.ADMIN)
             parts = service.backup(caller)
             first = await anext(parts)
         except CoordinationError as error:

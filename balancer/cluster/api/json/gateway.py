@@ -125,6 +125,8 @@ class Gateway:
         versions = {"etcdserver": API_VERSION, "etcdcluster": f"{minor}.0", "balancer": __version__}
         if self._engine:
             versions["engine"] = self._engine
+        if (admin_url := self._service.users.admin_token.admin_url) is not None:
+            versions["admin"] = admin_url
         return Response(200, msgspec.json.encode(versions), JSON)
 
     async def _health(self, request: Request) -> Response:

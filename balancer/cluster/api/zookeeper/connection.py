@@ -21,6 +21,7 @@ from balancer.cluster.api.zookeeper.reads import Reads
 from balancer.cluster.api.zookeeper.session import NO_LOGIN, ClientSession, ExpiredError, RefusedError
 from balancer.cluster.api.zookeeper.wire import Op, Reader, WireError
 from balancer.cluster.store.errors import Code, CoordinationError
+from balancer.cluster.store.refusals import REMOTE_ANONYMOUS
 from balancer.cluster.store.tree.commands import Error, TreeError
 
 if TYPE_CHECKING:
@@ -262,7 +263,10 @@ class Connection(asyncio.Protocol):
 
     async def _greet(self, message: bytes) -> None:
         hello, port = wire.read_hello(message), self._port
-        logins = Logins(self.address, self._transport.get_extra_info("peercert"), port.settings.superuser)
+        certificate = self._transport.get_extra_info("peercert")
+        if not certificate and not port.service.users.admits_anonymous(self.address):
+            raise RefusedError(REMOTE_ANONYMOUS.message)
+        logins = Logins(self.address, certificate, port.settings.superuser)
         session = ClientSession(port.service, port.settings, hello, logins, explain=partial(port.refused, self.address))
         try:
             self.send(await session.begin(port.claims))

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from balancer.cluster.store.command import ANYONE, Caller, Request
+from balancer.cluster.store.command import ANYONE, Caller, Credential, Request
 from balancer.cluster.store.requests import PutRequest, RangeRequest
 from balancer.cluster.store.requests_of_users import (
     AddUser,
@@ -17,7 +17,7 @@ from balancer.cluster.store.requests_of_users import (
 from balancer.cluster.store.users import OWN_USER, ROOT
 from tests.support.etcd.etcd_memory_service import MemoryService
 
-OWN = Caller(OWN_USER)
+OWN = Caller(OWN_USER, credential=Credential.OWN_CONNECTION)
 
 
 class Service(MemoryService):

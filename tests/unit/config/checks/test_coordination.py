@@ -114,9 +114,6 @@ def test_the_error_for_an_impossible_setting_shows_a_correct_setting(embedded: s
             'name: a, members: {a: "127.0.0.1:1", b: "127.0.0.1:2", c: "127.0.0.1:3", d: "127.0.0.1:4"}, data_dir: d',
             "use 3",
         ),
-        ('name: a, members: {a: "127.0.0.1:1"}, data_dir: d, client: 0.0.0.0:2379', "without encryption"),
-        (f"{FAR}, tls: {{{FILES}, required: false}}, peer_secret_file: s", "remove `required: false` when"),
-        ('name: a, members: {a: "127.0.0.1:1"}, data_dir: d, bind: 0.0.0.0:1', "strangers may join the cluster"),
         (f"{FAR}, tls: {{{FILES}}}, insecure: true", "has no effect: clients need TLS and a certificate"),
         ('name: a, members: {a: "127.0.0.1:1"}, data_dir: d, insecure: true', "has no effect: only this machine"),
     ],
@@ -125,6 +122,22 @@ def test_a_risky_setting_causes_a_warning(embedded: str, words: str) -> None:
     errors, warnings = checked(embedded)
     assert errors == []
     assert any(words in warning for warning in warnings), warnings
+
+
+@pytest.mark.parametrize(
+    ("embedded", "words"),
+    [
+        ('name: a, members: {a: "127.0.0.1:1"}, data_dir: d, client: 0.0.0.0:2379', "without encryption"),
+        ('name: a, members: {a: "127.0.0.1:1"}, data_dir: d, client: "[::]:2379"', "without encryption"),
+        ('name: a, members: {a: "127.0.0.1:1"}, data_dir: d, zookeeper: 10.0.0.1:2181', "without encryption"),
+        (f"{FAR}, tls: {{{FILES}, required: false}}, peer_secret_file: s", "remove `required: false`"),
+        ('name: a, members: {a: "127.0.0.1:1"}, data_dir: d, bind: 0.0.0.0:1', "strangers may join the cluster"),
+    ],
+)
+def test_a_port_that_is_open_to_other_machines_needs_an_explicit_word(embedded: str, words: str) -> None:
+    (error,), warnings = checked(embedded)
+    assert (words in error, "`insecure: true`" in error, warnings) == (True, True, [])
+    assert checked(f"{embedded}, insecure: true") == ([], [])
 
 
 @pytest.mark.parametrize(
@@ -190,11 +203,12 @@ def test_incomplete_login_settings_for_an_etcd_are_an_error(etcd: str, words: st
     assert "secret" not in "".join(errors)
 
 
-@pytest.mark.parametrize(("host", "warned"), [("10.0.0.9", True), ("etcd", True), ("127.0.0.1", False)])
-def test_an_unencrypted_connection_with_a_password_causes_a_warning(host: str, warned: bool) -> None:
-    errors, warnings = checked(etcd=f"endpoints: ['http://{host}:2379'], user: lb, password_file: p")
-    assert errors == []
-    assert ["unencrypted" in warning for warning in warnings] == [True] * warned
+@pytest.mark.parametrize(("host", "refused"), [("10.0.0.9", True), ("etcd", True), ("127.0.0.1", False)])
+def test_a_password_over_plain_http_to_another_machine_needs_an_explicit_word(host: str, refused: bool) -> None:
+    etcd = f"endpoints: ['http://{host}:2379'], user: lb, password_file: p"
+    errors, warnings = checked(etcd=etcd)
+    assert (["`insecure: true`" in error for error in errors], warnings) == ([True] * refused, [])
+    assert checked(etcd=f"{etcd}, insecure: true") == ([], [])
 
 
 def test_share_checks_is_refused_with_its_step() -> None:
@@ -204,19 +218,16 @@ def test_share_checks_is_refused_with_its_step() -> None:
 
 
 @pytest.mark.parametrize(
-    ("settings", "error", "warning"),
+    ("settings", "error"),
     [
-        ("bind: 127.0.0.1:2181", "", ""),
-        ("bind: 127.0.0.1:2181, min_session_timeout: 50s, max_session_timeout: 10s", "is above max_session", ""),
-        ("bind: 0.0.0.0:2181", "", "coordination.embedded.zookeeper"),
+        ("bind: 127.0.0.1:2181", ""),
+        ("bind: 127.0.0.1:2181, min_session_timeout: 50s, max_session_timeout: 10s", "is above max_session"),
     ],
 )
-def test_the_port_for_zookeeper_needs_fitting_timeouts_and_warns_of_an_open_address(
-    settings: str, error: str, warning: str
-) -> None:
+def test_the_port_for_zookeeper_needs_fitting_timeouts(settings: str, error: str) -> None:
     errors, warnings = checked(f"{ALONE}, zookeeper: {{{settings}}}")
     assert [error in each for each in errors] == [True] * bool(error)
-    assert [warning in each for each in warnings] == [True] * bool(warning)
+    assert warnings == []
 
 
 def registering(*sources: str, coordination: str = f"coordination: {{embedded: {{{ALONE}}}}}\n") -> list[str]:

@@ -137,7 +137,7 @@ class Store:
 
     def __init__(self) -> None:
         self.service = MemoryService()
-        self.gateway = Gateway(self.service)
+        self.gateway = Gateway(self.service, own=True)
         self._clients = 0
 
     def client(self) -> tuple[Client, Wire]:

@@ -17,6 +17,7 @@ from balancer.cluster.store.command import ANYONE, Caller
 from balancer.cluster.store.requests import PutRequest, RangeRequest
 from balancer.cluster.store.requests_of_users import AuthEnableRequest, AuthUserDeleteRequest, SetPassword
 from balancer.transport.api.http_message import BodyStream, Client, Request, Response
+from tests.support.cluster.admin_token import ADMIN_TOKEN
 from tests.support.etcd.etcd_memory_service import MemoryService
 
 DEADLINE = 20.0
@@ -69,14 +70,14 @@ class Api:
         return str((await self.must("auth/authenticate", name=name, password=password))["token"])
 
     async def prepare(self) -> None:
-        await self.must("auth/user/add", name="root", password="of root")
-        await self.must("auth/user/grant", user="root", role="root")
-        await self.must("auth/user/add", name="app", password=SECRET)
-        await self.must("auth/role/add", name="app")
+        await self.must("auth/user/add", ADMIN_TOKEN, name="root", password="of root")
+        await self.must("auth/user/grant", ADMIN_TOKEN, user="root", role="root")
+        await self.must("auth/user/add", ADMIN_TOKEN, name="app", password=SECRET)
+        await self.must("auth/role/add", ADMIN_TOKEN, name="app")
         own = {"permType": "READWRITE", "key": key("/app/"), "range_end": key("/app0")}
-        await self.must("auth/role/grant", name="app", perm=own)
-        await self.must("auth/user/grant", user="app", role="app")
-        await self.must("auth/enable")
+        await self.must("auth/role/grant", ADMIN_TOKEN, name="app", perm=own)
+        await self.must("auth/user/grant", ADMIN_TOKEN, user="app", role="app")
+        await self.must("auth/enable", ADMIN_TOKEN)
         self.root, self.app = await self.log_in("root", "of root"), await self.log_in("app", SECRET)
 
 
@@ -262,7 +263,7 @@ def test_watches_without_a_user_end_when_users_are_enabled(monkeypatch: pytest.M
             assert b'"created":true' in await anext(stream)
         waiting = [asyncio.ensure_future(anext(stream)) for stream in streams]
         await asyncio.sleep(0)
-        await api.must("auth/enable")
+        await api.must("auth/enable", ADMIN_TOKEN)
         for ended in await asyncio.gather(*waiting):
             assert b'"canceled":true' in ended
 
@@ -365,7 +366,7 @@ def test_tokens_are_ignored_if_the_cluster_has_no_users() -> None:
         await api.must("kv/put", api.app, key=key("/b"))
         await api.must("kv/put", certificate="unknown", key=key("/b"))
         assert (await api.ask("auth/authenticate", name="app", password=SECRET))[0] == 400
-        await api.must("auth/enable")
+        await api.must("auth/enable", ADMIN_TOKEN)
         assert await api.ask("kv/put", api.app, key=key("/app/a")) == (401, INVALID)
 
     run(scenario)

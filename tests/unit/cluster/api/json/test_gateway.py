@@ -12,13 +12,13 @@ import pytest
 from balancer.cluster.api.json import gateway
 from balancer.cluster.api.json.errors import HTTP_STATUSES
 from balancer.cluster.api.json.gateway import BODY_MAX, REQUEST_MAX, Gateway
-from balancer.cluster.api.user_calls import UserCalls
 from balancer.cluster.store import requests, responses
 from balancer.cluster.store.command import Caller, RegisterSessionResponse
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import DISK_HANGS, NO_SPACE
 from balancer.cluster.store.responses import ResponseHeader, WatchResponse
 from balancer.transport.api.http_server import BodyStream, Budget, Request, Response
+from tests.support.cluster.admin_token import ADMIN_TOKEN
 from tests.support.etcd.etcd_memory_service import MemoryService
 from tests.support.running.polling import until
 
@@ -72,7 +72,7 @@ class ScriptedService:
     """A service that records each call and gives the next prepared answer. It has no users."""
 
     def __init__(self, *answers: msgspec.Struct | CoordinationError) -> None:
-        self.users = UserCalls(MemoryService())
+        self.users = MemoryService().users
         self.calls: list[tuple[str, object]] = []
         self.answers = deque(answers)
         self.watches = ScriptedWatches()
@@ -345,7 +345,8 @@ def test_an_invalid_body_gets_400_and_does_not_reach_the_service() -> None:
 def test_an_address_too_long_for_a_frame_does_not_reach_the_service() -> None:
     for size, status in ((300, 200), (301, 400)):
         service = ScriptedService(responses.MemberAddResponse())
-        found, _, _ = ask(service, post("/v3/cluster/member/add", b'{"peerURLs":["%b"]}' % (b"h" * size)))
+        body = b'{"peerURLs":["%b"]}' % (b"h" * size)
+        found, _, _ = ask(service, post("/v3/cluster/member/add", body, more=f"Authorization: {ADMIN_TOKEN}\r\n"))
         assert (found, len(service.calls)) == (status, status == 200)
 
 
