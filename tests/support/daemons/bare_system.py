@@ -32,6 +32,11 @@ mount -t tmpfs -o mode=755 tmpfs /run && mkdir /run/systemd /run/lock &&
 for name in root opt var etc usr; do mount --bind "{root}/$name" "/$name" || exit 77; done
 mount --bind "$UNITS" /etc/systemd/system && mount -t tmpfs tmpfs /usr/lib/systemd/system
 export SYSTEMD_UNIT_PATH="$UNITS:/usr/lib/systemd/user:/usr/lib/systemd/system"
+# From version 254 on, a user instance answers these settings with a user namespace, which has no account but root.
+if [ "$(systemctl --version | head -n 1 | cut -d ' ' -f 2)" -ge 254 ]; then
+    printf '%s\\n' '[Service]' ProtectSystem=no PrivateDevices=no ProtectClock=no ProtectKernelModules=no \\
+        >"$UNITS/service.d/accounts.conf"
+fi
 """
 
 
