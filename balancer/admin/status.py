@@ -127,7 +127,7 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     address: str
     addresses: tuple[str, ...] = ()
     state: str = UP
-    health: str = UP
+    health: str = ""
     since: str | None = None
     evidence: str = ""
     source: str = "file"  # the origin of the backend: file, api, cluster, container, kubernetes or REMOVED

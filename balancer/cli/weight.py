@@ -78,5 +78,5 @@ def _print_shares(daemon: RunningDaemon, pool: str, backend: str) -> None:
         print_notes([f"the resulting shares are not known: {error}"])
         return
     for each in listed:
-        if line := shares_line(each, backend):
+        if each.name == pool and (line := shares_line(each, backend)):
             click.echo(line)

@@ -50,7 +50,6 @@ EXCEPTIONS = {
     },
     "installs or builds the product, or runs an earlier version of it": {
         "fuzz/test_versions.py": 1,
-        "integration/cache/test_cache_store.py": 1,
         "integration/coordination/test_cluster_upgrade.py": 1,
         "integration/coordination/test_same_member.py": 1,
         "integration/operations/test_operations.py": 1,

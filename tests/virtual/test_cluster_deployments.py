@@ -321,10 +321,7 @@ def test_an_open_deployment_ends_without_an_absent_member_only_on_request(fleet:
         assert first.addresses() == [RED if way == "--finish" else GREEN]
 
 
-@pytest.mark.parametrize(("stores", "status"), [(True, 0), (False, 4)])
-def test_an_absent_member_may_be_as_old_as_a_running_one(
-    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, stores: bool, status: int
-) -> None:
+def test_one_stored_result_is_enough_for_an_absent_member(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     order = Run._order
 
     def find_two_others(run: Run) -> None:
@@ -333,14 +330,14 @@ def test_an_absent_member_may_be_as_old_as_a_running_one(
 
     def answer_for_n2(run: Run, target: Target, action, **details) -> None:
         if target.balancer:
-            target.seen = msgspec.structs.replace(run._targets[0].seen, is_stored=stores)
+            target.seen = msgspec.structs.replace(run._targets[0].seen, is_stored=False)
         else:
             order(run, target, action, **details)
 
     monkeypatch.setattr(Run, "_find_balancers", find_two_others)
     monkeypatch.setattr(Run, "_order", answer_for_n2)
     with fleet.machine("n1") as first:
-        assert first.deploy(RED, "--cluster", "--allow-absent") == status
+        assert first.deploy(RED, "--cluster", "--allow-absent") == 0
         assert first.addresses() == [RED]
 
 

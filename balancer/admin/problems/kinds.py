@@ -29,7 +29,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     metrics, or "". `effects` has all problems that this problem explains. They are not listed separately.
     """
 
-    kind: str = ""  # "" if the daemon is so old that it does not report kinds and remedies
+    kind: str
     subject: str
     text: str
     remedy: str = ""

@@ -36,7 +36,6 @@ _RELAYED_LOOK_EVERY = 2.0  # each look at another balancer writes to the cluster
 _DAEMON_PATIENCE = 60.0  # enough for a restart or an upgrade
 _CLUSTER_PATIENCE = 10.0  # enough for an election, and for the lease of a dead balancer to end
 _LAST_CHECK_PATIENCE = 6.0  # one failed probe must not stop a deployment
-_TOO_OLD = "the running daemon is too old for this command; run `balancer upgrade`"
 _ALLOW_ABSENT = "If that balancer has no clients and the cluster has a majority, --allow-absent goes ahead without it"
 EXIT_STATUS = {
     **dict.fromkeys(("deployed", "unchanged", "planned", "undone"), 0),
@@ -104,8 +103,6 @@ class Run:
         except NoDaemonError as error:
             return self._fail("not_reached", error)
         except RefusedError as error:
-            if error.code == "not_found":
-                return self._end("refused", _TOO_OLD)
             if error.code == "not_owner" and self._has_begun:
                 return self._end("taken_over", f"ended from outside: {error}; see `balancer status`")
             return self._fail("unfinished" if self._has_begun else "refused", error)
@@ -152,9 +149,7 @@ class Run:
         return not may_move and any(target.seen.session_wait and target.seen.new for target in self._targets)
 
     def _find_balancers(self) -> None:
-        answer = self._daemon.ask(_path(self._targets[0]), good=(200, 405))
-        if answer.status == 405:
-            raise RefusedError(_TOO_OLD)
+        answer = self._daemon.ask(_path(self._targets[0]))
         others = self._daemon.decoded(answer, list[str])
         if not self._options.everywhere:
             self._not_covered = others

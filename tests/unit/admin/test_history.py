@@ -68,8 +68,6 @@ def test_all_traffic_is_the_sum_of_the_listeners_also_after_an_upgrade() -> None
     expected = Curves([0, 11], [0, 1.1], [None, 8.0], [None, 8.0])
     assert history.of("listener", "*") == expected
     [piece] = history.pieces()
-    for curves in (piece.curves, [each for each in piece.curves if each[1] != "*"]):  # 0.8.0 lacks this curve
-        successor = History()
-        for curve in curves:
-            successor.continue_from(Piece(piece.times, [curve]))
-        assert successor.of("listener", "*") == expected
+    successor = History()
+    successor.continue_from(piece)
+    assert successor.of("listener", "*") == expected

@@ -9,7 +9,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from balancer import __version__
-from balancer.admin.api import AdminApi
+from balancer.admin import balancers
+from balancer.admin.api import AdminApi, json_response, reading
 from balancer.admin.changes import OutOfReachError, RefusedChangeError, ReloadResult, UncertainChangeError
 from balancer.admin.tokens import Tokens
 from balancer.cli import drain
@@ -32,10 +33,15 @@ class Here:
         return CliRunner().invoke(main, [*arguments, "--admin", self.url])
 
 
+async def no_balancers(_: Request) -> Response:
+    return json_response(balancers.Balancers())
+
+
 @pytest.fixture
 def here() -> Iterator[Here]:
     supervisor = Supervisor()
-    with served(AdminApi(supervisor, Tokens(), frozenset(), supervisor).answer_owner) as url:
+    alone = {balancers.PATH: reading(no_balancers)}
+    with served(AdminApi(supervisor, Tokens(), frozenset(), supervisor, alone).answer_owner) as url:
         yield Here(supervisor, url)
 
 
@@ -189,7 +195,9 @@ def test_a_weight_that_was_set_is_a_success_without_the_shares(here: Here, monke
 
     monkeypatch.setattr(RunningDaemon, "decoded", refuse)
     result = here.run("weight", "api", "a", "7")
-    assert (result.exit_code, result.stderr) == (0, "note: the resulting shares are not known: it is gone\n")
+    shares, others = result.stderr.splitlines()
+    assert (result.exit_code, shares) == (0, "note: the resulting shares are not known: it is gone")
+    assert others.startswith("note: it is not known whether there are other balancers")
 
 
 @pytest.mark.parametrize("words", [("-5",), ("-5", "--cluster"), ("--cluster", "-0.5")])

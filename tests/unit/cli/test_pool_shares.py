@@ -38,7 +38,7 @@ def test_only_backends_that_can_serve_have_a_share(backends: list[dict[str, Any]
 
 def test_the_strategy_decides_whether_weights_count() -> None:
     assert shares({"weight": 3}, {}, uses_weights=False) == "a 50 %, b 50 %"
-    assert shares({"weight": 3}, {}, strategy="weighted", uses_weights=False) == "a 75 %, b 25 %"
+    assert shares({"weight": 3}, {}, strategy="weighted") == "a 75 %, b 25 %"
     assert shares({"weight": 0}, {}, {"weight": 3}, strategy="first") == "a 0 %, b 100 %, c 0 % (standby)"
 
 

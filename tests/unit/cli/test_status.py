@@ -3,6 +3,7 @@ import re
 import socket
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
@@ -21,12 +22,17 @@ from balancer.cli.status_tables import show_pools
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.daemons.admin_address import Supervisor, served
 
+
+def status_of(state: str = "up", **fields: Any) -> BackendStatus:
+    return BackendStatus(state=state, health=state, **fields)
+
+
 POOLS = [
     PoolStatus(
         name="web",
         strategy="least_connections",
         backends=(
-            BackendStatus(
+            status_of(
                 name="a[b]",
                 address="127.0.0.1:9001",
                 weight=5,
@@ -34,26 +40,27 @@ POOLS = [
                 in_flight=7,
                 max_connections=200,
                 requests={"none": 1, "2xx": 1995, "5xx": 4},
+                failed_attempts=5,
                 latency=Latency(p50_ms=99.0, p99_ms=99.0),
                 last_minute=Lately(requests=120, per_second=2.0, errors=6, latency=Latency(p50_ms=1.25, p99_ms=2500.0)),
                 connections=Connections(active=2, idle=3),
             ),
-            BackendStatus(name="gone", address="app:80", state="unresolved"),
+            status_of(name="gone", address="app:80", state="unresolved"),
         ),
     ),
     PoolStatus(
         name="troubled",
         strategy="weighted",
         backends=(
-            BackendStatus(name="fine", address="127.0.0.1:1", evidence="it passed 2 checks"),
-            BackendStatus(
+            status_of(name="fine", address="127.0.0.1:1", evidence="it passed 2 checks"),
+            status_of(
                 name="kept",
                 address="127.0.0.1:7",
                 kept_in_use="9 failures in a row",
                 last_minute=Lately(requests=9, errors=9),
             ),
-            BackendStatus(name="well-again", address="127.0.0.1:8", kept_in_use="5 failures in a row"),
-            BackendStatus(
+            status_of(name="well-again", address="127.0.0.1:8", kept_in_use="5 failures in a row"),
+            status_of(
                 name="sick",
                 address="127.0.0.1:2",
                 state="unhealthy",
@@ -61,9 +68,9 @@ POOLS = [
                 since="2026-11-21T12:00:00.000Z",
                 evidence="GET /[x] answered 500\x1b[2J",
             ),
-            BackendStatus(name="added", address="127.0.0.1:9", share=0.1),
-            BackendStatus(name="spare", address="127.0.0.1:3", share=0.25, backup=True, evidence="slow start"),
-            BackendStatus(
+            status_of(name="added", address="127.0.0.1:9", share=0.1),
+            status_of(name="spare", address="127.0.0.1:3", share=0.25, backup=True, evidence="slow start"),
+            status_of(
                 name="new",
                 address="127.0.0.1:4",
                 state="draining",
@@ -72,7 +79,7 @@ POOLS = [
                 source="api",
                 file_weight=None,
             ),
-            BackendStatus(
+            status_of(
                 name="shared",
                 address="127.0.0.1:5",
                 state="drained",
@@ -82,7 +89,7 @@ POOLS = [
                 weight_by="cluster",
                 file_weight=2,
             ),
-            BackendStatus(
+            status_of(
                 name="twice",
                 address="127.0.0.1:6",
                 state="drained",
@@ -98,8 +105,8 @@ POOLS = [
         name="big",
         strategy="random",
         backends=(
-            *(BackendStatus(name=f"10.0.0.{n}:80", address=f"10.0.0.{n}:80") for n in range(60)),
-            BackendStatus(name="last", address="10.0.1.1:80", state="ejected", evidence="5 failures in a row"),
+            *(status_of(name=f"10.0.0.{n}:80", address=f"10.0.0.{n}:80") for n in range(60)),
+            status_of(name="last", address="10.0.1.1:80", state="ejected", evidence="5 failures in a row"),
         ),
     ),
     PoolStatus(name="none", strategy="random"),
@@ -107,8 +114,8 @@ POOLS = [
         name="dead",
         strategy="random",
         backends=(
-            BackendStatus(name="first", address="127.0.0.1:10", state="ejected"),
-            BackendStatus(
+            status_of(name="first", address="127.0.0.1:10", state="ejected"),
+            status_of(
                 name="second",
                 address="127.0.0.1:11",
                 kept_in_use="5 failures in a row",
@@ -120,7 +127,13 @@ POOLS = [
 
 
 PROBLEMS = [
-    Problem(subject="configuration", text="the file was refused", since="2026-12-20T08:00:00Z", details=("f.yaml:3",)),
+    Problem(
+        kind="file_refused",
+        subject="configuration",
+        text="the file was refused",
+        since="2026-12-20T08:00:00Z",
+        details=("f.yaml:3",),
+    ),
     FILE_NEEDS_CARE.problem("site.pem expires"),
 ]
 
@@ -247,15 +260,19 @@ def test_a_large_pool_is_shortened_unless_the_option_all_is_given(admin: str, to
 
 
 def test_many_pools_get_one_line_each_and_those_with_problems_come_first(token_file: str) -> None:
-    fine = BackendStatus(
-        name="a", address="x:1", in_flight=3, last_minute=Lately(requests=200, per_second=3.3, errors=2)
-    )
-    gone = BackendStatus(name="b", address="x:2", state="ejected")
+    fine = status_of(name="a", address="x:1", in_flight=3, last_minute=Lately(requests=200, per_second=3.3, errors=2))
+    gone = status_of(name="b", address="x:2", state="ejected")
 
     class Large(View):
         async def pools(self) -> list[PoolStatus]:
-            pools = [PoolStatus(name=f"p{n}", strategy="random", backends=(fine, fine)) for n in range(200)]
-            return [*pools, PoolStatus(name="bad", strategy="random", backends=(fine, gone))]
+            both = Lately(requests=400, per_second=6.6, errors=4)
+            pools = [
+                PoolStatus(name=f"p{n}", strategy="random", last_minute=both, backends=(fine, fine)) for n in range(200)
+            ]
+            return [
+                *pools,
+                PoolStatus(name="bad", strategy="random", last_minute=fine.last_minute, backends=(fine, gone)),
+            ]
 
     with served(AdminApi(Large(), Tokens("s3cret"), frozenset(), Supervisor())) as url:
         lines = run("--admin", url, "--token-file", token_file).output.splitlines()
@@ -387,8 +404,8 @@ def test_without_a_daemon_the_error_is_readable() -> None:
 
 
 def test_a_backend_that_lacks_the_required_role_is_not_reported_as_a_problem(token_file: str) -> None:
-    replica = BackendStatus(name="pg2", address="10.0.0.2:5432", state="unhealthy", evidence="status 503")
-    primary = BackendStatus(name="pg1", address="10.0.0.1:5432")
+    replica = status_of(name="pg2", address="10.0.0.2:5432", state="unhealthy", evidence="status 503")
+    primary = status_of(name="pg1", address="10.0.0.1:5432")
 
     class Database(View):
         async def pools(self) -> list[PoolStatus]:
@@ -408,7 +425,7 @@ def test_a_backend_that_lacks_the_required_role_is_not_reported_as_a_problem(tok
 
 @pytest.mark.parametrize("uses_weights", [False, True])
 def test_the_title_of_a_pool_says_whether_its_weights_count(uses_weights: bool, capsys) -> None:
-    backends = BackendStatus(name="a", address="a", weight=9), BackendStatus(name="b", address="b", weight=1)
+    backends = status_of(name="a", address="a", weight=9), status_of(name="b", address="b", weight=1)
     pool = PoolStatus(name="web", strategy="round_robin", uses_weights=uses_weights, backends=backends)
     show_pools([pool], set(), every=False)
     assert ("round_robin with weights" in capsys.readouterr().out) == uses_weights

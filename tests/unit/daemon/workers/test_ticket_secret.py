@@ -45,8 +45,5 @@ def test_all_workers_get_each_new_secret(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_workers_get_the_secret_of_the_previous_daemon() -> None:
     worker = FakeWorker()
     secret = SharedTicketSecret(lambda: [worker])
-    own = secret.message
-    secret.inherit(b"", 0.0)
-    assert (secret.message, worker.told) == (own, [])
     secret.inherit(b"before", 5.0)
     assert (secret.message, secret.since, worker.told) == (SessionTickets(b"before"), 5.0, [SessionTickets(b"before")])
