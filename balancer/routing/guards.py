@@ -37,6 +37,7 @@ class Guards(Struct, frozen=True, kw_only=True, dict=True):
     checks: tuple[object, ...] = ()  # the settings of its gates
     has_files: bool = False  # the decoded path names a file that is sent or run
     is_personal: bool = False  # a login or a function lets the response depend on the user
+    has_allowlist: bool = False  # only some networks may get the response
     answers: bool = False  # it has a fixed response or a redirect, so no backend gets its requests
     refuses: bool = False  # that answer keeps clients out
     refuses_all: bool = False  # that refusal tests nothing but path and host

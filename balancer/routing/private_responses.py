@@ -1,4 +1,4 @@
-"""Keeps the responses behind a login out of shared caches in front, such as a CDN.
+"""Keeps the responses behind a login or an allowlist out of shared caches in front, such as a CDN.
 
 Such a cache recognises only Authorization as a login (RFC 9111 section 3.5).
 Invariant: after all configured changes, the Cache-Control of a response has `public`, `private` or `no-store`.

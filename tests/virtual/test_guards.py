@@ -8,7 +8,6 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from tests.support.logins.virtual_sites import SHOP, Sites
-from tests.support.virtual import daemon
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.daemon import CLIENT, VirtualDaemon
 
@@ -356,16 +355,6 @@ def test_wrong_codes_are_limited_and_no_problem_of_the_site(virtual: VirtualDaem
     assert answers == [400, 400, 429, 429]
     assert sum(head.method == "POST" for head in sites.provider.server.requests) == 2
     assert "logins_fail" not in sites.problems()
-
-
-def test_the_status_reports_workers_of_root(virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delitem(daemon._DEFAULTS, "user")
-    virtual.start(text_of(APP))
-    for uid, kinds in ((0, ["runs_as_root"]), (1000, [])):
-        virtual.advance(5)
-        with monkeypatch.context() as patch:
-            patch.setattr("os.geteuid", lambda uid=uid: uid)
-            assert [problem["kind"] for problem in virtual.admin("/api/v1/status")["problems"]] == kinds
 
 
 def test_a_post_for_a_folder_needs_the_guards_of_its_index(virtual: VirtualDaemon, files: dict[str, Any]) -> None:

@@ -727,9 +727,3 @@ HTTP3_HANDSHAKES_FULL = _kind(
     "In the last minute, a worker was at its limit of open QUIC handshakes. Further clients try again, or use TCP.",
     "If it lasts, look for a flood on the UDP port, or raise `workers`.",
 )
-RUNS_AS_ROOT = _kind(
-    "runs_as_root",
-    "configuration",
-    "Root has started the daemon, and the file has no `user`. So `files` can send what only root may read.",
-    "Set `user` to an account without rights, or write `user: root` if this is meant. Then restart the daemon.",
-)

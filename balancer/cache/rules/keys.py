@@ -17,7 +17,7 @@ Hot path: each hit calls `Keys.key` once.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from fnmatch import translate
 from functools import lru_cache, partial
 from hashlib import blake2b
@@ -32,6 +32,7 @@ from balancer.cache.rules.urls import ANY_QUERY, normal_escapes, origin, url_of
 from balancer.config import model
 from balancer.config.model.listeners import forward_auth_of, logins_of
 from balancer.config.model.pools import VERSION_COOKIE
+from balancer.config.model.sticky import CODE_LENGTH, DEFAULT_COOKIES
 from balancer.config.model.tokens import token_logins
 from balancer.config.model.value_names import named
 from balancer.protocols.http1.client_view import ClientView
@@ -40,10 +41,9 @@ from balancer.protocols.http1.proxy_fields import ADDRESS_FIELDS
 from balancer.routing.named_parts import query_values
 from balancer.routing.values import Getter, RequestValues, Text, getter, unescaped
 
-# An audience is a group of requests. Different audiences never share a response. They are listed by how strict their
-# rules in `storing` are, the strictest last.
+# An audience is a group of requests. Different audiences never share a response. `storing` has stricter rules for
+# requests with a credential. Each cookie counts as one, because applications give their sessions any name.
 ANONYMOUS: Final = b"a"
-WITH_COOKIES: Final = b"c"
 LOGGED_IN: Final = b"l"
 _BYPASS: Final = b""
 
@@ -60,8 +60,6 @@ _NOTED: Final = re.compile(
     rb"|accept(?=: text/event-stream)|(?!%b)([^:\r]++)):([^\r]*)" % (_FOR_BACKENDS, _USUAL)
 )
 _COOKIE_LINE: Final = re.compile(rb"\ncookie:([^\r]*)", re.IGNORECASE)
-_VERSION_COOKIE: Final = VERSION_COOKIE.encode()  # it says nothing about the user, and keys have the version
-_COOKIE_VALUE: Final = re.compile(rb"=[^;]*")
 _OF_URL: Final = frozenset(("scheme", "host", "port", "method", "path", "query", "raw_query", "target"))
 _OF_ONE_CLIENT: Final = frozenset(("client", "request_id"))
 _REPORTED_URL: Final = re.compile(rb"(?:host|proto)=[^;,]*", re.IGNORECASE)
@@ -74,6 +72,8 @@ _LISTS: Final = (b"accept-encoding", b"accept-language")
 class Keys:
     """The keys of one route with `cache` on one listener. `pool` is the pool that gets the route's GET requests.
 
+    `sticky` is the result of `sticky_cookies`.
+
     - `value_names` has the values that keys contain in addition to the URL.
     - `whole_query` means that the URL in a key has the query.
     - `needs_values` means that `key` must get the values of the request.
@@ -83,7 +83,9 @@ class Keys:
       in the key, so a response that varies by such a field cannot be stored.
     """
 
-    def __init__(self, listener: model.Listener, route: model.Route, pool: model.Pool) -> None:
+    def __init__(
+        self, listener: model.Listener, route: model.Route, pool: model.Pool, sticky: Collection[str] = ()
+    ) -> None:
         cache = route.cache
         assert cache is not None
         edits = [each.request for each in (listener.headers, *listener.hosts.values(), route.headers)]
@@ -102,6 +104,7 @@ class Keys:
         self.replaced = frozenset([name.lower().encode() for edit in always for name in (*edit.remove, *edit.set)])
         harmless += ["*"] if b"cookie" in self.replaced else []
         self._ignored_cookie = _cookie_names([*cache.ignore_cookies, *harmless])
+        self._own_cookie = _own_cookies(sticky)
         # With `*`, only `Vary: Cookie` keeps the sessions apart that `bypass_cookies` does not list.
         self._unvaried_cookie = _cookie_names(
             [name for name in (*cache.ignore_cookies, VERSION_COOKIE) if name.strip("*")]
@@ -176,34 +179,45 @@ class Keys:
 
     def _audience(self, head: RequestHead, lowered: bytes) -> bytes:
         audience = LOGGED_IN if self.has_login else ANONYMOUS
-        cookies = b""
+        has_cookies = False
         for name, other, value in _NOTED.findall(lowered):
             if other:
                 if is_login(other) and other not in self._harmless_fields:
                     audience = LOGGED_IN
             elif name == b"cookie":
-                cookies += value + b";"
+                has_cookies = True
             elif not name or not OWN_OPTIONS.issuperset(value.replace(b" ", b"").split(b",")):
                 # The backend never sees a field that is listed in Connection. But the cache would use that field to
                 # select the variant.
                 return _BYPASS
-        return self._audience_by_cookies(head, cookies, audience) if cookies else audience
+        return self._audience_by_cookies(head, audience) if has_cookies else audience
 
-    def _audience_by_cookies(self, head: RequestHead, cookies: bytes, audience: bytes) -> bytes:
-        """`cookies` has the values of all Cookie fields in lower case, each followed by a semicolon."""
+    def _audience_by_cookies(self, head: RequestHead, audience: bytes) -> bytes:
         bypass, ignored = self._bypass_cookie, self._ignored_cookie
-        # One search in all names is faster than the loop.
-        if bypass is None and ignored is None and _VERSION_COOKIE not in cookies:
-            return LOGGED_IN if audience == LOGGED_IN or is_login(_COOKIE_VALUE.sub(b"", cookies)) else WITH_COOKIES
-        for name, _ in _cookies(head):
-            if name == _VERSION_COOKIE:
-                continue
+        for name, pair in _cookies(head):
+            if bypass is None and audience == LOGGED_IN:
+                break
             text = name.decode("latin-1")
-            if bypass is not None and bypass.match(text):
+            if bypass is not None and bypass.match(text) and text != VERSION_COOKIE:
                 return _BYPASS
-            if audience != LOGGED_IN and (ignored is None or not ignored.match(text)):
-                audience = LOGGED_IN if is_login(name.lower()) else WITH_COOKIES
+            if (ignored is None or not ignored.match(text)) and not self._own_cookie.fullmatch(pair):
+                audience = LOGGED_IN
         return audience
+
+
+def sticky_cookies(config: model.Config) -> frozenset[str]:
+    """Return the names that the configuration gives to sticky cookies. Browsers also send those of other pools."""
+    return frozenset([pool.sticky.cookie for pool in config.pools if pool.sticky is not None and pool.sticky.cookie])
+
+
+def _own_cookies(sticky: Collection[str]) -> re.Pattern[bytes]:
+    """Return the pattern for our cookies that say nothing about the user. Keys have the version of a deployment.
+
+    Another site may give its session one of the names in `sticky`, so these count only with a value like ours.
+    """
+    patterns = [f"(?:{DEFAULT_COOKIES}|{VERSION_COOKIE})=.*"]
+    patterns += [rf"{re.escape(name)}=[\w-]{{{CODE_LENGTH}}}" for name in sorted(sticky)]
+    return re.compile("|".join(patterns).encode())
 
 
 def audience_of(key: bytes) -> bytes:

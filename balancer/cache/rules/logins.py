@@ -1,5 +1,4 @@
-"""Recognises logins by the names of header fields, cookies and query parameters. docs/how-to/cache.md prints these
-rules.
+"""Recognises logins by the names of header fields and query parameters. docs/how-to/cache.md prints these rules.
 
 No list of whole names can be complete, so the rules look at parts of names. A false match only costs cache hits.
 """
@@ -26,7 +25,7 @@ _ISSUED: Final = tuple([ending.replace("-", "").encode("ascii") for ending in RE
 
 
 def is_login(name: bytes) -> bool:
-    """Whether a field, cookie or parameter of a request may identify a user. `name` must be in lower case."""
+    """Whether a field or parameter of a request may identify a user. `name` must be in lower case."""
     return _LOGIN.search(name) is not None and not name.endswith(_OF_BROWSERS)
 
 

@@ -3,10 +3,10 @@
 The rules are stricter than the RFC where applications often forget to write `private`:
 
 - A response with Set-Cookie is never stored.
-- For a request with a login, a response is stored only if it is marked as shared. `must-revalidate` is not enough.
+- For a request with a login or a cookie, a response is stored only if it is marked as shared. `must-revalidate` is not
+  enough.
 - `private` in Cache-Control counts even beside CDN-Cache-Control or X-Accel-Expires.
 - A lifetime from the configuration applies only to requests without cookies and without a login.
-- For a request with cookies, a response with a lifetime of 0 is stored only if it is marked as shared.
 - A response is not stored if a URL in it, such as a redirect, repeats a part of the request that the key lacks.
 """
 
@@ -67,11 +67,16 @@ class CacheRules:
     """
 
     def __init__(
-        self, listener: model.Listener, route: model.Route, pool: model.Pool, shares: Sequence[model.Pool] = ()
+        self,
+        listener: model.Listener,
+        route: model.Route,
+        pool: model.Pool,
+        shares: Sequence[model.Pool] = (),
+        sticky: Collection[str] = (),
     ) -> None:
         cache = route.cache
         assert cache is not None
-        self.keys = Keys(listener, route, pool)
+        self.keys = Keys(listener, route, pool, sticky)
         self.pool_keys = {each.name: pool_key(each) for each in shares} or None
         self.wait = cache.wait
         self._times = cache.times
@@ -134,8 +139,6 @@ class CacheRules:
             lifetime = time + age + (now - asked)  # the route's lifetime counts from now
         is_shared = b"public" in directives or b"s-maxage" in directives
         if not is_shared and (audience == LOGGED_IN or any(issues_login(name) for name in fields)):
-            return None
-        if audience != ANONYMOUS and not is_shared and not lifetime:
             return None
         stored = Stored(response.status_line, without_fields(lines, _NOT_STORED), vary, asked - age, lifetime)
         stored.while_revalidate = _stale_time(b"stale-while-revalidate", directives, stored)

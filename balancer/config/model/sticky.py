@@ -11,6 +11,8 @@ SHARED_SECRET = "secret of sticky sessions"
 The secret needs a path, because workers look up the contents of files by path. This name cannot collide with a real
 path, because all paths begin with a slash.
 """
+CODE_LENGTH = 16  # in base64, of the code that names a backend
+DEFAULT_COOKIES = "balancer-[0-9a-f]{6}"  # matches each result of `cookie_name`
 SECRETS_MAX = 10  # further lines of a `secret_file` are ignored, because each line costs work
 
 

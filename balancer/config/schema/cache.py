@@ -66,7 +66,8 @@ class Cache(Base):
     ignore_cookies: Annotated[list[Cookie], OneOrMany()] = key(
         list,
         description="Cookies that do not change responses, such as `_ga*`; `*` matches any text. A request with only "
-        "such cookies counts as a request without cookies. Empty: each cookie may belong to a session.",
+        "such cookies counts as a request without cookies. Empty: each cookie but the sticky ones "
+        "counts as a credential, so only responses with `public` or `s-maxage` are stored for it.",
     )
     stale_while_revalidate: Annotated[float | None, _TIME] = key(
         "off",

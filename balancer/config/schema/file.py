@@ -156,7 +156,8 @@ class File(Base):
     user: Annotated[str, of("account", addresses.account)] | None = key(
         None,
         description="User to run as. A daemon that root starts still opens its addresses as root. Unset: the user "
-        "that starts the daemon. If that is root, there is a warning; `user: root` avoids it.",
+        "that starts the daemon. If that is root, routes send only the files that every account can "
+        "read; `user: root` sends the others too.",
     )
     group: Annotated[str, of("account", addresses.account)] | None = key(
         None, description="Group to run as. Unset: the primary group of `user`."

@@ -65,7 +65,6 @@ from balancer.daemon.admin.problem_view import ProblemView
 from balancer.daemon.admin.process_usage import ProcessUsage
 from balancer.daemon.admin.suspects import Suspects
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.privileges.privileges import is_root_by_default
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
@@ -368,8 +367,6 @@ class AdminView:
         found += [
             problem_kinds.ROLE_MISSING.problem(f"its health check {ADVICE}", pool=name) for name in self._without_role
         ]
-        if is_root_by_default(self.config.user):
-            found.append(problem_kinds.RUNS_AS_ROOT.problem("the workers run as root, because `user` is not set"))
         return found
 
     def _cluster_problems(self) -> list[Problem]:

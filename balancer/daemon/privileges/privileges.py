@@ -70,11 +70,6 @@ def find_account(user: str | None, group: str | None) -> Account | None:
     return Account(entry.pw_name, entry.pw_uid, found.gr_gid)
 
 
-def is_root_by_default(user: str | None) -> bool:
-    """Whether this process is root although the setting `user` does not ask for it."""
-    return user is None and os.geteuid() == 0
-
-
 def existing_folder(path: str) -> str:
     """Return the nearest folder above `path` that exists."""
     above = os.path.dirname(path)

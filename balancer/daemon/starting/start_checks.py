@@ -34,10 +34,6 @@ from balancer.errors import Problem
 from balancer.transport.sockets.listening import bind_problem
 
 _MANY_CORES: Final = 4  # with fewer cores, a second worker gains little, because local backends need cores, too
-_AS_ROOT: Final = (
-    "if root starts this file, the workers run as root and can read every file; set `user` to an account without "
-    "rights, or write `user: root` if this is meant"
-)
 _FINDINGS = msgspec.json.Decoder(list[Finding])
 
 
@@ -97,8 +93,6 @@ class StartChecks:
         except PrivilegeError as error:
             key, _, text = str(error).partition(": ")
             return [((key,), text, False)]
-        if privileges.is_root_by_default(config.user):
-            self.notes.append(_AS_ROOT)
         if account is None or account.uid == os.geteuid():
             return list(_as_user(loaded, account))
         if os.geteuid() == 0:

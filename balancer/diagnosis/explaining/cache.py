@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from balancer.cache.rules.keys import ANONYMOUS, LOGGED_IN, WITH_COOKIES, Keys, audience_of
+from balancer.cache.rules.keys import ANONYMOUS, LOGGED_IN, Keys, audience_of, sticky_cookies
 from balancer.cache.rules.urls import ANY_QUERY, SAFE_METHODS, url_of
 from balancer.config import model
 from balancer.config.checks.resilience import written
@@ -11,20 +11,19 @@ from balancer.routing.values import RequestValues
 
 _AUDIENCES: Final = {
     ANONYMOUS: "Its response is stored if it has a time in Cache-Control or Expires",
-    WITH_COOKIES: "The request has cookies, so its response is stored only with a time in Cache-Control or Expires",
-    LOGGED_IN: "The request has a login, so its response is stored only with public or s-maxage",
+    LOGGED_IN: "The request has a login or a cookie, so its response is stored only with public or s-maxage",
 }
 
 
 def cache_notes(
-    listener: model.Listener, route: model.Route, pool: model.Pool, request: RequestValues
+    config: model.Config, listener: model.Listener, route: model.Route, pool: model.Pool, request: RequestValues
 ) -> Iterator[str]:
     if route.cache is None:
         return
     if request.method not in SAFE_METHODS:
         yield "If the backend answers without an error, the cache drops its responses for this URL."
         return
-    keys = Keys(listener, route, pool)
+    keys = Keys(listener, route, pool, sticky_cookies(config))
     key = keys.key(request.head, request.view, request)
     if not key:
         yield "The route has a cache, but this request bypasses it."

@@ -282,7 +282,9 @@ class HttpWay:
         self._found.response_fields = self._messages().response()
         self._found.notes += route_notes(self._listener, route, None)
         if route.cache is not None and (pool := action.php or action.otherwise) is not None:
-            self._found.notes += cache_notes(self._listener, route, self._case.backends(pool).pool, self._request)
+            self._found.notes += cache_notes(
+                self._case.config, self._listener, route, self._case.backends(pool).pool, self._request
+            )
         self._note_index_guards(route, action)
         parts = [f"the file {shown(path)} in the folder {action.root}"]
         parts += [] if action.php is None else [f"the pool {action.php} runs PHP scripts"]
@@ -308,7 +310,7 @@ class HttpWay:
         action = Action(kind=kind, text=text)
         backends = self._case.backends(name)
         found.notes += mirror_notes(route, head)
-        found.notes += cache_notes(self._listener, route, backends.pool, request)
+        found.notes += cache_notes(self._case.config, self._listener, route, backends.pool, request)
         unavailable = backends.unavailable(request)
         found.fallback = route.fallback
         if unavailable is not None and route.fallback is not None:

@@ -11,7 +11,7 @@ from balancer.proxy.exchange import local_replies
 from balancer.proxy.exchange.route_plan import RoutePlan
 from balancer.proxy.upstream.connections.login_connections import KEEPS_NONE, asks_for_login
 from balancer.proxy.upstream.pool_plan import is_maintenance
-from balancer.routing.private_responses import for_status
+from balancer.routing.private_responses import for_status, with_private_responses
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
@@ -61,8 +61,11 @@ def try_replace(exchange: Exchange, head: ResponseHead, content: bytes, last: bo
 
 
 def keep_stored_directives(exchange: Exchange, status: int) -> None:
-    """Keep the `private` of a login from replacing the Cache-Control that a browser has stored."""
-    if status == 304 and exchange.route is not None and exchange.route.guards.is_personal:
+    """Keep the `private` of an access rule from replacing the Cache-Control that a browser has stored."""
+    route = exchange.route
+    if status != 304 or route is None:
+        return
+    if route.guards.is_personal or route.guards.has_allowlist or with_private_responses in exchange.admission.changes:
         exchange.replace_edits(for_status(exchange.edits, status))
 
 

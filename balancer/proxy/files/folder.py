@@ -96,12 +96,13 @@ class Folder:
         guards: FileGuards | None = None,
         *,
         first: Folder | None = None,
+        world_readable: bool = False,
     ) -> None:
         self._first: Folder | None = first
         self._second: Folder | None = None
         if action.fallback_root is not None:
             second = FilesAction(root=action.fallback_root, index=(), links=action.links, sendfile=action.sendfile)
-            self._second = Folder(second, None, None, None, guards, first=self)
+            self._second = Folder(second, None, None, None, guards, first=self, world_readable=world_readable)
         self._guards = guards
         self._lookup = Lookup(
             action.root,
@@ -109,6 +110,7 @@ class Folder:
             action.default_extension,
             scripts=php is not None,
             by_owner=action.links == "owner",
+            world_readable=world_readable,
         )
         self._listing = None if action.listing is None else FolderListing(action.listing, self._lookup)
         self._php = php

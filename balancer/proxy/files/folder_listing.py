@@ -12,7 +12,7 @@ from balancer.clock import monotonic
 from balancer.config.model.files import Listing
 from balancer.protocols.http1.answers import prefers_json
 from balancer.proxy.files.disk.file_cache import Entries, Entry, FileCache
-from balancer.proxy.files.disk.file_lookup import Found, Lookup
+from balancer.proxy.files.disk.file_lookup import Found, Lookup, Nothing
 from balancer.proxy.files.disk.listing_pages import Pages, Wanted
 from balancer.proxy.files.file_responses import Refusal, respond
 from balancer.proxy.files.file_stream import FileStream
@@ -76,7 +76,7 @@ class FolderListing:
     def send(self, exchange: Exchange, entry: Entry) -> None:
         page = entry.result
         if not isinstance(page, Found):
-            exchange.reply_with(404)
+            exchange.reply_with(403 if page is Nothing.FORBIDDEN else 404)
             return
         more = b"\r\nVary: Accept" if self._format == "auto" else b""
         response = respond(exchange.head, page, exchange.server.rng, more)

@@ -1,7 +1,8 @@
 """Lets a request pass the guards of its file's own path, as nginx does by an internal redirect.
 
 The file stays the one that the first route has found, and backends and logs get the client's target. After a login or
-a function, the response gets the header changes of the guarding route, and no cache sees it.
+a function, the response gets the header changes of the guarding route, and no cache sees it. After an
+allowlist, it is only marked as private.
 """
 
 from collections.abc import Callable
@@ -14,6 +15,7 @@ from balancer.proxy.exchange.route_entry import pass_gates_and_act
 from balancer.proxy.exchange.route_plan import RoutePlan
 from balancer.proxy.upstream.connections.fastcgi_parameters import script_of
 from balancer.routing.file_guards import FileGuards, before_rewrite
+from balancer.routing.private_responses import with_private_responses
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange
@@ -121,4 +123,7 @@ class _Detour:
             exchange.switch_route(exchange.route, self._head, before.changed(exchange.edits), admission)
         else:
             exchange.switch_route(self._own, self._head, self._edits, admission.with_changes(before.changes))
+            if self._other.guards.has_allowlist:
+                exchange.change_fields(with_private_responses)  # for edits that only the response selects
+                exchange.replace_edits(with_private_responses(exchange.edits))
         self._serve()

@@ -82,12 +82,12 @@ class InternalFiles:
 
     __slots__ = ("_denied", "_folders", "_limit")
 
-    def __init__(self, folders: Mapping[str, str], denied: Sequence[str]) -> None:
+    def __init__(self, folders: Mapping[str, str], denied: Sequence[str], *, world_readable: bool = False) -> None:
         self._denied = [compile_path_pattern(pattern) for pattern in denied]
         paths = sorted(folders, key=len, reverse=True)
+        lookup = partial(Lookup, index=(), scripts=False, exact=True, world_readable=world_readable)
         self._folders: list[tuple[bytes, Lookup, Entries]] = [
-            (unquote_to_bytes(path).rstrip(b"/"), Lookup(folders[path], (), scripts=False, exact=True), {})
-            for path in paths
+            (unquote_to_bytes(path).rstrip(b"/"), lookup(folders[path]), {}) for path in paths
         ]
         self._limit = LineLimit(LINES_PER_MINUTE)
 

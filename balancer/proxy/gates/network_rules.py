@@ -35,6 +35,10 @@ class Networks(AccessRule, frozen=True):
     def refuses_some(self) -> bool:
         return any(self.demands())
 
+    @property
+    def is_allowlist(self) -> bool:
+        return bool(self.allow) and _ALL not in self.allow
+
     def demands(self) -> Iterator[Networks]:
         """Yield the allowlist and the bans apart, because a route can lift each. `deny: all` is part of the first."""
         if _ALL not in self.allow and (self.allow or _ALL in self.deny):

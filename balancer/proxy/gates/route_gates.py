@@ -57,6 +57,7 @@ def guards_of(listener: model.Listener, route: model.Route, *, has_scripts: bool
         checks=tuple(_checks(order)),
         has_files=has_scripts or isinstance(route.action, model.FilesAction),
         is_personal=any(isinstance(each, LoginSettings | model.Function) for each in order),
+        has_allowlist=has_allowlist(listener, route),
         answers=answers,
         refuses=refuses,
         refuses_all=refuses and has_only_path_and_host(route.match, listener.maps),
@@ -96,8 +97,15 @@ def required_networks(listener: model.Listener, route: model.Route) -> tuple[Acc
     return tuple(each.clients for each in rules if isinstance(each, Networks))
 
 
-def has_hidden_login(listener: model.Listener, route: model.Route) -> bool:
-    """Whether the route has a login that a request can pass without Authorization, unseen by a cache in front."""
+def has_allowlist(listener: model.Listener, route: model.Route) -> bool:
+    rules = network_rules(listener, route, has_login=bool(logins_of(listener, route)))
+    return any(isinstance(each, Networks) and each.is_allowlist for each in rules)
+
+
+def has_private_responses(listener: model.Listener, route: model.Route) -> bool:
+    """Whether the route admits clients by something that a cache in front does not see. It sees only Authorization."""
+    if has_allowlist(listener, route):
+        return True
     logins = logins_of(listener, route)
     return any(one_is_enough(listener, route) or not _needs_authorization(login) for login in logins)
 

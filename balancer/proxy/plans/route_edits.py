@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, cast
 from balancer.config import model
 from balancer.config.model.tokens import token_logins
 from balancer.errors import ProtocolError
-from balancer.proxy.gates.route_gates import has_hidden_login
+from balancer.proxy.gates.route_gates import has_allowlist, has_private_responses
 from balancer.proxy.upstream.pool_plan import PoolPlan
 from balancer.routing.backend_urls import BackendUrls, Name
 from balancer.routing.cors import CorsFields, PreflightFields
@@ -40,9 +40,10 @@ def edits_of(
     """
     cors = cors_of(listener, route)
     edits = _configured(listener, route, captures)
-    if route is not None and has_hidden_login(listener, route):
+    if route is not None and listener.is_http and has_private_responses(listener, route):
         # The refusals of a login service keep the fields that it has chosen.
-        edits = with_private_responses(edits, own_errors=token_logins(listener, route) is not None)
+        own_errors = token_logins(listener, route) is not None or has_allowlist(listener, route)
+        edits = with_private_responses(edits, own_errors=own_errors)
     late = cors is not None or edits.varying is not None
     asked = route is not None and (_changes_url(route, pools) or (late and route.rewrite_responses == "on"))
     urls = _backend_urls(route, pools) if route is not None and asked else None

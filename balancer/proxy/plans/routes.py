@@ -23,7 +23,7 @@ from balancer.proxy.files.internal_files import InternalFiles
 from balancer.proxy.functions.request_view import RequestView
 from balancer.proxy.functions.route_function import RouteFunction
 from balancer.proxy.gates.preparations import preparations_of
-from balancer.proxy.gates.route_gates import guards_of, has_hidden_login
+from balancer.proxy.gates.route_gates import guards_of, has_private_responses
 from balancer.proxy.plans.challenges import Challenges, ChallengeTable, route_for
 from balancer.proxy.plans.preflights import PreflightTable
 from balancer.proxy.plans.route_edits import announcement, cors_of, edits_of, preflight_edits, redirect_edits
@@ -66,12 +66,17 @@ def shared_settings(listener: model.Listener) -> object:
 
 
 def _handler(
-    action: model.Action, to: Callable[[str], Destination], cache: CachedRoute | None, guards: FileGuards | None
+    action: model.Action,
+    to: Callable[[str], Destination],
+    cache: CachedRoute | None,
+    guards: FileGuards | None,
+    *,
+    world_readable: bool,
 ) -> Handler | None:
     through_cache = None if cache is None else cache.serve
     if isinstance(action, model.FilesAction):
         php, otherwise = (None if pool is None else to(pool) for pool in (action.php, action.otherwise))
-        return Folder(action, php, otherwise, through_cache, guards)
+        return Folder(action, php, otherwise, through_cache, guards, world_readable=world_readable)
     return GuardedScripts(guards, through_cache) if guards is not None and guards.are_possible else cache
 
 
@@ -81,8 +86,16 @@ class RoutePlanner:
     """
 
     def __init__(
-        self, listener: model.Listener, pools: Mapping[str, PoolPlan], registry: Registry, templates: Templates
+        self,
+        listener: model.Listener,
+        pools: Mapping[str, PoolPlan],
+        registry: Registry,
+        templates: Templates,
+        *,
+        world_readable: bool = False,
     ) -> None:
+        """With `world_readable`, routes send only the files that every account can read."""
+        self._world_readable = world_readable
         self._listener = listener
         self._pools = pools
         self._registry = registry
@@ -121,7 +134,9 @@ class RoutePlanner:
             plan.rewrite = Rewriter(route.rewrite, strict=strict, names_file=names_file).target_of
         plan.error_pages = ErrorPages.of(route.error_pages or listener.error_pages, self._templates)
         if route.internal_files:
-            plan.send_file = InternalFiles(route.internal_files, route.internal_deny).send
+            plan.send_file = InternalFiles(
+                route.internal_files, route.internal_deny, world_readable=self._world_readable
+            ).send
         plan.redirects = redirect_edits(edits, route, pools)
         compress = route.compress or listener.compress
         encoding = ResponseEncoding(compress) if compress is not None and compress.algorithms else None
@@ -131,7 +146,7 @@ class RoutePlanner:
 
         to = partial(self._destination, route, groups.names)
         to = partial(to, fallback=None if route.fallback is None else to(route.fallback, is_fallback=True))
-        plan.handler = _handler(action, to, cache, file_guards)
+        plan.handler = _handler(action, to, cache, file_guards, world_readable=self._world_readable)
         if isinstance(action, model.PoolAction):
             plan.destination = to(action.pool)
         elif isinstance(action, model.SplitAction):
@@ -200,7 +215,7 @@ class RoutePlanner:
         if any(pool.affinity is not None and pool.affinity.codes is not None for pool in pools):
             chain = SessionFields(chain)
         if pools and any(map(lets_caches_store, (listener.headers, *listener.hosts.values(), route.headers))):
-            chain = UncachedErrors(chain, is_private=has_hidden_login(listener, route))
+            chain = UncachedErrors(chain, is_private=has_private_responses(listener, route))
         if isinstance(edits.varying, LateEdits) and edits.varying.late:
             chain = LateFields(edits.varying, chain)
         return chain

@@ -46,4 +46,5 @@ class Snapshot(msgspec.Struct, frozen=True):
     guards: Mapping[str, object] = {}  # by listener; its routes with files are reused only while these stay equal
     logins: LoginPlans | None = None
     identity_headers: frozenset[str] = frozenset()
+    sticky_cookies: frozenset[str] = frozenset()
     files: Mapping[str, bytes] = {}

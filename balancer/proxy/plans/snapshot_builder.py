@@ -19,6 +19,7 @@ from balancer.balancing.backend import Address, BackendState, LoadTable
 from balancer.balancing.pool import PoolState, same_strategy, strategy_of
 from balancer.balancing.strategies.strategy import Strategy
 from balancer.cache.rules.fingerprint import cached_pool
+from balancer.cache.rules.keys import sticky_cookies
 from balancer.cache.rules.storing import CacheRules
 from balancer.clock import monotonic
 from balancer.config import model
@@ -35,6 +36,7 @@ from balancer.protocols.http2.session import MISSING
 from balancer.protocols.logins.signatures import load_libraries
 from balancer.proxy.exchange.listener_plan import AnyTable, ListenerPlan
 from balancer.proxy.exchange.route_plan import RoutePlan
+from balancer.proxy.files.disk.file_modes import is_root_by_default
 from balancer.proxy.gates.gate import GateSources
 from balancer.proxy.gates.rate_limits import PerClient
 from balancer.proxy.gates.route_gates import gate_files, gate_pools, gates_of, guards_of, slow_parts
@@ -114,8 +116,10 @@ class SnapshotBuilder:
         self._providers = providers
         self._logins: LoginPlans | None = None
         self._identity_headers: frozenset[str] = frozenset()
+        self._sticky_cookies = sticky_cookies(config)
         self._challenges = challenges if uses_challenges(config) else None
         self._tickets = tickets
+        self._world_readable = is_root_by_default(config.user)
         self._config = config
         self._files = files
         self._generation = generation
@@ -177,6 +181,7 @@ class SnapshotBuilder:
             guards=self._guards,
             logins=self._logins,
             identity_headers=self._identity_headers,
+            sticky_cookies=self._sticky_cookies,
             files=self._files,
         )
 
@@ -342,6 +347,7 @@ class SnapshotBuilder:
         shared_before = {} if old is None else {one.name: shared_settings(one) for one in old.config.listeners}
         listeners_before = self._listeners_before()
         tcp_before = {} if old is None else {one.name: tcp_routes(one) for one in old.config.listeners}
+        same_cookies = old is not None and old.sticky_cookies == self._sticky_cookies
         lookup_tables = yield from self._lookup_tables()
         for place, listener in enumerate(self._config.listeners, start=1):
             tls = None
@@ -372,6 +378,7 @@ class SnapshotBuilder:
                 stayed = stayed and self._gates_stayed(listener, route) and (same_guards or not self._has_files(route))
                 # The keys of a cache depend on further settings of the listener, such as certificates of clients.
                 stayed = stayed and (route.cache is None or listeners_before.get(listener.name) == listener)
+                stayed = stayed and (route.cache is None or same_cookies)
                 self._gate_files.update({path: self._files[path] for path in gate_files(listener, route)})
                 if kept is None or own_before.get(name) != route or not stayed:
                     alike = False
@@ -451,14 +458,16 @@ class SnapshotBuilder:
             pools = self._config.pools
             is_shared = isinstance(route.action, model.SharesAction)
             shares = [pool for pool in pools if pool.name in route.answering_pools] if is_shared else []
-            rules = CacheRules(listener, route, next(pool for pool in pools if pool.name == name), shares)
+            rules = CacheRules(
+                listener, route, next(pool for pool in pools if pool.name == name), shares, self._sticky_cookies
+            )
         socket = b"" if route.python is None else self._files[route.python.key]
         return self._planner(listener).plan(
             route, gates=gates, cache_rules=rules, function_socket=socket, file_guards=file_guards
         )
 
     def _planner(self, listener: model.Listener) -> RoutePlanner:
-        return RoutePlanner(listener, self._pools, self._registry, self._templates)
+        return RoutePlanner(listener, self._pools, self._registry, self._templates, world_readable=self._world_readable)
 
     def _passthrough(self, listener: model.Listener, routes: Sequence[model.Route]) -> RoutingTable[RoutePlan] | None:
         """Return the routes for TLS connections that are not decrypted, or None."""

@@ -23,7 +23,6 @@ from balancer.telemetry.cells import Cells, add
 from balancer.telemetry.registry import Registry
 
 CODE_BYTES: Final = 12  # a client cannot guess 96 bits
-CODE_LENGTH: Final = 16  # in base64
 CODES_MAX: Final = 32  # of one request; an unknown code costs a lookup in each pool of the group
 
 

@@ -17,10 +17,10 @@ from balancer.balancing.pool import PoolState
 from balancer.balancing.sessions import takes_session
 from balancer.config import model
 from balancer.config.model.pools import Rollout
-from balancer.config.model.sticky import cookie_name
+from balancer.config.model.sticky import CODE_LENGTH, cookie_name
 from balancer.protocols.http1.forwarding import Edit
 from balancer.protocols.http1.message import RequestHead
-from balancer.proxy.upstream.session_codes import CODE_LENGTH, CODES_MAX, SessionCodes
+from balancer.proxy.upstream.session_codes import CODES_MAX, SessionCodes
 from balancer.routing.edits import as_private, is_private
 from balancer.telemetry.registry import Registry
 

@@ -13,9 +13,10 @@ from typing import Final
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
 from balancer.config import model
+from balancer.config.model.sticky import CODE_LENGTH
 from balancer.protocols.http1.forwarding import Edit
 from balancer.protocols.http1.message import RequestHead
-from balancer.proxy.upstream.session_codes import CODE_LENGTH, SessionCodes
+from balancer.proxy.upstream.session_codes import SessionCodes
 from balancer.telemetry.registry import Registry
 
 _PREFIX: Final = rb"[\w-]{%d}~" % CODE_LENGTH

@@ -106,7 +106,7 @@ class Daemon:
             "shutdown_delay": "10ms",
             "log": {"access": "off"},
         }
-        if os.geteuid() == 0:  # otherwise each status has the problem `runs_as_root`
+        if os.geteuid() == 0:  # otherwise routes send only the files that every account can read
             defaults["user"] = "root"
         missing = {key: value for key, value in defaults.items() if key not in given}
         return with_engine(text).rstrip("\n") + "\n" + (yaml.safe_dump(missing) if missing else "")

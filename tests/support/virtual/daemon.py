@@ -38,7 +38,7 @@ CLIENT = "198.51.100.7"
 _REPORTS = ("pools", "overview", "events")
 _NEGATIVE = re.compile(r'[ :,\["(]-\d.{0,60}')  # as a value, or within a text
 _DEFAULTS = {
-    "user": "root",  # the test keeps its user; if that is root, this avoids the problem `runs_as_root`
+    "user": "root",  # the test keeps its user; if that is root, routes send files with any mode
     "workers": "1",
     "listeners": "{web: {bind: 127.0.0.1:8080}}",
     "routes": "[{name: all, pool: app}]",

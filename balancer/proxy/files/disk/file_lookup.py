@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from balancer.proxy.files.disk import links
+from balancer.proxy.files.disk import file_modes, links
 from balancer.proxy.files.disk.disks import DISK, CachedDisk, Disk, Mount, Status, UncachedError
 from balancer.proxy.files.disk.evicted_contents import EVICTED
 from balancer.proxy.files.disk.known_tags import known_tag, remember_tag
@@ -108,6 +108,10 @@ class Look:
 
     def through(self, targets: dict[bytes, Inode | None]) -> Look:
         self.targets = targets
+        return self
+
+    def depending_on(self, facts: Sequence[Fact]) -> Look:
+        self.facts = (*facts, *self.facts)
         return self
 
     def covering(self, covered: bytes | None) -> Look:
@@ -210,9 +214,21 @@ class Lookup:
 
     `exact` means that an application has chosen the file, and not a client. Then hidden files and the source of scripts
     are sent, too. Precompressed copies are not used in this mode, because they may belong to another user.
+
+    `world_readable` means that files are forbidden unless every account can read them (see `file_modes`).
     """
 
-    __slots__ = ("_by_owner", "_exact", "_extension", "_index", "_real_root", "_root", "_scripts", "mount")
+    __slots__ = (
+        "_by_owner",
+        "_exact",
+        "_extension",
+        "_index",
+        "_real_root",
+        "_root",
+        "_scripts",
+        "_world_readable",
+        "mount",
+    )
 
     def __init__(
         self,
@@ -223,6 +239,7 @@ class Lookup:
         scripts: bool,
         by_owner: bool = False,
         exact: bool = False,
+        world_readable: bool = False,
     ) -> None:
         self._root = os.fsencode(os.path.abspath(root)).rstrip(b"/")
         self.mount = Mount(self._root)
@@ -231,6 +248,7 @@ class Lookup:
         self._scripts = scripts
         self._by_owner = by_owner
         self._exact = exact
+        self._world_readable = world_readable
         self._real_root = b"//"  # the path of the folder without links, and with a slash at the end; unknown at first
 
     @property
@@ -303,6 +321,16 @@ class Lookup:
         if not self._exact and _SOURCE.search(path):
             source = whole.rstrip(b"/")  # watch this path, so that the lookup is repeated if the script is created
             return Look(Nothing.MISSING, [(source, _state_at(disk, source, now_ns))] if self._scripts else (), path)
+        if not self._world_readable:
+            return self._opened(disk, path, now_ns, [])
+        directories: list[Fact] = []
+        problem = _closed_directory(disk, self._root, whole, now_ns, directories)
+        look = Look(Nothing.FORBIDDEN, (), path, problem) if problem else self._opened(disk, path, now_ns, directories)
+        return look.depending_on(directories)
+
+    def _opened(self, disk: Disk, path: bytes, now_ns: int, directories: list[Fact]) -> Look:
+        """Return the file or the index at `path`. `directories` gets those whose modes were checked."""
+        whole = self._root + path or b"/"
         descriptor = disk.open(whole)
         if descriptor < 0:
             return self._unopened(disk, path, -descriptor)
@@ -312,6 +340,8 @@ class Lookup:
             if outside:
                 return _refused(path, whole, outside).through({whole: (status.device, status.inode)})
             fact = whole, _state(status, now_ns)
+            if problem := self._denial(disk, whole, status, descriptor, directories):
+                return Look(Nothing.FORBIDDEN, (fact,), path, problem)
             if not stat.S_ISREG(status.mode):
                 is_folder = stat.S_ISDIR(status.mode)
                 return self._folder(disk, path, fact) if is_folder else Look(Nothing.MISSING, (fact,), path)
@@ -364,6 +394,28 @@ class Lookup:
         """Like `outside`. A CachedDisk reaches nothing outside of the folder."""
         return "" if isinstance(disk, CachedDisk) else self.outside(path, status, descriptor)
 
+    def _denial(self, disk: Disk, path: bytes, status: Status, descriptor: int, directories: list[Fact]) -> str:
+        """Return why others cannot use the open file or directory at `path`, or "". Call `_leaves` first."""
+        if not self._world_readable or path.rstrip(b"/") == self._root:
+            return ""
+        problem = file_modes.denial(path, status)
+        if problem or isinstance(disk, CachedDisk):  # it follows no link
+            return problem
+        real_root, real = self._real_root[:-1], _real_path(path, descriptor)
+        if real == real_root + path[len(self._root) :].rstrip(b"/"):
+            return ""
+        return _closed_directory(disk, real_root, real, time.time_ns(), directories)
+
+    def is_closed(self, path: bytes, status: Status, descriptor: int = -1, *, lists: bool = False) -> bool:
+        """Whether the modes forbid a file or directory, or with `lists` its names. Without `descriptor`, the caller
+        has checked the directory that contains it.
+        """
+        if not self._world_readable or path.rstrip(b"/") == self._root:
+            return False
+        if file_modes.denial(path, status, lists=lists):
+            return True
+        return descriptor >= 0 and bool(self._denial(DISK, path, status, descriptor, []))
+
     def outside(self, path: bytes, status: Status, descriptor: int = -1) -> str:
         """Follow all links in `path`, which leads to a file with this `status`.
 
@@ -371,10 +423,7 @@ class Lookup:
         is not sent. For an open file, the check uses its descriptor. So replacing a link during the check has no
         effect.
         """
-        try:
-            real = os.readlink(b"/proc/self/fd/%d" % descriptor) if descriptor >= 0 else os.path.realpath(path)
-        except OSError:  # there is no /proc
-            real = os.path.realpath(path)
+        real = _real_path(path, descriptor)
         if (real + b"/").startswith(self._real_root):
             return ""
         # The folder itself may be a link that leads elsewhere now, for example to a new release.
@@ -432,7 +481,7 @@ class Lookup:
         problem = ""
         for coding, suffix in SUFFIXES.items():
             try:
-                compressed = self._compressed(disk, whole + suffix, coding, now_ns)
+                compressed = self._compressed(disk, whole + suffix, coding, now_ns, facts)
             except OSError:
                 continue
             if compressed is None:
@@ -447,13 +496,17 @@ class Lookup:
                 disk.close(form.descriptor)
         return Look(found, facts, path, problem)
 
-    def _compressed(self, disk: Disk, whole: bytes, coding: bytes, now_ns: int) -> tuple[StoredFile, Fact] | None:
+    def _compressed(
+        self, disk: Disk, whole: bytes, coding: bytes, now_ns: int, directories: list[Fact]
+    ) -> tuple[StoredFile, Fact] | None:
         descriptor = disk.open(whole)
         if descriptor < 0:
             return None
         try:
             status = disk.fstat(descriptor)
             if not stat.S_ISREG(status.mode) or self._leaves(disk, whole, status, descriptor):
+                return None
+            if self._denial(disk, whole, status, descriptor, directories):
                 return None
             file = _stored(disk, descriptor, status, now_ns, coding)
             if file.descriptor >= 0:
@@ -462,6 +515,25 @@ class Lookup:
         finally:
             if descriptor >= 0:
                 disk.close(descriptor)
+
+
+def _real_path(path: bytes, descriptor: int) -> bytes:
+    try:
+        return os.readlink(b"/proc/self/fd/%d" % descriptor) if descriptor >= 0 else os.path.realpath(path)
+    except OSError:  # there is no /proc
+        return os.path.realpath(path)
+
+
+def _closed_directory(disk: Disk, root: bytes, path: bytes, now_ns: int, facts: list[Fact]) -> str:
+    """Return why others cannot get from `root` to `path`, or "". `facts` gets the directories on the way."""
+    for directory in file_modes.directories_between(root, path):
+        status = disk.stat(directory)
+        if status is None or not stat.S_ISDIR(status.mode):
+            break
+        facts.append((directory, _state(status, now_ns)))
+        if problem := file_modes.denial(directory, status):
+            return problem
+    return ""
 
 
 def _refused(path: bytes, whole: bytes, problem: str) -> Look:

@@ -111,6 +111,8 @@ class Pages:
             is_private = target in private.inodes(renew=True)
             if is_private or is_withheld(wanted.path) or self._lookup.outside(whole, status_of(status), folder):
                 return Look(Nothing.MISSING, facts, b"").through({whole: target})
+            if self._lookup.is_closed(whole, status_of(status), folder, lists=True):
+                return Look(Nothing.FORBIDDEN, facts, b"").through({whole: target})
             content = _content(self._items(folder, wanted.path, private), wanted)
         finally:
             os.close(folder)
@@ -152,6 +154,8 @@ class Pages:
                     status = os.fstat(target)
                     if self._lookup.outside(whole, status_of(status), target):
                         return None
+                    if self._lookup.is_closed(whole, status_of(status), target):
+                        return None
                 finally:
                     os.close(target)
         except OSError as error:
@@ -159,6 +163,8 @@ class Pages:
                 return None
             raise
         if not stat.S_ISREG(status.st_mode) and not stat.S_ISDIR(status.st_mode):
+            return None
+        if self._lookup.is_closed(whole, status_of(status)):
             return None
         return None if private.include(whole, (status.st_dev, status.st_ino), is_new=False) else status
 

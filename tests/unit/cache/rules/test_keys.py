@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from balancer.cache.rules import logins
-from balancer.cache.rules.keys import ANONYMOUS, LOGGED_IN, WITH_COOKIES, audience_of, variant
+from balancer.cache.rules.keys import ANONYMOUS, LOGGED_IN, audience_of, variant
 from balancer.cache.rules.storing import CacheRules
 from balancer.cache.rules.urls import forms_of, invalidated, normal, url_of
 from balancer.protocols.http1.client_view import ClientView, through_proxies
@@ -68,13 +68,13 @@ def test_each_part_of_the_url_changes_the_key() -> None:
     ("field", "audience"),
     [
         ("Cookie: _ga_1=a; theme=b", ANONYMOUS),
-        ("Cookie: _ga=a; id=b", WITH_COOKIES),
-        ("Cookie: _ga=a\r\ncookie: nameless", WITH_COOKIES),
+        ("Cookie: _ga=a; id=b", LOGGED_IN),
+        ("Cookie: _ga=a\r\ncookie: nameless", LOGGED_IN),
         ("Cookie: id=a\r\nAUTHORIZATION: b", LOGGED_IN),
         *[(f"{name}: a", LOGGED_IN) for name in ("X-Api-Key", "apikey", "Job_Token", "Remote-User", "X-Sid", "X-Auth")],
         *[(f"Cookie: a=b; {name}=c", LOGGED_IN) for name in ("PHPSESSID", "connect.sid", "access_token")],
         ("Accept-Token: a", LOGGED_IN),
-        ("Cookie: sidebar=token; _ga_session=a", WITH_COOKIES),
+        ("Cookie: sidebar=token; _ga_session=a", LOGGED_IN),
         ("User-Agent: token\r\nSec-Fetch-User: ?1\r\nX-Original-User-Agent: a\r\nKeep-Alive: 5", ANONYMOUS),
         ("Cookie: id=a; user_7 =b\r\nAuthorization: b", b""),
     ],
@@ -84,9 +84,11 @@ def test_cookies_and_logins_decide_which_clients_may_share_a_response(field: str
     assert audience_of(key(request(field), rules)) == audience
 
 
-def test_only_the_names_of_cookies_show_a_login() -> None:
-    texts = ("a=token; sidebar=1", "a=b; PHPSESSID=c", "a=b\r\nCookie: connect.sid=c")
-    assert [audience_of(key(request(f"Cookie: {text}"))) for text in texts] == [WITH_COOKIES, LOGGED_IN, LOGGED_IN]
+def test_only_our_own_cookies_are_no_credentials() -> None:
+    ours = "balancer-0a1b2c=x; balancer-version=y"
+    others = ("theme=dark", f"{ours}; a=b", f"{ours}\r\nCookie: a=b", "balancer-login-1=x", "balancer-0a1b2cd=x")
+    assert audience_of(key(request(f"Cookie: {ours}"))) == ANONYMOUS
+    assert {audience_of(key(request(f"Cookie: {text}"))) for text in others} == {LOGGED_IN}
 
 
 def test_cookies_that_backends_do_not_get_are_ignored() -> None:

@@ -124,9 +124,3 @@ def test_a_machine_with_many_cores_causes_a_note_about_workers(folder: Path, mon
     monkeypatch.setattr(start_checks, "usable_cores", lambda: 16)
     assert "note: one process handles all traffic, but there are 16 CPU cores" in check(folder)[1]
     assert "CPU cores" not in check(folder, workers=1)[1]
-
-
-@needs_root
-def test_workers_of_root_are_reported_unless_the_file_asks_for_them(folder: Path) -> None:
-    assert "the workers run as root" in check(folder)[1]
-    assert "the workers run as root" not in check(folder, user="root")[1]

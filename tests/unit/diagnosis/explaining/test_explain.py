@@ -397,7 +397,7 @@ def test_the_limits_show_that_a_route_has_turned_hedging_off() -> None:
     [
         ("GET", (), "Its key: http://shop.example:8080/a, {query.page}."),
         ("GET", (), "the times of the route apply: 1m for 200, 203, 204, 301, 308; 5s for 404."),
-        ("GET", ("Cookie: a=1",), "The request has cookies"),
+        ("GET", ("Cookie: a=1",), "The request has a login or a cookie"),
         ("GET", ("Authorization: Bearer a",), "The request has a login"),
         ("GET", ("Cookie: session=1",), "this request bypasses it"),
         ("PUT", (), "the cache drops its responses for this URL"),
