@@ -6,6 +6,7 @@ import pytest
 from balancer.config.load import load
 from balancer.config.model import Config
 from balancer.config.model.identity_headers import USUAL_HEADERS, identity_headers, replaced_credentials
+from tests.support.containers.labelled import Made, container
 
 JWT = "issuer: 'https://id.example', audiences: shop"
 TLS = "tls: {certificates: [{cert: a.pem, key: a.key}], client_ca: ca.pem}"
@@ -72,3 +73,16 @@ def test_messages_name_what_a_proxy_may_report() -> None:
     """The previous release reads a message without this field as trust in the host."""
     listener = config_of(listener="trusted_proxies: 10.0.0.1").listeners[0]
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(listener))["trusted_for"] == ["address", "scheme"]
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        ("basicauth.users=ann:{SHA}glK/iZL/VmIVieo6PDJlgXKxZRo=", "basicauth.headerField=X-Who"),
+        ("forwardauth.address=http://auth:91/", "forwardauth.authResponseHeaders=X-Who"),
+    ],
+)
+def test_the_labels_of_a_container_reserve_headers_too(settings: tuple[str, str]) -> None:
+    labels = [f"traefik.http.middlewares.m.{each}" for each in settings]
+    made = Made(container("web", "traefik.http.routers.web.middlewares=m", *labels))
+    assert identity_headers(made.config) == USUAL_HEADERS | {"x-who"}

@@ -174,6 +174,7 @@ def test_trusted_proxies_are_imported(whole) -> None:  # type: ignore[no-untyped
     made: Result = whole(text % "trusted_proxies static \\\n192.0.2.0/24")
     assert made.listeners["http"]["proxy_protocol"] == ["10.0.0.0/8"]
     assert made.listeners["http"]["trusted_proxies"] == ["192.0.2.0/24"]
+    assert made.listeners["http"]["trusted_for"] == ["address", "scheme", "host"]
     plugin: Result = whole(text % "trusted_proxies cloudflare")
     assert "write the networks of the proxies as `trusted_proxies`" in plugin.omissions
 

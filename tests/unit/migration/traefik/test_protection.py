@@ -210,6 +210,7 @@ providers: {file: {filename: sites.yml}}
     first, second = served(made, "web")
     assert (made.route(first)["match"], second) == ({"values": {"{scheme}": "http"}}, "a")
     assert made.listeners["web"]["trusted_proxies"] == ["10.0.0.0/8"]
+    assert made.listeners["web"]["trusted_for"] == ["address", "scheme", "host"]
 
 
 def test_a_router_for_all_hosts_with_unknown_tls_options_answers_403(tmp_path: Path) -> None:
