@@ -43,6 +43,4 @@ class Backups:
         except RefusedError as error:
             if error.code is not Code.UNIMPLEMENTED:
                 raise
-            raise UnsupportedError(
-                "this server sends no backups. An etcd has `etcdctl snapshot save`; a balancer must be newer than 0.1"
-            ) from None
+            raise UnsupportedError("this server sends no backups. An etcd has `etcdctl snapshot save`") from None

@@ -145,8 +145,7 @@ class Members:
             if error.code is not Code.UNIMPLEMENTED:
                 raise
             raise UnsupportedError(
-                "this server does not report ZooKeeper sessions and nodes. An etcd has none; a balancer must be newer "
-                "than 0.4, so ask an upgraded member"
+                "this server does not report ZooKeeper sessions and nodes. An etcd has none"
             ) from None
 
     async def try_write(self) -> None:

@@ -1,6 +1,6 @@
 """The balancers that are alive. Each balancer writes one key with its own lease, and watches the keys of all balancers.
 
-    /balancer/nodes/NAME  {"version": 1, "pools": {}, "release": "0.9.0"}
+    /balancer/nodes/NAME  {"version": 1, "release": "0.9.0"}
 
 A balancer that stops gives its lease back. This deletes its key, and the other balancers notice the deletion within
 milliseconds. If a balancer dies or loses the cluster, its key is deleted when its lease ends, within TTL. If the
@@ -57,9 +57,8 @@ _OWN_LEASES = 8
 
 
 class _Value(msgspec.Struct, frozen=True, kw_only=True):
-    """The value of a balancer's key. `pools` is always empty, but it is a part of the format."""
+    """The value of a balancer's key."""
 
-    pools: dict[str, str] = {}
     version: int = VERSION
     release: Annotated[str, msgspec.Meta(max_length=TEXT_MAX)] = ""
 

@@ -136,7 +136,7 @@ def test_the_value_of_a_key_can_be_read_by_released_versions() -> None:
             kv = await client.get(PREFIX + "n1")
             assert kv is not None
             assert (kv.lease, kv.version) == (lease.id, 1)
-            assert msgspec.json.decode(kv.value) == {"version": 1, "pools": {}, "release": __version__}
+            assert msgspec.json.decode(kv.value) == {"version": 1, "release": __version__}
 
     run(scenario)
 
@@ -302,7 +302,7 @@ def test_unreadable_values_are_ignored_and_logged_once() -> None:
         await client.put(PREFIX + "junk", b"\xff")
         with capture_logs() as logged:
             async with balancers(store, "n1") as (first,):
-                for value in (b'{"pools": 1}', b'{"version": 2}', b"", b"[]", b'{"a": ' + b"[" * 100_000):
+                for value in (b'{"release": 1}', b'{"version": 2}', b"", b"[]", b'{"a": ' + b"[" * 100_000):
                     await client.put(PREFIX + "junk", value)
                     await client.put(PREFIX.encode() + b"\xff", value)
                 await client.put(PREFIX + "n2", b'{"version": 1, "pools": {"a": "b"}, "later": 1}')
