@@ -8,7 +8,7 @@ import pytest
 
 from loadtest.harness.source_copies import copy_source
 from tests.fuzz.random_sites.comparison import RandomSite
-from tests.fuzz.random_sites.corrections import CORRECTIONS
+from tests.fuzz.random_sites.corrections import CORRECTIONS, take_steps
 from tests.support.daemons.installation import require_commit
 from tests.support.daemons.releases import BASELINE
 
@@ -40,7 +40,7 @@ def test_only_listed_corrections_differ_from_the_baseline(
     baseline: list[str], tmp_path: Path, seed: int, requests: int
 ) -> None:
     with ExitStack() as stack:
-        result = RandomSite(seed, requests, tmp_path, stack).compare(baseline, (), CORRECTIONS)
+        result = RandomSite(seed, requests, tmp_path, stack).compare(baseline, (), CORRECTIONS, take_steps)
     assert not result.differences, "\n".join(result.differences[:10])
     expected = ("forwarded", "401", "403", *CORRECTIONS)
     assert [label for label in expected if not result.counts[label]] == []

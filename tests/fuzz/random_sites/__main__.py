@@ -8,7 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.fuzz.random_sites.comparison import RandomSite
-from tests.fuzz.random_sites.corrections import CORRECTIONS
+from tests.fuzz.random_sites.corrections import CORRECTIONS, take_steps
 
 _SHOWN = 4  # of the first differences, and of the last ones, which are those of the log
 
@@ -29,7 +29,8 @@ def main() -> int:
     for seed in range(arguments.seed, arguments.seed + arguments.sites):
         with TemporaryDirectory(prefix="sites-") as folder, ExitStack() as stack:
             site = RandomSite(seed, arguments.requests, Path(folder), stack)
-            result = site.compare(arguments.old, arguments.new, CORRECTIONS if arguments.corrections else {})
+            corrections, steps = (CORRECTIONS, take_steps) if arguments.corrections else ({}, None)
+            result = site.compare(arguments.old, arguments.new, corrections, steps)
             file = Path(folder, "balancer.yaml").read_text()
         found = result.differences
         counts = ", ".join(f"{label}: {count}" for label, count in sorted(result.counts.items()))

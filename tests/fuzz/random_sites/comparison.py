@@ -1,7 +1,7 @@
 """Plays the cases of a seed against a program, one at a time, and notes what backends, clients and the log got.
 
-Invariant: programs run one after the other with the same file and the same ports. So only times and ids are masked,
-and the framing of compressed content, which depends on the library.
+Invariant: programs run one after the other with the same ports, and the same file apart from the steps of an upgrade.
+So only times and ids are masked, and the framing of compressed content, which depends on the library.
 """
 
 import gzip
@@ -20,7 +20,7 @@ from hpack import Decoder
 
 from loadtest.harness.certificate import trusting
 from tests.fuzz.random_sites.cases import STICKY, Case, make_case
-from tests.fuzz.random_sites.sites import LISTENERS, configuration
+from tests.fuzz.random_sites.sites import LISTENERS, Settings, configuration
 from tests.fuzz.twin_http2 import OPENING, literal_field
 from tests.fuzz.versions.transcript import ComparisonError, Result, Transcript, plain
 from tests.support.clients.frames import DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, SETTINGS, frame
@@ -49,6 +49,9 @@ class Answer:
 type Corrections = Mapping[str, Callable[[Case, Answer, Answer], bool]]
 """For each wrong result of the old program: whether a case, with its old and its new answer, shows the correction."""
 
+type Steps = Callable[[Settings], None]
+"""Edits the file for the new program."""
+
 
 @dataclass(slots=True)
 class Outcome:
@@ -62,7 +65,7 @@ class Outcome:
         yield from (f"only in the new log: {line!r}" for line in new.log - self.log)
 
 
-def _masked(text: bytes) -> bytes:
+def masked(text: bytes) -> bytes:
     return _TIMES.sub(b"(time)", plain(text))
 
 
@@ -130,7 +133,7 @@ class RandomSite:
         talk.send(self._reply)
         return True
 
-    def compare(self, old: Sequence[str], new: Sequence[str], corrections: Corrections) -> Result:
+    def compare(self, old: Sequence[str], new: Sequence[str], corrections: Corrections, steps: Steps | None) -> Result:
         """Play both programs. `counts` also has the number of cases for each correction.
 
         A corrected request changes what later ones find: connections, cookies and rate limits. So such cases are
@@ -139,7 +142,7 @@ class RandomSite:
         corrected: Counter[str] = Counter()
         while True:
             before = self.play(old)
-            after = self.play(new)
+            after = self.play(new, steps)
             remaining = []
             for case, *answers in zip(self.cases, before.answers, after.answers, strict=True):
                 names = [name for name, applies in corrections.items() if applies(case, *answers)]
@@ -150,9 +153,11 @@ class RandomSite:
                 return Result(after.transcript.counts + corrected, list(before.differences(after)))
             self.cases = remaining
 
-    def play(self, program: Sequence[str] = ()) -> Outcome:
+    def play(self, program: Sequence[str] = (), steps: Steps | None = None) -> Outcome:
         """Without `program`, the checkout runs. Raises ComparisonError if it fails."""
         without_aliases = json.loads(json.dumps(self.settings))
+        if steps is not None:
+            steps(without_aliases)
         with Daemon(without_aliases, self._folder, program=program) as daemon:
             try:
                 outcome = self._ask_all()
@@ -162,7 +167,7 @@ class RandomSite:
             if errors := daemon.events(level="error"):
                 raise ComparisonError(f"{len(errors)} errors were logged, first {errors[0]}")
         log = self._folder / "access.log"
-        outcome.log.update(_masked(log.read_bytes()).splitlines())
+        outcome.log.update(masked(log.read_bytes()).splitlines())
         outcome.transcript.counts["log lines"] = outcome.log.total()
         log.unlink()
         return outcome
@@ -188,8 +193,8 @@ class RandomSite:
                     head = _FRAMING.sub(b"", head)
                     body = gzip.decompress(body) if encoding[1] == b"gzip" else b""
                 place = f"request {number:5} ({case.listener}, {case.host}{case.target})"
-                transcript.seen[f"{place}, backend"] = _masked(self._forwarded)
-                transcript.seen[f"{place}, client"] = _masked(head + body)
+                transcript.seen[f"{place}, backend"] = masked(self._forwarded)
+                transcript.seen[f"{place}, client"] = masked(head + body)
                 status = int(head.split()[1])
                 answers.append(Answer(status, self._forwarded, head))
                 transcript.counts[str(status)] += 1

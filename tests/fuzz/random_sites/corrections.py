@@ -1,8 +1,30 @@
-"""The intended differences from the baseline, each with the wrong result that it corrects.
+"""The intended differences from the baseline: the changelog's steps for a file, and the wrong results that are gone.
 
-Any other difference breaks the promise that an upgrade changes no answer. A new baseline empties this list.
+Any other difference breaks the promise that an upgrade changes no answer. A new baseline empties both.
 """
 
-from tests.fuzz.random_sites.comparison import Corrections
+import re
 
-CORRECTIONS: Corrections = {}
+from tests.fuzz.random_sites.cases import Case
+from tests.fuzz.random_sites.comparison import Answer, Corrections, masked
+from tests.fuzz.random_sites.sites import ALLOWLIST_MARK, Settings
+
+_CACHE_CONTROL = re.compile(rb"(?im)^cache-control:[^\r]*\r\n")
+
+
+def take_steps(settings: Settings) -> None:
+    """Edit a file of the baseline so that it means the same today: a route's lists replace both of its listener."""
+    for route in settings["routes"]:
+        if "allow" in route or "deny" in route:
+            for key in ("allow", "deny"):
+                route[key] = ["off", *route[key]] if key in route else "off"
+
+
+def _is_made_private(_: Case, old: Answer, new: Answer) -> bool:
+    has_allowlist = ALLOWLIST_MARK.lower().encode() in new.head.lower()
+    before, after = (b"".join(_CACHE_CONTROL.findall(answer.head)) for answer in (old, new))
+    rest = {masked(answer.forwarded + _CACHE_CONTROL.sub(b"", answer.head)) for answer in (old, new)}
+    return has_allowlist and before != after and b"private" in after and len(rest) == 1
+
+
+CORRECTIONS: Corrections = {"a cache in front could store a response behind an allowlist": _is_made_private}

@@ -11,12 +11,15 @@ from tests.fuzz.random_sites.applications import USERS, application_routes
 type Settings = dict[str, Any]
 
 ROUTES = 80
+ALLOWLIST_MARK = "X-Allowlist"
+"""Listeners and routes with `allow` add this header to their responses."""
 LISTENERS = ("plain", "edited", "behind", "secure")
 _VALUES = (
-    *("client", "host", "port", "scheme", "method", "path", "query", "raw_query", "target", "request_id", "user"),
-    *("tls.verify", "tls.subject", "header.X-A", "header.x-b", "header.User-Agent", "header.Host", "header.Cookie"),
+    *("client", "host", "port", "scheme", "method", "path", "query", "raw_query", "target", "request_id"),
+    *("header.X-A", "header.x-b", "header.User-Agent", "header.Host", "header.Cookie"),
     *("header.X-Forwarded-For", "cookie.a", "cookie.b", "query.a", "raw_query.a", "map.exact", "map.pattern"),
 )
+_IDENTITIES = ("user", "tls.verify", "tls.subject")  # a request header with one is removed from all clients' requests
 _LOGGED = ("request", "status", "route", "pool", "backend", "backend_address", "protocol", "reason", "id", "time_local")
 _SIZES = ("bytes_in", "bytes_out", "body_bytes_out")
 _EDITED = {
@@ -98,8 +101,13 @@ def _headers(draw: Random, names: Sequence[str]) -> Settings:
     return headers
 
 
+def _edits(section: Settings, side: str, kind: str) -> Settings:
+    edits: Settings = section.setdefault("headers", {}).setdefault(side, {}).setdefault(kind, {})
+    return edits
+
+
 def _log(draw: Random, *, sizes: bool) -> Settings:
-    names = some(draw, (*_VALUES, *_LOGGED, *(_SIZES if sizes else ())), 8)
+    names = some(draw, (*_VALUES, *_IDENTITIES, *_LOGGED, *(_SIZES if sizes else ())), 8)
     fields = [{f"f{number}": f"{{{name}}}"} for number, name in enumerate(names)]
     logs: list[Settings] = [
         {"format": draw.choice(("json", "logfmt")), "fields": ["target", "total_ms", *fields]},
@@ -150,6 +158,8 @@ def _route(draw: Random, number: int) -> Settings:
         route |= _keys(draw, {"rewrite": rewrites, "rewrite_responses": ("on", "off", "https")}, 0.45)
     if draw.random() < 0.6:
         route["headers"] = _headers(draw, names)
+    if "basic_auth" in route and "pool" in route:
+        _edits(route, "request", "set")["X-Login"] = " ".join(f"{{{name}}}" for name in _IDENTITIES)
     if "compress" in route or draw.random() < 0.7:
         route["access_log"] = _log(draw, sizes="compress" not in route)  # compressed sizes depend on the library
     return route
@@ -178,6 +188,10 @@ def configuration(draw: Random, ports: Mapping[str, int], backends: Sequence[int
     cert, key = make_certificate(folder)
     listeners["secure"] |= {"tls": {"certificates": [{"cert": str(cert), "key": str(key)}]}, "request_id": "replace"}
     rest = {"name": "rest", "match": {"methods": ["GET"], "hosts": ["*.example"]}, "pool": "usual"}
+    routes = [*application_routes(draw), *(_route(draw, number) for number in range(ROUTES)), rest]
+    for section in (*listeners.values(), *routes):
+        if "allow" in section:
+            _edits(section, "response", "add")[ALLOWLIST_MARK] = "yes"
     return {
         "workers": 1,
         "log": {"access": str(folder / "access.log")},
@@ -185,7 +199,7 @@ def configuration(draw: Random, ports: Mapping[str, int], backends: Sequence[int
         "conditions": {"named": {"not": {"cookies": {"b": "*"}}}},
         "rate_limits": _LIMITS,
         "listeners": listeners,
-        "routes": [*application_routes(draw), *(_route(draw, number) for number in range(ROUTES)), rest],
+        "routes": routes,
         "pools": pools,
         **_keys(draw, {"via": ["edge"]}, 0.5),
     }
