@@ -132,8 +132,9 @@ def configuration(address: str, ports: Mapping[str, int], folder: Path, log: Pat
         "limits": {"extra_methods": list(EXTRA_METHODS), "max_requests_per_connection": 1_000_000_000},
         "timeouts": {"head": "1h", "body_idle": "1h", "keepalive_idle": "1h", "send": "1h"},
     }
+    trusting = {"trusted_proxies": ["127.0.0.0/8"], "trusted_for": ["address", "scheme", "host"], "forwarded": True}
     listeners = {name: {"tcp": name} for name in LISTENERS}
-    listeners |= {"plain": http, "trusted": {**http, "trusted_proxies": ["127.0.0.0/8"], "forwarded": True}}
+    listeners |= {"plain": http, "trusted": http | trusting}
     return {
         "via": "edge",
         "log": {"access": {"path": str(log), "fields": _LOGGED}},
