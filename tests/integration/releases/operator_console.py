@@ -22,14 +22,13 @@ _BROKEN_SCRIPT = ("Traceback", "Usage:", "cannot talk to", "no running balancer"
 # Without --admin, a command searches the machine. It must find, and perhaps stop, only the daemons of this script.
 _CONFINED = """
 import os, sys
-from balancer.cli import running_daemon
+from balancer.cli import local_daemons, running_daemon
 from balancer.cli.main import main
 base = sys.argv.pop(1)
-assert running_daemon._bases()
-running_daemon._bases = lambda: [base]
-if finder := sys.modules.get("balancer.cli.local_daemons"):
-    assert finder.SYSTEM_FILE
-    finder.SYSTEM_FILE = base + "/system.yaml"
+finder = local_daemons if hasattr(local_daemons, "_bases") else running_daemon  # the latter in the baseline
+assert finder._bases() and local_daemons.SYSTEM_FILE
+finder._bases = lambda: [base]
+local_daemons.SYSTEM_FILE = base + "/system.yaml"
 os.environ.update(BALANCER_ADMIN="", XDG_RUNTIME_DIR="")
 main()
 """
