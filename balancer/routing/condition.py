@@ -28,6 +28,10 @@ class Request(Protocol):
         """The normalised path with its parameters, for patterns that contain parameters."""
 
     @property
+    def tested_path(self) -> bytes:
+        """`path`, if a route has tested it. Otherwise b""."""
+
+    @property
     def unusual_path(self) -> bytes:
         """The path as received, if a route has tested it and backends may read it in several ways. Otherwise b""."""
 

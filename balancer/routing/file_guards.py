@@ -18,7 +18,7 @@ from balancer.config.model import Match
 from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.target import SIGNS, normalise_path
 from balancer.routing.condition import Condition, Request
-from balancer.routing.guards import Guards
+from balancer.routing.guards import Guards, only_paths
 from balancer.routing.host_edits import name_for
 from balancer.routing.match import compile_match, needs_values, parts_of
 from balancer.routing.values import RequestValues
@@ -82,18 +82,14 @@ class FileGuards:
     def _takes_any_script(self, path: bytes) -> bool:
         """Whether `path` has PATH_INFO, and the route ignores the script's name, as in `/secret.php/a.css`."""
         renamed = _BEFORE_PATH_INFO.sub(b"x.php", path, count=1)
-        return renamed != path and self._own_paths(RequestHead(b"", 0, b"GET", renamed, 1), "")
+        return renamed != path and self._own.covers_path(RequestHead(b"", 0, b"GET", renamed, 1), "")
 
     def _keeps(self, request: Request) -> bool:
         """Whether the route certainly takes a request again if only its path changes to that of `request`."""
         match = self._own.match
         if not _tests_path(replace(match, path=None, path_prefix=None, path_regex=None)):
-            return self._own_paths(request, "")
-        return replace(match, hosts=(), methods=()) == _only_paths(match) and self._own_paths(request, "")
-
-    @cached_property
-    def _own_paths(self) -> Condition:
-        return compile_match(_only_paths(self._own.match))
+            return self._own.covers_path(request, "")
+        return replace(match, hosts=(), methods=()) == only_paths(match) and self._own.covers_path(request, "")
 
     @cached_property
     def _stricter(self) -> tuple[list[Condition], list[Condition]]:
@@ -107,7 +103,7 @@ class FileGuards:
     def _stricter_paths(self, routes: Sequence[Guards]) -> list[Condition]:
         own = self._own
         stricter = [each for each in routes if _overlap(each.match.hosts, own.match.hosts) and each.exceeds(own)]
-        return [compile_match(_only_paths(match)) for each in stricter for match in each.spellings()]
+        return [compile_match(only_paths(match)) for each in stricter for match in each.spellings()]
 
 
 def _refuses_name(guards: Guards, request: RequestValues, path: bytes) -> bool:
@@ -116,12 +112,6 @@ def _refuses_name(guards: Guards, request: RequestValues, path: bytes) -> bool:
         return False
     without_query = request.of_head(request.head.with_target(path))
     return not request.query or guards.covers(without_query, request.view.address)
-
-
-def _only_paths(match: Match) -> Match:
-    """Return a condition that tests only the path, and accepts at least what `match` accepts."""
-    groups = tuple(tuple(map(_only_paths, group)) for group in match.any)
-    return Match(path=match.path, path_prefix=match.path_prefix, path_regex=match.path_regex, any=groups)
 
 
 def _tests_path(match: Match) -> bool:

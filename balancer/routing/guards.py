@@ -2,7 +2,7 @@
 
 A backend can see another path or host than the one by which the route was chosen. Invariant: the request then passes
 the guards of the route for that path or host too, or it is refused. Hosts are decided here, paths in
-`path_guards`, and files in `file_guards`.
+`path_guards` and `case_guards`, and files in `file_guards`.
 """
 
 from collections.abc import Collection, Mapping
@@ -19,6 +19,7 @@ from balancer.errors import BAD_REQUEST, ProtocolError
 from balancer.routing.condition import Condition
 from balancer.routing.host_edits import name_for
 from balancer.routing.match import compile_match, parts_of
+from balancer.routing.path_beginnings import beginnings
 from balancer.routing.spellings import usual_spelling
 
 # How the names of a request's values begin.
@@ -66,6 +67,25 @@ class Guards(Struct, frozen=True, kw_only=True, dict=True):
     def covers(self) -> Condition:
         """Whether the route would get a request if no other route came first."""
         return compile_match(self.match)
+
+    @cached_property
+    def covers_path(self) -> Condition:
+        return compile_match(only_paths(self.match))
+
+    @cached_property
+    def excludes(self) -> Condition:
+        """Whether a request is one of the exceptions in `not`."""
+        return compile_match(Match(any=(self.match.none,)))
+
+    @cached_property
+    def beginnings(self) -> frozenset[bytes]:
+        return beginnings(self.match)
+
+
+def only_paths(match: Match) -> Match:
+    """Return a condition that tests only the path, and accepts at least what `match` accepts."""
+    groups = tuple(tuple(map(only_paths, group)) for group in match.any)
+    return Match(path=match.path, path_prefix=match.path_prefix, path_regex=match.path_regex, any=groups)
 
 
 def follows_reported_host(host: bytes, own: Guards, other: Guards | None, sites: Collection[str]) -> bool:

@@ -22,7 +22,7 @@ from balancer.routing.condition import Request
 from balancer.routing.guards import Guards
 from balancer.routing.readings import Kind, Reader, Reading, has_dot_segment, readings, without_parameter_text
 
-REROUTES_MAX: Final = 4  # two for step 2, one for step 3, and one for the host that a proxy reports
+REROUTES_MAX: Final = 6  # two for step 2, one for step 3, two for the letter case, and one for a reported host
 
 type FindGuards = Callable[[Request, str], Guards | None]
 """Returns the guards of the route for a request and its client, or None if there is no route."""

@@ -6,8 +6,10 @@ from typing import Final
 
 from balancer.config.model import Match
 from balancer.protocols.http1.message import ALLOW, RequestHead
+from balancer.routing.case_guards import add_spellings, follow_case, guards_in_any_case
 from balancer.routing.condition import Condition, Request
 from balancer.routing.guards import Guards
+from balancer.routing.letter_case import CaseSpellings
 from balancer.routing.match import compile_beside_paths, compile_methods, compile_paths, needs_values, parts_of
 from balancer.routing.method_guards import check_unknown_method, may_test_method
 from balancer.routing.path_beginnings import ANY, ByBeginning, beginnings
@@ -122,6 +124,7 @@ class RoutingTable[T]:
 
     __slots__ = (
         "_all",
+        "_cases",
         "_count",
         "_exact",
         "_for_all_hosts",
@@ -146,6 +149,7 @@ class RoutingTable[T]:
     ) -> None:
         self._strict = strict
         self._tests_methods = False
+        self._cases = CaseSpellings()
         self._guards_of = guards_of
         self._all: _Entry[T] | None = None  # the first route, if it takes all requests
         self._exact: dict[bytes, list[_Entry[T]]] = {}
@@ -172,6 +176,8 @@ class RoutingTable[T]:
         self._count += 1
         self._tests_methods = self._tests_methods or may_test_method(match)
         self.needs_values = self.needs_values or needs_values(match)
+        if self._guards_of is not None and self._strict:
+            add_spellings(self._cases, self._guards_of(target))
         self._merged.clear()
         self._merged_below.clear()
         self._merged_size = 0
@@ -192,7 +198,7 @@ class RoutingTable[T]:
         """Return the target of the first matching route, or None. `client` is the client's address as text.
 
         Raises ProtocolError if a route needs the path and the path cannot be normalised. With `guards_of`, it also
-        does so for `method_guards`, and if it is `strict`, for `path_guards`.
+        does so for `method_guards`, and if it is `strict`, for `case_guards` and `path_guards`.
         """
         if self._all is not None:
             return self._all.target
@@ -205,6 +211,10 @@ class RoutingTable[T]:
             return None
         if self._guards_of is None:
             return found.target
+        if self._cases.is_used:
+            others = self._cases.of(_tested_path_of(request))
+            if others and (path := follow_case(request, client, self._guards_of(found.target), others, self._exactly)):
+                found = candidates.find(request.with_path(path), client) or found
         if self._strict and _unusual_path_of(request):
             check_readings(request, client, self._guards_of(found.target), self._guards_for)
         if self._tests_methods and request.has_unknown_method:
@@ -212,6 +222,9 @@ class RoutingTable[T]:
         return found.target
 
     def _guards_for(self, request: Request, client: str) -> Guards | None:
+        return guards_in_any_case(request, client, self._cases, self._exactly)
+
+    def _exactly(self, request: Request, client: str) -> Guards | None:
         found = self._candidates(request.host).find(request, client)
         return None if found is None or self._guards_of is None else self._guards_of(found.target)
 
@@ -299,6 +312,12 @@ def _path_of(request: Request) -> bytes:
     if isinstance(request, RequestHead):
         return request.path
     return request.path
+
+
+def _tested_path_of(request: Request) -> bytes:
+    if isinstance(request, RequestHead):
+        return request.tested_path
+    return request.tested_path
 
 
 def _unusual_path_of(request: Request) -> bytes:

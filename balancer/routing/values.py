@@ -175,6 +175,10 @@ class RequestValues:
         return self.head.path_with_parameters
 
     @property
+    def tested_path(self) -> bytes:
+        return self.head.tested_path
+
+    @property
     def unusual_path(self) -> bytes:
         return self.head.unusual_path
 

@@ -1,6 +1,5 @@
 """A guard decides on the path, the host and the file that are really served."""
 
-import json
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
@@ -10,26 +9,9 @@ import pytest
 from tests.support.logins.virtual_sites import SHOP, Sites
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.daemon import CLIENT, VirtualDaemon
+from tests.support.virtual.guarded_sites import APP, LOGIN, OFFICE, REFUSAL, arrival, at, text_of
 
-APP: dict[str, Any] = {"pool": "app"}
-OFFICE: dict[str, Any] = {"allow": "10.0.0.0/8", **APP}
-LOGIN: dict[str, Any] = {"forward_auth": "login", **APP}
-REFUSAL: dict[str, Any] = {"respond": {"status": 403}}
 PROXY: dict[str, Any] = {"trusted_proxies": CLIENT, "trusted_for": ["address", "scheme", "host"]}
-
-
-def text_of(*routes: dict[str, Any], **listener: object) -> str:
-    sections = {
-        "listeners": {"web": {"bind": "127.0.0.1:8080", **listener}},
-        "rate_limits": {"few": {"requests": "1/h", "burst": 3}},
-        "routes": [{"name": f"r{number}", **route} for number, route in enumerate(routes)],
-        "pools": {"app": {"backends": ["10.0.0.1:80"]}, "login": {"backends": ["10.0.0.2:80"]}},
-    }
-    return "\n".join(f"{key}: {json.dumps(value)}" for key, value in sections.items())
-
-
-def at(route: dict[str, Any], **match: object) -> dict[str, Any]:
-    return {"match": match, **route}
 
 
 def statuses(virtual: VirtualDaemon, *targets: str) -> list[int]:
@@ -61,12 +43,6 @@ def test_a_path_has_the_guards_of_each_reading(
 ) -> None:
     virtual.start(text_of(*routes))
     assert {target: virtual.ask(target).status for target in expected} == expected
-
-
-def arrival(virtual: VirtualDaemon, target: str, *fields: str, **options: Any) -> str | int:
-    """Return the target that the application gets, or the status of a refusal."""
-    status = virtual.ask(target, *fields, **options).status
-    return virtual.backend("10.0.0.1:80").targets[-1] if status == 200 else status
 
 
 @pytest.mark.parametrize(

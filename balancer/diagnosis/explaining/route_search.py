@@ -7,6 +7,7 @@ builds small tables, one after the other. The first table with a result decides,
 import heapq
 import time
 from collections.abc import Collection, Iterator, Sequence
+from functools import cached_property
 from typing import Final
 
 from balancer.config import model
@@ -14,8 +15,10 @@ from balancer.diagnosis.explaining.explanation import PassedOver
 from balancer.diagnosis.explaining.reasons import Reasons, distance, failures, first_failure, meets
 from balancer.diagnosis.explaining.secrecy import Secrecy
 from balancer.proxy.gates.route_gates import guards_of
+from balancer.routing.case_guards import add_spellings, follow_case, guards_in_any_case
 from balancer.routing.condition import Request
 from balancer.routing.guards import Guards
+from balancer.routing.letter_case import CaseSpellings
 from balancer.routing.method_guards import check_unknown_method
 from balancer.routing.path_guards import check_readings
 from balancer.routing.table import RoutingTable
@@ -48,6 +51,9 @@ class RouteSearch:
         """Return the first route that matches. Raises ProtocolError, as RoutingTable does."""
         client = request.view.address
         route = self._first(request, client)
+        if route is not None and (others := self._cases.of(request.tested_path)):
+            path = follow_case(request, client, self._guards_of(route), others, self._exactly)
+            route = self._first(request.with_path(path), client) if path else route
         if route is not None and self._strict and request.unusual_path:
             check_readings(request, client, self._guards_of(route), self._guards_for)
         if route is not None and request.has_unknown_method:
@@ -58,7 +64,17 @@ class RouteSearch:
         found = (table.find(request, client) for table in self._tables())
         return next((route for route in found if route is not None), None)
 
+    @cached_property
+    def _cases(self) -> CaseSpellings:
+        spellings = CaseSpellings()
+        for route in _with_pauses(self._routes) if self._strict else ():
+            add_spellings(spellings, self._guards_of(route))
+        return spellings
+
     def _guards_for(self, request: Request, client: str) -> Guards | None:
+        return guards_in_any_case(request, client, self._cases, self._exactly)
+
+    def _exactly(self, request: Request, client: str) -> Guards | None:
         route = self._first(request, client)
         return None if route is None else self._guards_of(route)
 

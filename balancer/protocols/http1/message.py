@@ -200,6 +200,10 @@ class RequestHead:
         return normalise_path(split_query(self.target)[0]) if b";" in self.target else path
 
     @property
+    def tested_path(self) -> bytes:
+        return self._path or b""
+
+    @property
     def unusual_path(self) -> bytes:
         """The path as received, if a route has tested it and backends may read it in several ways. Otherwise b""."""
         path, target = self._path, self.target

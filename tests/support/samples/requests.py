@@ -39,6 +39,10 @@ class FakeRequest:
         return False
 
     @property
+    def tested_path(self) -> bytes:
+        return self.path if "path" in self.touched else b""
+
+    @property
     def unusual_path(self) -> bytes:
         """Each path counts as unusual, once it was asked for."""
         return split_query(self._target)[0] if "path" in self.touched else b""
