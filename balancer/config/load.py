@@ -11,6 +11,7 @@ from pydantic import ValidationError
 from pydantic_core import ErrorDetails
 
 from balancer.config import model
+from balancer.config.checks.lost_guards import check_lost_guards
 from balancer.config.checks.validate import check
 from balancer.config.convert import convert
 from balancer.config.hints.examples import BY_PLACE, likely_example, place_of
@@ -89,7 +90,7 @@ def load(
     if file is None:
         raise ConfigError(_bounded(_ordered(problems, source)))
     file = assign_routes(file, own_routes)
-    problems += check(file, source, base)
+    problems += check_lost_guards(file, source, check(file, source, base))
     good = _is_good(problems)
     try:
         config = convert(file, cores, base)

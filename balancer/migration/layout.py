@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from balancer.config.schema.path_pattern import PatternError, matches_no_path
 from balancer.migration.defaults import write_defaults
 from balancer.migration.http2 import carry_grpc, choose_protocols
 from balancer.migration.http3 import choose_http3, has_offer
@@ -78,10 +79,18 @@ def _never_matches(match: Match) -> bool:
     paths.append(Match(path_regex=match.values_regex.get("{path}", "")))
     return (
         [NO_PATH] in (match.path, match.path_prefix)
+        or _matches_no_path(match.path_regex)
         or any(covers(each, replace(match, any=[])) for each in match.excluded)
         or any(apart(*pair) for pair in combinations([each for each in paths if given(each)], 2))
         or (bool(match.any) and all(_never_matches(each) or apart(own, each) for each in match.any))
     )
+
+
+def _matches_no_path(pattern: str) -> bool:
+    try:
+        return bool(pattern) and matches_no_path(pattern)
+    except PatternError:  # `repairs` deals with it
+        return False
 
 
 def _begin_with_slash(rule: Rule) -> None:
@@ -281,7 +290,11 @@ def _redirect_whole_listener(listener: Listener, plan: Plan) -> None:
     )
     kinds = {(rule.action.get("redirect", {}).get("status", 308), rule.settings.get("port", 443)) for rule in redirects}
     speaks_https = any(each.secure for each in plan.listeners)
-    if kinds == {(308, port)} and is_last and speaks_https and not listener.secure:
+    # With `redirect_to_https`, what a proxy has received over https could use the routes of all listeners.
+    trusted_for = listener.settings.get("trusted_for", ["scheme"])
+    trusts_scheme = "trusted_proxies" in listener.settings and "scheme" in trusted_for
+    would_open = trusts_scheme and any(each.is_restricted for each in plan.listeners if each is not listener)
+    if kinds == {(308, port)} and is_last and speaks_https and not listener.secure and not would_open:
         changes = [fields for rule in redirects for fields in (rule.headers.response, rule.headers.response_add)]
         if lost := dict.fromkeys(name for fields in changes for name, value in fields.items() if value):
             plan.warn(f"The redirects of `redirect_to_https` do not have these fields: {', '.join(lost)}.")

@@ -7,8 +7,7 @@ from typing import Final
 
 from msgspec.structs import asdict, replace
 
-from balancer.config.labels.replacements import has_alternatives
-from balancer.config.schema.path_pattern import compile_path_pattern
+from balancer.config.schema.path_pattern import compile_path_pattern, has_alternatives
 from balancer.migration.overlaps import Overlaps
 from balancer.migration.patterns import extensions
 from balancer.migration.plan import Match, Rule

@@ -4,8 +4,7 @@ import re
 from typing import Final
 from urllib.parse import quote
 
-from balancer.config.labels.replacements import has_alternatives
-from balancer.config.schema.path_pattern import PatternError, compile_path_pattern
+from balancer.config.schema.path_pattern import PatternError, compile_path_pattern, has_alternatives
 from balancer.migration import look_aheads
 from balancer.migration.plan import Match
 

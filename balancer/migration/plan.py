@@ -166,6 +166,12 @@ class Listener(Struct):
     notes: list[str] = field(default_factory=list)
     http2_for_grpc: dict[str, Any] | str = "on"
 
+    @property
+    def is_restricted(self) -> bool:
+        """Whether it keeps some clients out. Other listeners must then not serve its routes by default."""
+        is_local = all(address.startswith(("127.", "[::1]", "unix:")) for address in self.bind)
+        return is_local or "client_ca" in self.tls or not self.settings.keys().isdisjoint(ACCESS)
+
 
 class Http3Offer(Struct):
     """HTTP/3 at one address of the original. `port` is the public port, and `streams` the original's limit, or ""."""

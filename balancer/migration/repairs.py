@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from copy import deepcopy
 from typing import Any, Final
 
+from balancer.config.checks.lost_guards import SWITCH_OFF
 from balancer.config.reading.yaml_nodes import path_text
 from balancer.errors import Problem
 from balancer.migration.names import unique
@@ -129,6 +130,10 @@ def _repair_part(sections: Sections, steps: Steps, problem: Problem, plan: Plan)
     settings, place = part.settings, part.place or Place(plan.product, 0)
     protects = settings.get("respond", {}).get("status", 200) >= 400 or any(each in settings for each in ACCESS)
     advice, loss = "accepts no clients (403) and stays closed", Loss.CLOSED
+    if problem.message.endswith(SWITCH_OFF):
+        settings["enabled"] = False
+        plan.omit(place, "an earlier part takes all its requests, so its protection never applies", Loss.TASK)
+        return ("enabled",)
     if removed := _dispensable(section, settings, steps[2:]):
         _remove(settings, removed)
         if removed[:3] == ("headers", "request", "set") and removed[3:]:  # backends would trust the client's value

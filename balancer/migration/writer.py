@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from copy import deepcopy
 from typing import Any, Final
 
-from balancer.config.checks.match import as_search
+from balancer.config.checks.match import as_search, is_too_short
+from balancer.config.hints.path_patterns import literal_advice, pattern_advice
 from balancer.config.load import load
 from balancer.config.model import UNEDITABLE_FIELDS
 from balancer.errors import ConfigError
@@ -17,6 +18,7 @@ from balancer.migration.layout import arrange
 from balancer.migration.matching import given
 from balancer.migration.named_binds import replace_named_binds
 from balancer.migration.names import of_listener, of_rule, unique
+from balancer.migration.patterns import escaped
 from balancer.migration.plan import ACCESS, Edits, Listener, Match, MigrationError, Part, Plan, Rule
 from balancer.migration.repairs import Sections, repair
 from balancer.migration.request_ids import replace_request_ids
@@ -90,8 +92,10 @@ def _sections(plan: Plan) -> Sections:
         made["routes"][rule.name] = Part(_route(rule), rule.place, [*rule.notes], rule.site)
         if "mirror" in rule.settings:
             made["routes"][rule.name].notes.append(f"As in {plan.product}, the mirror also gets POST: unsafe_methods.")
+    names_all = any(each.is_restricted and len(each.rules) < len(routes) for each in plan.listeners)
     for listener in (*plan.listeners, *plan.streams):
-        settings = _listener(listener, [rule.name for rule in listener.rules], len(routes))
+        names = [rule.name for rule in listener.rules]
+        settings = _listener(listener, names, may_omit_names=len(names) >= len(routes) and not names_all)
         name = unique(of_listener(listener), made["listeners"])
         made["listeners"][name] = Part(settings, listener.place, [*listener.notes])
     made["pools"] = {**plan.pools}
@@ -113,7 +117,7 @@ def _without_missing_logs(plan: Plan) -> None:
             plan.advise(f"There is no folder {readable(folder)} here, {advice}")
 
 
-def _listener(listener: Listener, names: list[str], routes: int) -> dict[str, Any]:
+def _listener(listener: Listener, names: list[str], *, may_omit_names: bool) -> dict[str, Any]:
     settings = dict(listener.settings)
     lists = [key for key in _NETWORKS if isinstance(settings.get(key), list)]
     settings |= {key: [written_entry(each) for each in settings[key]] for key in lists}
@@ -125,7 +129,7 @@ def _listener(listener: Listener, names: list[str], routes: int) -> dict[str, An
     if redirects:
         made["redirect_to_https"] = redirects
     is_http = not settings.keys() & {"tcp", "udp"}
-    if is_http and ((redirects and names) or (not redirects and len(names) < routes)):
+    if is_http and ((redirects and names) or (not redirects and not may_omit_names)):
         made["routes"] = names
     if headers := _headers(Edits(**settings.pop("headers", {}))):
         made["headers"] = headers
@@ -136,6 +140,9 @@ def _route(rule: Rule) -> dict[str, Any]:
     match = conditions(rule.match)
     if rule.action.get("respond", {}).get("status", 200) >= 400 or rule.settings.keys() & {*ACCESS, "rate_limits"}:
         _anchor(match)
+    excluded = match.get("not", [])
+    for each in excluded if isinstance(excluded, list) else [excluded]:
+        _quote_paths(each)
     made: dict[str, Any] = {**({"match": match} if match else {}), **rule.action}
     redirect = made.get("redirect")
     if isinstance(redirect, dict) and redirect.get("status") == 308:
@@ -148,13 +155,33 @@ def _route(rule: Rule) -> dict[str, Any]:
 
 
 def _anchor(match: dict[str, Any]) -> None:
-    """Show that the patterns of a guard are meant for whole paths. Otherwise `check` would warn about them."""
+    """Show that the patterns of a guard are meant for whole paths. Otherwise `check` would refuse them."""
+    _quote_paths(match)
+    for name, pattern in match.get("headers_regex", {}).items():
+        if is_too_short(name, pattern):
+            match["headers_regex"] = {**match["headers_regex"], name: f"^(?:{pattern})$"}
     pattern = match.get("path_regex", "")
     if pattern and as_search(pattern):
         flags = "(?i)" if pattern.startswith("(?i)") else ""
         match["path_regex"] = f"{flags}^{pattern.removeprefix(flags)}$"
     for each in match.get("any", ()):
         _anchor(each)
+
+
+def _quote_paths(match: dict[str, Any]) -> None:
+    """Write paths as a pattern if one only looks like a pattern, such as `/admin/*` in a `location` of nginx."""
+    for key in ("path", "path_prefix") if "path_regex" not in match else ():
+        paths = [match[key]] if isinstance(match.get(key), str) else match.get(key, [])
+        has_star = key == "path" and any(path.endswith("*") for path in paths)
+        if has_star or any(pattern_advice(path) or literal_advice(path) for path in paths):
+            del match[key]
+            pattern = "|".join(escaped(path) if key == "path" else _prefix_pattern(path) for path in paths)
+            match["path_regex"] = f"^(?:{pattern})$"
+            return
+
+
+def _prefix_pattern(prefix: str) -> str:
+    return escaped(prefix.removesuffix("*")) + (".*" if prefix.endswith(("*", "/")) else "(?:/.*)?")
 
 
 def conditions(match: Match) -> dict[str, Any]:

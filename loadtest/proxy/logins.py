@@ -60,7 +60,7 @@ def running_cases(cases: Mapping[str, Mapping[str, object]], command: Sequence[s
 
 
 def running_balancer(provider: Provider, command: Sequence[str]) -> AbstractContextManager[Daemon]:
-    cases = {"open": {}, "token": {"jwt": provider.jwt()}, "cookie": {"oidc": provider.oidc()}}
+    cases = {"open": {}, "token": {"jwt": provider.jwt(require={"sub": "*"})}, "cookie": {"oidc": provider.oidc()}}
     return running_cases(cases, command)
 
 

@@ -21,7 +21,7 @@ ADMIN = at(PASSWORD, path_prefix="/admin")
         ([at(OFFICE, path=["/Admin", "/a/B"]), APP], {"/admin": 403, "/ADMIN": 403, "/A/b": 403, "/a/C": 200}),
         ([at(OFFICE, path_prefix="/été"), APP], {"/%C3%89T%C3%89/a": 403, "/%C3%89T%FF": 200}),
         ([at(REFUSAL, path_regex=r".*\.(sql|log)"), APP], {"/Dump.SQL": 403, "/Dump.SQLX": 200}),
-        ([at(REFUSAL, path_regex=r".*/WEB-INF/\S*"), APP], {"/A/web-inf/x": 403, "/a/Web-Inf/": 403, "/a/WEB": 200}),
+        ([at(REFUSAL, path_regex=r".*/WEB-INF/\S*$"), APP], {"/A/web-inf/x": 403, "/a/Web-Inf/": 403, "/a/WEB": 200}),
         ([at(APP, **{"not": {"path_prefix": "/admin"}}), OFFICE], {"/ADMIN": 403, "/Shop": 200}),
         ([at(APP, **{"not": {"path_prefix": "/admin"}})], {"/ADMIN": 404, "/Shop": 200}),
         ([at(OFFICE, path="/admin/keys"), at(LIMITED, path_prefix="/admin"), APP], {"/ADMIN/KEYS": 403}),

@@ -35,7 +35,7 @@ def test_the_id_token_of_a_refused_user_opens_no_route(sites: Sites, provider: V
     sites.serve(
         shop={"oidc": provider.oidc(), "jwt": provider.jwt()},
         admin={"oidc": provider.oidc(groups="admins"), "jwt": provider.jwt()},
-        api={"jwt": provider.jwt()},
+        api={"jwt": provider.jwt(require={"sub": "*"})},
         wide={"jwt": provider.jwt(audiences="*", require={"sub": "*"})},
     )
 
@@ -47,7 +47,7 @@ def test_the_id_token_of_a_refused_user_opens_no_route(sites: Sites, provider: V
     provider.user["email"] = "eve@other.test"
     token = query_of(sites.logout_url())["id_token_hint"]
     assert statuses(token) == statuses(token) == [403] * 4
-    assert statuses(provider.token(sub="a program", email=None)) == [403, 403, 403, 200]
+    assert statuses(provider.token(sub="a program", email=None)) == [403, 403, 200, 200]
 
 
 def test_jwt_ignores_an_unverified_address_unless_the_file_says_so(sites: Sites, provider: VirtualProvider) -> None:
@@ -83,20 +83,21 @@ def test_responses_are_private_if_a_cache_cannot_see_the_login(
     (tmp_path / "public").mkdir()
     (tmp_path / "public/index.html").write_text("secret")
     oidc, private = {"oidc": provider.oidc()}, "max-age=60, private"
+    everybody = {"require": {"sub": "*"}}
 
     def setting(value: str) -> dict[str, object]:
         return {**oidc, "headers": {"response": {"set": {"Cache-Control": value, "X-Id": "{request_id}"}}}}
 
     rows: dict[str, tuple[dict[str, Any], str]] = {
         "shop": ({**oidc, "cache": "on"}, private),
-        "cookie": ({"jwt": provider.jwt(from_cookie="token")}, private),
-        "field": ({"jwt": provider.jwt(from_header="X-Token")}, private),
-        "office": ({"jwt": provider.jwt(), "allow": "198.51.100.0/24", "satisfy": "any"}, private),
+        "cookie": ({"jwt": provider.jwt(from_cookie="token", **everybody)}, private),
+        "field": ({"jwt": provider.jwt(from_header="X-Token", **everybody)}, private),
+        "office": ({"jwt": provider.jwt(**everybody), "allow": "198.51.100.0/24", "satisfy": "any"}, private),
         "service": ({"forward_auth": {"pool": "app", "path": "/judge"}}, private),
         "files": ({**oidc, "files": str(tmp_path / "public")}, "private"),
         "assets": (setting("max-age=9"), "max-age=9, private"),
         "shared": (setting("public, max-age=9"), "public, max-age=9"),
-        "bearer": ({"jwt": provider.jwt()}, "max-age=60, s-maxage=60"),
+        "bearer": ({"jwt": provider.jwt(**everybody)}, "max-age=60, s-maxage=60"),
         "open": ({}, "max-age=60, s-maxage=60"),
     }
     sites.serve(**{name: keys for name, (keys, _) in rows.items()})
@@ -198,7 +199,11 @@ def test_a_claim_for_another_route_interrupts_no_session(sites: Sites, provider:
     visitor.open(SHOP)
     sites.virtual.advance(11)
     tenant = {"headers": {"request": {"set": {"X-Tenant": "{claim.tenant}"}}}}
-    sites.serve(api={"jwt": provider.jwt(), **tenant}, new={**shop, **tenant, "match": {"path": "/new"}}, shop=shop)
+    sites.serve(
+        api={"jwt": provider.jwt(audiences="api"), **tenant},
+        new={**shop, **tenant, "match": {"path": "/new"}},
+        shop=shop,
+    )
     assert [visitor.ask(SHOP + path).status for path in ("/", "/new")] == [200, 401]
     visitor.open(f"{SHOP}/new")
     assert sites.forwarded("X-Tenant") == "north"

@@ -71,7 +71,8 @@ def _beside_listeners(route: Route, file: File, place: Path, source: Source) -> 
                 f"{entry} is not in the `allow` of listener {first}, and clients must pass both lists; add it there, "
                 f"or write allow: {_with_off(route.allow)} to use only the list of this route"
             )
-            yield source.problem((*place, "allow", KEY), message)
+            # The route only refuses more, and the last release would not accept a shared text with `off`.
+            yield source.problem((*place, "allow", KEY), message, may_be_stored=True)
             return
         # Only a warning, because a new ban must never keep a file from loading.
         if "deny" not in route.lifted and all(_is_banned(entry, each) for each in listeners.values()):

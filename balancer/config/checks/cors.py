@@ -37,8 +37,8 @@ def cors(part: Listener | Route, place: Path, source: Source) -> Iterator[Proble
                 yield source.problem(
                     (*spot, "origins", index),
                     f"{shown(origin)} also allows pages by http, which others in the network can forge, and "
-                    f"credentials let them act as the user; write https://{origin}",
-                    warning=True,
+                    f"credentials let them act as the user; write https://{origin}, and add http://{origin} only if "
+                    "you need it",
                 )
     if setting.credentials and "*" in setting.expose:
         yield source.problem(

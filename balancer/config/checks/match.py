@@ -42,6 +42,12 @@ _LONG_TEXTS = ("user-agent", "referer")
 
 def check_match(match: Match, place: Path, source: Source, file: File) -> Iterator[Problem]:
     """Check the conditions at `place`, but not the named conditions that they use."""
+    yield from own_conditions(match, place, source, file)
+    yield from _inner(match, place, source, file)
+
+
+def own_conditions(match: Match, place: Path, source: Source, file: File) -> Iterator[Problem]:
+    """Like `check_match`, without the conditions inside `any` and `not`."""
     yield from _paths(match, place, source)
     for index, host in enumerate(match.hosts):
         if is_file_name(host):
@@ -66,16 +72,15 @@ def check_match(match: Match, place: Path, source: Source, file: File) -> Iterat
             known = source.names(("conditions",))
             advice = did_you_mean(name, known) if known else "add it to `conditions` of the file"
             yield source.problem((*place, "conditions", index), f"there is no condition {shown(name)}; {advice}")
-    yield from _inner(match, place, source, file)
-
-
-def _inner(match: Match, place: Path, source: Source, file: File) -> Iterator[Problem]:
     if len(match.any) == 1 and len(match.any[0].model_fields_set) > 1 and not source.damaged((*place, "any")):
         yield source.problem(
             (*place, "any"),
             "has one mapping, and all keys in it must match; write a list item for each key",
             warning=True,
         )
+
+
+def _inner(match: Match, place: Path, source: Source, file: File) -> Iterator[Problem]:
     for key, parts in (("any", match.any), ("not", match.excluded)):
         for index, part in enumerate(parts):
             spot = (*place, key, index)
@@ -142,27 +147,36 @@ def check_path_regex(pattern: str, refused: bool, place: Path, source: Source) -
         )
 
 
-def check_guarding_patterns(match: Match, place: Path, source: Source, file: File, seen: set[str]) -> Iterator[Problem]:
-    """Warn about the patterns of a guarding route that were written to search, as in nginx and HAProxy.
+def parts_in(
+    match: Match, place: Path, file: File, seen: set[tuple[str, bool]], *, negated: bool
+) -> Iterator[tuple[Match, Path]]:
+    """Yield the mappings of `match` that a request must meet, or those that it must not meet if `negated`.
 
-    Inside `not`, such a pattern opens nothing. `seen` has the named conditions that are already checked.
+    `seen` has the named conditions that earlier calls have visited.
     """
-    pending = [(match, place)]
+    pending = [(match, place, not negated)]
     while pending:
-        part, spot = pending.pop()
-        pending += [(each, (*spot, "any", index)) for index, each in enumerate(part.any)]
-        names = [name for name in part.conditions if name in file.conditions and name not in seen]
-        seen.update(names)
-        pending += [(file.conditions[name], ("conditions", name)) for name in names]
-        pattern = part.path_regex
-        if pattern is None or part.path or any(check_path_regex(pattern, False, spot, source)):
-            continue
-        if wider := as_search(pattern):
-            message = (
-                f"{shown(pattern)} has to cover the whole path, so it guards no path that only contains it; write "
-                f"{shown(wider)} to search, or put it between ^ and $"
-            )
-            yield source.problem((*spot, "path_regex"), message, warning=True)
+        part, spot, is_wanted = pending.pop()
+        pending += [(each, (*spot, "any", index), is_wanted) for index, each in enumerate(part.any)]
+        pending += [(each, (*spot, "not", index), not is_wanted) for index, each in enumerate(part.excluded)]
+        names = [name for name in part.conditions if name in file.conditions and (name, is_wanted) not in seen]
+        seen.update((name, is_wanted) for name in names)
+        pending += [(file.conditions[name], ("conditions", name), is_wanted) for name in names]
+        if is_wanted:
+            yield part, spot
+
+
+def searching_pattern(match: Match, place: Path, source: Source) -> Iterator[Problem]:
+    """Report the pattern of a guard if it was written to search, as in nginx and HAProxy."""
+    pattern = match.path_regex
+    if pattern is None or match.path or any(check_path_regex(pattern, False, place, source)):
+        return
+    if wider := as_search(pattern):
+        message = (
+            f"{shown(pattern)} has to cover the whole path, so it guards no path that only contains it; write "
+            f"{shown(wider)} to search, or put it between ^ and $"
+        )
+        yield source.problem((*place, "path_regex"), message, warning=True)
 
 
 def as_search(pattern: str) -> str:
@@ -185,13 +199,19 @@ def value_pattern(pattern: str, place: Path, source: Source, field: str = "") ->
             place, f"is not a regular expression of RE2 (no look-around, no back references): {error}; correct it"
         )
         return
-    if field.lower() in _LONG_TEXTS and pattern and not set(pattern) & set("*+{"):
+    if is_too_short(field, pattern):
         yield source.problem(
             place,
             f"has to cover the whole value of {field}, which is longer; "
-            f"write, for example, {shown(f'.*({pattern}).*')}",
+            f"write, for example, {shown(f'.*({pattern}).*')}, or put it between ^ and $",
             warning=True,
         )
+
+
+def is_too_short(field: str, pattern: str) -> bool:
+    """Whether `pattern` seems to search in the value of a header."""
+    is_whole = _ANCHORED_START.match(pattern) and _EXPLICIT_END.search(pattern)
+    return field.lower() in _LONG_TEXTS and bool(pattern) and not is_whole and not set(pattern) & set("*+{")
 
 
 def compared_text(text: str, place: Path, source: Source) -> Iterator[Problem]:

@@ -2,24 +2,22 @@
 
 import re
 from collections.abc import Collection, Iterator
-from http import HTTPStatus
 
-from balancer.config.checks.access import has_login
 from balancer.config.checks.cors import cors
 from balancer.config.checks.files import FOR_BACKENDS, check_files
 from balancer.config.checks.foreign_variables import hint
 from balancer.config.checks.headers import edits, nearest, own_field, same_name, values
-from balancer.config.checks.match import captures, check_guarding_patterns, check_match, conditions_fit
+from balancer.config.checks.lost_guards import SWITCH_OFF, bypassed_rules
+from balancer.config.checks.match import captures, check_match, conditions_fit
 from balancer.config.checks.queue import check_priority
 from balancer.config.checks.resilience import written
 from balancer.config.checks.rewrite import check_rewrite
 from balancer.config.checks.split import check_split
 from balancer.config.checks.unknown_pool import no_such_pool, pool_names
-from balancer.config.checks.unreachable_routes import first_covers
+from balancer.config.checks.unreachable_routes import first_covers, valid_matches
 from balancer.config.model.value_names import PLACEHOLDER, is_known, named
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.schema.file import File
-from balancer.config.schema.match import plain_match
 from balancer.config.schema.pools import Pool
 from balancer.config.schema.routes import ACTIONS, Redirect, Respond, Route
 from balancer.config.schema.scalars import is_off, shown
@@ -38,7 +36,6 @@ _OWN_ANSWER_FIELDS = {"content-type": "write content_type instead", "date": "the
 def check_routes(file: File, source: Source) -> Iterator[Problem]:
     pools = pool_names(source)
     first: dict[str, int] = {}
-    guarding: set[str] = set()
     for index, route in enumerate(file.routes):
         place: Path = ("routes", index)
         other = first.setdefault(route.name, index)
@@ -55,8 +52,6 @@ def check_routes(file: File, source: Source) -> Iterator[Problem]:
         yield from _timeout(route, place, file, source)
         yield from check_priority(route, place, file.pools, source, groups)
         yield from check_match(route.match, (*place, "match"), source, file)
-        if _is_guard(route, file):
-            yield from check_guarding_patterns(route.match, (*place, "match"), source, file, guarding)
         yield from edits(route.headers, (*place, "headers"), source, groups)
         yield from cors(route, place, source)
         yield from check_rewrite(route, (*place, "rewrite"), source, groups)
@@ -66,15 +61,6 @@ def check_routes(file: File, source: Source) -> Iterator[Problem]:
         yield source.problem(("routes", index, "redirect", "to"), message, warning=True)
     if conditions_fit(file):
         yield from _unreachable(file, source, looping)
-
-
-def _is_guard(route: Route, file: File) -> bool:
-    if route.respond is not None and route.respond.status >= HTTPStatus.BAD_REQUEST:
-        return True
-    if route.allow or route.deny or route.rate_limits or route.python:
-        return True
-    has_own_login = any((route.basic_auth, route.forward_auth, route.jwt, route.oidc))
-    return has_own_login and any(has_login(route, listener) for listener in file.listeners.values())
 
 
 def _action(
@@ -227,18 +213,13 @@ def _respond(respond: Respond, place: Path, source: Source, captures: Collection
 def _unreachable(file: File, source: Source, reported: list[int]) -> Iterator[Problem]:
     """Warn about routes that get no requests on any listener, because an earlier route matches all their requests.
 
+    It is an error if these requests then skip an access rule.
+
     Each such earlier route causes one warning. Only enabled routes with valid conditions are compared. `reported` has
     the positions of earlier routes that already have another warning. These routes get no second warning, because the
     advice in their first warning also solves this problem.
     """
-    matches = [
-        (route.name, plain_match(route.match, file.plain_conditions))
-        for index, route in enumerate(file.routes)
-        if route.enabled
-        and not source.damaged(("routes", index, "match"))
-        and set(source.names(("routes", index))) <= Route.model_fields.keys()  # an unknown key may be a condition
-        and all(name in file.conditions and not source.damaged(("conditions", name)) for name in route.match.conditions)
-    ]
+    matches = valid_matches(file, source)
     shadows: dict[str, str] = {}
     reached: set[str] = set()
     whole: dict[str, str] | None = None
@@ -258,16 +239,22 @@ def _unreachable(file: File, source: Source, reported: list[int]) -> Iterator[Pr
     for name in reversed(places):  # in the order of the file
         if name not in shadows or name in reached or shadows[name] == name:
             continue
-        if source.is_listener_pool(("routes", places[name])):
+        cover = file.routes[places[shadows[name]]]
+        if keys := bypassed_rules(file.routes[places[name]], cover):
+            own: Path = ("routes", places[name])
+            order = _order_of_files(source, ("routes", places[cover.name]), own)
+            message = f"{shown(cover.name)} takes every request of {shown(name)} without its {keys}"
+            yield source.problem(own, f"{message}; move this route above {shown(cover.name)}{order}; {SWITCH_OFF}")
+        elif source.is_listener_pool(("routes", places[name])):
             message = f"gets no request, because the route {shown(shadows[name])} matches all; narrow its match"
             yield source.problem(("routes", places[name], "pool"), f"{message}, or remove one of the two", warning=True)
         else:
             idle.setdefault(shadows[name], []).append(name)
-    for cover, names in idle.items():
-        if places[cover] in reported:
+    for first, names in idle.items():
+        if places[first] in reported:
             continue
-        place: Path = ("routes", places[cover])
-        message = _takes_all(file.routes[places[cover]], names)
+        place: Path = ("routes", places[first])
+        message = _takes_all(file.routes[places[first]], names)
         yield source.problem(
             place, message + _order_of_files(source, place, ("routes", places[names[0]])), warning=True
         )

@@ -68,7 +68,7 @@ def _sessions(split: Split, place: Path, file: File, source: Source) -> Iterator
     sticky = [name for name in serving if name in file.pools and file.pools[name].sticky is not None]
     if sticky and len(serving) > 1 and not source.given((*place, "by")):
         message = f"each request is assigned alone, so users leave their sticky sessions in pool {shown(sticky[0])}"
-        yield source.problem(place, f'{message}; add by: "{{client}}"', warning=True)
+        yield source.problem(place, f'{message}; add by: "{{client}}", or by: "{{request_id}}" if this is meant')
 
 
 def _cached_scripts(route: Route, split: Split, place: Path, file: File, source: Source) -> Iterator[Problem]:

@@ -82,9 +82,8 @@ def _table(table: LookupTable, place: Path, source: Source) -> Iterator[Problem]
         other = first.setdefault(normal_key(text, table.of), text)
         if other != text:
             yield source.problem((*spot, KEY), f"is the same text as {shown(other)}, except for the case; remove one")
-        elif advice := _nginx_form(text):
-            yield source.problem((*spot, KEY), advice, warning=True)
         yield from values(result, spot, source)
+    yield from foreign_keys(table, place, source)
     yield from _many_patterns(list(table.values_regex), (*place, "values_regex"), source)
     for pattern, result in table.values_regex.items():
         spot = (*place, "values_regex", pattern)
@@ -117,6 +116,12 @@ def _groups(pattern: str) -> tuple[str, ...]:
         return Groups(pattern).names
     except PatternError:  # another check reports it
         return ()
+
+
+def foreign_keys(table: LookupTable, place: Path, source: Source) -> Iterator[Problem]:
+    for text in table.values:
+        if advice := _nginx_form(text):
+            yield source.problem((*place, "values", text, KEY), advice, warning=True)
 
 
 def _nginx_form(text: str) -> str:

@@ -107,8 +107,8 @@ def _wide_audiences(
                 yield source.problem(
                     (*spot, "audiences"),
                     f"admits every user of {whose}, by the ID token; write an audience of this service alone, or add "
-                    "emails, domains, groups or require",
-                    warning=True,
+                    f"emails, domains or groups; {EVERYBODY}",
+                    warning=audience == "*",  # the word says what it does
                 )
 
 

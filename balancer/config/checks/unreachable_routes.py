@@ -5,6 +5,7 @@ together take all its requests. The search stops after COMPARISONS_MAX compariso
 """
 
 import ipaddress
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 
@@ -12,14 +13,45 @@ import msgspec
 
 from balancer.config.model import Match
 from balancer.config.model.network_lists import is_file
+from balancer.config.reading.source import Source
+from balancer.config.schema.file import File
+from balancer.config.schema.match import plain_match
+from balancer.config.schema.path_pattern import has_alternatives
+from balancer.config.schema.routes import Route
 
 # The search stops after this number of comparisons, which takes about a second. A file needs more only if it has
 # thousands of routes that differ only in their header fields.
 COMPARISONS_MAX = 200_000
 _OTHER_PAIRS = ("cookies", "values", "headers_regex", "query_regex", "cookies_regex", "values_regex")
+_PATTERN_WITH_PREFIX = re.compile(r"\^?(?P<start>(?:/[\w/-]*)?)(?![*+?{])(?P<rest>.*?)\$?", re.ASCII)
 _EVERYTHING = Match()
 _ALL_PATHS = ("/", "/*")  # these prefixes match every path
 _ANY = ""  # means "any host" or "any path" in the (host, path) keys of `first_covers`
+
+
+def valid_matches(file: File, source: Source) -> list[tuple[str, Match]]:
+    """Return the name and the conditions of each enabled route whose conditions have no error."""
+    return [
+        (route.name, _with_prefix(plain_match(route.match, file.plain_conditions)))
+        for index, route in enumerate(file.routes)
+        if route.enabled
+        and not source.damaged(("routes", index, "match"))
+        and set(source.names(("routes", index))) <= Route.model_fields.keys()  # an unknown key may be a condition
+        and all(name in file.conditions and not source.damaged(("conditions", name)) for name in route.match.conditions)
+    ]
+
+
+def _with_prefix(match: Match) -> Match:
+    """Add the prefix that a simple pattern implies, and drop a pattern that is no more than that, such as `/api/.*`."""
+    found = _PATTERN_WITH_PREFIX.fullmatch(match.path_regex or "")
+    if found is None or match.path_prefix is not None or has_alternatives(found[0]):
+        return match
+    start, rest = found["start"], found["rest"]
+    if rest == "(/.*)?" and start and not start.endswith("/"):
+        return msgspec.structs.replace(match, path_prefix=start, path_regex=None)
+    if rest in (".*", "(.*)"):
+        return msgspec.structs.replace(match, path_prefix=f"{start or '/'}*", path_regex=None)
+    return msgspec.structs.replace(match, path_prefix=f"{start}*") if len(start) > 1 else match
 
 
 def first_covers(routes: Sequence[tuple[str, Match]]) -> dict[str, str]:

@@ -286,7 +286,7 @@ def _unix_peers(listener: Listener, place: Path, source: Source) -> Iterator[Pro
         yield source.problem(
             (*place, "trusted_proxies"),
             "no proxy is trusted here: peers on Unix sockets belong to no network; add unix, which means all of them",
-            warning=True,
+            warning=not listener.deny,  # without addresses, no ban would apply
         )
     elif listener.limits.max_connections_per_client is not None:
         yield source.problem(

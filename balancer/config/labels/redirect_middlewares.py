@@ -7,8 +7,9 @@ from typing import Final
 from balancer.config.labels.conditions import Conditions
 from balancer.config.labels.draft import Draft, Section
 from balancer.config.labels.options import LabelError, Options
-from balancer.config.labels.replacements import has_alternatives, placeholder
+from balancer.config.labels.replacements import placeholder
 from balancer.config.model.containers import SUFFIX
+from balancer.config.schema.path_pattern import has_alternatives
 from balancer.config.schema.scalars import shown
 
 _GROUP: Final = re.compile(r"\$(?:\{([0-9A-Za-z_]+)\}|([0-9]+))", re.ASCII)

@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from balancer.config.schema.path_pattern import Groups, PatternError
+from balancer.config.schema.path_pattern import Groups, PatternError, has_alternatives
 
 _GROUP: Final = re.compile(r"\$(?:\{(\w+)\}|(\w+))", re.ASCII)
 _USABLE: Final = re.compile(r"(?:[\w./~!&'()*+,;=:@?-]|%[0-9A-Fa-f]{2})*", re.ASCII)
@@ -43,11 +43,3 @@ def regex_rewrite(pattern: str, to: str, *, partly: bool = False) -> dict[str, s
 def placeholder(name: str, shift: int) -> str:
     """Return our placeholder for a group, if the pattern got `shift` more groups before it."""
     return f"{{{int(name) + shift if name.isdecimal() else name}}}"
-
-
-def has_alternatives(pattern: str) -> bool:
-    """Whether the pattern has a `|` outside of parentheses."""
-    inner, outer = "", re.sub(r"\\.|\[[^\]]*\]", "", pattern)
-    while inner != outer:
-        inner, outer = outer, re.sub(r"\([^()]*\)", "", outer)
-    return "|" in outer

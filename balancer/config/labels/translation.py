@@ -12,6 +12,7 @@ from zlib import crc32
 import msgspec
 
 from balancer.config import model
+from balancer.config.checks.unreachable_routes import covers
 from balancer.config.labels.checked import Checker, Parts, Plain
 from balancer.config.labels.conditions import Conditions, both
 from balancer.config.labels.container import Container
@@ -167,13 +168,42 @@ def translate(containers: Iterable[Container], around: Surroundings, checker: Ch
     routes: list[Placed] = []
     pools: dict[str, model.Pool] = {}
     maps: dict[str, model.LookupTable] = {}
+    owners: dict[str, WrittenRouter] = {}
     for one in written_routers(known, around, checker, problems):
         routers += [] if one.is_closed else [one.router]
         routes += [Placed(route, one.listeners[route.name]) for route in one.plain.routes]
         pools |= {pool.name: pool for pool in one.plain.pools if pool.name not in around.pools}
         maps |= one.plain.maps
+        owners |= {route.name: one for route in one.plain.routes}
     filled = tuple(_filled(pool, known, settings, problems) for pool in pools.values())
+    routes = _with_guards_first(routes, owners, problems)
     return Translation(tuple(routers), tuple(routes), filled, maps, tuple(sorted(set(problems))))
+
+
+def _with_guards_first(
+    routes: list[Placed], owners: Mapping[str, WrittenRouter], problems: list[LabelProblem]
+) -> list[Placed]:
+    """Put a protected route before an open one that would take all its requests to the same pool.
+
+    A file with this order is refused. Labels cannot be, so the access rule wins over the priority.
+    """
+    ordered: list[Placed] = []
+    open_routes: dict[tuple[str, ...], list[Placed]] = {}  # by their pools
+    for one in routes:
+        route = one.route
+        earlier = open_routes.setdefault(tuple(route.answering_pools), [])
+        if not (route.allow or route.basic_auth or route.forward_auth):
+            earlier += [one] if route.answering_pools else []
+            ordered.append(one)
+            continue
+        rivals = (each for each in earlier if set(each.listeners) >= set(one.listeners))
+        cover = next((each for each in rivals if covers(each.route.match, route.match)), None)
+        ordered.insert(len(ordered) if cover is None else ordered.index(cover), one)
+        if cover is not None:
+            owner, other = owners[route.name], owners[cover.route.name].router.name
+            text = f"it comes first, or the open router {other} would take all its requests; give it a higher priority"
+            problems.append(LabelProblem(owner.container, f"router {owner.router.name}", text))
+    return ordered
 
 
 def written_routers(

@@ -331,7 +331,8 @@ class Listener(Base):
     )
     routes: list[Reference] | None = key(
         None,
-        description="Names of the routes that this listener serves. Unset: all routes in the order of the file. If "
+        description="Names of the routes that this listener serves. Unset: all routes in the order of the file, which "
+        "is an error if a listener with more access rules names one of them. If "
         "`redirect_to_https` is on, unset means that no route is served over plain http.",
     )
     redirect_to_https: Annotated[int | None, Kind("true, false or a port", _https_port, _HTTPS_PORT_SCHEMA)] = key(

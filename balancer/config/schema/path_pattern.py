@@ -107,6 +107,14 @@ def folded_beginning(pattern: str) -> bytes:
     return beginning.lower() if beginning.isascii() else b""
 
 
+def has_alternatives(pattern: str) -> bool:
+    """Whether the pattern has a `|` outside of parentheses."""
+    inner, outer = "", re.sub(r"\\.|\[[^\]]*\]", "", pattern)
+    while inner != outer:
+        inner, outer = outer, re.sub(r"\([^()]*\)", "", outer)
+    return "|" in outer
+
+
 def with_any_beginning(pattern: str) -> str:
     """Return a pattern that matches a whole path if `pattern` matches any part of the path.
 

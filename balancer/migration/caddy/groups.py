@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from balancer.config.labels.replacements import has_alternatives
+from balancer.config.schema.path_pattern import has_alternatives
 from balancer.migration.caddy.blocks import Directive, inside
 from balancer.migration.patterns import UnsupportedPatternError, path_match
 from balancer.migration.plan import Match

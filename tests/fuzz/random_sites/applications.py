@@ -19,8 +19,8 @@ _FIXED_ANSWERS: Sequence[Mapping[str, Any]] = (
 _PLACES = (
     *({"path_prefix": prefix} for prefix in ("/admin", "/login", "/@acme/", "/dav/a@b.test/", "/wiki/Special:*")),
     {"path_regex": "/api/v4/projects/[^/]+/packages.*"},
-    {"path_regex": "/api/exchanges/[^/]+/[^/]+/publish"},
-    {"path_regex": r"/iiif/[^/]+/info\.json"},
+    {"path_regex": "^/api/exchanges/[^/]+/[^/]+/publish$"},
+    {"path_regex": r"^/iiif/[^/]+/info\.json$"},
 )
 _PUBLIC = ["/api", "/auth", "/bucket", "/dav", "/debian", "/iiif", "/job", "/static", "/unsafe", "/wiki"]
 _GUARDS: Sequence[Mapping[str, Any]] = (

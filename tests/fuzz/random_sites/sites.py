@@ -156,6 +156,8 @@ def _route(draw: Random, number: int) -> Settings:
     else:
         route["pool"] = draw.choice(("usual", *_POOLS))
         route |= _keys(draw, {"rewrite": rewrites, "rewrite_responses": ("on", "off", "https")}, 0.45)
+    if "path_regex" in match and route.keys() & {"allow", "deny", "basic_auth", "respond"}:
+        match["path_regex"] = f"^(?:{match['path_regex']})$"  # a guard must show that it means whole paths
     if draw.random() < 0.6:
         route["headers"] = _headers(draw, names)
     if "basic_auth" in route and "pool" in route:
@@ -180,6 +182,8 @@ def configuration(draw: Random, ports: Mapping[str, int], backends: Sequence[int
             pools[name]["sticky"] = own["sticky"] | {"secret_file": str(secret)}
     listeners: Settings = {name: {"bind": f"127.0.0.1:{port}", "http2": True} for name, port in ports.items()}
     listeners["edited"] |= {"headers": _headers(draw, _VALUES), "ambiguous_path": "keep", **_keys(draw, _COMMON, 0.5)}
+    for key in ("allow", "deny"):  # the baseline does not add these to the lists of a route
+        listeners["edited"].pop(key, None)
     listeners["behind"] |= {
         "trusted_proxies": ["127.0.0.0/16"],
         "trusted_for": ["address", "scheme", "host"],

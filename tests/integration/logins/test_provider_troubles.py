@@ -45,7 +45,8 @@ def test_the_daemon_starts_without_the_provider_and_later_keeps_its_keys(
 ) -> None:
     provider.is_down = True
     with Daemon(
-        sites(origin, api={"jwt": provider.jwt()}, shop={"oidc": provider.oidc()}, open={}), tmp_path
+        sites(origin, api={"jwt": provider.jwt(require={"sub": "*"})}, shop={"oidc": provider.oidc()}, open={}),
+        tmp_path,
     ) as daemon:
         api, shop, visitor = url(daemon, "api"), url(daemon, "shop"), Visitor()
         assert ask(url(daemon, "open")).status == 200
@@ -118,7 +119,7 @@ def test_the_certificate_of_the_provider_is_verified(shared: SharedDaemon, origi
     tls.load_cert_chain(pair.cert_path, pair.key_path)
     with closing(Provider(tls)) as provider:
         trusting = provider.oidc(ca=str(authority().cert_path))
-        daemon = shared.begin(sites(origin, shop={"oidc": trusting}, api={"jwt": provider.jwt()}))
+        daemon = shared.begin(sites(origin, shop={"oidc": trusting}, api={"jwt": provider.jwt(require={"sub": "*"})}))
         assert Visitor().open(url(daemon, "shop")).status == 200
         assert ask(url(daemon, "api"), provider.bearer()).status == 503
         assert "certificate" in only_problem(daemon)

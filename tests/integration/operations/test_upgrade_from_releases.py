@@ -206,3 +206,17 @@ def test_an_older_successor_is_refused(tmp_path: Path, origin: int) -> None:
         assert (status, "restore a backup" in str(answer)) == (409, True), answer
         installation.put("2.0")
     assert load.failures == []
+
+
+@pytest.mark.ci
+def test_a_file_that_needs_an_edit_is_refused_while_the_old_daemon_serves_on(tmp_path: Path, origin: int) -> None:
+    internal = {"bind": "127.0.0.1:0", "allow": "10.0.0.0/8", "routes": ["ops"]}
+    file = configuration(origin, listeners={"web": {"bind": "127.0.0.1:0"}, "internal": internal})
+    file["routes"].append({"name": "ops", "match": {"hosts": ["ops.example"]}, "pool": "web"})
+    with replaced(BASELINE, file, tmp_path) as (daemon, load):
+        result = CliRunner().invoke(main, ["upgrade", "--admin", daemon.admin])
+        assert (result.exit_code, "write routes: [all] here" in result.output) == (1, True), result.output
+        assert status_of(daemon, "ops.example") == 200
+        file["listeners"]["web"]["routes"] = ["all"]
+        daemon.write(file)
+    assert load.failures == []

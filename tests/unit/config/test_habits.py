@@ -90,7 +90,7 @@ def test_a_guessed_key_gets_the_text_to_write(text: str, advice: str) -> None:
     ],
 )
 def test_a_path_with_the_syntax_of_other_products_causes_a_warning(path: str, advice: str) -> None:
-    warnings = loaded(routes=f"{{path_prefix: '{path}', respond: 403}}, {{pool: app}}").warnings
+    warnings = loaded(routes=f"{{path_prefix: '{path}', respond: 200}}, {{pool: app}}").warnings
     assert [advice in each.message for each in warnings] == [True] * bool(advice)
 
 

@@ -56,6 +56,7 @@ def test_origins_are_stored_as_browsers_send_them(written: str, origins: tuple[s
         ("https://*", "routes[0].cors", 'write "*" for all origins'),
         ('"null"', "routes[0].cors", "name the real origin"),
         ("[https://a.example, b.example]", "routes[0].cors[1]", "write https://b.example"),
+        ('{origins: "*.a.example", credentials: true}', "routes[0].cors.origins", "write https://*.a.example"),
         ("{origins: []}", "routes[0].cors.origins", "is empty"),
         ('{origins: "*", credentials: true}', "routes[0].cors.credentials", "name the origins"),
         ("{origins: https://a.example, methods: get}", "routes[0].cors.methods", "did you mean GET?"),
@@ -71,7 +72,6 @@ def test_wrong_settings_are_explained(cors: str, path: str, right: str) -> None:
     ("cors", "path", "right"),
     [
         ('["*", https://a.example]', "routes[0].cors[0]", "remove the others"),
-        ('{origins: "*.a.example", credentials: true}', "routes[0].cors.origins", "write https://*.a.example"),
         ('{origins: https://a.example, expose: "*", credentials: true}', "routes[0].cors.expose", "name the fields"),
     ],
 )
@@ -113,3 +113,7 @@ def test_a_host_without_a_route_causes_a_warning(match: str, host: str, served: 
 def test_the_headers_of_a_host_are_checked() -> None:
     (problem,) = problems(hosts="{a.example: {headers: {request: {set: {X: '{clien}'}}}}}")
     assert "did you mean {client}?" in problem.message
+
+
+def test_credentials_may_go_to_a_wildcard_that_names_its_schemes() -> None:
+    assert not problems('{origins: ["https://*.a.example", "http://*.a.example"], credentials: true}')

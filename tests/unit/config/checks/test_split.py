@@ -1,5 +1,7 @@
 """Mistakes in `split`."""
 
+from contextlib import nullcontext
+
 import pytest
 
 from balancer.config import model
@@ -49,14 +51,15 @@ def test_a_mistake_gets_advice(split: str, message: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("split", "warns"),
+    ("split", "is_refused"),
     [
         ("{weights: {a: 5, sticky: 95}}", True),
         ('{weights: {a: 5, sticky: 95}, by: "{client}"}', False),
+        ('{weights: {a: 5, sticky: 95}, by: "{request_id}"}', False),
         ("{weights: {a: 0, sticky: 95}}", False),
         ("{weights: {a: 5, b: 95, sticky: 0}}", False),
     ],
 )
-def test_sticky_pools_need_by(split: str, *, warns: bool) -> None:
-    warnings = load((FILE % split).encode(), "balancer.yaml", {}).warnings
-    assert any("leave their sticky sessions" in each.message for each in warnings) == warns
+def test_sticky_pools_need_by(split: str, *, is_refused: bool) -> None:
+    with pytest.raises(ConfigError, match=r'leave their sticky sessions.*add by: "') if is_refused else nullcontext():
+        load((FILE % split).encode(), "balancer.yaml", {})

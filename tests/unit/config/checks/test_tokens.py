@@ -110,6 +110,13 @@ def test_an_empty_mapping_does_not_open_a_route() -> None:
     assert "issuer: is missing" in " ".join(errors("jwt: {}", jwt()))
 
 
+def test_the_audience_of_another_routes_client_needs_a_rule() -> None:
+    [error] = errors(jwt().replace("shop", "wiki"), oidc())
+    assert "every user of the client wiki" in error
+    assert 'write require: {sub: "*"}' in error
+    assert not loaded(jwt("require: {sub: '*'}").replace("shop", "wiki"), oidc()).warnings
+
+
 def test_mistakes_across_sections() -> None:
     assert "another secret in line 2" in errors(oidc("client_secret: a"), oidc("client_secret: b"))[0]
     pool = "  id: {backends: ['127.0.0.1:2'], %s}"
@@ -124,7 +131,6 @@ def test_mistakes_across_sections() -> None:
 @pytest.mark.parametrize(
     ("route", "listener", "message"),
     [
-        (jwt().replace("shop", "wiki"), oidc(), "every user of the client wiki"),
         (jwt().replace("shop", "'*'"), "", "every user of each client"),
         (jwt("require: {sub: 'repo:work/*'}"), "", "is no pattern"),
         (oidc("callback_url: 'https://a.example/back'"), "", "add match.hosts"),

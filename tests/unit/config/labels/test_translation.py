@@ -443,3 +443,25 @@ def test_several_login_services_are_asked_in_the_order_of_the_middlewares() -> N
     login = Made(container("a", *router, *labels)).routes["a"].forward_auth
     assert login is not None
     assert [service.path for service in login.chain] == ["/y", "/x"]
+
+
+@pytest.mark.parametrize(("rule", "is_moved"), [("Host(`a.example`)", True), ("Path(`/admin/login`)", False)])
+def test_an_open_router_cannot_take_all_requests_of_a_protected_one(rule: str, *, is_moved: bool) -> None:
+    labels = (
+        f"traefik.http.routers.open.rule={rule}",
+        "traefik.http.routers.open.priority=100",
+        "traefik.http.routers.admin.rule=Host(`a.example`) && PathPrefix(`/admin`)",
+        "traefik.http.routers.admin.middlewares=m",
+        f"traefik.http.middlewares.m.{OFFICE}",
+    )
+    made = Made(container("a", *labels))
+    names = [name for name in made.routes if name in ("open", "admin")]
+    assert names == (["admin", "open"] if is_moved else ["open", "admin"])
+    assert ["give it a higher priority" in each for each in made.problems] == [True] * is_moved
+
+
+@pytest.mark.parametrize("rule", ["PathRegexp(`^/a/[0-9]+$`)", "PathRegexp(`^/private`)", "Path(`/users/:id`)"])
+def test_the_rule_of_a_protected_router_counts_as_it_is_written(rule: str) -> None:
+    labels = f"traefik.http.routers.a.rule={rule}", "traefik.http.routers.a.middlewares=m"
+    made = Made(container("a", *labels, f"traefik.http.middlewares.m.{OFFICE}"))
+    assert (made.routes["a"].allow, made.problems) == (("10.0.0.0/8",), [])
