@@ -276,7 +276,8 @@ def install(system: BareSystem, file: Path, packages: Path, **environ: str) -> s
 def packages(folder: Path, files: Path, with_python: BareSystem) -> Path:
     """The packages that an installation with the system's Python downloads from the index."""
     path = folder / "packages"
-    for_system = ["--python-version", with_python.run("python3 --version").split()[-1], "--only-binary", ":all:"]
+    python = with_python.run(f"{PYTHON}/bin/python3 --version").split()[-1]
+    for_system = ["--python-version", python, "--only-binary", ":all:"]
     pip = [sys.executable, "-m", "pip", "download", "-q", "-c", str(CONSTRAINTS), *for_system, "--dest", str(path)]
     subprocess.run([*pip, str(only(files, "balancer-*.whl")), "setuptools", "msgspec", "mypy"], check=True, timeout=600)
     for wheel in path.glob("balancer-*"):
