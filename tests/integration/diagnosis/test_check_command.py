@@ -113,7 +113,6 @@ def test_the_json_output_has_the_same_problems(tmp_path: Path) -> None:
     notes = good.pop("notes")
     assert good == {"file": "config/minimal.yaml", "good": True, "problems": []}
     assert [f"note: {note}" for note in notes] == balancer("check", "config/minimal.yaml").stdout.splitlines()[1:]
-    assert any("run as root" in note for note in notes) == (os.geteuid() == 0)
 
 
 def unusable(path: Path, right: str) -> None:

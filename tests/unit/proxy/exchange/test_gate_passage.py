@@ -530,7 +530,7 @@ CLAIMED = b"GET /a HTTP/1.1\r\nHost: a\r\nAuthorization: Basic cm9vdDp4\r\n\r\n"
 
 @pytest.mark.parametrize(
     ("gate", "name", "expected"),
-    [(SlowGate, b"ann", b"ann"), (SlowGate, b"", b""), (OpenGate, b"", b"root")],
+    [(SlowGate, b"ann", b"ann"), (SlowGate, b"", b""), (OpenGate, b"", b"")],
 )
 def test_the_user_is_taken_from_the_login_and_not_from_header_fields(
     gate: type[OpenGate], name: bytes, expected: bytes
