@@ -103,7 +103,7 @@ class Backend:
                 self._busy.add(writer)
                 await self.handler(Call(self, head.split()[1].decode(), number[1].decode() if number else "", writer))
                 self._busy.discard(writer)
-        except OSError, EOFError, asyncio.CancelledError:  # Python 3.11 logs a cancelled handler as an error
+        except OSError, EOFError:
             pass
         finally:
             self._busy.discard(writer)

@@ -530,7 +530,6 @@ def test_large_bodies_pass_both_ways_over_tls_on_both_sides(
         else:
             sent = request(path, "Transfer-Encoding: chunked", method="POST")
             sent += b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
-        # Not while another thread reads: OpenSSL's connections are one thread's, and Python 3.11 does not lock them.
         answer = talk.send(sent).response()
     assert answer.status == 200
     assert hashlib.sha256(answer.body).digest() == hashlib.sha256(body).digest()
