@@ -8,10 +8,6 @@ character in ASCII, tell which (YAML 1.2.2 section 5.2). JSON has the same rule,
 import re
 from codecs import BOM_UTF8
 from json import detect_encoding
-from typing import Final
-
-CODECS: Final = ("utf-8-sig", "utf-16", "utf-16-be", "utf-16-le", "utf-32", "utf-32-be", "utf-32-le")
-"""The codecs that Python imports only when a file needs them."""
 
 
 class EncodingError(ValueError):

@@ -16,7 +16,6 @@ import msgspec
 
 from balancer.daemon.privileges.descriptor_limit import DESCRIPTORS_MAX
 from balancer.errors import BalancerError
-from balancer.text_encoding import CODECS
 from balancer.transport.sockets.linux import PR_SET_DUMPABLE, drop_capabilities, prctl, set_thread_euid
 
 # A worker needs this many descriptors for listening sockets, logs, the control channel, and connections that it
@@ -27,8 +26,7 @@ BUDGET_MIN = 64
 # These numbers are from linux/prctl.h, because Python has no names for them.
 _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL = 47, 4
 
-for _name in CODECS:
-    codecs.lookup(_name)  # after a change of user, the process may be unable to read the files of Python
+_CODECS = ("utf-8-sig", "utf-16", "utf-16-be", "utf-16-le", "utf-32", "utf-32-be", "utf-32-le")  # of `text_encoding`
 
 
 class PrivilegeError(BalancerError):
@@ -104,6 +102,7 @@ def become(account: Account) -> None:
     processes get no capabilities either: only ambient capabilities survive an exec, and this function drops them.
     A child that is forked without an exec calls `become_for_good`.
     """
+    _load_codecs()
     try:
         os.initgroups(account.name, account.gid)
         os.setresgid(account.gid, account.gid, account.gid)
@@ -113,10 +112,17 @@ def become(account: Account) -> None:
         raise PrivilegeError(f"cannot become user {account.name}: {error.strerror}") from error
 
 
+def _load_codecs() -> None:
+    """Python imports a codec at its first use, but the new user may be unable to read the files of Python."""
+    for name in _CODECS:
+        codecs.lookup(name)
+
+
 def become_for_good(uid: int, gid: int, groups: list[int]) -> None:
     """Change to a user, with no way back. Does nothing if the process has these ids. Raises OSError."""
     if (uid, gid) == (os.getuid(), os.getgid()):
         return
+    _load_codecs()
     os.setgroups(groups)
     os.setresgid(gid, gid, gid)
     os.setresuid(uid, uid, uid)
