@@ -6,6 +6,4 @@ other task has a folder, whose `__init__.py` describes it. `pyproject.toml` has 
 A daemon imports all code at its start, so modules may move between versions. Only entry points must keep their names,
 because a running daemon starts them by name after the package was replaced: `worker`, `member`, `load_config`,
 `order_certificates`, `functions/runner.py` and `balancer.protocols.logins.check_keys`.
-
-Supervisors up to 0.5.0 import late. For them, `names/` and `containers/` forward to `sources`.
 """
