@@ -144,6 +144,8 @@ def _served_by_default(file: File, source: Source) -> Iterator[Problem]:
     """Report a listener that serves the routes of a guarded one, only because it does not name its own."""
     routes = {route.name: route for route in file.routes if route.enabled and "respond" not in _rules_of(route)}
     for name, public in file.listeners.items():
+        if public.routes is not None and public.redirect_to_https is None:
+            continue
         leaks = {
             route.name: (other, key)
             for other, guarded in file.listeners.items()
