@@ -7,7 +7,7 @@ products themselves. docs/reference/import-defaults.md has all values.
 from typing import Final
 
 from balancer.config.labels.services import with_traefik_defaults
-from balancer.migration.plan import Plan, Rule
+from balancer.migration.plan import ACCESS, Plan, Rule
 from balancer.migration.shares import pools_of
 
 LONGEST_PAUSE: Final = "24h"
@@ -20,6 +20,7 @@ _STRICTER: Final = (
     ("connect", "Backends have 3.5 s to accept a connection."),
     ("ejection", "Failing backends are ejected."),
     ("", "Ambiguous requests are normalised or refused; TRACE is refused."),
+    ("guards", "Access rules cover their paths in any letter case."),
     ("pools", "Only `trusted_proxies` can send fields such as X-Forwarded-For."),
     ("", "docs/reference/import-defaults.md lists all defaults."),
 )
@@ -120,10 +121,12 @@ def _facts(plan: Plan, routes: list[Rule]) -> dict[str, bool]:
     timeouts = {key for part in parts for key in part.get("timeouts", ())}
     edits = [each.settings.get("headers", {}).get("response", {}) for each in plan.listeners]
     edits += [rule.headers.response for rule in routes]
+    statuses = [rule.action.get("respond", {}).get("status", 200) for rule in routes]
     has_pools = bool(pools) or "containers" in plan.settings
     has_tls = any(each.secure for each in plan.listeners)
     return {
         "pools": has_pools,
+        "guards": bool(keys & {*ACCESS, "rate_limits"}) or any(status >= 400 for status in statuses),
         "head": "head" not in timeouts,
         "idle": "keepalive_idle" not in timeouts,
         "connect": has_pools and "connect" not in timeouts,

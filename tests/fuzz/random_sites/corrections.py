@@ -27,4 +27,13 @@ def _is_made_private(_: Case, old: Answer, new: Answer) -> bool:
     return has_allowlist and before != after and b"private" in after and len(rest) == 1
 
 
-CORRECTIONS: Corrections = {"a cache in front could store a response behind an allowlist": _is_made_private}
+def _takes_guarded_route(case: Case, old: Answer, new: Answer) -> bool:
+    has_capitals = re.search(r"/(?:A|Y\.JS)", case.path) is not None
+    is_same = (old.status, masked(old.forwarded)) == (new.status, masked(new.forwarded))
+    return has_capitals and not is_same and old.status not in (401, 403)
+
+
+CORRECTIONS: Corrections = {
+    "a cache in front could store a response behind an allowlist": _is_made_private,
+    "a path in another letter case passed a guard": _takes_guarded_route,
+}

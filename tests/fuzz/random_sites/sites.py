@@ -182,8 +182,6 @@ def configuration(draw: Random, ports: Mapping[str, int], backends: Sequence[int
             pools[name]["sticky"] = own["sticky"] | {"secret_file": str(secret)}
     listeners: Settings = {name: {"bind": f"127.0.0.1:{port}", "http2": True} for name, port in ports.items()}
     listeners["edited"] |= {"headers": _headers(draw, _VALUES), "ambiguous_path": "keep", **_keys(draw, _COMMON, 0.5)}
-    for key in ("allow", "deny"):  # the baseline does not add these to the lists of a route
-        listeners["edited"].pop(key, None)
     listeners["behind"] |= {
         "trusted_proxies": ["127.0.0.0/16"],
         "trusted_for": ["address", "scheme", "host"],

@@ -70,6 +70,7 @@ class Verdict:
             or _is_remarked(each, remarks)
             or ("longer names" in remarks and _is_longer(each.asked.target))
             or ("upper and lower case" in remarks and each.asked.target.partition("?")[0].isupper())
+            or ("in any letter case" in remarks and is_guarded_case(each))
             or ("Listings answer only GET" in remarks and _is_refused_listing(each))
             for each in self.differences
         )
@@ -102,6 +103,12 @@ def _is_remarked(found: Difference, remarks: str) -> bool:
     normalised = found.original.received.replace(path, re.sub(r"/[^/]+/\.\./", "/", path))
     is_normalised = (ours.status, ours.body, ours.received) == (found.original.status, found.original.body, normalised)
     return "/../" in path and is_normalised and "Ambiguous requests are normalised" in remarks
+
+
+def is_guarded_case(found: Difference) -> bool:
+    """Whether the capitals of a path may have led to the route that guards it in lower case."""
+    path = found.asked.target.partition("?")[0]
+    return found.result is not Result.OPENED and re.search(r"/[A-Z]{3}|/\.[A-Z]", path) is not None
 
 
 def _is_refused_listing(found: Difference) -> bool:

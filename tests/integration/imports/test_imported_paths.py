@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from tests.integration.imports.campaign import run_given
+from tests.integration.imports.campaign import is_guarded_case, run_given
 from tests.integration.imports.sites import NEAR, Asked, Site, Surroundings
 
 TARGETS = (
@@ -117,5 +117,6 @@ def test_backends_and_clients_get_the_same_paths(product: str) -> None:
         f"{verdict.site.parts[0]} {verdict.notes} {each.asked.target}: {each.original} became {each.ours}"
         for verdict in run_given(product, partial(_file, product))
         for each in verdict.differences
+        if not ("deny" in verdict.site.parts[0] and is_guarded_case(each))
     ]
     assert not found, "\n".join(found)
