@@ -115,7 +115,8 @@ class LocalDaemons:
         if not by_url:
             raise NoDaemonError(
                 "no running balancer found; start one with `balancer run CONFIG`. If its file has `runtime_dir` and is "
-                "not ./balancer.yaml, add --admin URL, with the address in `admin.bind`"
+                "not ./balancer.yaml, add --admin URL, with the address in `admin.bind`. If another account runs it, "
+                "use sudo"
             )
         listed = "\n".join(
             f"  --admin {shlex.quote(url)}  ({each.record.config or each.folder})" for url, each in by_url.items()
@@ -173,7 +174,8 @@ class LocalDaemons:
         """The author of the record binds ports, and the daemon's `user` binds Unix sockets."""
         accounts = {0, self._uid, daemon.author}
         if daemon.record.url.startswith("unix:") or not daemon.pid:  # without a pid, the author is that of the file
-            accounts.add(daemon.folder.stat().st_uid)
+            with suppress(PermissionError):  # this account may not enter its parent
+                accounts.add(daemon.folder.stat().st_uid)
         return frozenset(accounts)
 
     def _running(self) -> Iterator[_Daemon]:

@@ -31,8 +31,8 @@ class Message(msgspec.Struct, kw_only=True):
 def about(balancer: str, began: Collection[Problem], ended: Collection[Problem]) -> bytes:
     counts = [f"{_count(len(part))} {word}" for word, part in (("began", began), ("ended", ended)) if part]
     lines = [f"Balancer {_code(balancer)}: {', '.join(counts)}."]
-    shown_began = list(began)[:PROBLEMS_MAX]
-    shown_ended = list(ended)[:PROBLEMS_MAX]
+    shown_began = problems_without_values(began)[:PROBLEMS_MAX]  # a chat has more readers than the configuration
+    shown_ended = problems_without_values(ended)[:PROBLEMS_MAX]
     entries = [f"Problem: {_cause(each)}\nRemedy: {_escaped(each.remedy)}" for each in shown_began]
     entries += [f"Ended: {_cause(each)}" for each in shown_ended]
     room = TEXT_MAX - len(lines[0])
@@ -64,7 +64,6 @@ def _count(problems: int) -> str:
 
 
 def _cause(problem: Problem) -> str:
-    [problem] = problems_without_values([problem])  # a chat has more readers than the configuration
     return _code("; ".join((f"{problem.place}: {problem.text}", *problem.details)))
 
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from balancer.admin.problems.kinds import POOL_DOWN
+from balancer.admin.problems.kinds import FILE_REFUSED, POOL_DOWN
 from balancer.config.load import load
 from balancer.daemon.notify.message import about
 from balancer.errors import ConfigError
@@ -19,6 +19,13 @@ def test_a_quoted_text_stays_inside_its_code_span_and_mentions_nobody() -> None:
     assert (before, after) == ("Problem: ", "")
     assert not any(mark in quoted for mark in ("<", ">", "@channel", "@bob", "&#"))
     assert message["began"][0]["text"] == HOSTILE
+
+
+def test_a_message_quotes_no_value_of_a_refused_file() -> None:
+    problem = FILE_REFUSED.problem("refused", details=("a.yaml:1:2: `SECRET` is no number",))
+    message = about("lb1", [problem], [problem])
+    assert b"a.yaml:1:2" in message
+    assert b"SECRET" not in message
 
 
 @pytest.mark.parametrize("text", ["short", "<&>" * 1000])
