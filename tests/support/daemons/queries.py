@@ -39,8 +39,10 @@ def get(address: tuple[str, int], target: str, timeout: float = PATIENCE) -> tup
     """Status and body of a GET on a connection of its own."""
     connection = http.client.HTTPConnection(*address, timeout=timeout)
     with closing(connection):
-        has_token = isinstance(address, AdminAddress) and target.startswith("/api/")
-        connection.request("GET", target, headers=address.daemon.admin_headers if has_token else {})
+        headers = (
+            address.daemon.admin_headers if isinstance(address, AdminAddress) and target.startswith("/api/") else {}
+        )
+        connection.request("GET", target, headers=headers)
         response = connection.getresponse()
         return response.status, response.read()
 
