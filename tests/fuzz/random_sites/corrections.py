@@ -22,9 +22,10 @@ def take_steps(settings: Settings) -> None:
 
 def _is_made_private(_: Case, old: Answer, new: Answer) -> bool:
     has_allowlist = ALLOWLIST_MARK.lower().encode() in new.head.lower()
-    before, after = (b"".join(_CACHE_CONTROL.findall(answer.head)) for answer in (old, new))
+    after = b"".join(_CACHE_CONTROL.findall(new.head))
+    is_rewritten = masked(old.head) != masked(new.head)  # the header also moves if its value stays
     rest = {masked(answer.forwarded + _CACHE_CONTROL.sub(b"", answer.head)) for answer in (old, new)}
-    return has_allowlist and before != after and b"private" in after and len(rest) == 1
+    return has_allowlist and is_rewritten and (b"private" in after or b"no-store" in after) and len(rest) == 1
 
 
 def _takes_guarded_route(case: Case, old: Answer, new: Answer) -> bool:
