@@ -33,7 +33,7 @@ class Request:
 
     @property
     def group(self) -> tuple[str, str]:
-        return self.url, "login" if self.login else "cookie" if self.cookie else "anonymous"
+        return self.url, "credential" if self.login or self.cookie else "anonymous"
 
 
 @dataclass(frozen=True)
@@ -113,7 +113,7 @@ class Copy:
         general = response.general or {}
         if "private" in general or ("no-store" in general and request.group[1] != "anonymous"):
             return False  # the manual is stricter than RFC 9213, where CDN-Cache-Control overrides both
-        if request.login and not {"public", "s-maxage"} & names:
+        if request.group[1] == "credential" and not {"public", "s-maxage"} & names:
             return False
         has_route_time = self.route.time is not None and response.status == 200 and request.group[1] == "anonymous"
         return self.explicit_lifetime is not None or has_route_time
