@@ -192,9 +192,10 @@ class RuntimeDir:
                 (self.path / name).unlink(missing_ok=True)
             if self.temporary:
                 (self.path / KNOWN_NAMES).unlink(missing_ok=True)
-            if self.temporary and os.listdir(self.path) == [LOCK]:
-                (self.path / LOCK).unlink()
-                self._remove_folder()
+                with suppress(FileNotFoundError):  # the system has deleted the folder, as at a logout
+                    if os.listdir(self.path) == [LOCK]:
+                        (self.path / LOCK).unlink()
+                        self._remove_folder()
         self.leave()
 
     def _remove_folder(self) -> None:

@@ -213,7 +213,7 @@ def test_without_a_state_directory_the_daemon_serves_and_stays_closed(tmp_path: 
         assert "could not save the token" in run("reload", "--admin", daemon.admin).stderr
         assert ask(daemon.admin, "POST", "/api/v1/reload")[0] == 401
         assert "the admin token cannot be saved" in run("status", "--admin", daemon.admin).stdout
-        daemon.stop()
+        assert daemon.stop() == 0
 
 
 def test_an_upgrade_from_the_baseline_closes_the_api_and_commands_go_on(tmp_path: Path) -> None:
