@@ -32,7 +32,8 @@ Each mapping counts as MAPPING_PARTS parts, because it needs that much memory.
 """
 MAPPING_PARTS = 10
 _PATTERNS = ("headers_regex", "query_regex", "cookies_regex", "values_regex")
-_ANCHORED_START = re.compile(r"(?:\((?:\?[a-z]*[:)])?)*\^")
+_ANCHORED_START = re.compile(r"(?:\((?:\?[a-z]*[:)])?)*\^(?!\|/\))")
+_SEGMENT_START = re.compile(r"^\((?:\?:)?\^\|/\)")  # (^|/), which searches for a slash
 _EXPLICIT_END = re.compile(r"(?<![\\|])(?:\$|\\z)\)*$|(?<!\\)\.[*+][)?]*(?:\|\$\))?$")
 _WILDCARD_AND_SUFFIX = re.compile(r"[*+]\)?(?:(?:\\\.|\[\.\])[\w()|?:]+|/[)?]*)$")  # such as .*\.php and .*/
 _HIDDEN_NAME = re.compile(r"/(?:\\\.|\[\.\])(?!well-known)")  # such files can be in each folder
@@ -134,7 +135,7 @@ def check_path_regex(pattern: str, refused: bool, place: Path, source: Source) -
         yield source.problem(
             place,
             f"no path matches {shown(pattern)}: it has to cover the whole path, which begins with /; write, "
-            f"for example, {shown(with_any_beginning(pattern))}",
+            f"for example, {shown(_widened(pattern))}",
             warning=True,
         )
     elif _ANCHORED_START.match(pattern) and not _EXPLICIT_END.search(pattern) and not refused:
@@ -181,13 +182,21 @@ def searching_pattern(match: Match, place: Path, source: Source) -> Iterator[Pro
 
 def as_search(pattern: str) -> str:
     """Return a pattern that searches for `pattern`, or "" if that already looks like one for whole paths."""
-    flags = "(?i)" if pattern.startswith("(?i)") else ""
-    core = pattern.removeprefix(flags)
+    core = pattern.removeprefix("(?i)")
     has_end = _EXPLICIT_END.search(core) or _WILDCARD_AND_SUFFIX.search(core)
     if _ANCHORED_START.match(core) or (has_end and not _HIDDEN_NAME.match(core)):
         return ""
+    return _widened(pattern)
+
+
+def _widened(pattern: str) -> str:
+    """Return the pattern for whole paths that `pattern` stands for, in a form that a guard accepts."""
+    flags = "(?i)" if pattern.startswith("(?i)") else ""
+    core = _SEGMENT_START.sub("/", pattern.removeprefix(flags))
     wider = with_any_beginning(core.removeprefix(".*"))
-    return flags + (wider if has_end else f"{wider}.*")
+    if _EXPLICIT_END.search(wider) or _WILDCARD_AND_SUFFIX.search(wider):
+        return flags + wider
+    return flags + wider + ("$" if _EXPLICIT_END.search(core) else ".*")
 
 
 def value_pattern(pattern: str, place: Path, source: Source, field: str = "") -> Iterator[Problem]:

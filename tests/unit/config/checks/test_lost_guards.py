@@ -3,6 +3,7 @@
 import pytest
 
 from balancer.config.load import load
+from balancer.config.schema.path_pattern import compile_path_pattern
 from balancer.errors import ConfigError
 
 JWT = "jwt: {issuer: 'https://id.example.com', audiences: api}"
@@ -143,6 +144,27 @@ def test_a_condition_that_matches_less_than_it_seems_is_refused_in_a_guard(match
     assert errors(guarded % "conditions: named", rest=f"conditions: {{named: {{{match}}}}}")
     assert not errors(guarded % f"not: {{{match}}}")
     assert not errors(guarded.replace("users", "off") % match)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "advised", "guarded", "other"),
+    [
+        (r"(?i)\.php$", r"(?i).*\.php", "/a/b.PHP", "/b.php.txt"),
+        ("~$", ".*~$", "/a/b~", "/~bob"),
+        (r"/\.env$", r".*/\.env$", "/a/.env", "/.envoy"),
+        (r"\.git/", r".*\.git/.*", "/a/.git/config", "/.github"),
+        (r"\.php(/|$)", r".*\.php(/|$).*", "/a.php/b", "/a.phpx"),
+        (r"(^|/)\.", r".*/\..*", "/a/.git/config", "/a.css"),
+        ("^admin", "/admin.*", "/admin/a", "/a/admin"),
+    ],
+)
+def test_the_advised_pattern_is_accepted(pattern: str, advised: str, guarded: str, other: str) -> None:
+    routes = "{match: {path_regex: '%s'}, respond: 403}, {pool: app}"
+    [error] = errors(routes % pattern)
+    assert f"`{advised}`" in error
+    assert not errors(routes % advised)
+    assert compile_path_pattern(advised)(guarded.encode())
+    assert not compile_path_pattern(advised)(other.encode())
 
 
 def test_the_exception_of_an_open_route_before_a_guard_counts_as_a_guard() -> None:
