@@ -168,7 +168,10 @@ def _own_routes(listener: Listener, leaks: dict[str, tuple[str, str]], file: Fil
     shared = (route.name for index, route in enumerate(file.routes) if not source.is_listener_pool(("routes", index)))
     names = [name for name in shared if listener.serves(name) and name not in leaks]
     listed = ", ".join(names[:_NAMES_MAX]) + (", ..." if len(names) > _NAMES_MAX else "")
-    advice = f"write routes: [{listed}] here, and add {', '.join(list(leaks)[:_NAMES_MAX])} only if that is public"
+    leaked = ", ".join(list(leaks)[:_NAMES_MAX])
+    advice = f"write routes: [{listed}] here, and add {leaked} only if that is public"
+    if not names and listener.pool is None:  # an empty list would be refused
+        advice = f"if that is public, write routes: [{leaked}] here, and otherwise remove this listener"
     if file.containers is not None and not file.containers.entry_points:
         advice += "; then name this listener in containers.entry_points"
     return advice

@@ -75,6 +75,14 @@ def test_a_local_address_protects_a_route_too(address: str) -> None:
     assert not two_listeners("", route="basic_auth: users", address=address)
 
 
+def test_a_listener_without_another_route_is_not_told_to_list_none() -> None:
+    listeners = "public: {bind: '0.0.0.0:1', %s}, local: {bind: '127.0.0.1:2', routes: [shop]}"
+    for own, line in (("", "routes: [shop]"), ("pool: login, ", "routes: []")):
+        [error] = errors("{name: shop, pool: app}", listeners % own)
+        assert f"write {line} here" in error
+        assert not errors("{name: shop, pool: app}", listeners % (own + line))
+
+
 def shadowed(rule: str, cover: str = "pool: app", match: str = "path_prefix: /api/admin") -> list[str]:
     action = "" if rule.startswith("respond") else "pool: app, "
     return errors(f"{{name: first, {cover}}}, {{name: admin, match: {{{match}}}, {action}{rule}}}")
