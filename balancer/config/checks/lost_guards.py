@@ -5,6 +5,7 @@ Invariant: each error names what to write if the page is open on purpose.
 
 from collections.abc import Iterator, Sequence
 from http import HTTPStatus
+from ipaddress import ip_address, ip_network
 from typing import Final
 
 from msgspec.structs import replace
@@ -25,6 +26,9 @@ from balancer.errors import Problem
 
 SWITCH_OFF: Final = "if the pages are open on purpose, write enabled: false in this route"
 _NAMES_MAX: Final = 20  # in a line to write
+_PRIVATE_NETWORKS: Final = tuple(
+    map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"))
+)
 
 type Rules = dict[str, object]  # by key
 
@@ -108,6 +112,12 @@ def _is_local(listener: Listener) -> bool:
     return all(form.address is None or is_loopback(addresses.bind_address(form.address)[0]) for form in listener.bind)
 
 
+def _is_public(listener: Listener) -> bool:
+    """Whether `listener` binds to a wildcard, or to an address outside of loopback and the private networks."""
+    hosts = (ip_address(addresses.bind_address(form.address)[0]) for form in listener.bind if form.address is not None)
+    return not all(host.is_loopback or any(host in network for network in _PRIVATE_NETWORKS) for host in hosts)
+
+
 def _inherited(listener: Listener, route: Route) -> Rules:
     """Return the rules of `listener` on which `route` relies, because it neither lifts, replaces nor repeats them."""
     rules = _client_rules(listener)
@@ -129,7 +139,8 @@ def _missing_at(public: Listener, guarded: Listener, route: Route) -> str:
         return ""  # bans are for strangers
     if set(_lacking(own, theirs)) - {"deny"}:
         return ""
-    is_internal = _is_local(guarded) and guarded.redirect_to_https is None and not _is_local(public)
+    is_narrower = (_is_local(guarded) and not _is_local(public)) or (_is_public(public) and not _is_public(guarded))
+    is_internal = is_narrower and guarded.redirect_to_https is None
     is_hidden = is_internal and own.keys() | _client_rules(route).keys() <= {"deny"}
     return next(iter(_lacking(theirs, own)), "bind" if is_hidden else "")
 

@@ -68,11 +68,17 @@ def test_only_a_missing_protection_counts(internal: str, public: str, route: str
     assert len(two_listeners(internal, public, route)) == is_refused
 
 
-@pytest.mark.parametrize("address", ["127.0.0.1:2", "[::1]:2", "unix:/run/ops.sock"])
+@pytest.mark.parametrize("address", ["127.0.0.1:2", "[::1]:2", "unix:/run/ops.sock", "10.0.0.1:2", "[fd00::1]:2"])
 def test_a_local_address_protects_a_route_too(address: str) -> None:
     [error] = two_listeners("", address=address)
     assert "protects it with `bind`" in error
     assert not two_listeners("", route="basic_auth: users", address=address)
+
+
+@pytest.mark.parametrize(("first", "second"), [("10.0.0.1", "192.168.0.1"), ("0.0.0.0", "192.0.2.1")])
+def test_an_address_of_the_same_reach_protects_nothing(first: str, second: str) -> None:
+    listeners = f"a: {{bind: '{first}:1'}}, b: {{bind: '{second}:2', routes: [shop]}}"
+    assert not errors("{name: shop, pool: app}", listeners)
 
 
 def test_a_listener_without_another_route_is_not_told_to_list_none() -> None:
