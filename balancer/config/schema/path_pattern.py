@@ -83,6 +83,8 @@ def matches_no_path(pattern: str) -> bool:
         least, most = _compiled(pattern).possiblematchrange(_RANGE_BYTES)
     except re2.error:  # the pattern is too large for this analysis
         return False
+    if re.fullmatch(r"(?:\\\.|[\w()|?:$^~#-])+", pattern):  # no part matches a slash, as in \.bak$|~$
+        return True
     return (most < b"/" or least >= b"0") and not least <= b"*" <= most  # 0 is the character after /
 
 

@@ -169,6 +169,7 @@ def test_a_condition_that_matches_less_than_it_seems_is_refused_in_a_guard(match
         (r"\.git/", r".*\.git/.*", "/a/.git/config", "/.github"),
         (r"\.php(/|$)", r".*\.php(/|$).*", "/a.php/b", "/a.phpx"),
         (r"(^|/)\.", r".*/\..*", "/a/.git/config", "/a.css"),
+        (r"(\.bak|~)$", r".*(\.bak|~)$", "/a/b.bak", "/bakery"),
         ("^admin", "/admin.*", "/admin/a", "/a/admin"),
     ],
 )
