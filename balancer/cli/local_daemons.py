@@ -12,6 +12,7 @@ import socket
 import stat
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Literal, NamedTuple
 from urllib.parse import urlsplit
@@ -20,7 +21,7 @@ import msgspec
 
 from balancer.cli.config_argument import DEFAULT_FILE
 from balancer.cli.daemon_processes import started_in
-from balancer.cli.socket_owners import listening_accounts
+from balancer.cli.socket_owners import files_of_owners, listening_accounts
 from balancer.config.reading.files import BYTES_MAX
 from balancer.daemon.privileges.daemon_record import DaemonRecord
 from balancer.daemon.privileges.runtime_dir import (
@@ -159,7 +160,7 @@ class LocalDaemons:
     def token_for(self, url: str) -> WrittenToken | None:
         """Return the best written token of the daemon at `url` that this account may read."""
         urls = {by_loopback(url).replace("//localhost:", f"//{host}:") for host in ("127.0.0.1", "[::1]")}
-        for daemon in self._running():
+        for daemon in chain(self._running(), self._listening_at(urls)):
             if by_loopback(daemon.record.url) not in urls or not is_local(daemon.record.url):
                 continue
             for path in daemon.record.token_files:
@@ -184,6 +185,14 @@ class LocalDaemons:
         for path in (DEFAULT_FILE, SYSTEM_FILE):
             if daemon := self._of_file(path, found):
                 yield daemon
+
+    def _listening_at(self, urls: Iterable[str]) -> Iterator[_Daemon]:
+        """This finds a daemon with any `runtime_dir`, because its supervisor keeps the lock of that folder open."""
+        for url in filter(is_local, urls):
+            for file in files_of_owners(url):
+                if file.name == LOCK and self._trusts(file.parent):
+                    with suppress(OSError):  # another program has a file of this name
+                        yield _daemon_in(file.parent)
 
     def _default_folders(self) -> list[Path]:
         return [folder for base in self._bases for folder in sorted(base.glob("balancer*")) if self._trusts(folder)]

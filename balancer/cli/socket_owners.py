@@ -28,6 +28,13 @@ def owners_with_parents(url: str) -> dict[int, int]:
     return owners
 
 
+def files_of_owners(url: str) -> Iterator[Path]:
+    """Yield the files that the processes of `owners_with_parents` have open."""
+    for pid in owners_with_parents(url):
+        with suppress(OSError):  # it has ended
+            yield from (Path(name) for name in _open_files(Path("/proc", str(pid))) if name.startswith("/"))
+
+
 def _open_files(process: Path) -> Iterator[str]:
     for descriptor in (process / "fd").iterdir():
         with suppress(FileNotFoundError):  # it was just closed

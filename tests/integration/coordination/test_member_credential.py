@@ -112,3 +112,5 @@ def test_a_written_token_is_the_credential_and_can_be_rotated(tmp_path: Path) ->
         file.write_text(new)
         assert wait_until(lambda: balancer.shows_secret(new), PATIENCE)
         assert not balancer.shows_secret(old)
+        saved = cluster(f"127.0.0.1:{balancer.client}", "snapshot", "save", str(tmp_path / "backup"))
+        assert saved.returncode == 0, saved.stderr  # although its `runtime_dir` is in no default place
