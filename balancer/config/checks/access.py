@@ -32,6 +32,7 @@ def check_access(file: File, source: Source) -> Iterator[Problem]:
         yield from _beside_listeners(route, file, place, source)
         yield from _passwords(route, place, source)
         if route.satisfy == "any":
+            yield from _skipped_service(route, file, place, source)
             for listener in file.listeners.values():
                 if listener.serves(route.name):
                     yield from _one_is_enough(route, listener, place, source)
@@ -129,6 +130,23 @@ def _passwords(part: Listener | Route, place: Path, source: Source) -> Iterator[
     if login is None or login.file is not None or login.users or source.damaged(spot) or source.written(spot):
         return
     yield source.problem(spot, "has no users; add the file that `htpasswd` writes, such as file: ./users, or write off")
+
+
+def _skipped_service(route: Route, file: File, place: Path, source: Source) -> Iterator[Problem]:
+    """`satisfy: any` skips all logins. A route that has one of its own may not mean the listener's service too."""
+    has_own_login = route.basic_auth or route.jwt or route.oidc or route.forward_auth
+    if not has_own_login or "forward_auth" in route.lifted or not route.enabled or source.damaged(place):
+        return
+    for name, listener in file.listeners.items():
+        asks_service = any(service.pool is not None for service in listener.forward_auth)
+        if asks_service and listener.satisfy != "any" and listener.serves(route.name):
+            lifting = "begin its `forward_auth` with off" if route.forward_auth else "add forward_auth: off"
+            message = (
+                f"allowed clients would also skip the `forward_auth` of listener {shown(name)}; remove this, or "
+                f"{lifting} to use only the logins of this route"
+            )
+            yield source.problem((*place, "satisfy", KEY), message, may_be_stored=True)
+            return
 
 
 def _one_is_enough(part: Listener | Route, listener: Listener, place: Path, source: Source) -> Iterator[Problem]:

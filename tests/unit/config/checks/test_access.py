@@ -80,6 +80,23 @@ def test_valid_access_settings_of_a_route_and_its_listener_cause_no_warning(rout
     assert loaded(route, listener).warnings == []
 
 
+def test_satisfy_any_skips_the_service_of_the_listener_only_if_it_can_mean_nothing_else() -> None:
+    def checked(route: str) -> list[Problem]:
+        text = (
+            "listeners: {web: {bind: '127.0.0.1:1', forward_auth: {pool: bouncer}}}\n"
+            f"routes: [{{respond: {{status: 200}}, satisfy: any, allow: 10.0.0.0/8, {route}}}]\n"
+            "pools: {bouncer: {backends: ['127.0.0.1:2']}}\n"
+        )
+        try:
+            return list(load(text.encode(), "f.yaml", {}).warnings)
+        except ConfigError as error:
+            return list(error.problems)
+
+    (found,) = checked("basic_auth: users")
+    assert (found.path, found.warning, "add forward_auth: off" in found.message) == ("routes[0].satisfy", False, True)
+    assert checked("basic_auth: users, forward_auth: off") == checked("") == []
+
+
 def test_a_name_that_only_a_proxy_in_front_has_verified_is_refused() -> None:
     found = problem("", "trusted_proxies: 10.0.0.1, headers: {request: {set: {X-User: '{user}'}}}")
     assert (found.path, found.warning) == ("listeners.web.headers.request.set.X-User", False)
