@@ -118,7 +118,7 @@ def test_the_compose_example_names_a_file_to_build_from(project: Path) -> None:
 
 @pytest.mark.ci
 def test_the_health_check_of_the_image_uses_no_proxy(project: Path) -> None:
-    command = json.loads(re.search(r'CMD (\["python".*)', (project / "Containerfile").read_text())[1])
+    command = json.loads(re.search(r'CMD (\["python3".*)', (project / "Containerfile").read_text())[1])
     with Origin() as admin, Origin() as proxy:
         code = command[2].replace(":9901", f":{admin.port}")
         subprocess.run([sys.executable, "-c", code], env={"http_proxy": f"http://127.0.0.1:{proxy.port}"}, check=True)

@@ -56,7 +56,7 @@ EXCEPTIONS = {
         "integration/operations/test_upgrade.py": 1,
         "integration/operations/test_upgrade_from_releases.py": 2,
         "integration/releases/test_readme.py": 2,
-        "integration/releases/test_release_files.py": 6,
+        "integration/releases/test_release_files.py": 8,
     },
     "checks the tests, not the product": {
         "integration/etcd/test_differential.py": 1,

@@ -353,7 +353,8 @@ def test_a_client_that_leaves_neither_causes_nor_hides_a_replacement(scene: Scen
 
 def test_a_process_that_cannot_start_again_is_one_problem(scene: Scene) -> None:
     def problems() -> list[str]:
-        found = httpx.get(f"{scene.daemon.admin}/api/v1/status", timeout=PATIENCE).json()["problems"]
+        status = httpx.get(f"{scene.daemon.admin}/api/v1/status", headers=scene.daemon.admin_headers, timeout=PATIENCE)
+        found = status.json()["problems"]
         return [each["text"].rpartition(": ")[2] for each in found if "rules.py:plain" in each["text"]]
 
     for _ in range(10):

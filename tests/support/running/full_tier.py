@@ -14,7 +14,7 @@ ALONE = (
     "tests/fuzz/test_endings.py",
     "tests/integration/balancing/test_shares.py",
     "tests/integration/cache/test_cache_crowds.py",
-    "tests/integration/coordination/test_cluster_upgrade.py::test_daemons_of_release_0_1",
+    "tests/integration/coordination/test_cluster_upgrade.py::test_daemons_become_an_encrypted_cluster",
     "tests/integration/coordination/test_duties.py",
     "tests/integration/coordination/test_patroni.py::test_no_more_writes_are_lost",
     "tests/integration/coordination/test_patroni.py::test_the_primary_stays_while_all_members_restart",
