@@ -16,7 +16,7 @@ from typing import Any
 import uvloop
 
 from balancer.cluster.engine.limits import Limits
-from balancer.cluster.member import driver
+from balancer.cluster.member import driver, member
 from balancer.cluster.member.member import MemberSettings, RunningMember
 from balancer.cluster.paxos import node as paxos
 from balancer.cluster.raft import node as raft
@@ -29,10 +29,22 @@ def listening(address: str) -> socket.socket:
     return socket.create_server((host, int(port)))
 
 
+def report_snapshots() -> None:
+    """Print a line for each snapshot that comes from another member. The log of Paxos does not always show one."""
+    load = member._Snapshots.load
+
+    def report(*arguments: Any) -> Any:
+        print("got a snapshot", flush=True)
+        return load(*arguments)
+
+    member._Snapshots.load = report
+
+
 async def main(orders: dict[str, Any]) -> int:
     """Run the member until SIGTERM, and return its exit code."""
     driver.SNAPSHOT_EVERY = orders.pop("snapshot_every")
     raft.Limits = paxos.Limits = partial(Limits, kept_entries_max=10)
+    report_snapshots()
     sockets = [listening(orders.pop(name)) for name in ("peer", "client", "zookeeper")]
     settings = MemberSettings(**orders | {"secret": orders["secret"].encode(), "zookeeper": ZooKeeper(bind=Bind())})
     stop = asyncio.Event()
