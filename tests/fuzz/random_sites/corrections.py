@@ -7,9 +7,10 @@ import re
 
 from tests.fuzz.random_sites.cases import Case
 from tests.fuzz.random_sites.comparison import Answer, Corrections, masked
-from tests.fuzz.random_sites.sites import ALLOWLIST_MARK, Settings
+from tests.fuzz.random_sites.sites import ALLOWLIST_MARK, GUARD_MARK, Settings
 
 _CACHE_CONTROL = re.compile(rb"(?im)^cache-control:[^\r]*\r\n")
+_GUARD = re.compile(rb"(?im)^%b: (\S+)" % GUARD_MARK.encode())
 
 
 def take_steps(settings: Settings) -> None:
@@ -30,8 +31,9 @@ def _is_made_private(_: Case, old: Answer, new: Answer) -> bool:
 
 def _takes_guarded_route(case: Case, old: Answer, new: Answer) -> bool:
     has_capitals = re.search(r"/(?:A|Y\.JS)", case.path) is not None
-    is_same = (old.status, masked(old.forwarded)) == (new.status, masked(new.forwarded))
-    return has_capitals and not is_same and old.status not in (401, 403)
+    has_new_guard = bool(set(_GUARD.findall(new.head)) - set(_GUARD.findall(old.head)))
+    is_now_refused = new.status in (400, 401, 403) and new.status != old.status
+    return has_capitals and (has_new_guard or is_now_refused) and old.status not in (401, 403)
 
 
 CORRECTIONS: Corrections = {

@@ -13,6 +13,9 @@ type Settings = dict[str, Any]
 ROUTES = 80
 ALLOWLIST_MARK = "X-Allowlist"
 """Listeners and routes with `allow` add this header to their responses."""
+GUARD_MARK = "X-Guard"
+"""Guarded routes add this header to their responses, with their name."""
+_GUARDS = {"allow", "deny", "basic_auth", "rate_limits", "respond"}
 LISTENERS = ("plain", "edited", "behind", "secure")
 _VALUES = (
     *("client", "host", "port", "scheme", "method", "path", "query", "raw_query", "target", "request_id"),
@@ -156,7 +159,7 @@ def _route(draw: Random, number: int) -> Settings:
     else:
         route["pool"] = draw.choice(("usual", *_POOLS))
         route |= _keys(draw, {"rewrite": rewrites, "rewrite_responses": ("on", "off", "https")}, 0.45)
-    if "path_regex" in match and route.keys() & {"allow", "deny", "basic_auth", "respond"}:
+    if "path_regex" in match and route.keys() & _GUARDS:
         match["path_regex"] = f"^(?:{match['path_regex']})$"  # a guard must show that it means whole paths
     if draw.random() < 0.6:
         route["headers"] = _headers(draw, names)
@@ -194,6 +197,9 @@ def configuration(draw: Random, ports: Mapping[str, int], backends: Sequence[int
     for section in (*listeners.values(), *routes):
         if "allow" in section:
             _edits(section, "response", "add")[ALLOWLIST_MARK] = "yes"
+    for route in routes:
+        if route.keys() & _GUARDS:
+            _edits(route, "response", "add")[GUARD_MARK] = route["name"]
     return {
         "workers": 1,
         "log": {"access": str(folder / "access.log")},
