@@ -170,6 +170,7 @@ def test_a_written_token_does_not_go_to_the_listener_of_another_account(tmp_path
         local = LocalDaemons(environ, 0, ())
         assert local.directories() == [(daemon.admin, tmp_path / "balancer-site", tmp_path / "balancer-site")]
         token = local.token_for(daemon.admin)
+        assert daemon.stop() == 0  # after a kill, its supervisor would still have the port for a moment
     with as_nobody():
         impostor = socket.create_server(("127.0.0.1", port))
     with impostor, closing(Connection(daemon.admin, PATIENCE)) as connection:
