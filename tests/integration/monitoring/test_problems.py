@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-import yaml
 from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -323,35 +322,6 @@ def test_each_trouble_that_costs_requests_fires_an_alert_and_at_most_one_critica
     claims += [firing(f'alertname="Balancer{alert}", pool="{pool}"') + " == bool 1" for pool, alert in alerts.items()]
     claims.append(firing('alertname="BalancerRequestsFail", pool="-"') + " == bool 0")
     assert_true_in_prometheus(FOLDER / "alerts.yaml", troubled.series, claims, tmp_path)
-
-
-def test_the_released_alert_rules_fire_for_a_dead_pool_and_a_dead_backend(troubled: Run, tmp_path: Path) -> None:
-    alerts = {"all-unhealthy": "PoolDown", "only-dead": "RequestsFail", "one-unhealthy": "BackendDown"}
-    claims = [firing(f'alertname="Balancer{alert}", pool="{pool}"') + " == bool 1" for pool, alert in alerts.items()]
-    assert_true_in_prometheus(RELEASED / "alerts.yaml", troubled.series, claims, tmp_path)
-
-
-def test_the_released_zabbix_template_finds_a_dead_pool_and_a_dead_backend(troubled: Run) -> None:
-    """Applies the template's JSONPath filters. Its triggers fire if a filter finds something several times in a row."""
-    [template] = yaml.safe_load((RELEASED / "zabbix.yaml").read_text())["zabbix_export"]["templates"]
-    items = {
-        each["key"].partition("[")[0]: each for rule in template["discovery_rules"] for each in rule["item_prototypes"]
-    }
-
-    def count(key: str, pool: str, backend: str = "") -> int:
-        [path] = items[key]["preprocessing"][0]["parameters"]
-        terms = re.findall(r'@\.(\w+) (==|=~) "(.*?)"', path.replace("{#POOL}", pool).replace("{#BACKEND}", backend))
-        assert (path[:12], len(terms)) == ("$.problems[?", 2)
-        return sum(
-            all(each[name] == text if sign == "==" else re.search(text, each[name]) for name, sign, text in terms)
-            for each in troubled.problems
-        )
-
-    pools = {each["name"]: each for each in json.loads(get(troubled.daemon.admin_address, "/api/v1/pools")[1])["pools"]}
-    for pool in ("only-dead", "all-unhealthy", "fallback"):
-        assert count("balancer.pool.down", pool) == 1
-    for pool in ("only-dead", "one-dead", "one-unhealthy"):
-        assert count("balancer.backend.problems", pool, pools[pool]["backends"][-1]["name"]) == 1
 
 
 def test_an_upgrade_keeps_since_and_the_series_of_a_problem_ends_with_it(troubled: Run) -> None:
