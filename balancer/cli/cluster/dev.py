@@ -102,6 +102,9 @@ async def _serve(port: int) -> int:
         if foreign := sorted(ACCESS_VARIABLES & os.environ.keys()):
             click.echo(f"This cluster has neither TLS nor users, so clients need: unset {' '.join(foreign)}")
         click.echo(f"The dashboard shows its locks: {member.admin_url}/")
+        click.echo(
+            f"To change users, etcdctl logs in as root with the output of: balancer token --admin {member.admin_url}"
+        )
         click.echo("Ctrl-C ends it, and removes its data.")
         try:
             status = await asyncio.to_thread(member.daemon.process.wait)

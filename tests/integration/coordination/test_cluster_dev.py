@@ -82,6 +82,10 @@ def test_alone_it_serves_until_a_signal(tmp_path: Path, number: int) -> None:
             assert grant.held
         with pytest.raises(NoDaemonError):  # it must not compete with the user's daemon for `balancer reload`
             LocalDaemons({}, os.geteuid(), [str(tmp_path)]).choose()
+        advice = next(line for line in iter(lambda: first_line(process), "") if "balancer token" in line)
+        token = subprocess.check_output([sys.executable, "-m", *advice.partition(": ")[2].split()], text=True)
+        with blocking.Coordination(f"{LOOPBACK}:{port}", user="root", password=token.strip()) as client:
+            client.put("/balancer/test", "only for root")
         process.send_signal(number)
         process.communicate(timeout=PATIENCE)
     assert wait_until(lambda: is_free(LOOPBACK, port), PATIENCE)
