@@ -3,8 +3,10 @@
 import asyncio
 import os
 import sys
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
+from typing import Any
 
 import click
 
@@ -24,7 +26,19 @@ _guarded_option = click.option(
     is_flag=True,
     help="Make the change only while the lock or leadership of this program is held (see `lock`). Else exit status 4.",
 )
-_with_client = partial(with_client, needs_credential=lambda options: options["key"].startswith("/balancer/"))
+_OWN_KEYS = "/balancer/"
+
+
+def _names_own_keys(options: Mapping[str, Any]) -> bool:
+    return bool(options["key"].startswith(_OWN_KEYS))
+
+
+def _covers_own_keys(options: Mapping[str, Any]) -> bool:
+    return _names_own_keys(options) or (options["prefix"] and _OWN_KEYS.startswith(options["key"]))
+
+
+_with_writer = partial(with_client, needs_credential=_names_own_keys)  # so `del --prefix ""` spares those keys
+_with_reader = partial(with_client, needs_credential=_covers_own_keys)
 
 
 class _NotHeldError(click.ClickException):
@@ -43,7 +57,7 @@ def kv() -> None:
 @click.option("--revision", type=click.IntRange(min=0), default=0, help="Read the state at this revision.")
 @click.option("--serializable", is_flag=True, help="Read from one member. Needs no quorum, but may be out of date.")
 @_json_option
-@_with_client
+@_with_reader
 async def get(
     client: Coordination, key: str, prefix: bool, keys_only: bool, revision: int, serializable: bool, json: bool
 ) -> None:
@@ -68,7 +82,7 @@ async def get(
     "--lease", metavar="ID", help="Delete the key when this lease ends. ID is decimal, or hexadecimal with 0x."
 )
 @_guarded_option
-@_with_client
+@_with_writer
 async def put(client: Coordination, key: str, value: str | None, lease: str | None, guarded: bool) -> None:
     """Write VALUE to KEY. Without VALUE, standard input is written. Prints the revision."""
     data = sys.stdin.buffer.read() if value is None else os.fsencode(value)
@@ -84,7 +98,7 @@ async def put(client: Coordination, key: str, value: str | None, lease: str | No
 @click.argument("key")
 @click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")
 @_guarded_option
-@_with_client
+@_with_writer
 async def remove(client: Coordination, key: str, prefix: bool, guarded: bool) -> None:
     """Delete KEY. Prints the number of deleted keys."""
     name = os.fsencode(key)
@@ -101,7 +115,7 @@ async def remove(client: Coordination, key: str, prefix: bool, guarded: bool) ->
 @click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")
 @click.option("--from", "start", type=click.IntRange(min=1), help="Start at this revision. [default: now]")
 @_json_option
-@_with_client
+@_with_reader
 async def watch(client: Coordination, key: str, prefix: bool, start: int | None, json: bool) -> None:
     """Print each change of KEY until Ctrl-C: PUT or DELETE, the key and the value, separated by tabs.
 

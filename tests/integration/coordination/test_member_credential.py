@@ -54,6 +54,12 @@ def test_commands_find_the_token_from_the_address_of_the_member(balancer: Balanc
     assert not balancer.shows_secret("")
 
 
+def test_a_wider_prefix_shows_the_balancers_keys_but_does_not_delete_them(balancer: Balancer) -> None:
+    address = f"127.0.0.1:{balancer.client}"
+    assert cluster(address, "kv", "del", "--prefix", "/").returncode == 0
+    assert "/balancer/sessions" in cluster(address, "kv", "get", "--keys-only", "--prefix", "/balancer").stdout
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another account")
 def test_another_account_has_its_own_keys_and_learns_what_it_lacks(balancer: Balancer) -> None:
     address = f"127.0.0.1:{balancer.client}"
