@@ -165,3 +165,14 @@ def test_a_reload_switches_it_on_and_off_without_showing_the_url(virtual: Virtua
     virtual.advance(60)
     assert receiver.told() == [(1, 0)]
     assert "SECRET" not in repr((answers, virtual.events()))
+
+
+def test_teams_gets_cards_and_the_test_fails_for_another_format(virtual: VirtualDaemon, receiver: Receiver) -> None:
+    path = "workflows/1/triggers/manual/paths/invoke"
+    virtual.start(file().replace("hooks/SECRET", path))
+    assert virtual.admin("/api/v1/notify/test", "POST", {})["format"] == "teams"
+    virtual.backends()[0].crash()
+    virtual.advance(120)
+    assert [len(each["attachments"]) for each in receiver.messages] == [1, 1]
+    virtual.reload(file("format: json").replace("hooks/SECRET", path))
+    assert "Teams does not show" in str(virtual.admin("/api/v1/notify/test", "POST", {}, error=409))

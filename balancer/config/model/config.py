@@ -50,8 +50,12 @@ class Metrics(Struct, frozen=True, kw_only=True):
     bind: tuple[Bind, ...]
 
 
+type NotifyFormat = Literal["json", "teams", "discord", "google_chat"]
+
+
 class Notify(Struct, frozen=True, kw_only=True):
     url: str  # a secret
+    format: Literal["auto", "json", "teams", "discord", "google_chat"] = "auto"
     after: float = 30.0
     ca: str | None = None
 

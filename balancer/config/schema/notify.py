@@ -5,7 +5,7 @@ from urllib.parse import urlsplit
 
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, key
-from balancer.config.schema.fields import FilePath, duration, of
+from balancer.config.schema.fields import FilePath, choice, duration, of
 
 _EXAMPLE = "https://chat.example.com/hooks/KEY"
 
@@ -35,9 +35,15 @@ class Notify(Base):
     short: ClassVar[str] = "url"
 
     url: Annotated[str, of("URL", _webhook)] = key(
-        description="Webhook that gets each message as JSON, such as one of Slack or Mattermost. It is a secret, so "
-        "take it from an environment variable. A user and a password in it are sent as basic auth.",
+        description="Webhook that gets each message as JSON, such as one of Slack, Mattermost, Teams, Discord or "
+        "Google Chat. It is a secret, so take it from an environment variable. A user and a password in it are sent as "
+        "basic auth.",
         example=_EXAMPLE,
+    )
+    format: Annotated[str, choice("auto", "json", "teams", "discord", "google_chat")] = key(
+        "auto",
+        description="Format of the messages. json suits Slack, Mattermost and your own programs. auto: the URL shows "
+        "the service, and unknown ones get json.",
     )
     after: Annotated[float, duration("0s", "24h")] = key(
         "30s", description="Time for which a problem must last. 30s: the restart of a backend is over sooner."

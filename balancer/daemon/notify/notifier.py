@@ -21,6 +21,7 @@ from balancer.config.model import Notify
 from balancer.daemon.handover.takeover_messages import Past
 from balancer.daemon.notify import message
 from balancer.daemon.notify.news import Episode, Episodes, News
+from balancer.daemon.notify.services import format_of, service_of
 from balancer.daemon.notify.webhook import WebhookError, post
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -95,8 +96,9 @@ class Notifier:
 
     async def _tell(self, settings: Notify, news: News) -> None:
         self._sending = news
+        body = message.about(socket.gethostname(), news.began.values(), news.ended.values(), format_of(settings))
         try:
-            await post(settings, message.about(socket.gethostname(), news.began.values(), news.ended.values()))
+            await post(settings, body)
         except WebhookError as error:
             if settings is self._settings:
                 self._plan_retry(error, news)
@@ -137,14 +139,20 @@ class Notifier:
             raise RefusedChangeError(
                 'the configuration in use has no `notify`; add notify: "${CHAT_WEBHOOK}", and reload'
             )
+        form = format_of(settings)
         try:
-            await post(settings, message.for_test(socket.gethostname()))
+            await post(settings, message.for_test(socket.gethostname(), form))
         except WebhookError as error:
             if settings is self._settings:
                 self._note_error(error)
             raise OutOfReachError(str(error)) from None
         self._note_success()
-        return json_response({"sent": True})
+        if form != "teams" and service_of(settings.url) == "teams":
+            raise RefusedChangeError(
+                f"the message was sent, but Teams does not show the format {form}; "
+                "remove `notify.format`, unless a workflow of your own reads the message"
+            )
+        return json_response({"sent": True, "format": form})
 
     # ---- upgrades
 

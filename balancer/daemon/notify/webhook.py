@@ -5,7 +5,6 @@ Invariant: no error contains a part of the URL. Redirects are not followed, beca
 
 import asyncio
 import os
-import re
 import ssl
 from base64 import b64encode
 from functools import partial
@@ -18,14 +17,15 @@ from balancer.client.http import Connect, exchange_once
 from balancer.client.tls import Tls
 from balancer.clock import wall
 from balancer.config.model import Notify
+from balancer.daemon.notify.refusals import refusal
+from balancer.daemon.notify.services import format_of, request_target
 from balancer.daemon.outgoing_proxy import proxy_for
 from balancer.errors import BalancerError
 from balancer.protocols.http1.dates import retry_after_seconds
-from balancer.transport.api.http_client import HttpClientError, Response, request_head
+from balancer.transport.api.http_client import HttpClientError, request_head
 
 TIMEOUT: Final = 10.0  # seconds
 BODY_MAX: Final = 1 << 20  # bytes of the answer; some receivers echo the message
-_ERROR_CODE: Final = re.compile(rb"[a-z_]{1,40}")  # as Slack sends it; any other answer may repeat the URL
 
 
 class WebhookError(BalancerError):
@@ -42,13 +42,15 @@ async def post(settings: Notify, body: bytes) -> None:
     try:
         async with asyncio.timeout(TIMEOUT):
             connect = await _connector(url, settings.ca)
-            response = await exchange_once(connect, _head(url, len(body)) + body, body_max=BODY_MAX)
+            head = _head(url, request_target(settings), len(body))
+            response = await exchange_once(connect, head + body, body_max=BODY_MAX)
     except TimeoutError:
         raise WebhookError(f"the webhook does not answer within {TIMEOUT:g} s") from None
     except (HttpClientError, ValueError) as error:
         raise WebhookError(f"the webhook cannot be reached: {_cause(error, url)}") from None
-    if response.status // 100 != 2:
-        raise WebhookError(_refusal(response, settings.url), retry_after_seconds(response.retry_after, wall()))
+    secret = f"{settings.url} {_credentials(url)}"
+    if text := refusal(response.status, response.body, format_of(settings), secret):
+        raise WebhookError(text, retry_after_seconds(response.retry_after, wall()))
 
 
 def _authority(url: SplitResult) -> str:
@@ -65,12 +67,16 @@ async def _connector(url: SplitResult, ca: str | None) -> Connect:
     return Connector(f"{url.scheme}://{_authority(url)}", tls).connect
 
 
-def _head(url: SplitResult, length: int) -> bytes:
+def _credentials(url: SplitResult) -> str:
+    if url.username is None:
+        return ""
+    return b64encode(unquote_to_bytes(f"{url.username}:{url.password or ''}")).decode()
+
+
+def _head(url: SplitResult, target: str, length: int) -> bytes:
     headers = {"content-type": "application/json", "user-agent": f"balancer/{__version__}", "connection": "close"}
-    if url.username is not None:
-        credentials = unquote_to_bytes(f"{url.username}:{url.password or ''}")
-        headers["authorization"] = f"Basic {b64encode(credentials).decode()}"
-    target = (url.path or "/") + (f"?{url.query}" if url.query else "")
+    if credentials := _credentials(url):
+        headers["authorization"] = f"Basic {credentials}"
     return request_head("POST", target, _authority(url), headers.items(), length)
 
 
@@ -79,10 +85,3 @@ def _cause(error: Exception, url: SplitResult) -> str:
     if isinstance(error.__cause__, ssl.SSLCertVerificationError):
         text = text.partition(";")[0] + "; if a private CA has issued it, set `notify.ca`"
     return text.replace(f"'{url.hostname}'", "its host")
-
-
-def _refusal(response: Response, url: str) -> str:
-    text = f"the webhook answers with the status {response.status}"
-    code = response.body.strip()
-    is_harmless = _ERROR_CODE.fullmatch(code) and code.decode() not in url
-    return f"{text} ({code.decode()})" if is_harmless else text

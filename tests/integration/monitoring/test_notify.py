@@ -55,7 +55,9 @@ def test_the_command_reports_what_the_receiver_did_without_the_url(site: Site) -
     refused = site.send_test()
     assert refused.returncode == 1
     assert "the status 404" in refused.stderr
-    assert problems_of(site.daemon, "notify_fails") == ["the webhook answers with the status 404"]
+    assert problems_of(site.daemon, "notify_fails") == [
+        "the webhook answers with the status 404 (Cannot POST /hooks/***_***?key=***_***)"
+    ]
     del site.receiver.scripts[HOOK]
     assert site.send_test().returncode == 0
     [*_, request] = [each for each in site.receiver.seen(HOOK) if b"this is a test" in each.body]
