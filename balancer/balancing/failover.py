@@ -194,11 +194,13 @@ class Request:
     - `is_http`: it is no TCP connection or datagram, so another backend could overwrite its cookies.
     - `login`: the backend at which its connection is logged in, if that backend may get the request.
     - `avoid`: backends that get it only if no other can, because they run another version than its client has.
+    - `in_split`: another pool of its `split` would take it over.
     """
 
     __slots__ = (
         "avoid",
         "homes",
+        "in_split",
         "is_http",
         "key",
         "login",
@@ -222,6 +224,7 @@ class Request:
         is_http: bool = False,
         login: BackendState | None = None,
         avoid: frozenset[BackendState] = NONE,
+        in_split: bool = False,
     ) -> None:
         self.method = method
         self.target = target
@@ -233,6 +236,7 @@ class Request:
         self.is_http = is_http
         self.login = login
         self.avoid = avoid
+        self.in_split = in_split
 
     def page(self) -> bytes:
         return page_of(self.method, self.target)
@@ -728,7 +732,9 @@ class Failover:
         if backend is None or self._attempts != 1:
             return None
         request = self._request
-        return backend if self._pool.sessions.is_at_stake(backend, request.homes, is_http=request.is_http) else None
+        sessions = self._pool.sessions
+        is_at_stake = sessions.is_at_stake(backend, request.homes, is_http=request.is_http, in_split=request.in_split)
+        return backend if is_at_stake else None
 
     def _awaited_absent_home(self) -> BackendState | None:
         """Return the session's backend if it has just left the pool, and the request may still wait for its return."""
@@ -749,6 +755,8 @@ class Failover:
         home = self._failed_home() or self._awaited_absent_home()
         if home is not None:
             return restart.may_wait_out(home.outage, limit, now) and restart.try_join(home.outage, now)
+        if self._request.in_split:
+            return False
         if self._fallback is None:  # a fallback pool takes over after the usual time
             restart.held_back = held_back
         if not restart.may_await_pool(self._state, reason, limit, now):

@@ -72,10 +72,13 @@ class SessionRules:
             return True
         return self._by_header and backend in homes and len(self._state.backends) > 1
 
-    def is_at_stake(self, backend: BackendState, homes: Sequence[BackendState], *, is_http: bool) -> bool:
-        """Whether `backend` has the request's session, and another backend could take that over."""
+    def is_at_stake(
+        self, backend: BackendState, homes: Sequence[BackendState], *, is_http: bool, in_split: bool = False
+    ) -> bool:
+        """Whether `backend` has the request's session, and another backend or pool could take that over."""
         is_home = is_http if self._by_address else backend in homes
-        return is_home and len(self._state.backends) > 1 and _holds_sessions(self._state, backend)
+        has_others = in_split or len(self._state.backends) > 1
+        return is_home and has_others and _holds_sessions(self._state, backend)
 
     def after_failure(self, home: BackendState | None, *, arrived: bool = True, may_restart: bool = False) -> Course:
         """`home` has failed, with the session at stake. `may_restart`: the failure looks like a restart."""

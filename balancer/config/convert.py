@@ -26,7 +26,7 @@ from balancer.config.schema.listeners import BindForm, Listener
 from balancer.config.schema.match import plain_match
 from balancer.config.schema.pools import Backend, BackendsFrom, Pool
 from balancer.config.schema.rate_limits import plain_limits
-from balancer.config.schema.routes import Rewrite, Route
+from balancer.config.schema.routes import Rewrite, Route, Split
 from balancer.config.schema.tables import plain_table
 from balancer.config.schema.tcp_pools import http_pools, pools_of, tcp_pools, udp_pools
 from balancer.config.schema.tokens import plain_jwt, plain_oidc
@@ -98,12 +98,21 @@ def _error_pages(section: ErrorPages | None, base: str) -> model.ErrorPages | No
     return model.ErrorPages(pages=pages, replaced=section.replaced)
 
 
-def _action(route: Route, base: str) -> model.Action:
+def _shares(split: Split, file: File) -> model.SharesAction:
+    """A session by address has no cookie that could name its pool."""
+    action = same(split, model.SharesAction)
+    sections = [file.pools[name].sticky for name in action.serving if name in file.pools]
+    if action.by is None and any(each is not None and each.by == "address" for each in sections):
+        return msgspec.structs.replace(action, by="{client}")
+    return action
+
+
+def _action(route: Route, file: File, base: str) -> model.Action:
     if route.files is not None:
         extension = route.files.default_extension or ""
         return same(route.files, model.FilesAction, base, default_extension=extension, otherwise=route.pool)
     if route.split is not None and route.split.weights:
-        return same(route.split, model.SharesAction)
+        return _shares(route.split, file)
     if route.split is not None:
         return same(route.split, model.SplitAction)
     if route.redirect is not None:
@@ -128,7 +137,7 @@ def _route(route: Route, file: File, base: str) -> model.Route:
         model.Route,
         base,
         match=match,
-        action=_action(route, base),
+        action=_action(route, file, base),
         rewrite=_rewrite(route.rewrite, match.path_regex),
         timeouts={name: getattr(route.timeouts, name) for name in sorted(route.timeouts.model_fields_set)},
         cache=plain_cache(route.cache),

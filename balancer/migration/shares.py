@@ -76,9 +76,9 @@ def write_split(rule: Rule, plan: Plan) -> None:
     shares = shares_of(rule)
     if shares is not None:
         weights = {name: _percent(part) for name, part in sorted(shares.parts.items(), key=lambda each: -each[1])}
-        is_sticky = any("sticky" in plan.pools[name].settings for name in weights if name in plan.pools)
-        by = shares.by or ("{request_id}" if is_sticky else "")  # the original also draws anew for each request
-        rule.action = {SPLIT: {"weights": weights, **present(by=by)}}
+        if any("sticky" in plan.pools[name].settings for name in weights if name in plan.pools):
+            plan.remark("A visitor with a sticky session stays in its pool of a `split`, while that pool has a share.")
+        rule.action = {SPLIT: {"weights": weights, **present(by=shares.by)}}
     elif SPLIT in rule.settings and "pool" in rule.action:
         advice = f"a route with `files` has only one pool, so {rule.action['pool']} gets all requests without a file"
         plan.omit(rule.place or Place(plan.product, 0), advice, Loss.BROKEN)

@@ -57,7 +57,7 @@ def test_a_drained_pool_serves_the_sessions_that_it_keeps(virtual: VirtualDaemon
     virtual.backend("10.0.0.2:80").reply = Reply(body=b"canary")  # a cacheable response would get no cookie
     virtual.start(file("stable: 1, canary: 1", BY_USER, pool="sticky: cookie"))
     visitor = f"X-Visitor: {pools_of_users(virtual, 20).index('canary')}"
-    cookie = virtual.ask("/", visitor).field("Set-Cookie").partition(";")[0]
+    cookie = virtual.ask("/", visitor).all("Set-Cookie")[0].partition(";")[0]
     virtual.admin("/api/v1/pools/canary/backends/10.0.0.2:80", "PATCH", {"state": "drain", "sessions": "keep"})
     assert virtual.ask("/", visitor, f"Cookie: {cookie}").body == b"canary"
     assert virtual.ask("/", visitor).body == b"stable"
@@ -69,7 +69,7 @@ def test_kept_sessions_leave_a_drained_pool_that_fails_its_checks(virtual: Virtu
     canary.reply = Reply(body=b"canary")
     virtual.start(file("stable: 1, canary: 1", BY_USER, pool="sticky: cookie, health_check: /healthz"))
     visitor = f"X-Visitor: {pools_of_users(virtual, 20).index('canary')}"
-    cookie = "Cookie: " + virtual.ask("/", visitor).field("Set-Cookie").partition(";")[0]
+    cookie = "Cookie: " + virtual.ask("/", visitor).all("Set-Cookie")[0].partition(";")[0]
     virtual.admin("/api/v1/pools/canary/backends/10.0.0.2:80", "PATCH", {"state": "drain", "sessions": "keep"})
     assert virtual.ask("/", visitor, cookie).body == b"canary"
     canary.reply = canary.check_reply = failure
@@ -149,3 +149,105 @@ def test_explain_names_the_pool_that_the_daemon_chooses(virtual: VirtualDaemon) 
         found = virtual.admin("/api/v1/explain", "POST", question)
         assert found["pool"]["name"] == pool
         assert f"pool canary 50 %; {{header.X-Visitor}} decides, so the pool {pool} gets" in found["action"]["text"]
+
+
+STICKY = "sticky: cookie"
+
+
+class Browser:
+    def __init__(self, virtual: VirtualDaemon) -> None:
+        self._virtual = virtual
+        self.cookies: dict[str, str] = {}
+        for at, name in enumerate(NAMES, start=1):  # a cacheable response would get no cookie
+            virtual.backend(f"10.0.0.{at}:80").reply = Reply(body=name.encode())
+
+    @property
+    def field(self) -> str:
+        return "Cookie: " + "; ".join(f"{name}={value}" for name, value in self.cookies.items())
+
+    def ask(self, *fields: str, target: str = "/") -> str:
+        response = self._virtual.ask(target, self.field, *fields)
+        for cookie in response.all("Set-Cookie"):
+            name, _, value = cookie.partition(";")[0].partition("=")
+            self.cookies[name] = value
+        return response.body.decode() if response.status == 200 else str(response.status)
+
+    def pools(self) -> set[str]:
+        return {self.ask(f"X-Visitor: {number}") for number in range(12)}
+
+
+def at_canary(virtual: VirtualDaemon) -> Browser:
+    while (browser := Browser(virtual)).ask() != "canary":
+        pass
+    return browser
+
+
+@pytest.mark.parametrize("keys", ["", BY_USER])
+def test_a_session_decides_the_pool_and_new_visitors_follow_the_weights(virtual: VirtualDaemon, keys: str) -> None:
+    virtual.start(file("stable: 3, canary: 1", keys, pool=STICKY))
+    browsers, first = [Browser(virtual) for _ in range(20)], []
+    for browser in browsers:
+        first.append(browser.ask())
+        assert browser.pools() == {first[-1]}
+    assert first.count("canary") == pytest.approx(5, abs=1)
+    virtual.reload(file("stable: 1, canary: 99", keys, pool=STICKY))
+    assert [browser.ask() for browser in browsers] == first
+    assert not virtual.ask("/", browsers[0].field).all("Set-Cookie")
+
+
+@pytest.mark.parametrize("keys", ["", BY_USER])
+def test_a_session_that_has_moved_ignores_its_old_cookie(virtual: VirtualDaemon, keys: str) -> None:
+    def weigh(weights: str) -> None:
+        virtual.reload(file(weights, keys, pool=STICKY))
+
+    virtual.start(file("stable: 1, canary: 1", keys, pool=STICKY))
+    browser = at_canary(virtual)
+    for weights, pool in [("stable: 1, canary: 0", "stable"), ("stable: 0, canary: 1", "canary")] * 2:
+        weigh(weights)
+        assert browser.pools() == {pool}
+        weigh("stable: 1, canary: 1")
+        assert browser.pools() == {pool}
+        question = {"method": "GET", "url": "http://localhost:8080/", "headers": [browser.field]}
+        assert (
+            f"sticky session, so the pool {pool}"
+            in virtual.admin("/api/v1/explain", "POST", question)["action"]["text"]
+        )
+
+
+def test_the_cookie_of_another_route_moves_no_session(virtual: VirtualDaemon) -> None:
+    direct = "routes: [{name: help, match: {path: /help}, pool: stable}, "
+    virtual.start(file("stable: 1, canary: 1", BY_USER, pool=STICKY).replace("routes: [", direct))
+    browser = at_canary(virtual)
+    assert browser.ask(target="/help") == "stable"
+    assert browser.pools() == {"canary"}
+
+
+def test_a_forged_cookie_chooses_no_pool(virtual: VirtualDaemon) -> None:
+    virtual.start(file("stable: 1, canary: 1", pool=STICKY))
+    browser = at_canary(virtual)
+    browser.cookies[next(iter(browser.cookies))] = "A" * 16
+    assert {virtual.ask("/", browser.field).body for _ in range(6)} == {b"stable", b"canary"}
+
+
+def test_a_session_outlasts_an_error_and_a_restart_of_its_only_backend(virtual: VirtualDaemon) -> None:
+    virtual.start(file("stable: 1, canary: 1", pool=STICKY))
+    browser, canary = at_canary(virtual), virtual.backend("10.0.0.2:80")
+    canary.reply = Reply(503)
+    assert browser.ask() == "503"
+    canary.reply = Reply(body=b"canary")
+    canary.crash()
+    call = virtual.begin("/", browser.field)
+    virtual.advance(1)
+    canary.connects = "accept"
+    assert call.wait().body == b"canary"
+
+
+@pytest.mark.parametrize("check", ["", "health_check: /healthz"])
+def test_a_session_leaves_a_dead_pool_for_good(virtual: VirtualDaemon, check: str) -> None:
+    virtual.start(file("stable: 1, canary: 1", pool=f"{STICKY}, {check}"))
+    browser = at_canary(virtual)
+    crash(virtual, "canary")
+    assert browser.pools() == {"stable"}
+    virtual.backend("10.0.0.2:80").connects = "accept"
+    virtual.advance(15)
+    assert browser.pools() == {"stable"}

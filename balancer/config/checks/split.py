@@ -27,7 +27,6 @@ def check_split(route: Route, place: Path, file: File, source: Source, groups: C
             yield source.problem((*place, by_method[0], KEY), f"does not go together with weights; {_FORMS}")
         yield from _weights(split, (*place, "weights"), source)
         yield from _by(split, (*place, "by"), source, groups)
-        yield from _sessions(split, place, file, source)
         yield from _cached_scripts(route, split, (*place, "weights"), file, source)
     elif len(by_method) < 2 and not source.damaged(place):
         missing = {"read": "write", "write": "read", "": "weights"}["".join(by_method)]
@@ -61,14 +60,6 @@ def _by(split: Split, place: Path, source: Source, groups: Collection[str]) -> I
     ours, _ = translated(source.written(place))
     write = ours if any(named(ours)) else 'a value of the request, such as "{client}" or "{cookie.user}"'
     yield source.problem(place, f"{shown(split.by)} is the same for all clients; write {write}")
-
-
-def _sessions(split: Split, place: Path, file: File, source: Source) -> Iterator[Problem]:
-    serving = [name for name, weight in split.weights.items() if weight]
-    sticky = [name for name in serving if name in file.pools and file.pools[name].sticky is not None]
-    if sticky and len(serving) > 1 and not source.given((*place, "by")):
-        message = f"each request is assigned alone, so users leave their sticky sessions in pool {shown(sticky[0])}"
-        yield source.problem(place, f'{message}; add by: "{{client}}", or by: "{{request_id}}" if this is meant')
 
 
 def _cached_scripts(route: Route, split: Split, place: Path, file: File, source: Source) -> Iterator[Problem]:

@@ -113,8 +113,8 @@ class Split(Base):
     by: Text | None = key(
         None,
         description="Text with values of the request, such as {client} or {cookie.user}. With `weights`, requests with "
-        "the same text get the same pool, at all workers and balancers. Unset: each request is assigned alone, which "
-        "gives the most exact shares.",
+        "the same text get the same pool, at all workers and balancers. A sticky session comes first. Unset: each "
+        "request is assigned alone, which gives the most exact shares; {client} if a pool has `sticky: address`.",
     )
 
     @model_validator(mode="before")

@@ -68,6 +68,9 @@ class PoolBackends:
             return None  # only the daemon knows the registered backends
         return self._state.explain(0.0)
 
+    def has_session(self, request: RequestValues) -> bool:
+        return bool(self._homes(request))
+
     def shares(self, request: RequestValues) -> PoolShares:
         """Return the backends with the largest shares. The backend to which the request is bound comes first."""
         pool, state = self.pool, self._state
@@ -150,15 +153,17 @@ class PoolBackends:
         return codes_of(self.pool, self._state, secret, Registry())
 
     def _of_session(self, request: RequestValues) -> BackendState | None:
+        return SessionRules(self.pool.sticky, self._state).home_among(self._homes(request))
+
+    def _homes(self, request: RequestValues) -> list[BackendState]:
         codes = self._codes()
         if codes is None:
-            return None
+            return []
         group = (pool for pool in self._all_pools if pool.sticky and pool.sticky.group_of(pool.name) == codes.group)
         share_sessions(
             [codes, *(PoolBackends(pool, self._running)._codes() for pool in group if pool is not self.pool)]
         )
-        homes = [home for _, home in codes.find(request.head)]
-        return SessionRules(self.pool.sticky, self._state).home_among(homes)
+        return [home for _, home in codes.find(request.head)]
 
 
 def _as_in_file(pool: model.Pool) -> list[tuple[model.ResolvedBackend, Standing]]:

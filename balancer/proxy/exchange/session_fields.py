@@ -19,9 +19,11 @@ class SessionFields(ResponseFilter):
 
     def before_tunnel(self, exchange: Exchange) -> None:
         _add_session_code(exchange, TUNNEL)
+        _add_pin(exchange, TUNNEL)
 
     def intercept(self, exchange: Exchange, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
         _add_session_code(exchange, head.status)
+        _add_pin(exchange, head.status)
         return super().intercept(exchange, head, content, last, trailers)
 
 
@@ -45,4 +47,21 @@ def _add_session_code(exchange: Exchange, status: int) -> None:
         edit = one_after_the_other(edits.edit_response, added)
     else:
         return
+    exchange.replace_edits(for_status(RouteEdits(edits.edit_request, edit, edits.edit_error), status))
+
+
+def _add_pin(exchange: Exchange, status: int) -> None:
+    """Add the edit that tells the client which pool of a `split` has its session (see `split_pins`)."""
+    route, destination, backend = exchange.route, exchange.destination, exchange.attempt.backend
+    if route is None or route.shares is None or destination is None or backend is None:
+        return
+    affinity = destination.pool.affinity
+    codes = None if affinity is None else affinity.codes
+    cookie = route.shares.pins.missing(exchange.head, destination.pool.name)
+    if not cookie or not isinstance(codes, SessionCookies):
+        return
+    secure = exchange.downstream.view(exchange.head).scheme == b"https"
+    added = codes.pin(cookie, exchange.dispatch.picker.session, backend, secure=secure, status=status)
+    edits = exchange.edits
+    edit = one_after_the_other(edits.edit_response, added)
     exchange.replace_edits(for_status(RouteEdits(edits.edit_request, edit, edits.edit_error), status))

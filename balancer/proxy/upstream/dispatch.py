@@ -434,7 +434,7 @@ class Dispatch:
             return False
         upload = self.replay.upload
         held_back = 0.0 if upload is None else upload.delay
-        if requester.destination.can_pass_on() or not self.picker.failover().join_outage(reason, now, held_back):
+        if not self.picker.failover().join_outage(reason, now, held_back):
             return False
         self._note("repeated after a pause: the backends may be restarting")
         requester.open_journal().begin_wait(RESTART, now)

@@ -151,6 +151,7 @@ class Picker:
             is_http=self._replay.request is not None and not self._replay.request.is_tcp,
             login=self._login_backend(pool),
             avoid=NONE if destination is None or destination.side is None else destination.side.others(),
+            in_split=destination is not None and destination.can_pass_on(),
         )
 
     def stream_key(self, pool: PoolPlan, now: float) -> bytes | None:

@@ -184,17 +184,32 @@ class SessionCookies(SessionCodes):
         own = [] if application is None else application.attributes(lines)
         if not own and (is_current or (application is not None and not application.is_in(request))):
             return lines
-        # A 304 sets no cookie, because a cache adds the fields of a 304 to the response that it has stored (RFC
-        # 9111 section 4.3.4). An error sets no cookie, because another backend may give this client a good
-        # response.
-        unfit = status == 304 or status >= 500 or is_for_shared_caches(lines)
-        if unfit and not _SETS_COOKIE.search(lines):
+        if not _may_set_cookie(status, lines):
             return lines
         lines = as_private(lines)
         for attributes in own or [usual]:
             for cookie in cookies:
                 lines += b"\r\nSet-Cookie: " + cookie + attributes
         return lines
+
+    def pin(self, cookie: bytes, sent: bytes, backend: BackendState, *, secure: bool, status: int) -> Edit:
+        """Return the function that sets the pin of a `split`, if the client has a session or the response begins one.
+        It must run after that of `edit`.
+        """
+        line = b"\r\nSet-Cookie: " + cookie + (self._secure_attributes if secure else self._attributes)
+        return partial(_add_pin, line, b"" if sent else self._code_of(backend), status)
+
+
+def _add_pin(line: bytes, needed_code: bytes, status: int, lines: bytes) -> bytes:
+    return as_private(lines) + line if needed_code in lines and _may_set_cookie(status, lines) else lines
+
+
+def _may_set_cookie(status: int, lines: bytes) -> bool:
+    """A 304 sets no cookie, because a cache adds the fields of a 304 to the response that it has stored (RFC 9111
+    section 4.3.4). An error sets no cookie, because another backend may give this client a good response.
+    """
+    unfit = status == 304 or status >= 500 or is_for_shared_caches(lines)
+    return not unfit or _SETS_COOKIE.search(lines) is not None
 
 
 def _code_in(sent: bytes) -> bytes:

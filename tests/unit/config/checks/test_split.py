@@ -1,7 +1,5 @@
 """Mistakes in `split`."""
 
-from contextlib import nullcontext
-
 import pytest
 
 from balancer.config import model
@@ -50,16 +48,7 @@ def test_a_mistake_gets_advice(split: str, message: str) -> None:
     assert message in "\n".join(map(str, refused.value.problems))
 
 
-@pytest.mark.parametrize(
-    ("split", "is_refused"),
-    [
-        ("{weights: {a: 5, sticky: 95}}", True),
-        ('{weights: {a: 5, sticky: 95}, by: "{client}"}', False),
-        ('{weights: {a: 5, sticky: 95}, by: "{request_id}"}', False),
-        ("{weights: {a: 0, sticky: 95}}", False),
-        ("{weights: {a: 5, b: 95, sticky: 0}}", False),
-    ],
-)
-def test_sticky_pools_need_by(split: str, *, is_refused: bool) -> None:
-    with pytest.raises(ConfigError, match=r'leave their sticky sessions.*add by: "') if is_refused else nullcontext():
-        load((FILE % split).encode(), "balancer.yaml", {})
+@pytest.mark.parametrize(("sticky", "by"), [("cookie", None), ("address", "{client}")])
+def test_sticky_pools_need_no_by(sticky: str, by: str | None) -> None:
+    text = FILE.replace("sticky: cookie", f"sticky: {sticky}") % "{weights: {a: 5, sticky: 95}}"
+    assert load(text.encode(), "balancer.yaml", {}).config.routes[0].action.by == by
