@@ -98,7 +98,9 @@ _MISUSE = "Correct the client, or block it with `deny`."
 _PROVIDER = "`balancer status` has the cause and its remedy."
 _PROXY = "Let all senders in `proxy_protocol` of the listener send the PROXY header, or remove them from this key."
 _RATE = "The event `request.over_rate_limit` names the limit. Raise it if the client is wanted."
-_ROLE = "Check why another server got the role. New connections go there."
+_ROLE = (
+    "Check why another server got the role, or returned in a pool with `close_on_failback`. New connections go there."
+)
 _ROUTES = "Add or correct a route. `balancer explain METHOD URL` shows why no route matches."
 _TLS_SETTINGS = "Check `tls` of the listener: `min_version`, the ciphers and the type of the certificate's key."
 

@@ -433,8 +433,10 @@ class PoolState:
     def is_in_use(self, backend: BackendState) -> bool:
         return backend.eligible or (self.overloaded and backend.overflow)
 
-    def is_last_before_backup(self, backend: BackendState) -> bool:
-        """Whether its ejection would move all traffic to the backups."""
+    def serves_alone(self, backend: BackendState) -> bool:
+        """Whether the others only stand by, so that its ejection would move all traffic."""
+        if self.is_ordered:
+            return len(self.backends) > 1 and bool(self.eligible) and self.eligible[0] is backend
         is_last = len(self.eligible) == 1 and self.eligible[0] is backend
         return is_last and any(each.reserve for each in self.backends)
 

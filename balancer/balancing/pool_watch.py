@@ -165,7 +165,7 @@ class PoolWatch:
             lost += totals[2] - last[2]
             if totals[0] > last[0]:
                 latest.append(counters.last_first_byte)
-                if state.is_last_before_backup(backend):
+                if state.serves_alone(backend):
                     state.recent_failures.page_served(page_of(b"", backend.answered_target))
             waiting[backend] = state.loads.own[backend.slot] - backend.answering
         return Sample(max(answers, 0.0), seconds, lost, _without_outlier(waiting), latest)

@@ -205,19 +205,27 @@ def _sticky(pool: Pool, base: str) -> model.Sticky | None:
     return same(pool.sticky, model.Sticky, base, retries_elsewhere=has_written_rule)
 
 
-def _with_defaults_of_first(made: model.Pool, pool: Pool) -> model.Pool:
-    """Two servers of a database must not both get writes. So only what the file asks for moves traffic by a guess."""
+def _with_defaults_of_first(made: model.Pool, pool: Pool, *, is_http: bool) -> model.Pool:
+    """Only one server should get writes. So no single request fails over, unless its connection is refused.
+
+    With TCP and UDP, the balancer cannot tell a failing server from a client that it rejects, so nothing is ejected.
+    """
     replace = msgspec.structs.replace
     if made.retry is not None and pool.retry is not None and "when" not in pool.retry.model_fields_set:
         made = replace(made, retry=replace(made.retry, when=("connect_failure",)))
-    if "outlier_detection" not in pool.model_fields_set:
-        made = replace(made, outlier_detection=model.OutlierDetection(mode="observe"))
+    detection, written = made.outlier_detection, pool.outlier_detection
+    if detection is not None and written is not None:
+        if not is_http and "outlier_detection" not in pool.model_fields_set:
+            detection = replace(detection, mode="observe")
+        if "max_ejected" not in written.model_fields_set:  # idle standbys cannot show that they work
+            detection = replace(detection, max_ejected=1.0)
+        made = replace(made, outlier_detection=detection)
     if made.panic_is_auto:
         made = replace(made, panic_threshold=0.0, panic_is_auto=False)
     return made
 
 
-def _pool(name: str, pool: Pool, base: str) -> model.Pool:
+def _pool(name: str, pool: Pool, base: str, *, is_http: bool) -> model.Pool:
     panic_is_auto = pool.panic_threshold == "auto"
     buffer_requests = pool.buffer_requests
     if buffer_requests == "auto":
@@ -241,14 +249,15 @@ def _pool(name: str, pool: Pool, base: str) -> model.Pool:
         buffer_requests_is_auto=pool.buffer_requests == "auto",
     )
     if made.is_ordered:
-        made = _with_defaults_of_first(made, pool)
+        made = _with_defaults_of_first(made, pool, is_http=is_http)
     if made.protocol == "http2" and made.tls is not None:
         return msgspec.structs.replace(made, tls=msgspec.structs.replace(made.tls, http2=True))
     return made
 
 
 def _pools(file: File, base: str) -> list[model.Pool]:
-    pools = {name: _pool(name, pool, base) for name, pool in file.pools.items()}
+    streams = tcp_pools(file) | udp_pools(file)
+    pools = {name: _pool(name, pool, base, is_http=name not in streams) for name, pool in file.pools.items()}
     for name in udp_pools(file) & pools.keys():
         source = pools[name].backends_from
         if source is not None and source.kubernetes is not None:

@@ -195,6 +195,14 @@ def in_order_at_start(ruling: Ruling, uses: Iterable[tuple[Use, bool]], *, needs
     return EMPTY if needs_role else Ruling(Tier.BACKUP if backup else Tier.PRIMARY, _NOT_KNOWN_BAD)
 
 
+def in_order_when_down(tally: Tally) -> Ruling:
+    """Correct `DOWN` for `strategy: first`, which has no panic. An ejected backend is better than none."""
+    for tier, counts in ((Tier.PRIMARY, tally.primaries), (Tier.BACKUP, tally.backups)):
+        if counts[Use.EJECTED]:
+            return Ruling(tier, _EJECTED, panic=True)
+    return DOWN
+
+
 def _last_resort(tally: Tally, panic_threshold: float) -> Ruling:
     """Choose the backends that serve if none is usable. Only ejected and busy backends may still answer."""
     for tier, counts in ((Tier.PRIMARY, tally.primaries), (Tier.BACKUP, tally.backups)):

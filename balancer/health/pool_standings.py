@@ -21,11 +21,13 @@ from balancer.health.eligibility import (
     Tally,
     Use,
     in_order_at_start,
+    in_order_when_down,
     rule,
     rule_by_role,
     use_of,
     while_terminating,
 )
+from balancer.health.failback import Failback
 from balancer.health.known_backend import (
     Address,
     BackendFacts,
@@ -84,6 +86,7 @@ class PoolStandings:
         self._trials: set[int] = set()
         self._retry: RetryRule | None = None
         self._sessions: PoolSessions | None = None  # only in sticky pools
+        self._failback: Failback | None = None  # only with `close_on_failback`
         self._uses_weights = False
         self._is_ordered = False
         self._has_windows = False
@@ -102,6 +105,11 @@ class PoolStandings:
     @property
     def role(self) -> str | None:
         return self._role
+
+    @property
+    def ends_connections(self) -> bool:
+        """Whether the result of a health check can end open connections."""
+        return self._role is not None or self._failback is not None
 
     @property
     def names(self) -> Set[str]:
@@ -213,6 +221,7 @@ class PoolStandings:
         self._wanted = {entry.name: self._still_wanted(entry, former.get(entry.name, "")) for entry in pool.backends}
         new = self._take_in(backends, now, added=not starting)
         kept = self._known.keys() - {known.slot for known in new}
+        self._failback = Failback(pool, self._known.values()) if pool.close_on_failback else None
         self._slow.keep(kept)
         self._refusals.keep(kept)
         self._slow.reconfigure(pool.slow_start, now)
@@ -367,6 +376,8 @@ class PoolStandings:
         before = known.tracker.state
         became = known.tracker.result(passed, is_needed=self._needs_backend())
         if passed and slot in self._refusals.slots and self._checks_own_port(known):
+            self._refusals.accepted(slot)
+        if became is Health.HEALTHY and self._failback is not None:  # also by a check of another port
             self._refusals.accepted(slot)
         stays_healthy = passed and became is None and known.tracker.in_a_row > 1
         if known.use is Use.BUSY and self._ruling.admits(Use.BUSY, backup=known.backup) and (is_idle or known.was_idle):
@@ -538,6 +549,11 @@ class PoolStandings:
     def _is_usable(self, slot: int) -> bool:
         return self._known[slot].use in (Use.USABLE, Use.TERMINATING)
 
+    def _works(self, slot: int) -> bool:
+        """A half-open backend has not shown that yet."""
+        is_ejected = self._detector is not None and self._detector.is_ejected(slot)
+        return self._known[slot].use is Use.USABLE and not is_ejected and slot not in self._refusals.slots
+
     def _gets_early_trials(self, slot: int) -> bool:
         """Trials cost the clients nothing if a retry hides their failure."""
         if self._is_tested_by_sessions(slot):  # a trial would begin a new session there
@@ -566,7 +582,10 @@ class PoolStandings:
                 return HealthState.BUSY
             return after_failed_checks(needs_role=self._role is not None, unanswered=known.unanswered)
         if known.use is Use.EJECTED:
-            takes_overflow = not known.backup and self._failure_of(known.slot) not in UNREACHABLE
+            # With `first`, its share would be all the traffic.
+            takes_overflow = (
+                not known.backup and not self._is_ordered and self._failure_of(known.slot) not in UNREACHABLE
+            )
             return HealthState.EJECTED if takes_overflow else HealthState.FULLY_EJECTED
         if known.use is Use.BARRED:
             return HealthState.UP
@@ -588,6 +607,7 @@ class PoolStandings:
             pins_sessions=self._sessions is not None and self._sessions.are_pinned and not drained,
             trial_patience=self._trial_patience(known.slot),
             check_timed_out=self._has_windows and known.check_timed_out,
+            superseded=self._failback is not None and known.slot in self._failback.superseded,
         )
 
     def _judge(self, known: KnownBackend, now: float) -> None:
@@ -631,6 +651,8 @@ class PoolStandings:
             ruling = rule(self._tally, self._threshold, is_auto=self._panic_is_auto)
         else:
             ruling = rule_by_role(self._tally)
+        if self._is_ordered and ruling.down:
+            return in_order_when_down(self._tally)
         if not self._is_ordered or not self._tally.checking:
             return ruling
         uses = ((known.use, known.backup) for known in self._known.values())
@@ -642,6 +664,8 @@ class PoolStandings:
         """
         for slot in () if self._sessions is None else self._sessions.take_changes(now):
             self._judge(self._known[slot], now)
+        for slot in () if self._failback is None else self._failback.update(self._works):
+            self._touched[slot] = self._known[slot]
         if not self._touched and self._known:
             return []
         before = self._ruling

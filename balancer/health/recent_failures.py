@@ -77,9 +77,13 @@ class RecentFailures[B: Hashable]:
         if len(self._served_pages) > PAGES_MAX:
             del self._served_pages[next(iter(self._served_pages))]
 
+    def gets_only_one_page(self, backend: B) -> bool:
+        """Call this after `page_failed`. Whether that failing page is all that the backend now gets."""
+        return self._repeats[backend] > MAIN_PAGE
+
     def has_lost_main_page(self, backend: B, page: bytes) -> bool:
         """Call this after `page_failed`. Whether the page has worked, and is all that the backend now gets."""
-        return self._repeats[backend] > MAIN_PAGE and page in self._served_pages
+        return self.gets_only_one_page(backend) and page in self._served_pages
 
     def url_failed(self, url: int, slot: int, now: float) -> bool:
         """Return whether the failure counts against the backend in `slot`."""

@@ -54,6 +54,7 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     - `trial`: this worker sends its next suitable request to the ejected backend, and reports the outcome.
     - `trial_patience`: the seconds for which a trial waits for a request that can be repeated. None means no limit.
     - `check_timed_out`: its last health check got no answer, and its pool limits busy backends.
+    - `superseded`: an earlier backend works, in a pool with `close_on_failback`. When this begins, connections end.
     """
 
     slot: int
@@ -68,6 +69,7 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     trial: bool = False
     trial_patience: float | None = TRIAL_PATIENCE
     check_timed_out: bool = False
+    superseded: bool = False
 
     @property
     def eligible(self) -> bool:

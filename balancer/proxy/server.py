@@ -390,14 +390,16 @@ class ProxyServer(ConnectionServer):
                 exchange.limit_time(CALL_SECONDS if exchange.head_s < 0.0 else 0.0, DRAINED)
 
     def apply_standings(self, changes: Sequence[Standing], down: Sequence[str]) -> None:
-        """Apply the supervisor's decisions. If a backend has lost the role that its pool requires, also end all
-        connections to it. If the health checks of a backend fail, move the requests that wait for its response to other
-        backends. With many clients, this work is spread over several turns of the event loop. O(clients).
+        """Apply the supervisor's decisions. If a backend has lost the role that its pool requires, or is a standby
+        after a failback, also end all connections to it. If the health checks of a backend fail, move the requests that
+        wait for its response to other backends. With many clients, this work is spread over several turns of the event
+        loop. O(clients).
         """
         self.upstream.collecting.before_standings(changes)
+        superseded = self.live.take_superseded(changes)
         self.live.apply_standings(changes, down)
-        lost_role = frozenset(each.slot for each in changes if each.health is HealthState.WRONG_ROLE)
-        failing = [each.slot for each in changes if each.fails_checks]
+        lost_role = frozenset([each.slot for each in changes if each.health is HealthState.WRONG_ROLE] + superseded)
+        failing = [each.slot for each in changes if each.fails_checks] + superseded
         self.udp.leave({slot: ROLE_LOST_IN_TUNNEL if slot in lost_role else BACKEND_UNHEALTHY for slot in failing})
         frozen = frozenset(each.slot for each in changes if each.needs_rescue)
         if frozen:

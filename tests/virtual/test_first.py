@@ -33,13 +33,13 @@ def test_one_backend_serves_through_kills_returns_and_reloads(virtual: VirtualDa
         assert served_by(site, workers) == {heir}
     for returned in (c, b, a):
         site.repair(returned)
-        virtual.advance(CHECKS_SETTLE)
+        virtual.advance(CHECKS_SETTLE if "health_check" in pool else 60)  # an ejection must run out
         assert served_by(site, workers) == {site.name(returned)}
 
 
 @pytest.mark.parametrize("trouble", [Reply(500), Reply(503), RESET, SILENT], ids=["500", "503", "reset", "silent"])
-def test_failing_requests_move_nothing(virtual: VirtualDaemon, trouble: Reply) -> None:
-    site = Site(virtual, 3, CHECKED)
+def test_failing_requests_move_nothing_in_the_mode_observe(virtual: VirtualDaemon, trouble: Reply) -> None:
+    site = Site(virtual, 3, f"{CHECKED}, outlier_detection: {{mode: observe}}")
     site.backends[0].reply = trouble
     calls = []
     for _ in range(60):
@@ -53,7 +53,118 @@ def test_an_error_of_the_second_backend_does_not_send_retries_to_the_third(virtu
     site = Site(virtual, 3, FIRST)
     site.backends[0].crash()
     site.backends[1].reply = Reply(500)
-    assert site.answers(20) == {"500": 20}
+    assert site.answers(4) == {"500": 4}
+
+
+def failures(site: Site, requests: int, target: str = "/graphql", workers: int = 1) -> int:
+    results = []
+    for number in range(requests):
+        results.append(site.ask(target, method="POST", body=b"{}", worker=number % workers))
+        site.virtual.advance(0.1)
+    return sum(map(str.isdigit, results))
+
+
+@pytest.mark.parametrize("trouble", [Reply(500), Reply(503), RESET], ids=["500", "503", "reset"])
+@pytest.mark.parametrize(("workers", "backup"), [(1, False), (1, True), (4, False)])
+@pytest.mark.parametrize("served_before", [0, 8])
+def test_a_standby_takes_over_a_site_with_one_url(virtual, trouble, workers, backup, served_before) -> None:
+    site = Site(virtual, 2, CHECKED, workers=workers, backup=backup)
+    assert failures(site, served_before, workers=workers) == 0
+    site.backends[0].reply = trouble
+    assert failures(site, 100, workers=workers) <= 15 * workers
+    assert failures(site, 600, workers=workers) <= 6  # each return of the primary costs a request or two
+    site.repair(site.backends[0])
+    virtual.advance(60)
+    assert served_by(site, workers) == {"a"}
+
+
+def test_a_third_backend_takes_over_from_two_that_fail(virtual: VirtualDaemon) -> None:
+    site = Site(virtual, 3, FIRST)
+    site.backends[0].reply = site.backends[1].reply = Reply(503)
+    assert site.answers(30) == {"503": 12, "c": 18}
+
+
+def test_a_broken_page_moves_nothing(virtual: VirtualDaemon) -> None:
+    site = Site(virtual, 2, FIRST)
+    site.answer_with(Reply(500), "/report")
+    for _ in range(3):
+        assert site.ask("/") == "a"
+        assert failures(site, 100, "/report") == 100
+    assert not site.backends[1].requests
+
+
+def test_the_traffic_returns_from_a_standby_that_fails_too(virtual: VirtualDaemon) -> None:
+    site = Site(virtual, 2, FIRST)
+    failures(site, 5)
+    site.answer_with(Reply(503))
+    failures(site, 40)
+    site.repair(site.backends[0])
+    assert failures(site, 20) == 0
+
+
+def test_an_ejected_backend_serves_if_no_other_can(virtual: VirtualDaemon) -> None:
+    site = Site(virtual, 2, f"{CHECKED}, outlier_detection: {{base_ejection: 5m}}")
+    a, b = site.backends
+    a.reply = Reply(503)
+    assert site.answers(8) == {"503": 6, "b": 2}
+    site.repair(a)
+    b.crash()
+    virtual.advance(CHECKS_SETTLE)
+    assert served_by(site) == {"a"}
+
+
+def database(keys: str, *, backup: bool = False) -> str:
+    backends = f"[10.0.0.1:3306, {{address: 10.0.0.2:3306, backup: {backup}}}]"
+    return f"listeners: {{db: {{bind: 127.0.0.1:3306, tcp: app}}}}\npools: {{app: {{backends: {backends}, {keys}}}}}"
+
+
+def test_a_pool_for_tcp_ejects_nothing(virtual: VirtualDaemon) -> None:
+    virtual.start(database(FIRST))
+    primary, standby = virtual.backends()
+    primary.crash()
+    for _ in range(10):
+        virtual.ask()
+    primary.connects = "accept"
+    virtual.ask()
+    assert (len(primary.requests), len(standby.requests)) == (1, 10)
+
+
+@pytest.mark.parametrize("closes", [True, False])
+@pytest.mark.parametrize(("keys", "backup"), [(FIRST, False), ("", True)])
+@pytest.mark.parametrize(
+    ("check", "outage"), [("/up", CHECKS_SETTLE), ("/up", 0), ("{path: /up, port: 9200}", CHECKS_SETTLE), ("", 0)]
+)
+def test_a_failback_can_close_the_connections_of_the_standby(virtual, closes, keys, backup, check, outage) -> None:
+    checked = virtual.backend("10.0.0.1:9200")
+    virtual.backend("10.0.0.2:9200")
+    health_check = f"health_check: {check}, " if check else ""
+    text = database(f"close_on_failback: {closes}, {health_check}{keys}", backup=backup)
+    virtual.start(text)
+    primary = virtual.backend("10.0.0.1:3306")
+    virtual.backend("10.0.0.2:3306")
+    virtual.advance(CHECKS_SETTLE)
+    primary.crash()
+    checked.crash()
+    client = virtual.connect()
+    virtual.advance(outage + 0.1)
+    virtual.reload(text.replace("close_on", "queue_max: 7, close_on"))
+    assert client.is_quiet()
+    primary.connects = checked.connects = "accept"
+    if not check:
+        virtual.ask()
+    virtual.advance(CHECKS_SETTLE)
+    assert len(virtual.log(reason="role_lost_in_tunnel")) == closes
+
+
+def test_connections_that_spill_over_are_not_closed(virtual: VirtualDaemon) -> None:
+    site = Site(virtual, 2, f"{CHECKED}, close_on_failback: true", each="max_connections: 1")
+    virtual.advance(CHECKS_SETTLE)
+    site.answer_with(Reply(after=20), "/slow")
+    calls = [virtual.begin("/slow", method="POST") for _ in range(2)]
+    virtual.advance(1)
+    site.change("b", weight=2)
+    site.reload(2, f"{CHECKED}, close_on_failback: true, queue_max: 7", each="max_connections: 1")
+    assert [call.wait().status for call in calls] == [200, 200]
 
 
 def test_a_written_retry_rule_applies(virtual: VirtualDaemon) -> None:

@@ -174,6 +174,9 @@ def _weights(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:
 
 def _order(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:
     if pool.strategy != "first":
+        if pool.close_on_failback and pool.backends_from is None and not any(each.backup for each in pool.backends):
+            message = "has no effect without a standby; add a backend with backup: true, or write strategy: first"
+            yield source.problem((*place, "close_on_failback"), message, warning=True)
         return
     if pool.slow_start is not None:
         message = "has no effect with the strategy first, which never divides traffic; remove it"

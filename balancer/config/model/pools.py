@@ -137,6 +137,7 @@ class Pool(Struct, frozen=True, kw_only=True):
     backends: tuple[Backend, ...] = ()
     backends_from: BackendsFrom | None = None
     ordered_backups: bool = False
+    close_on_failback: bool = False
     timeouts: PoolTimeouts = PoolTimeouts()
     body_idle_is_written: bool = False  # it then applies to event streams, too
     keepalive: Keepalive = Keepalive()

@@ -320,6 +320,12 @@ class Pool(Base):
         description="Use only the first usable `backup` in the order of the file, as HAProxy does. `strategy: first` "
         "always does that. false: all backups serve together, as in nginx, because one may not carry the load.",
     )
+    close_on_failback: Boolean = key(
+        False,
+        description="Close the connections to standbys when an earlier backend returns, so that only one server has "
+        "clients. Standbys are backups, and the later backends of `strategy: first`. false: open connections stay, "
+        "so no client is interrupted.",
+    )
     timeouts: PoolTimeouts = key(PoolTimeouts, description="Time limits for backends.")
     keepalive: Keepalive = key(
         Keepalive,

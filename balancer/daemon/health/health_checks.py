@@ -144,13 +144,17 @@ class HealthChecks:
             await asyncio.sleep(TICK)
 
     async def run_for_roles(self) -> None:
-        """Probe only the pools with a role until cancelled. Call this after `run` was cancelled.
+        """Probe only the pools with a role or `close_on_failback` until cancelled. Call this after `run` was cancelled.
 
         After an upgrade, the old daemon may still have connections for hours. A connection must end when its backend
         loses its role. Pools whose backends change later are probed too, or their new backends would get no work.
         """
         checks = self._checks | self._leaving.checks
-        for_roles = {slot: check for slot, check in checks.items() if check.health_check.role is not None}
+        for_roles = {
+            slot: check
+            for slot, check in checks.items()
+            if check.health_check.role is not None or self._states.ends_connections(slot)
+        }
         self._schedule = self._new_schedule()  # the old schedule may still be ending its probes
         self._schedule.configure(for_roles)
         await self.run()

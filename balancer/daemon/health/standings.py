@@ -302,9 +302,13 @@ class Standings:
             self._unreachable(slot)
         if health_events:
             self._happened(place.pool, health_events)
-            is_urgent = place.pool.role is not None or any(event.kind in _RULINGS for event in health_events)
+            is_urgent = place.pool.ends_connections or any(event.kind in _RULINGS for event in health_events)
             if is_urgent or not self._sent_since_tick:
                 self._send()
+
+    def ends_connections(self, slot: int) -> bool:
+        place = self._places.get(slot)
+        return place is not None and place.pool.ends_connections
 
     def set_live(
         self,

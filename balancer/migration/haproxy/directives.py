@@ -356,7 +356,7 @@ SERVER: Final = Directives(
     translated=names(
         "alpn backup ca-file check check-sni check-ssl cookie crt disabled enabled fall fastinter inter maxconn "
         "no-backup no-check no-check-ssl no-send-proxy no-send-proxy-* no-ssl no-verifyhost on-marked-down port proto "
-        "ciphers no-renegotiate renegotiate "
+        "ciphers no-renegotiate on-marked-up renegotiate "
         "error-limit proxy-v2-options resolvers rise send-proxy send-proxy-* slowstart sni ssl verify verifyhost weight"
     ),
     needless={
@@ -388,7 +388,6 @@ SERVER: Final = Directives(
         "log-proto": "the balancer does not forward logs",
         **with_one_reason("maxqueue minconn strict-maxconn", "a backend has one fixed limit, and its pool one queue"),
         **with_one_reason("interface source usesrc", _TRANSPARENT),
-        "on-marked-up": "connections to a backup stay until they end",
         "set-proxy-v2-tlv-fmt": "the PROXY protocol reports only addresses",
         "tcp-md5sig": "connections have no signatures",
     },

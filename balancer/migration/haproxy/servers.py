@@ -83,6 +83,7 @@ def pool_of(section: Section, tls: TlsReader, port: int, plan: Plan, *, tcp: boo
         backends.append({"name": "dispatch", "address": use(*line.args[:1])})
     settings = _strategy(section, backends, plan, tcp=tcp)
     _order(section, list(zip([line for line, _ in servers], backends, strict=False)), settings, plan, tcp=tcp)
+    settings |= _failback(servers, backends)
     settings["backends"] = backends
     if len(backends) == 1 and len(backends[0]) == 2:
         settings["backends"] = [backends[0]["address"]]
@@ -149,6 +150,16 @@ def _order(
     if all("backup" in each for _, each in servers):  # a pool needs a regular backend
         for _, each in backups[:1] if one_backup and backups else servers:
             del each["backup"]
+
+
+def _failback(servers: list[tuple[Line, Options]], backends: list[dict[str, Any]]) -> dict[str, bool]:
+    """HAProxy obeys `on-marked-up` only at regular servers."""
+    closes = False
+    for (_, words), backend in zip(servers, backends, strict=False):
+        if words.get("on-marked-up") == "shutdown-backup-sessions":
+            words.take("on-marked-up")
+            closes = closes or "backup" not in backend
+    return present(close_on_failback=closes and any("backup" in each for each in backends))
 
 
 def _strategy(section: Section, backends: list[dict[str, Any]], plan: Plan, *, tcp: bool) -> dict[str, Any]:

@@ -47,6 +47,7 @@ class LiveStates:
         self._tokens = tokens
         self._deadlines = deadlines
         self._standings: dict[int, Standing] = {}
+        self._superseded: set[int] = set()
         self._down: frozenset[str] = frozenset()
         self._budgets: dict[str, tuple[int, RetryBudget]] = {}  # by pool, with the column in the table of tokens
         self._ticking: set[str] = set()  # the pools whose budgets are not at rest
@@ -187,6 +188,17 @@ class LiveStates:
     def store_standings(self, changes: Iterable[Standing]) -> None:
         """Let the next commit apply `changes` before it wakes the queues. Only `apply_standings` offers trials."""
         self._standings.update((one.slot, msgspec.structs.replace(one, trial=False)) for one in changes)
+
+    def take_superseded(self, changes: Iterable[Standing]) -> list[int]:
+        """Return the slots of the standbys that were not `superseded` before these changes."""
+        slots = []
+        for each in changes:
+            if not each.superseded:
+                self._superseded.discard(each.slot)
+            elif each.slot not in self._superseded:
+                self._superseded.add(each.slot)
+                slots.append(each.slot)
+        return slots
 
     def apply_standings(self, changes: Iterable[Standing], down: Iterable[str]) -> None:
         """Apply the supervisor's decisions about backends. `down` names all pools that are down.

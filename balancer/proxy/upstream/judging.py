@@ -84,19 +84,25 @@ def judge(
 def _is_fault_of_backend(state: PoolState, backend: BackendState, target: bytes, now: float) -> bool:
     """Whether a failed request counts against its backend, and does not just repeat a fault of its URL or page."""
     is_new_url = state.recent_failures.url_failed(url_id(target), backend.slot, now)
-    is_before_backup = state.is_last_before_backup(backend)
-    if not state.is_sticky and not is_before_backup:
+    serves_alone = state.serves_alone(backend)
+    if not state.is_sticky and not serves_alone:
         return is_new_url
     # No other backend shows whether the page works elsewhere. So tell one broken page from a broken backend here.
     page = page_of(b"", target)
     previous = state.recent_failures.page_failed(backend, page)
-    if previous is None and not is_before_backup:
+    if previous is None and not serves_alone:
         return is_new_url
     if previous is not None and page != previous:
         return True
-    if is_before_backup and state.recent_failures.has_lost_main_page(backend, page):
+    if serves_alone and state.recent_failures.has_lost_main_page(backend, page):
         return True
-    return is_new_url and any(page == page_of(b"", each.answered_target) for each in state.backends)
+    if state.is_ordered and state.recent_failures.gets_only_one_page(backend):
+        return not backend.answers() or _was_served_last(state, page)  # it may have been broken from the start
+    return is_new_url and _was_served_last(state, page)
+
+
+def _was_served_last(state: PoolState, page: bytes) -> bool:
+    return any(page == page_of(b"", each.answered_target) for each in state.backends)
 
 
 def _blame(reports: Reports, state: PoolState, backend: BackendState, reason: str, now: float, *, url: int) -> None:

@@ -333,3 +333,17 @@ def test_old_keywords_that_refuse_no_clients_close_nothing(site: Sites) -> None:
     old = "option http-use-htx; bind-process 1; grace 1; redispatch; appsession S len 9 timeout 1h; rsprep ^a b"
     made = site(back=f"{old}; {ONE}", top="global; debug; ssl-load-extra-del-ext")
     assert [route.get("pool") for route in made.routes] == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("primary", "standby", "closes"),
+    [("{0}", "backup", True), ("{0}", "backup {0}", True), ("", "backup {0}", False), ("{0}", "{0}", False)],
+)
+def test_a_returning_server_closes_the_sessions_of_backups(
+    site: Sites, *, primary: str, standby: str, closes: bool
+) -> None:
+    back = f"server a 10.0.0.1:3306 check {primary}; server b 10.0.0.2:3306 check {standby}"
+    made = site(back=back.format("on-marked-up shutdown-backup-sessions"), mode="tcp")
+    [pool] = made.pools.values()
+    assert ("close_on_failback" in pool) == closes
+    assert not made.omissions
