@@ -48,7 +48,7 @@ def _tasks(imported: Imported, audit: Audit, errors: list[str], *, verbose: bool
 
 
 def _is_task(note: Omission) -> bool:
-    return note.loss <= Loss.TASK
+    return note.loss is not Loss.DETAIL
 
 
 def _is_detail(note: Omission) -> bool:

@@ -150,11 +150,10 @@ BLOCKS: Final[Mapping[str, Directives]] = {
         guards={"network_proxy": "backends are reached directly"},
     ),
     "file_server": _table(
-        "browse hide index root",
+        "browse hide index pass_thru root",
         needless={"precompressed": "it is always on"},
         missing={
             "disable_canonical_uris": "folders are redirected to the path with a slash",
-            "pass_thru": "requests without a file get 404",
             "status": "files have the status 200",
         },
         guards={"fs": _DISK},
@@ -294,7 +293,7 @@ The number in each entry is the longest allowed duration in seconds. It is 0 if 
 
 _LOSING: Final = """
 acme_server client_ip_headers get_certificate handle_response import intercept load map method metrics
-on_demand pass_thru php php_server rewrite status templates try_files vars versions
+on_demand php php_server rewrite status templates try_files vars versions
 """
 """If one of these directives is left out, clients lose pages, or cannot use the site."""
 _USUAL: Final = {

@@ -133,7 +133,7 @@ def note_later_uses(each: Directive, where: Match, rules: list[Rule], plan: Plan
     later, page = [rule for rule in rules if not apart(where, rule.match)], "".join(each.args[-1:])
     if each.name == "try_files":
         if any("pool" in rule.action and "files" not in rule.action for rule in later):
-            plan.omit(each.place, "it applies only to files; requests for backends keep their path")
+            plan.omit(each.place, "it applies only to files; requests for backends keep their path", Loss.BROKEN)
         if page.startswith("/") and any(at_path(rule.match, page) not in (None, rule.match) for rule in later):
             plan.omit(each.place, f"later lines for {page} do not apply if it replaces a missing file")
     elif any(re.search(r"\{(?:path|target)\}", rule.action.get("redirect", {}).get("to", "")) for rule in later):

@@ -2,11 +2,13 @@
 
 import os
 import re
+from itertools import product
 from typing import Any, Final
 
 from balancer.migration.caddy.blocks import Directive
 from balancer.migration.caddy.headers import join_fields
 from balancer.migration.caddy.leftovers import leave_out
+from balancer.migration.caddy.second_root import settle
 from balancer.migration.matching import apart, both, change_when, covers
 from balancer.migration.patterns import glob
 from balancer.migration.plan import ACCESS, Loss, Match, Plan, Rule
@@ -70,6 +72,8 @@ def join_with_files(made: list[Rule] | None, rules: list[Rule], match: Match, *,
     behind = [rule for rule in rules if not apart(rule.match, match)]
     if not behind or any({*own.action, *rule.action} != {"files", "pool"} for rule in behind):
         return False
+    if any("files" in own.action and "files" in rule.action for rule in behind):  # one folder would be lost
+        return False
 
     def change(rule: Rule) -> None:
         rule.action = {**rule.action, **own.action}
@@ -98,17 +102,19 @@ def complete(rules: list[Rule], plan: Plan, start: str) -> list[Rule]:
         files = rule.action.get("files")
         if isinstance(files, dict):
             files = rule.action["files"] = {"root": FOLDER, **files}
+            settle(rule, files, FOLDER, plan)
+            roots = [files[key] for key in ("root", "fallback_root") if key in files]
             plan.remark(_DIFFERENCES)
             if files.get("fallback_file", "").endswith(".php") and rule.place is not None:
                 if scripts:
                     files.setdefault("php", scripts)
                 elif "php" not in files:
                     plan.omit(rule.place, f"no directive runs {files.pop('fallback_file')}", Loss.BROKEN)
-            if rule.place is not None and _contains(files["root"], rule.place.file, start):
+            if rule.place is not None and any(_contains(root, rule.place.file, start) for root in roots):
                 files["hide"] = [*files.get("hide", []), os.path.basename(rule.place.file)]  # Caddy hides its own file
             if "listing" in files:
                 _complete_listing(files, plan)
-            hidden = _hidden(files.pop("hide", []), files["root"])
+            hidden = _hidden(files.pop("hide", []), roots)
             if hidden:
                 made.append(rule.copy(both(rule.match, hidden)))
                 made[-1].action, made[-1].settings = {"respond": {"status": 404}}, {}
@@ -132,7 +138,7 @@ def _complete_listing(files: dict[str, Any], plan: Plan) -> None:
         files["listing"] = {"hide": list(dict.fromkeys(names))}
 
 
-def _hidden(patterns: list[str], root: str) -> Match | None:
+def _hidden(patterns: list[str], roots: list[str]) -> Match | None:
     """Return the condition for the paths of hidden files, or None if no files are hidden.
 
     A pattern with a slash is a path on this machine. Any other pattern is a name that can be in any folder. The
@@ -140,11 +146,12 @@ def _hidden(patterns: list[str], root: str) -> Match | None:
     files need no pattern.
     """
     found = []
-    for pattern in patterns:
+    for written, root in product(patterns, roots):
+        pattern = written
         if "/" in pattern:
             comparable = os.path.isabs(pattern) == os.path.isabs(root)
             pattern = os.path.relpath(pattern, root) if comparable else os.path.basename(pattern.rstrip("/*"))
         text = glob(pattern, "[^/]*").replace(r"\?", "[^/]")
         if (not pattern.startswith(".") and not pattern.endswith(".php")) or re.fullmatch(text, ".well-known"):
             found.append(f".*/{text}(?:/.*)?")
-    return Match(path_regex="|".join(found)) if found else None
+    return Match(path_regex="|".join(dict.fromkeys(found))) if found else None

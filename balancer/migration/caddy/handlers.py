@@ -41,6 +41,7 @@ from balancer.migration.caddy.logins import (
 )
 from balancer.migration.caddy.proxy import Proxies
 from balancer.migration.caddy.rate_limits import limit_rates
+from balancer.migration.caddy.second_root import branches, give_root, tested_root
 from balancer.migration.logins import UnsupportedLoginError, refusal
 from balancer.migration.matching import TOO_MANY_RULES, apart, both, change_when, covers, having
 from balancer.migration.path_changes import PathChange
@@ -161,12 +162,41 @@ class Handlers:
             if names != {"cache-control"} or _is_for_missing(scope[matcher]) or not is_plain:
                 return False
             self._apply(each, match, rules, outer, scope)
-        elif not join_with_files(self._final(each, args, match, scope, rules), rules, match, folders=folders):
-            return False
+        else:
+            made = self._with_root(each, rules) if each.name == "root" else self._final(each, args, match, scope, rules)
+            if made is None:
+                return False
+            if each.name == "root" or not join_with_files(made, rules, match, folders=folders):
+                if_found, if_missing = (rules, made) if _is_for_missing(scope[matcher]) else (made, rules)
+                joined = branches(if_found, if_missing, match, tested_root(scope[matcher]))
+                if joined is None:
+                    return False
+                rules[:0] = joined
+                roots = [word for line in inside(tests) if line.name == "root" for word in (line.name, *line.args)]
+                words = [word for word in words if word not in roots]
         if others := [word for word in words if not _USUAL_FILES.fullmatch(word)]:
-            self._plan.omit(tests[0].place, f"only the requested file is tested, without `{' '.join(others)}`")
+            advice = f"only the requested file is tested, without `{' '.join(others)}`"
+            self._plan.omit(tests[0].place, advice, Loss.BROKEN)
         each.is_reached = True
         return True
+
+    def _with_root(self, each: Directive, rules: Rules) -> Rules:
+        """Return `rules` as they would be if the directive `root` applied to all requests."""
+        made = [rule.copy(rule.match) for rule in rules]
+        for rule in made:
+            give_root(rule.action.get("files", {}), folder(each, self._plan))
+        return made
+
+    def _passing_on(self, rule: Rule, each: Directive, behind: Rules) -> Rules:
+        """Return the rules for a `file_server` with `pass_thru`, whose missing files go to the rules `behind`."""
+        later = list(behind)
+        if join_with_files([rule], later, rule.match, folders=True):
+            return _within(rule.match, later)
+        tested = {key: value for key, value in rule.action["files"].items() if key == "root"}
+        joined = branches([rule], behind, rule.match, tested)
+        if joined is None and behind:
+            self._plan.omit(each.place, "`pass_thru` is left out, so requests without a file get 404", Loss.BROKEN)
+        return [*(joined or []), rule]
 
     def _apply(self, each: Directive, match: Match, rules: list[Rule], outer: Match, scope: Scope) -> None:
         """Apply the change of `each` to `rules`. `match` is the condition of `each`, and `outer` that of its block."""
@@ -248,6 +278,8 @@ class Handlers:
             return self._proxy(rule, each, args, behind, scope)
         if name == "file_server":
             rule.action = served(each, args, self._plan)
+            if any(line.name == "pass_thru" for line in each.block):
+                return self._passing_on(rule, each, behind)
         elif name == "redir":
             self._redirect(rule, each, args, scope)
         elif name in ("respond", "error", "abort"):
@@ -332,7 +364,7 @@ class Handlers:
         name = each.name
         if name == "root" and args:
             root = folder(each, self._plan)
-            return lambda rule: rule.action.get("files", {}).setdefault("root", root)
+            return lambda rule: give_root(rule.action.get("files", {}), root)
         if name in ("header", "request_header"):
             return edited(each, args, self._plan)
         if name == "forward_auth":

@@ -453,7 +453,7 @@ def _tcp_settings(rules: list[Rule], section: Section, plan: Plan) -> dict[str, 
         elif pool is None:
             reasons.append((rule, "only the address of a client can decide; write `allow` and `deny`"))
         elif given(rest) and pool == rules[-1].action.get("pool"):
-            plan.omit(rule.place or section.place, _BY_NAME)
+            plan.omit(rule.place or section.place, _BY_NAME, Loss.BROKEN)
         elif given(rest):
             reasons.append((rule, _BY_NAME))
         else:

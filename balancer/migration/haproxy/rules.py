@@ -167,7 +167,7 @@ class Rules:
         if change in self.guards:
             self.answers.append(self.refused(line.place, when, TOO_MANY_RULES))
         else:
-            self.plan.omit(line.place, TOO_MANY_RULES)
+            self.plan.omit(line.place, TOO_MANY_RULES, Loss.BROKEN)
 
     def _parse(
         self, rule: Statement, *, suspect: bool = True, exceeded: Counted | None = None
@@ -186,7 +186,7 @@ class Rules:
         # A condition such as `nbsrv(app) lt 1` applies only while the backend has no servers.
         for name in unknown.servers:
             self.fallbacks.setdefault(name, "" if found else rule.line.args[0])
-        self._note(rule.line, unknown.load)
+        self._note(rule.line, unknown.load, Loss.BROKEN if chooses and found is False else Loss.DETAIL)
         for passed in self._passed.get(rule.chain, ()):
             found = all_of(found, opposite(passed))
         if found is False and unknown.load:
@@ -194,9 +194,9 @@ class Rules:
         rule.line.is_idle |= found is False and suspect and exceeded is None
         return found, unknown
 
-    def _note(self, line: Line, reasons: Iterable[str]) -> None:
+    def _note(self, line: Line, reasons: Iterable[str], loss: Loss = Loss.DETAIL) -> None:
         for reason in reasons:
-            self.plan.omit(line.place, reason)
+            self.plan.omit(line.place, reason, loss)
 
     def _line(self, line: Line) -> None:
         """Read one line. A rule with an unknown action may refuse clients, so its part of the site stays closed."""

@@ -314,7 +314,7 @@ class Locations:
             made = re.sub(r"&?\{query\}", "{map.more_query}", made)
         if unknown:
             advice = f"{unknown[0]} has no counterpart, so this part answers with 503; write a redirect for each value"
-            self.context.plan.omit(each.place, advice)
+            self.context.plan.omit(each.place, advice, Loss.BROKEN)
             return self._rule(match, {"respond": {"status": 503}}, each.place, scope)
         return self._rule(match, {"redirect": {"to": made, "status": status}}, each.place, scope)
 

@@ -153,7 +153,7 @@ def _listener(address: tuple[str, str], sites: list[_Site], context: Context, up
         try:
             hosts = Match() if site is first else server_names.condition(names, others)
         except UnsupportedPatternError as error:
-            context.plan.omit(site.block.place, f"the pattern of server_name has no counterpart: {error}")
+            context.plan.omit(site.block.place, f"the pattern of server_name has no counterpart: {error}", Loss.BROKEN)
             continue
         site.block.is_read = True
         usual_port = any(not each.isdigit() or each in ("80", "443") for _, each in site.listens)

@@ -131,7 +131,7 @@ def _destination(
         found = target(each.args[0])
         if found is None or each.name.startswith("~"):
             advice = "patterns and variables cannot choose a pool; list the names, such as *.example.com"
-            context.plan.omit(each.place, advice)
+            context.plan.omit(each.place, advice, Loss.BROKEN)
         elif each.name == "default":
             made["pool"] = _pool(found, each.place, scope, context, upstreams)
         else:

@@ -99,7 +99,7 @@ def points_of(found: TraefikFiles, plan: Plan) -> dict[str, Point]:
             continue
         address = _ADDRESS.fullmatch(use(entry.settings.get("address", "")))
         if address is None:
-            plan.omit(entry.place, "its address has no port for TCP")
+            plan.omit(entry.place, "its address has no port for TCP", Loss.BROKEN)
             continue
         bind, port = f"{address[1] or '0.0.0.0'}:{address[2]}", address[2]
         is_secure = section(entry.settings, "http.tls") is not None or (name in secure and port != "80")

@@ -19,7 +19,7 @@ from balancer.migration.traefik.points import Point, add_tls, names, points_of, 
 from balancer.migration.traefik.ports import publish
 from balancer.migration.traefik.routers import Routers
 from balancer.migration.traefik.services import join_services
-from balancer.migration.traefik.tcp import add_tcp, plain_routers
+from balancer.migration.traefik.tcp import add_tcp, plain_routers, why_left_out
 from balancer.migration.traefik.udp import add_udp
 from balancer.migration.units import duration, present, seconds
 from balancer.migration.variables import Environment
@@ -68,9 +68,12 @@ def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
             if entry.reason and kind in _NOT_FOR_CLIENTS:
                 plan.omit(entry.place, entry.reason, Loss.BROKEN)
     has_docker = section(found.own.settings, _DOCKER) is not None
+    join_services(found["tcp.services"], "address")
     streams = found["udp.routers"] or plain_routers(found)
     if not (found["http.routers"] or found["http.middlewares"] or streams or has_docker):
-        reasons = ["there is no router in it"]
+        left_out = found["tcp.routers"].values()
+        reasons = [f"{each.place.text} cannot be imported: {why_left_out(each, found)}" for each in left_out]
+        reasons = reasons or ["there is no router in it"]
         reasons += ["settings of Traefik 1 are not read"] * any(key.startswith(_OLD) for key in found.own.settings)
         reasons += [f"the files in {place} {files.why_missing(place)}" for place in found.missing]
         reasons += [each.advice for each in plan.omissions if each.loss is Loss.BROKEN]

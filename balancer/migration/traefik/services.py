@@ -2,6 +2,7 @@
 
 import re
 from fractions import Fraction
+from graphlib import CycleError, TopologicalSorter
 from math import lcm
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -44,7 +45,8 @@ def join_services(services: dict[str, Entry], key: str = "url") -> None:
         for option, value in entry.settings.items()
         if _NAMES_SERVICE.fullmatch(option)
     }
-    for own_name, entry in services.items():
+    for own_name in _inner_first(services):
+        entry = services[own_name]
         listed = _listed(entry.settings, "weighted.services[")
         listed += [{"name": entry.settings[each]} for each in _SINGLE if each in entry.settings]
         members = {each.get("name", "").removesuffix("@file"): _weight(each) for each in listed}
@@ -75,6 +77,18 @@ def join_services(services: dict[str, Entry], key: str = "url") -> None:
                 entry.settings[f"{_SERVER}{index}].{key}"] = url
                 if len(set(weights.values())) > 1:
                     entry.settings[f"{_SERVER}{index}].weight"] = str(weight)
+
+
+def _inner_first(services: dict[str, Entry]) -> list[str]:
+    """Return the names, each after those of the services that it combines. In a cycle, no service has servers."""
+    inner = {
+        name: [value.removesuffix("@file") for key, value in entry.settings.items() if _NAMES_SERVICE.fullmatch(key)]
+        for name, entry in services.items()
+    }
+    try:
+        return [name for name in TopologicalSorter(inner).static_order() if name in services]
+    except CycleError:
+        return list(services)
 
 
 def _can_split(entry: Entry, members: dict[str, int], shared: list[Settings]) -> bool:

@@ -17,7 +17,8 @@ from balancer.migration.traefik.udp import add_pool
 from balancer.migration.units import present
 
 _OF_SERVICE: Final = re.compile(
-    r"loadbalancer\.(?:servers\[\d+\]\.address|healthcheck(?:\.(?:send|expect|port|timeout|(?:unhealthy)?interval))?)"
+    r"loadbalancer\.(?:servers\[\d+\]\.(?:address|weight)"
+    r"|healthcheck(?:\.(?:send|expect|port|timeout|(?:unhealthy)?interval))?)"
 )
 
 
@@ -42,15 +43,21 @@ def _is_plain(router: Entry, found: TraefikFiles) -> bool:
     return bool(own)
 
 
+def why_left_out(router: Entry, found: TraefikFiles) -> str:
+    service = found["tcp.services"].get(_service_of(router))
+    advice = "write a listener with `tcp` for it"
+    return f"{service.reason}; {advice}" if service is not None and service.reason else advice
+
+
 def _service_of(router: Entry) -> str:
-    return router.settings["service"].removesuffix("@file")
+    return router.settings.get("service", "").removesuffix("@file")
 
 
 def add_tcp(found: TraefikFiles, plan: Plan) -> None:
     """Call this after the pools for HTTP have their names."""
     for router in found["tcp.routers"].values():
         if not _is_plain(router, found):
-            plan.omit(router.place, "write a listener with `tcp` for it", Loss.BROKEN)
+            plan.omit(router.place, why_left_out(router, found), Loss.BROKEN)
             continue
         service = found["tcp.services"][_service_of(router)]
         pool = add_pool(_service_of(router), service, plan)

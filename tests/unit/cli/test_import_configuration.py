@@ -181,3 +181,10 @@ def test_an_empty_folder_of_includes_does_not_stand_for_the_main_folder(site: Pa
     (tmp_path / "unused.conf").write_text("server { listen 8099; return 204; }")
     site.write_text(f"include {tmp_path}/conf.d/*.conf; {SITE}")
     assert ":8099" not in run(site).stdout
+
+
+def test_a_branch_that_is_left_out_is_a_task(tmp_path: Path) -> None:
+    path = tmp_path / "Caddyfile"
+    path.write_text(":80 {\n@there file\nredir @there /moved\nreverse_proxy 10.0.0.1:80\n}\n")
+    tasks = run(path).stderr.partition("What you must do:")[2].partition("\n\n")[0]
+    assert "redir @there" in tasks
