@@ -83,16 +83,20 @@ class KeySet:
         fitting = [(key, algorithms) for key, algorithms in named if algorithm in algorithms]
         if not fitting:
             raise TokenError(f"the token's `alg` is {shown(algorithm)}, expected one of {shown(named[0][1])}")
-        for key, algorithms in fitting[:TRIED_MAX]:
+        tried = fitting[:TRIED_MAX]
+        unfit = 0
+        for key, algorithms in tried:
             try:
                 payload = self._jws.decode(token, jwt.Key.load(key.key, header["alg"]), algorithms)
                 return msgspec.json.decode(payload, type=dict[str, object])
             except jwt.InvalidSignatureError:
                 continue
             except jwt.InvalidKeyError:
-                raise TokenError(f"the key is too short or unfit for {algorithm}") from None
+                unfit += 1  # a later secret may be long enough
             except jwt.PyJWTError, msgspec.DecodeError, UnicodeDecodeError, RecursionError:
                 raise TokenError("the token's payload is no JSON object") from None
+        if unfit == len(tried):
+            raise TokenError(f"the key is too short or unfit for {algorithm}")
         raise (UnknownKeyError if name is None else SignatureError)("the token's signature is wrong")
 
 

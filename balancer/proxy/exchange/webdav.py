@@ -1,10 +1,11 @@
 """The URLs in the header fields of COPY and MOVE (RFC 4918 sections 10.3 and 10.4), translated like the target."""
 
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from balancer.errors import ProtocolError
 from balancer.proxy.exchange.route_entry import route_for
+from balancer.proxy.upstream.backend_kinds import Kind
 from balancer.routing.destinations import destination_paths, with_backend_urls
 from balancer.routing.path_guards import follow_reroutes
 
@@ -14,12 +15,18 @@ if TYPE_CHECKING:
     from balancer.proxy.exchange.route_plan import RoutePlan
     from balancer.proxy.upstream.request import BackendRequest
 
+_GUNICORN: Final = (Kind.GUNICORN, Kind.GUNICORN_SYNC)
+
 
 def translate_urls(exchange: Exchange, request: BackendRequest, backend: BackendState) -> None:
     if exchange.route is None or not exchange.route.translates:
         return
-    site = (b"http://" if backend.connections.tls is None else b"https://") + request.host
-    client = exchange.downstream.view(exchange.head).authority
+    view = exchange.downstream.view(exchange.head)
+    scheme = b"http" if backend.connections.tls is None else b"https"
+    if backend.connections.kind() in _GUNICORN:  # it gives its application the scheme in X-Forwarded-Proto
+        scheme = view.scheme
+    site = b"%b://%b" % (scheme, request.host)
+    client = view.authority
     request.edit_fields(partial(with_backend_urls, client=client, backend=site, path_for=partial(_path_for, exchange)))
 
 

@@ -1,11 +1,12 @@
 """A function's process behaves like any Python program: its import, its output, its errors and its end."""
 
 import asyncio
+import bz2
 import gzip
+import lzma
 import os
 import pwd
 import socket
-import zlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -103,16 +104,41 @@ atexit.register(delattr, loop, "call_soon_threadsafe")
     assert printed(events) == []
 
 
-@pytest.mark.parametrize(("mode", "line"), [("wb", b"line"), ("wt", "line")])
-def test_a_gzip_file_keeps_its_lines_if_a_thread_remains(events: Events, mode: str, line: bytes | str) -> None:
+@pytest.mark.parametrize(
+    ("library", "line", "is_daemon"),
+    [(gzip, b"line", True), (gzip, "line", True), (bz2, "line", True), (lzma, b"line", True), (lzma, "line", False)],
+)
+def test_a_compressed_file_is_complete_if_a_thread_remains(events, library, line, is_daemon) -> None:
     run(f"""
-file = gzip.open("lines", {mode!r})
+from {library.__name__} import open
+file = open("lines", {"wt" if isinstance(line, str) else "wb"!r})
 def check(request): file.write({line!r})
 
 def idle(): time.sleep(1000)
-threading.Thread(target=idle, daemon=True).start()
+threading.Thread(target=idle, daemon={is_daemon}).start()
 """)
-    assert zlib.decompressobj(16 + zlib.MAX_WBITS).decompress(Path("lines").read_bytes()) == b"line"
+    assert library.decompress(Path("lines").read_bytes()) == b"line"
+    assert [level for level, _ in printed(events)] == ([] if is_daemon else ["warning"])
+
+
+def test_the_gzip_file_of_a_logger_is_complete(events: Events) -> None:
+    run("""
+logging.basicConfig(stream=gzip.open("lines", "wt"), format="%(message)s")
+def check(request): logging.warning("line")
+""")
+    assert gzip.decompress(Path("lines").read_bytes()) == b"line\n"
+    assert printed(events) == []
+
+
+def test_an_object_can_write_to_its_compressed_file_at_its_end(events: Events) -> None:
+    run("""
+class Audit:
+    def __init__(self): self.file = gzip.open("lines", "wb")
+    def __del__(self): self.file.write(b"line")
+audit = Audit()
+def check(request): pass
+""")
+    assert gzip.decompress(Path("lines").read_bytes()) == b"line"
     assert printed(events) == []
 
 

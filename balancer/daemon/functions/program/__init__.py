@@ -5,6 +5,7 @@
 - `server` runs the calls, and `codec` reads and writes their messages.
 - `watchdog` tells stuck calls from slow ones.
 - `streams` prepares the output for the supervisor's log.
+- `compressed_files` closes those that Python would leave incomplete at the exit.
 
 Invariant: this package needs only the standard library of Python 3.9, and its own imports are relative.
 """

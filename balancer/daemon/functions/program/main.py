@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from . import streams
+from . import compressed_files, streams
 from .codec import Codec
 from .server import Server, own_sockets, report
 from .tracebacks import Tracebacks
@@ -64,6 +64,7 @@ def prepare_process(control: socket.socket, listener: socket.socket) -> None:
         os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
     streams.prepare()
     atexit.register(streams.flush_files)  # it runs after the user's handlers
+    atexit.register(compressed_files.close_held)
     atexit.register(streams.let_gzip_files_close)
 
 
@@ -114,6 +115,7 @@ def exit_without_join(exiting: threading.RLock) -> None:
     exiting.acquire()
     streams.write_record(logging.WARNING, f"a thread or task still runs after {JOIN_TIMEOUT:g} s; the process ends")
     atexit._run_exitfuncs()
+    compressed_files.close_all()
     os._exit(0)
 
 

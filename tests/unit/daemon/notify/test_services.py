@@ -6,7 +6,7 @@ from balancer.config.model import Notify
 from balancer.daemon.notify.refusals import refusal
 from balancer.daemon.notify.services import format_of, request_target
 
-FLOW = "workflows/0a1b2c3d/triggers/manual/paths/invoke?api-version=1&sp=%2Ftriggers%2Fmanual%2Frun&sig=Zq8x-Ww7%2BkeyPart9"
+FLOW = "workflows/0a1b2c3d/triggers/manual/paths/invoke?api-version=1&sp=%2Ftriggers&sig=Zq8x-Ww7%2BkeyPart9"
 
 
 @pytest.mark.parametrize(

@@ -57,6 +57,13 @@ def test_a_token_needs_claims_and_a_key_as_long_as_its_hash():
         keys.verify(signed(SECRET * 2, "HS512"))
 
 
+def test_a_short_secret_does_not_hide_a_longer_one():
+    keys = key_set(*(HMACAlgorithm.to_jwk(each, as_dict=True) for each in (SECRET, SECRET * 2)), is_file=True)
+    assert keys.verify(signed(SECRET * 2, "HS512")) == CLAIMS
+    with pytest.raises(SignatureError):
+        keys.verify(signed(SECRET * 3, "HS512"))
+
+
 def test_a_secret_counts_only_in_a_file():
     secret = HMACAlgorithm.to_jwk(SECRET, as_dict=True)
     assert key_set(secret, is_file=True).verify(signed(SECRET, "HS256")) == CLAIMS
