@@ -22,7 +22,7 @@ from balancer.proxy.functions import messages
 
 type Events = list[Any]
 IMPORTS = "import asyncio, atexit, ctypes, gzip, logging, os, threading, time; from balancer.functions import *\n"
-CALL = messages.pack_call("GET\na\n/\n\n\n\r\nName: José".encode(), b"", b"")  # as the first release sends it
+CALL = messages.pack_call("GET\na\n/\n\n\nhttp /  \r\nName: José".encode(), b"", b"")
 
 
 @pytest.fixture(autouse=True)
