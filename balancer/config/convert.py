@@ -215,11 +215,12 @@ def _with_defaults_of_first(made: model.Pool, pool: Pool, *, is_http: bool) -> m
         made = replace(made, retry=replace(made.retry, when=("connect_failure",)))
     detection, written = made.outlier_detection, pool.outlier_detection
     if detection is not None and written is not None:
-        if not is_http and "outlier_detection" not in pool.model_fields_set:
+        is_default = "outlier_detection" not in pool.model_fields_set
+        if is_default and not is_http:
             detection = replace(detection, mode="observe")
-        if "max_ejected" not in written.model_fields_set:  # idle standbys cannot show that they work
+        elif "max_ejected" not in written.model_fields_set:  # idle standbys cannot show that they work
             detection = replace(detection, max_ejected=1.0)
-        made = replace(made, outlier_detection=detection)
+        made = replace(made, outlier_detection=detection, has_detection_of_first=is_default)
     if made.panic_is_auto:
         made = replace(made, panic_threshold=0.0, panic_is_auto=False)
     return made

@@ -97,7 +97,7 @@ class Fingerprints:
             before, digest = self._hashes.get(key, (None, ""))
             # A reload makes all objects anew, and comparing them is far cheaper than hashing them.
             if before is not part and before != part:
-                digest = _hash_of(_in_order(part), {})
+                digest = _hash_of(_in_order(_without_defaults_of_first(part)), {})
                 yield
             hashes[key] = (part, digest)
             by_kind[type(part)].append(digest)
@@ -106,6 +106,14 @@ class Fingerprints:
         pools = sorted(by_kind[model.Pool])
         self._hashes = hashes
         self.latest = _sha256([listeners, routes, pools])[:LENGTH]
+
+
+def _without_defaults_of_first(part: _Part) -> _Part:
+    """These defaults differ between releases, so the hash has those of the first one."""
+    if not isinstance(part, model.Pool) or not part.has_detection_of_first:
+        return part
+    detection = model.OutlierDetection(mode="observe")
+    return msgspec.structs.replace(part, outlier_detection=detection, has_detection_of_first=False)
 
 
 def _in_order(part: _Part) -> _Part:

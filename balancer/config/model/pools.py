@@ -138,6 +138,7 @@ class Pool(Struct, frozen=True, kw_only=True):
     backends_from: BackendsFrom | None = None
     ordered_backups: bool = False
     close_on_failback: bool = False
+    has_detection_of_first: bool = False  # `strategy: first` has chosen `outlier_detection`, which the file lacks
     timeouts: PoolTimeouts = PoolTimeouts()
     body_idle_is_written: bool = False  # it then applies to event streams, too
     keepalive: Keepalive = Keepalive()

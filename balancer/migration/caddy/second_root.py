@@ -32,7 +32,7 @@ def give_root(files: dict[str, Any], root: str) -> None:
 
 def branches(if_found: list[Rule], if_missing: list[Rule], match: Match, tested: dict[str, str]) -> list[Rule] | None:
     """Return the rules for the requests that meet `match`, or None if some cannot have both branches."""
-    made = []
+    made: list[Rule] = []
     for first in _reached(if_found, match):
         where = _narrowed(first.match, match)
         for second in _reached(if_missing, where):

@@ -246,7 +246,7 @@ def test_authorities_of_client_certificates_are_imported(whole, block: str) -> N
         ("file", "respond @some 403", "403"),
         ("file", "error @some 404", "403"),
         ("file /off.html", "respond @some 503", None),  # a notice protects nothing
-        ("not file", "respond @some 404", None),
+        ("not file", "respond @some 410", None),
     ],
 )
 def test_refusals_that_depend_on_files_are_imported_or_reported(

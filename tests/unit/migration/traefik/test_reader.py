@@ -491,7 +491,6 @@ def test_the_cookie_of_a_weighted_service_is_kept(site) -> None:  # type: ignore
         ("[{name: old}, {name: secure}], sticky: {cookie: {name: s}}", "its services have different settings"),
         ("[{name: old}, {name: gone}]", "the service gone in it has no servers"),
         ("[{name: old}, {name: app}]", "the service app in it has no servers"),
-        ("[{name: old}, {name: canary}]", "the service canary in it has no servers"),
     ],
 )
 def test_services_that_cannot_become_one_pool_cause_a_note(site, services: str, reason: str) -> None:  # type: ignore[no-untyped-def]
@@ -499,6 +498,12 @@ def test_services_that_cannot_become_one_pool_cause_a_note(site, services: str, 
     other = '    x: {loadBalancer: {servers: [{url: "http://x"}]}}\n'
     text = text.replace("  routers: {", "  routers: {x: {rule: Host(`x.example`), service: x}, ") + other
     assert reason in site(text).omissions
+
+
+def test_a_service_may_combine_a_weighted_one_that_follows_it(site) -> None:  # type: ignore[no-untyped-def]
+    made = site(SERVICES.format(app="{weighted: {services: [{name: old}, {name: canary}]}}"))
+    assert made.routes[0]["split"]["weights"] == {"old": "50%", "canary": "50%"}
+    assert not made.omissions
 
 
 def test_the_fallback_of_a_failover_service_becomes_a_pool(site) -> None:  # type: ignore[no-untyped-def]
