@@ -21,6 +21,10 @@ lazy from balancer.text_encoding import EncodingError, decoded
 REFUSED = click.ClickException.exit_code
 NOT_REACHED = 2
 _MAY_APPLY = "but the balancer may still carry out this command; `balancer status` shows the result"
+_WHEN_FOUND = (
+    "The token of a local daemon is found if this account may read its file, and if --admin is left out or has the "
+    "first address of `admin.bind`"
+)
 _TIMEOUT = 10.0
 
 
@@ -89,15 +93,15 @@ class RunningDaemon:
             if method == "GET":
                 raise
             raise RefusedError(f"interrupted, {_MAY_APPLY}") from None
-        if answer.status == 401:
-            raise self._token_refusal()
         if answer.status not in good:
-            raise _refusal(self.url, answer)
+            raise self._token_refusal() if answer.status == 401 else _refusal(self.url, answer)
         return answer
 
     def local_token(self) -> str:
         """Return the token that this account can find. Raises the exceptions of `ask`."""
-        self.ask("/api/v1/status")  # only a daemon with a written token refuses this at first
+        answer = self.ask("/api/v1/status", good=(200, 401))  # only a daemon with a written token refuses this
+        if answer.status == 401:
+            raise RefusedError(f"{self.url} has its token in `admin.token_file`. {_WHEN_FOUND}")
         if self._written is not None:
             return self._written.value
         try:
@@ -114,10 +118,7 @@ class RunningDaemon:
             return RefusedError(f"{self.url} requires a token. {self._obstacle}")
         if self.token is not None:
             return RefusedError(f"{self.url} refused the token; check that --token-file names the file of this daemon")
-        return RefusedError(
-            f"{self.url} requires a token; add --token-file FILE. The token of a local daemon is found if this "
-            "account may read its file, and if --admin is left out or has the first address of `admin.bind`"
-        )
+        return RefusedError(f"{self.url} requires a token; add --token-file FILE. {_WHEN_FOUND}")
 
     def _find_token(self) -> bool:
         """Return whether there is a new written token. It can be rotated during a long command."""
