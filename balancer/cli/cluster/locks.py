@@ -16,6 +16,7 @@ from balancer.client.errors import RefusedError
 from balancer.client.holder import Holder
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.responses import KeyValue
+from balancer.cluster.store.users import OWN_PREFIX
 
 _VALUE_MAX = 60  # characters of a leader's value in the table
 
@@ -40,7 +41,11 @@ async def locks(client: Coordination, prefix: str, as_json: bool) -> None:
             click.echo(_as_json(queue))
     elif queues:
         print_plain_table(("name", "holder", "token", "waiters", "key"), list(_rows(queues)))
-        click.echo(_advice(queues))
+        keys = [kv.key for queue in queues for kv in queue.holders]
+        if any(key.startswith(OWN_PREFIX) for key in keys):
+            click.echo(f"\nThe balancers manage the locks below {OWN_PREFIX.decode()} themselves. Leave these alone.")
+        if others := [key for key in keys if not key.startswith(OWN_PREFIX)]:
+            click.echo(_advice(others))
     elif prefix:
         click.echo(f"no lock or election begins with {shown(os.fsencode(prefix))}")
     else:
@@ -63,9 +68,8 @@ def _holder(queue: Queue, kv: KeyValue) -> str:
     return Holder.of(kv).process or value or "unknown"
 
 
-def _advice(queues: Sequence[Queue]) -> str:
+def _advice(keys: Sequence[bytes]) -> str:
     """With several holders, the command has no key, so that nobody frees the wrong lock by copying it."""
-    keys = [kv.key for queue in queues for kv in queue.holders]
     words = ["balancer", "cluster", *written_options(click.get_current_context()), "kv", "del"]
     if any(key.startswith(b"-") for key in keys):
         words.append("--")

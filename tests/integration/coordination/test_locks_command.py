@@ -62,6 +62,7 @@ def test_the_printed_command_frees_a_lock_for_its_waiters(
     first.result(PATIENCE).release()
     assert second.result(PATIENCE).held
     assert stuck.lost.wait(PATIENCE)
+    second.result().release()
 
 
 def test_all_kinds_of_queues_are_listed_and_no_other_keys(
@@ -77,7 +78,7 @@ def test_all_kinds_of_queues_are_listed_and_no_other_keys(
             stack.enter_context(client.semaphore("images", 2))
             stack.enter_context(client.lock("catalog", shared=True))
         for lock in (client.semaphore("images", 2), client.lock("catalog"), client.lock("nightly")):
-            threads.submit(lock.acquire)
+            threads.submit(lock(lambda: None))
         wait_for_keys(client, "", 10)
         found = [json.loads(line) for line in locks(url, "--json").splitlines()]
         table = locks(url)
@@ -86,3 +87,12 @@ def test_all_kinds_of_queues_are_listed_and_no_other_keys(
     assert counts == {"catalog": (2, 1), "images": (2, 1), "leader\x1b": (1, 0), "nightly": (1, 1)}
     assert all(text in table for text in ("leader?", "node-1", "another key below this name", "kv del KEY"))
     assert "\x1b" not in table
+
+
+@pytest.mark.parametrize("url", ["etcd"], indirect=True)  # it needs no credential for these keys
+def test_the_advice_spares_the_balancers_own_locks(url: str, client: blocking.Coordination) -> None:
+    with client.election("/balancer/duties/compaction"):
+        assert "/balancer/duties/compaction" in locks(url)
+        assert "kv del" not in locks(url)
+        with client.lock("deploy") as grant:
+            assert locks(url).endswith(f"kv del {grant.key.decode()}\n")
