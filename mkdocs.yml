@@ -58,6 +58,8 @@ nav:
       - reference/commands.md
       - reference/admin-api.md
       - reference/client.md
+      - reference/cluster-commands.md
+      - reference/cluster-keys.md
       - reference/members.md
       - reference/metrics.md
       - reference/alerts.md

@@ -13,8 +13,8 @@ The client gives these guarantees. docs/reference/client.md explains them.
 - Each change is applied at most once. If the answer of an etcd is lost, the call raises OutcomeUnknownError. The
   embedded cluster recognises a repeated change, so the client repeats it.
 - Only one client holds a lock at a time. This needs two conditions: the clocks run at about the same speed, and the
-  holder checks its lock before it acts. If a condition is not met, the fencing token of the lock still protects the
-  data.
+  holder is not paused. A loss interrupts its block. If a condition is not met, the fencing token of the lock still
+  protects the data.
 """
 
 from typing import TYPE_CHECKING

@@ -2,34 +2,46 @@
 
 import asyncio
 import inspect
+import sys
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
-from functools import wraps
+from functools import partial, wraps
 from types import EllipsisType
-from typing import Any, Literal, cast, overload
+from typing import Any, Literal, NamedTuple, cast, overload
 
 from balancer.client.block import Block, exit_per_block
 from balancer.client.claim import Ahead, Name, oldest, queue_name
 from balancer.client.contender import Contender, Terms
-from balancer.client.errors import (
-    LockLostError,
-    NotAcquiredError,
-)
+from balancer.client.errors import LockLostError, NotAcquiredError
 from balancer.client.grant import Grant
 from balancer.client.holder import SHARED, Holder, printable
-from balancer.client.holdings import Holdings, Task
+from balancer.client.holdings import Holding, Holdings, Owner
+from balancer.client.interruption import TaskInterrupter
 from balancer.client.kv import RANGE, get_prefix
 from balancer.client.lease import Context, Lease
 from balancer.client.loop_local import running_loop
-from balancer.client.retries import log
 from balancer.client.shutdown import Caller
+from balancer.client.statement import find_statement
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import KeyValue, RangeResponse
 
 type Timeout = float | EllipsisType | None
 """The timeout of one acquisition. `...` means that of the lock."""
 
-REMEDIES = "call `release()` on the grant that `acquire()` has returned, or create the lock with `thread_local=False`"
+type Task = asyncio.Task[Any]
+
+
+class Usage(NamedTuple):
+    """How a program uses a lock object. `Coordination.lock` describes the fields."""
+
+    thread_local: bool
+    interrupt: bool
+
+    def updated(self, thread_local: bool | None, interrupt: bool | None) -> Usage:
+        return Usage(
+            self.thread_local if thread_local is None else thread_local,
+            self.interrupt if interrupt is None else interrupt,
+        )
 
 
 def _marked_as_async[T](function: T) -> T:
@@ -58,8 +70,8 @@ class Acquirable[G: Grant]:
     - ClosedError if the client is closed, or the program ends,
     - RefusedError if the cluster refuses the request.
 
-    If entering fails or is cancelled, no key stays in the queue. If the lock was lost inside the block, leaving the
-    block raises LockLostError, unless the block has raised another exception.
+    If entering fails or is cancelled, no key stays in the queue. A loss cancels the code in the block. Leaving the
+    block then raises LockLostError, unless the block has raised another exception.
     """
 
     def __init__(
@@ -71,19 +83,17 @@ class Acquirable[G: Grant]:
         timeout: float | None,
         rejoin: bool = True,
         limit: float = 1,
-        thread_local: bool = True,
+        usage: Usage,
     ) -> None:
         self.name = queue_name(name)
         self._terms = Terms(context, self.name, lease, limit, rejoin)
         self._timeout = timeout
-        self._thread_local = thread_local
+        self._usage = usage
         self._contenders: dict[Contender[G], None] = {}
-        self._holdings = Holdings()
-        # The tasks whose `acquire` has failed since the last one that worked. A `finally` may still call `release`.
-        self._refused: weakref.WeakSet[Task] = weakref.WeakSet()
+        self._holdings = Holdings[G](printable(self.name), thread_local=usage.thread_local)
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self._describe()}>"
+        return f"<{type(self).__name__} {self._describe(self._holdings.count_held())}>"
 
     async def holder(self) -> Holder | None:
         """Return the oldest holder, or None if the lock is free. Raises NotReachedError and RefusedError."""
@@ -110,61 +120,70 @@ class Acquirable[G: Grant]:
         calling_task = asyncio.current_task() if running_loop() else None
 
         async def acquire() -> G | Literal[False]:
-            owner = calling_task or asyncio.current_task()
+            owner = owner_id(calling_task or asyncio.current_task())
             try:
-                return await self._acquire_for(owner, timeout_for(blocking, timeout), None)
-            except NotAcquiredError:
-                if blocking:
+                return (await self._hold(owner, timeout_for(blocking, timeout), is_block=False)).grant
+            except BaseException as error:
+                self._holdings.note_refusal(owner)
+                if blocking or not isinstance(error, NotAcquiredError):
                     raise
                 return False
 
         return acquire()
 
     async def release(self) -> None:
-        """End the grant of the calling task, or else one of another task's `acquire`. Raises LockLostError."""
-        await self._choose_grant(or_block=not self._thread_local).release()
+        """End the grant of the calling task, or else the only one. Raises LockLostError and RuntimeError."""
+        await self._holdings.choose_to_release(owner_id(asyncio.current_task())).release()
 
     def __call__[**P, T](self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
-        """Hold the lock during each call of `function`. It has no grant to check, so a loss cancels it."""
+        """Hold the lock during each call of `function`."""
         if not inspect.iscoroutinefunction(function):
             raise TypeError(f"{function!r} is not a coroutine function; use `async with`, or the blocking client")
 
         @wraps(function)
         async def locked(*args: P.args, **options: P.kwargs) -> T:
-            async with self as grant, grant.while_held():
+            async with self:
                 result: T = await function(*args, **options)
                 return result
 
         return locked
 
     async def __aenter__(self) -> G:
-        return await self._acquire_for(asyncio.current_task(), ..., Block.claim(self))
+        block = Block.claim(self)
+        task = asyncio.current_task()
+        statement = find_statement(sys._getframe(1)) if self._usage.interrupt else None
+        holding = await self._hold(owner_id(task), ..., is_block=True)
+        if block is not None:
+            block.holding = holding
+        if statement is not None and task is not None:
+            holding.interrupter = TaskInterrupter(statement, task)
+            holding.interrupter.watch(holding.grant)
+        return holding.grant
 
     @exit_per_block
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object, block: Block | None = None) -> None:
-        if block is not None and block.end(self):
-            grant = block.grant or self._choose_grant(only_own=self._thread_local)
-        else:
-            grant = self._choose_grant(or_block=True)
+    async def __aexit__(
+        self, kind: object, error: BaseException | None, traceback: object, block: Block | None = None
+    ) -> None:
+        holding = block.holding if block is not None and block.end(self) else None
+        grant, loss = self._holdings.end_block(holding, owner_id(asyncio.current_task()), error)
         try:
             await grant.release()
         except LockLostError:
             if kind is None:
                 raise
+        if loss is not None:
+            raise loss from error
 
     def _new_contender(self, caller: Caller) -> Contender[G]:
         raise NotImplementedError
 
-    async def _acquire_for(self, owner: Task | None, timeout: Timeout, block: Block | None) -> G:
-        task = owner if self._thread_local or block else None
-        caller = Caller(owner_id(task), owner_id(asyncio.current_task()), is_block=block is not None, is_task=True)
-        try:
-            place = await self._contend(timeout, caller)
-        except BaseException:
-            if task is not None and block is None:
-                self._refused.add(task)
-            raise
-        return self._remember(place, block, task)
+    async def _hold(self, owner: Owner, timeout: Timeout, *, is_block: bool) -> Holding[G]:
+        caller = Caller(owner if is_block or self._usage.thread_local else None, owner_id(asyncio.current_task()))
+        grant = await self._contend(timeout, caller)
+        holding = Holding(grant, grant, owner, is_block)
+        self._holdings.add(holding)
+        grant.on_release = partial(self._holdings.remove, grant)
+        return holding
 
     async def _contend(self, timeout: Timeout, caller: Caller) -> G:
         """Acquire a grant that `release` does not know."""
@@ -175,42 +194,7 @@ class Acquirable[G: Grant]:
         finally:
             del self._contenders[contender]
 
-    def _remember(self, place: G, block: Block | None = None, owner: Task | None = None) -> G:
-        grant = self._holdings.add(place, block, owner, is_counted=block is None and self._terms.limit > 1)
-        if block is None:
-            self._refused.clear()
-        else:
-            block.grant = grant
-        return cast("G", grant)
-
-    def _choose_grant(self, *, only_own: bool = False, or_block: bool = False) -> Grant:
-        task = asyncio.current_task()
-        holding = self._holdings.owned_by(task)
-        if holding is None and not only_own and task not in self._refused:
-            holding = self._holdings.next_to_end(or_block=or_block)
-            if holding is not None and self._is_superseded(holding.oldest):
-                log.warning(
-                    "%s stays taken, because this release counts for an earlier grant that was lost or given up; "
-                    "release each grant, best with `grant.release()`",
-                    printable(self.name),
-                )
-        if holding is None:
-            problem = f"{printable(self.name)} cannot be released, because it was not acquired"
-            if self._thread_local and self._holdings.count_held():
-                problem += f" by this task; to release for another, {REMEDIES}"
-            raise RuntimeError(problem)
-        if holding.block is not None:
-            holding.block.grant = None
-        return holding.grant_of(task)
-
-    def _is_superseded(self, oldest: Grant) -> bool:
-        """If a lock has two grants, the older one is lost, although its watch may not have noticed that yet."""
-        held = self._holdings.count_held()
-        if oldest.held:
-            return self._terms.limit == 1 and held > 1
-        return held > 0
-
-    def _describe(self, also_held: int = 0) -> str:
+    def _describe(self, held: int) -> str:
         """This counts only the users of this object, and sends no request."""
         words = [repr(printable(self.name))]
         if self._terms.limit == SHARED:
@@ -218,7 +202,7 @@ class Acquirable[G: Grant]:
         elif self._terms.limit > 1:
             words.append(f"limit={self._terms.limit}")
         words.append(f"ttl={self._terms.lease.ttl}")
-        words.append(f"held={self._holdings.count_held() + also_held}")
+        words.append(f"held={held}")
         words.append(f"waiting={len(self._contenders)}")
         return " ".join(words)
 

@@ -20,10 +20,10 @@ _next_block: ContextVar[Block | None] = ContextVar("next_block", default=None)
 
 
 class Block:
-    """One run of a `with` block. `grant` is None again if the program calls `lock.release()` inside it."""
+    """One run of a `with` block."""
 
     def __init__(self) -> None:
-        self.grant: Any = None
+        self.holding: Any = None
         self._lock: object = None
         self._is_new = True
         self._exit: weakref.ref[partial[object]] | None = None

@@ -9,7 +9,7 @@ from functools import partial
 from random import Random, SystemRandom
 from typing import Self
 
-from balancer.client.acquire import owner_id, timeout_for
+from balancer.client.acquire import Usage, owner_id, timeout_for
 from balancer.client.background import LAST_TRY, Background
 from balancer.client.backup import Backups
 from balancer.client.calls import Calls
@@ -114,16 +114,14 @@ class Coordination(Keys, Members, Backups, Users):
     async def close(self, grace: float | None = None) -> None:
         """Close the client, and mark its locks as lost. Each stays taken until its holder is done, or for its TTL.
 
-        What the calling task, or a task that has ended, has taken with `acquire` is released at once. The call takes
-        at most `grace` seconds. By default, it waits a second for holders in other tasks, and the client's `timeout`
-        for the cluster (0.25 s if the last request got no answer).
+        The call takes at most `grace` seconds. By default, it waits a second for holders in other tasks, and the
+        client's `timeout` for the cluster (0.25 s if the last request got no answer).
         """
-        closer = owner_id(asyncio.current_task())
-        await self._close(grace, closer, finished=closer)
+        await self._close(grace, owner_id(asyncio.current_task()))
 
-    async def _close(self, grace: float | None, closer: Hashable, *, finished: Hashable) -> None:
+    async def _close(self, grace: float | None, closer: Hashable) -> None:
         until = asyncio.get_running_loop().time() + (LAST_TRY if grace is None else grace)
-        announce_close(self._context, finished)
+        announce_close(self._context)
         try:
             await self._background.close(self._endpoints.patience if grace is None else grace)
         finally:
@@ -153,6 +151,7 @@ class Coordination(Keys, Members, Backups, Users):
         shared: bool = False,
         blocking: bool = True,
         thread_local: bool = True,
+        interrupt: bool = True,
     ) -> Lock:
         """Create a lock: `async with client.lock("deploy", ttl=10) as grant`.
 
@@ -161,12 +160,14 @@ class Coordination(Keys, Members, Backups, Users):
         For `delay`, see the class `Lock`.
 
         With `shared`, this is the read side of a read/write lock: readers exclude only holders without `shared`.
-        With `thread_local=False`, a grant of `acquire` belongs to no thread or task, and any may call `release`.
+        With `thread_local=False`, a grant of `acquire` belongs to no thread or task.
+        With `interrupt=False`, a loss does not interrupt the block, which must then check `grant.held`.
         """
         lease = Lease(self._context, ttl, margin)
         timeout = timeout_for(blocking, timeout)
         limit = SHARED if shared else 1
-        return Lock(self._context, name, lease, timeout=timeout, delay=delay, limit=limit, thread_local=thread_local)
+        usage = Usage(thread_local, interrupt)
+        return Lock(self._context, name, lease, timeout=timeout, delay=delay, limit=limit, usage=usage)
 
     def semaphore(
         self,
@@ -177,12 +178,13 @@ class Coordination(Keys, Members, Backups, Users):
         timeout: float | None = None,
         margin: float | None = None,
         thread_local: bool = True,
+        interrupt: bool = True,
     ) -> Lock:
         """Create a lock with up to `limit` holders: `async with client.semaphore("exports", 3) as grant`."""
         if not isinstance(limit, int) or not 1 <= limit < 2**63:
             raise ValueError(f"the limit of a semaphore is a whole number of at least 1, not {limit!r}")
         lease = Lease(self._context, ttl, margin)
-        return Lock(self._context, name, lease, timeout=timeout, limit=limit, thread_local=thread_local)
+        return Lock(self._context, name, lease, timeout=timeout, limit=limit, usage=Usage(thread_local, interrupt))
 
     def election(
         self,
@@ -193,15 +195,15 @@ class Coordination(Keys, Members, Backups, Users):
         timeout: float | None = None,
         margin: float | None = None,
         thread_local: bool = True,
+        interrupt: bool = True,
     ) -> Election:
         """Create an election: `async with client.election("scheduler") as leadership`.
 
         `value` is what `leader()` shows to others, by default this host and process. The other arguments are those of
         `lock`.
         """
-        return Election(
-            self._context, name, value=value, ttl=ttl, timeout=timeout, margin=margin, thread_local=thread_local
-        )
+        usage = Usage(thread_local, interrupt)
+        return Election(self._context, name, value=value, ttl=ttl, timeout=timeout, margin=margin, usage=usage)
 
     def register(self, key: Text, value: Text | Mapping[str, object], *, ttl: float = 10.0) -> Registration:
         """Keep a key while any process that registers it lives: `async with client.register(key, "10.0.0.5:8080")`.

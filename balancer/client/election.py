@@ -2,10 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Self
 
-from balancer.client.acquire import Acquirable, Acquisition, Timeout
+from balancer.client.acquire import Acquirable, Acquisition, Timeout, Usage
 from balancer.client.claim import Claim, Name, oldest
 from balancer.client.contender import Contender, Terms
 from balancer.client.errors import ClosedError, CompactedError, CoordinationError, NotReachedError
@@ -43,9 +43,9 @@ class Campaign(Acquisition[Leadership]):
         *,
         timeout: float | None = None,
         rejoin: bool = True,
-        thread_local: bool = True,
+        usage: Usage,
     ) -> None:
-        super().__init__(context, name, lease, timeout=timeout, rejoin=rejoin, thread_local=thread_local)
+        super().__init__(context, name, lease, timeout=timeout, rejoin=rejoin, usage=usage)
         self._known_by = value
 
     def _new_contender(self, caller: Caller) -> Contender[Leadership]:
@@ -119,9 +119,9 @@ class Election(Acquirable[Leadership]):
         ttl: float = 10.0,
         timeout: float | None = None,
         margin: float | None = None,
-        thread_local: bool = True,
+        usage: Usage,
     ) -> None:
-        super().__init__(context, name, Lease(context, ttl, margin), timeout=timeout, thread_local=thread_local)
+        super().__init__(context, name, Lease(context, ttl, margin), timeout=timeout, usage=usage)
         self._context = context
         self._known_by = value
         self._ttl = ttl
@@ -142,6 +142,7 @@ class Election(Acquirable[Leadership]):
         margin: float | None = None,
         rejoin: bool = True,
         thread_local: bool | None = None,
+        interrupt: bool | None = None,
     ) -> Campaign:
         """Become a candidate, with other settings than those of the election. The block begins when this client leads.
 
@@ -156,7 +157,7 @@ class Election(Acquirable[Leadership]):
             self._known_by if value is None else value,
             timeout=self._timeout if timeout is ... else timeout,
             rejoin=rejoin,
-            thread_local=self._thread_local if thread_local is None else thread_local,
+            usage=self._usage.updated(thread_local, interrupt),
         )
 
     async def run[T](
@@ -167,7 +168,7 @@ class Election(Acquirable[Leadership]):
         ttl: float | None = None,
         margin: float | None = None,
     ) -> T:
-        """Call `function` whenever this client leads. At a loss, cancel it and campaign again.
+        """Call `function` whenever this client leads. At a loss, cancel it and campaign again. `close` cancels it too.
 
         Outages and the election's `timeout` do not end this call. It ends when `function` returns as leader, or raises
         an error of another cause.
@@ -176,7 +177,7 @@ class Election(Acquirable[Leadership]):
         while True:
             with candidacy.attempt():
                 campaign = self.campaign(value, ttl=ttl, timeout=None, margin=margin)
-                async with campaign as leadership, leadership.while_held():
+                async with campaign as leadership, leadership.while_held() if self._usage.interrupt else nullcontext():
                     candidacy.elected(leadership)
                     return await function(leadership)
             await asyncio.sleep(candidacy.pause)

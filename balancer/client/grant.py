@@ -49,6 +49,7 @@ class Grant:
         self.token = token
         self.given_up = False
         self.on_release: Callable[[], None] | None = None  # lets the lock object forget this grant
+        self.guarded_tasks: list[object] = []  # those inside `while_held`
         self._bound_keys = bound_keys
         self._context = context
         self._lease = lease
@@ -108,6 +109,8 @@ class Grant:
     @asynccontextmanager
     async def while_held(self) -> AsyncIterator[None]:
         """Cancel the code inside the block when the grant is lost, and raise LockLostError."""
+        task = asyncio.current_task()
+        self.guarded_tasks.append(task)
         try:
             async with self._lease.while_held():
                 yield
@@ -115,6 +118,8 @@ class Grant:
             if self._lease.lost.is_set():
                 raise self.loss() from None
             raise
+        finally:
+            self.guarded_tasks.remove(task)
 
     def loss(self) -> LockLostError:
         return LockLostError(f"{self.key.decode('utf-8', 'replace')} was lost: {self.why or 'it was given up'}")

@@ -141,7 +141,7 @@ class Lease:
     @property
     def remaining(self) -> float:
         """Seconds until the lease is treated as lost if it is not renewed. This is 0 if the lease is not valid now."""
-        return max(0.0, self._deadline - self._context.clock()) if self.held else 0.0
+        return max(0.0, self.until_deadline()) if self.held else 0.0
 
     async def start(self, *, timeout: float | None = None, reuse: bool = False) -> Self:
         """Request the lease and renew it from then on. `timeout` is in seconds; None means the timeout of the client.
@@ -201,7 +201,8 @@ class Lease:
     async def prolong(self) -> None:
         """Give the keys of a retired lease one more TTL. Raises NotReachedError and RefusedError."""
         self._renewed_at = self._context.clock()
-        await self._keep_alive(None)
+        if await self._keep_alive(None) > 0:
+            self._deadline = self._renewed_at + self.ttl - self.margin
 
     async def revoke(self) -> None:
         """Revoke the lease, which deletes its keys.
@@ -235,7 +236,7 @@ class Lease:
         """Leave a retired lease without keys to the next lock. Returns False if it must be revoked instead."""
         revocation = Cleanup(partial(self._revoke, self.id), "")
         spare = Spare(self.id, self._ttl_asked, self.ttl, self._renewed_at, revocation)
-        is_kept = self._context.spares.keep(spare, self._deadline - self._context.clock())
+        is_kept = self._context.spares.keep(spare, self.until_deadline())
         if is_kept:
             self.id = _RECYCLED
         return is_kept
@@ -303,6 +304,10 @@ class Lease:
         if not self.lost.is_set():
             await asyncio.wait([revoking])
 
+    def until_deadline(self) -> float:
+        """Like `remaining`, but also for a lease that is no longer renewed."""
+        return self._deadline - self._context.clock()
+
     def is_overdue(self) -> bool:
         """Whether the last renewal is so old that the lease may have expired."""
         return self._context.clock() >= self._deadline
@@ -356,7 +361,7 @@ class Lease:
         if self._timer is not None:
             self._timer.cancel()
         if self.held:
-            self._timer = Deadline(self._deadline - self._context.clock(), self._arm)
+            self._timer = Deadline(self.until_deadline(), self._arm)
 
     def _until_renewal(self) -> float:
         """Seconds until the next renewal. They count from the last request, so a slow answer delays nothing."""

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from balancer.client.acquire import Acquisition
+from balancer.client.acquire import Acquisition, Usage
 from balancer.client.claim import Claim, Name
 from balancer.client.contender import Contender, Terms
 from balancer.client.grant import Grant
@@ -36,11 +36,11 @@ class Lock(Acquisition[Grant]):
         timeout: float | None = None,
         delay: float = 0.0,
         limit: float = 1,
-        thread_local: bool = True,
+        usage: Usage,
     ) -> None:
         if delay and limit > 1:
             raise ValueError("a delay needs a lock with one holder, so it does not work with a shared lock")
-        super().__init__(context, name, lease, timeout=timeout, limit=limit, thread_local=thread_local)
+        super().__init__(context, name, lease, timeout=timeout, limit=limit, usage=usage)
         self._delay = delay
 
     def _new_contender(self, caller: Caller) -> Contender[Grant]:

@@ -3,7 +3,7 @@
 Both events announce a loss. The end of the program also revokes all leases, because no work follows. After `close`,
 a holder may still be at work. So its lease is renewed a last time, and the holder revokes it when it is done.
 
-Invariant: `close` revokes no lease whose owner can still be at work.
+Invariant: `close` revokes the lease of no holder, because it cannot know whether the work has ended.
 """
 
 import asyncio
@@ -29,10 +29,7 @@ class Caller(NamedTuple):
 
     owner: Hashable  # its task or thread, or None if the grant belongs to none
     waiter: Hashable  # what waits for the lock; with `asyncio.wait_for`, this can be a task that the owner has started
-    is_block: bool
     keeps: object = None  # what must not be collected while the lock is held
-    is_task: bool = False  # only the end of a task is noticed, not that of a thread
-    has_ended: bool = False
 
 
 class _Entry(NamedTuple):
@@ -52,43 +49,25 @@ def untrack(lease: Lease) -> None:
     _unreleased.pop(lease, None)
 
 
-def disown(lease: Lease) -> None:
-    """Others work under this lease too, so a `close` by its owner must not revoke it."""
-    entry = _unreleased.get(lease)
-    if entry is not None and entry.holder is not None:
-        track(lease, entry.context, entry.holder._replace(owner=None, has_ended=False))
-
-
-def note_owner_ended(lease: Lease) -> None:
-    """The task that has acquired under this lease can no longer release it, so `close` does."""
-    entry = _unreleased.get(lease)
-    if entry is not None and entry.holder is not None and entry.holder.owner is not None:
-        track(lease, entry.context, entry.holder._replace(has_ended=True))
-
-
-def announce_close(context: Context, finished: Hashable) -> None:
-    """Mark all of a client as lost. Release its waiters, and the grants of `finished` and of ended tasks."""
+def announce_close(context: Context) -> None:
+    """Mark all of a client as lost, and release its waiters."""
     _forget_expired()
     # One loss can cause others, so choose the leases first.
     unannounced = {lease: holder for lease, holder in _leases_of(context).items() if lease.why != CLIENT_CLOSED}
     for lease, holder in unannounced.items():
         lease.lose_from_any_thread(CLIENT_CLOSED)
-        if lease.why == CLIENT_CLOSED and _is_at_work(holder, finished):
+        if lease.why == CLIENT_CLOSED and holder is not None:
             context.background.cleanup(_renew_last(lease, context), f"renew {lease.subject}")
         else:
             _revoke(lease, context)
 
 
 async def wait_for_holders(context: Context, closer: Hashable, until: float) -> None:
-    """Wait for other blocks and tasks, because the process or its event loop may end directly after `close`."""
+    """Wait for other threads and tasks, because the process or its event loop may end directly after `close`."""
     now = asyncio.get_running_loop().time
     while now() < until:
         _forget_expired()
-        holders = {lease: holder for lease, holder in _leases_of(context).items() if holder and holder.owner != closer}
-        if orphans := [lease for lease, holder in holders.items() if holder.has_ended]:
-            await asyncio.gather(*(release_after_close(lease, context, until - now()) for lease in orphans))
-            continue
-        if not any(holder.is_block or (holder.is_task and holder.owner) for holder in holders.values()):
+        if all(holder is None or holder.owner in (None, closer) for holder in _leases_of(context).values()):
             return
         await asyncio.sleep(_POLL)
 
@@ -122,12 +101,6 @@ async def release_all(context: Context) -> None:
 def _leases_of(context: Context) -> dict[Lease, Caller | None]:
     entries = _unreleased.copy().items()
     return {lease: entry.holder for lease, entry in entries if entry.context is context and not lease.inherited}
-
-
-def _is_at_work(holder: Caller | None, finished: Hashable) -> bool:
-    if holder is None or holder.has_ended:
-        return False
-    return holder.is_block or holder.owner is None or holder.owner != finished
 
 
 def _revoke(lease: Lease, context: Context) -> None:

@@ -8,6 +8,7 @@ import math
 import sys
 import threading
 import time
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -39,9 +40,17 @@ def start_thread(function: Callable[[], None]) -> None:
         raise OSError(str(error)) from None
 
 
-def caller_id() -> int:
-    """Return the id of the calling thread, or of the greenlet under gevent."""
-    return id(import_module("gevent.hub").getcurrent()) if _uses_gevent() else threading.get_ident()
+def caller_id() -> weakref.ref[Any]:
+    """Return the calling thread, or the greenlet under gevent. A number would not do, because numbers are reused."""
+    return weakref.ref(current_greenlet()[0] if _uses_gevent() else threading.current_thread())
+
+
+def current_greenlet() -> tuple[Any, Any]:
+    """Return the greenlet and its hub. Without gevent, both are None."""
+    if not _uses_gevent():
+        return None, None
+    gevent = import_module("gevent.hub")
+    return gevent.getcurrent(), gevent.get_hub()
 
 
 class ThreadEvent:

@@ -129,11 +129,12 @@ async def lock(
         raise click.UsageError("--shared allows any number of holders; give either --shared or --limit")
     if (rest["shared"] or rest["limit"]) and (delay or once):
         raise click.UsageError("--delay and --once need a lock with one holder; leave out --shared and --limit")
-    times = {"ttl": ttl, "timeout": rest["timeout"], "margin": _margin(ttl, rest["grace"])}
+    # The job stops its processes at a loss. A cancellation could cut their grace period short.
+    settings = {"ttl": ttl, "timeout": rest["timeout"], "margin": _margin(ttl, rest["grace"]), "interrupt": False}
     if rest["limit"]:
-        acquisition = client.semaphore(os.fsencode(name), rest["limit"], **times)
+        acquisition = client.semaphore(os.fsencode(name), rest["limit"], **settings)
     else:
-        acquisition = client.lock(os.fsencode(name), delay=delay, shared=rest["shared"], **times)
+        acquisition = client.lock(os.fsencode(name), delay=delay, shared=rest["shared"], **settings)
     async with updating_members(client):
         mark = None if once is None else Once(client, os.fsencode(name), once)
         return await _hold(client, acquisition, words, grace=rest["grace"], conflict=rest["conflict"], once=mark)
@@ -154,7 +155,7 @@ async def elect(
     known_by = value if value is not None else f"{socket.gethostname()}:{os.getpid()}"
     margin = _margin(ttl, rest["grace"])
     campaign = client.election(os.fsencode(name)).campaign(
-        os.fsencode(known_by), ttl=ttl, timeout=rest["timeout"], margin=margin
+        os.fsencode(known_by), ttl=ttl, timeout=rest["timeout"], margin=margin, interrupt=False
     )
     async with updating_members(client):
         return await _hold(client, campaign, words, grace=rest["grace"], conflict=rest["conflict"])

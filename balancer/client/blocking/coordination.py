@@ -5,7 +5,7 @@ from contextlib import aclosing
 from functools import partial, wraps
 from typing import Any, Concatenate, Self
 
-from balancer.client.acquire import timeout_for
+from balancer.client.acquire import Usage, timeout_for
 from balancer.client.blocking.election import Election, Leadership
 from balancer.client.blocking.lease import Lease, Registration
 from balancer.client.blocking.lock import Grant, Lock
@@ -69,11 +69,8 @@ class Coordination:
         self._portal.close(None)
 
     def close(self, grace: float | None = None) -> None:
-        """Holders see a loss, and waiters get ClosedError. A lock stays taken until its holder is done, or for its TTL.
-
-        What this thread has taken with `acquire` is released at once, unless a signal handler calls this.
-        """
-        self._portal.close(grace, may_be_in_handler=True)
+        """Waiters get ClosedError, and holders see a loss. A lock stays taken until its release, or for its TTL."""
+        self._portal.close(grace)
 
     def lease(self, ttl: float, *, margin: float | None = None) -> Lease:
         return Lease(self._portal, self._client.lease(ttl, margin=margin))
@@ -89,10 +86,11 @@ class Coordination:
         shared: bool = False,
         blocking: bool = True,
         thread_local: bool = True,
+        interrupt: bool = True,
     ) -> Lock:
         timeout = timeout_for(blocking, timeout)
         create = partial(self._client.lock, name, ttl=ttl, timeout=timeout, margin=margin, delay=delay, shared=shared)
-        return Lock(self._portal, create, Grant, thread_local=thread_local)
+        return Lock(self._portal, create, Grant, Usage(thread_local, interrupt))
 
     def semaphore(
         self,
@@ -103,9 +101,10 @@ class Coordination:
         timeout: float | None = None,
         margin: float | None = None,
         thread_local: bool = True,
+        interrupt: bool = True,
     ) -> Lock:
         create = partial(self._client.semaphore, name, limit, ttl=ttl, timeout=timeout, margin=margin)
-        return Lock(self._portal, create, Grant, thread_local=thread_local)
+        return Lock(self._portal, create, Grant, Usage(thread_local, interrupt))
 
     def election(
         self,
@@ -116,9 +115,10 @@ class Coordination:
         timeout: float | None = None,
         margin: float | None = None,
         thread_local: bool = True,
+        interrupt: bool = True,
     ) -> Election:
         create = partial(self._client.election, name, value=value, ttl=ttl, timeout=timeout, margin=margin)
-        return Election(self._portal, create, Leadership, thread_local=thread_local)
+        return Election(self._portal, create, Leadership, Usage(thread_local, interrupt))
 
     def register(self, key: Text, value: Text | Mapping[str, object], *, ttl: float = 10.0) -> Registration:
         return Registration(self._portal, self._client.register(key, value, ttl=ttl))

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from functools import partial
 
 from balancer.client.acquire import Timeout
+from balancer.client.blocking.interruption import call_program
 from balancer.client.blocking.lock import Acquirable, Acquisition, Grant, require_blocking, require_finished
 from balancer.client.blocking.stream import Stream
 from balancer.client.election import Candidacy
@@ -43,11 +44,10 @@ class Election(Acquirable[Leadership]):
         margin: float | None = None,
         rejoin: bool = True,
         thread_local: bool | None = None,
+        interrupt: bool | None = None,
     ) -> Acquisition[Leadership]:
         create = partial(self._lock.campaign, value, ttl=ttl, timeout=timeout, margin=margin, rejoin=rejoin)
-        if thread_local is None:
-            thread_local = self._thread_local
-        return Acquisition(self._portal, create, Leadership, thread_local=thread_local)
+        return Acquisition(self._portal, create, Leadership, self._usage.updated(thread_local, interrupt))
 
     def run[T](
         self,
@@ -57,10 +57,10 @@ class Election(Acquirable[Leadership]):
         ttl: float | None = None,
         margin: float | None = None,
     ) -> T:
-        """Call `function` in this thread whenever this client leads. It must return once `leadership.lost` is set.
+        """Call `function` in this thread whenever this client leads. At a loss, interrupt it and campaign again.
 
-        This call then campaigns again. It ends when `function` returns as leader, or raises an error that no outage
-        caused, or with ClosedError when the client is closed.
+        This call ends when `function` returns as leader, or raises an error that no outage caused, or with ClosedError
+        when the client is closed.
         """
         require_blocking(function)
         candidacy = Candidacy(self.name)
@@ -68,7 +68,7 @@ class Election(Acquirable[Leadership]):
         while True:
             with candidacy.attempt(), campaign as leadership:
                 candidacy.elected(leadership._grant)
-                result = function(leadership)
+                result: T = call_program(function, leadership)
                 require_finished(function, result)
                 return result
             self._portal.wait(partial(asyncio.sleep, candidacy.pause))

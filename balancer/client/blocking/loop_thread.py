@@ -17,6 +17,7 @@ from balancer.client.threads import ThreadEvent, start_thread
 
 type Work[T] = Callable[[], Coroutine[Any, Any, T]]
 
+_IDLE = 0.25  # seconds
 _SKIPS_MAX = 8  # turns of the event loop without a poll; enough to pass an answer on to its caller
 
 _loops: dict[Process, asyncio.AbstractEventLoop] = {}
@@ -37,9 +38,12 @@ class Call[T]:
     def start(self) -> None:
         self._loop.call_soon_threadsafe(self._create_task)
 
-    def run(self) -> T:
-        """Start the work and wait for its result. After an interruption, the work goes on."""
-        self.run_for(None)
+    def run(self, on_idle: Callable[[], None] | None = None) -> T:
+        """Start the work and wait for its result. After an interruption, as by `on_idle`, the work goes on."""
+        self.run_for(None if on_idle is None else _IDLE)
+        while on_idle is not None and not self._done.is_set():
+            on_idle()
+            self._done.wait(_IDLE)
         return self.result()
 
     def run_for(self, timeout: float | None) -> bool:

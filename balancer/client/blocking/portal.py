@@ -6,14 +6,14 @@ and gevent's timeouts are such interruptions.
 
 import asyncio
 import weakref
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from typing import Any, NamedTuple
 
 from balancer.client.background import LAST_TRY, cancel_all
+from balancer.client.blocking.interruption import raise_if_due
 from balancer.client.blocking.loop_thread import Call, Work, is_running
-from balancer.client.blocking.stop_handlers import StopHandlers
 from balancer.client.coordination import Coordination
 from balancer.client.errors import ClosedError, LockLostError
 from balancer.client.lease import Lease
@@ -24,7 +24,7 @@ from balancer.client.threads import caller_id
 
 type Block[T] = AbstractAsyncContextManager[T]
 
-_exiting_threads: dict[Process, int] = {}  # the thread that runs the exit handlers, once the program ends
+_exiting_threads: dict[Process, Hashable] = {}  # the thread that runs the exit handlers, once the program ends
 
 
 class _Entered(NamedTuple):
@@ -38,7 +38,6 @@ class Portal:
     def __init__(self, client: Coordination) -> None:
         self._client = client
         self._closed = False
-        self.stop_handlers = StopHandlers()
         self._blocks: LoopLocal[dict[Block[Any], _Entered]] = LoopLocal(dict)
         self._waits: LoopLocal[set[asyncio.Task[Any]]] = LoopLocal(set)
         finalizer = weakref.finalize(self, _close_unused, client)
@@ -48,12 +47,12 @@ class Portal:
         return Portal, (self._client,)
 
     def call[T](self, work: Work[T]) -> T:
-        """Run work that has a time limit of its own."""
+        """Run work that has a time limit of its own. The loss of a block around the call cancels it."""
         if self._closed:
             raise ClosedError
         call = Call(work)
         try:
-            return call.run()
+            return call.run(raise_if_due)
         except BaseException:
             if is_running():
                 Call(call.cancel).run()
@@ -108,22 +107,19 @@ class Portal:
         """Leave a block, unless `close` has done that, or a parent process entered it."""
         self.finish(partial(self._leave, block))
 
-    def close(self, grace: float | None, *, may_be_in_handler: bool = False) -> None:
-        """After a signal handler, this thread goes on working under what it has taken with `acquire`."""
+    def close(self, grace: float | None) -> None:
         each_step = self._client._endpoints.timeout if grace is None else grace
         patience = 2 * each_step + LAST_TRY  # first, so that a `grace` of a wrong type closes nothing
         self._closed = True
         if not is_running():
             return
-        closer = caller_id()
-        is_interrupted = may_be_in_handler and self.stop_handlers.may_be_running()
-        call = Call(partial(self._close, grace, closer, None if is_interrupted else closer))
+        call = Call(partial(self._close, grace, caller_id()))
         # A signal handler may have interrupted a log handler, for which the loop's thread then waits. The close goes
         # on once we have returned.
         if call.run_for(patience):
             call.result()
 
-    async def _until_closed[T](self, work: Callable[[], Awaitable[T]], caller: int) -> T:
+    async def _until_closed[T](self, work: Callable[[], Awaitable[T]], caller: Hashable) -> T:
         if self._closed or _outlives_program(caller):
             raise ClosedError
         _portals.get().add(self)
@@ -138,9 +134,9 @@ class Portal:
         if self._blocks.get().pop(block, None) is not None:
             await block.__aexit__(None, None, None)
 
-    async def _close(self, grace: float | None, closer: int, finished: int | None) -> None:
+    async def _close(self, grace: float | None, closer: Hashable) -> None:
         await cancel_all(self._waits.get())
-        announce_close(self._client._context, finished)  # leaving the other blocks can take seconds
+        announce_close(self._client._context)  # leaving the other blocks can take seconds
         blocks = self._blocks.get()
         for value, _ in blocks.values():
             if isinstance(value, Lease):
@@ -148,7 +144,7 @@ class Portal:
         with suppress(TimeoutError):
             async with asyncio.timeout(grace):
                 await asyncio.gather(*map(self._leave, blocks))
-        await self._client._close(grace, closer, finished=finished)
+        await self._client._close(grace, closer)
 
     async def _release_all(self) -> None:
         """Unlike `_close`, this leaves the client usable for later exit handlers."""
@@ -162,7 +158,7 @@ def end_thread_at_exit() -> None:
         raise SystemExit
 
 
-def _outlives_program(thread: int) -> bool:
+def _outlives_program(thread: Hashable) -> bool:
     return bool(_exiting_threads) and _exiting_threads.get(this_process(), thread) != thread
 
 

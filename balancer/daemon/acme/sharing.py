@@ -103,8 +103,11 @@ class Sharing:
     # ---- certificates
 
     def turn(self, name: str) -> Lock:
-        """Return the lock for ordering or storing a certificate. Acquiring fails at once if the lock is taken."""
-        return self._link.client.lock(ORDERS + name, ttl=_TTL, timeout=0)
+        """Return the lock for ordering or storing a certificate. Acquiring fails at once if the lock is taken.
+
+        An order goes on after a loss, because it counts against the authority's limits, and `store` is guarded.
+        """
+        return self._link.client.lock(ORDERS + name, ttl=_TTL, timeout=0, interrupt=False)
 
     async def latest(self, name: str) -> str:
         """Return an encrypted certificate from the cluster, or "" if there is none. Raises CoordinationError."""

@@ -63,7 +63,7 @@ class Duties:
 
     async def _campaign(self, duty: str, work: Work, reached: Reached) -> None:
         """Take part in the election for a duty. After winning it, do the work."""
-        election = self._link.client.election(PREFIX + duty)
+        election = self._link.client.election(PREFIX + duty, interrupt=False)  # `_serve` cancels the work
         failure: CoordinationError | None = None
         try:
             async with AsyncExitStack() as held:

@@ -109,7 +109,7 @@ class Locker:
                 self._history.counts[f"no lock: {type(error).__name__}"] += 1
 
     async def _once(self, name: bytes, pace: float) -> None:
-        async with self._client.lock(name, ttl=self._rng.choice(TTLS), timeout=_TIMEOUT) as grant:
+        async with self._client.lock(name, ttl=self._rng.choice(TTLS), timeout=_TIMEOUT, interrupt=False) as grant:
             self._book.granted(name, grant)
             self._history.counts["locks"] += 1
             try:

@@ -110,7 +110,7 @@ class SteadyUse:
         async with self._client() as client:
             while not self._ended:
                 try:
-                    async with client.lock("turn", ttl=10) as grant:
+                    async with client.lock("turn", ttl=10, interrupt=False) as grant:
                         self._holders += 1
                         assert self._holders == 1, "two clients hold the lock"
                         self.tokens.append(grant.token)

@@ -1,12 +1,10 @@
 """Closes its client in or outside a handler of SIGTERM, while it holds a lock. The argument is the URL."""
 
-import asyncio
 import logging
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import partial
 from queue import Queue
 
 from balancer.client import ClosedError, LockLostError, blocking
@@ -48,47 +46,12 @@ def after_acquire() -> None:
         lock.release()
 
 
-class Service:
-    def __init__(self) -> None:
-        self.client = blocking.Coordination(sys.argv[1], timeout=60)
-        self.grant = self.client.lock("l", ttl=600).acquire()
-
-    def stop(self, *_: object) -> None:
-        self.client.close()
-
-    __call__ = stop
-
-
 def outside_the_handler() -> None:
-    """Each worker of gunicorn or uvicorn has a handler."""
-    for handler in (lambda *_: None, Queue().put, partial(Queue().put)):
-        signal.signal(signal.SIGTERM, handler)
-        Service().stop()
-        assert not observer.locked(), handler
-
-
-def with_each_kind_of_handler() -> None:
-    for handler_of in (lambda service: service.stop, lambda service: partial(service.stop, 1), lambda service: service):
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        service = Service()
-        signal.signal(signal.SIGTERM, handler_of(service))
-        work(service.grant)
-        with suppress(LockLostError):
-            service.grant.release()
-
-
-def with_the_handler_of_a_loop() -> None:
-    async def serve() -> None:
-        service = Service()
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, service.stop)
-        signal.raise_signal(signal.SIGTERM)
-        await asyncio.to_thread(service.grant.lost.wait)
-        assert observer.holder().token == service.grant.token
-        with suppress(LockLostError):
-            service.grant.release()
-
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    asyncio.run(serve())
+    client = new_client()
+    grant = client.lock("l", ttl=600).acquire()
+    client.close()
+    assert observer.holder().token == grant.token
+    grant.give_up()
 
 
 def as_leader_in_a_thread() -> None:
@@ -113,8 +76,6 @@ if __name__ == "__main__":
         in_a_block,
         after_acquire,
         outside_the_handler,
-        with_each_kind_of_handler,
-        with_the_handler_of_a_loop,
         as_leader_in_a_thread,
     ):
         hold()

@@ -132,7 +132,7 @@ def test_clients_notice_that_a_cluster_was_restored_from_a_backup(tmp_path: Path
             last = await client.put("lost", "1")
             async with client.watch("w0/0", start_revision=last.header.revision + 1) as watch:
                 with pytest.raises(LockLostError):
-                    async with client.lock("after", ttl=PATIENCE) as lost:
+                    async with client.lock("after", ttl=PATIENCE, interrupt=False) as lost:
                         await asyncio.to_thread(replace, own, tmp_path, file)
                         await lost.lost.wait()
                 with pytest.raises(RestoredError, match="restored from a backup"):

@@ -13,7 +13,7 @@ import sys
 import weakref
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from functools import wraps
 from pathlib import Path
 from queue import Queue
@@ -87,19 +87,57 @@ def test_threads_that_share_a_lock_take_turns(client: blocking.Coordination, thr
     assert lock.holder() is None
 
 
-def test_another_thread_learns_the_holder_and_cannot_release(
-    client: blocking.Coordination, threads: ThreadPoolExecutor
-) -> None:
+def test_another_thread_learns_the_holder_and_cannot_release_after_its_refusal(client: blocking.Coordination) -> None:
     lock = client.lock("l")
     grant = lock.acquire()
+    threads = ThreadPoolExecutor(1)
     with pytest.raises(NotAcquiredError, match=f"in process {os.getpid()} on ") as refused:
         threads.submit(lock.acquire, timeout=0).result()
     holder = lock.holder()
     assert (holder.host, holder.pid, holder.token) == (socket.gethostname(), os.getpid(), grant.token)
     assert refused.value.holder == holder
-    with pytest.raises(RuntimeError, match=r"this thread has not acquired l.*on the grant.*thread_local=False"):
+    with pytest.raises(RuntimeError, match="not acquired by this thread"):
         threads.submit(lock.release).result()
+    threads.shutdown()
     lock.release()
+
+
+def test_another_thread_may_release_the_only_grant_unless_it_is_a_blocks(
+    client: blocking.Coordination, threads: ThreadPoolExecutor
+) -> None:
+    lock = client.lock("l", ttl=600)
+    lock.acquire()
+    threads.submit(lock.release).result()
+    assert not lock.locked()
+    with lock, pytest.raises(RuntimeError, match="not acquired by this thread"):
+        threads.submit(lock.release).result()
+
+
+@pytest.mark.parametrize("thread_local", [True, False])
+def test_an_ambiguous_release_raises_and_ends_nothing(
+    client: blocking.Coordination, threads: ThreadPoolExecutor, thread_local: bool
+) -> None:
+    semaphore = client.semaphore("l", 2, ttl=600, thread_local=thread_local)
+    grants = [semaphore.acquire(), semaphore.acquire()]
+    for release in (semaphore.release, threads.submit(semaphore.release).result):
+        with pytest.raises(RuntimeError, match=r"l has 2 grants.*grant\.release"):
+            release()
+    assert all(grant.held for grant in grants)
+    grants[0].release()
+    semaphore.release()
+    assert semaphore.holder() is None
+
+
+def test_a_late_release_after_a_loss_spares_the_next_holder(
+    client: blocking.Coordination, threads: ThreadPoolExecutor
+) -> None:
+    lock = client.lock("l", ttl=600)
+    client.delete(lock.acquire().key)
+    successor = threads.submit(lock.acquire).result()
+    with pytest.raises(LockLostError):
+        lock.release()
+    assert successor.held
+    successor.release()
 
 
 def test_a_block_may_end_in_another_thread(client: blocking.Coordination, threads: ThreadPoolExecutor) -> None:
@@ -113,29 +151,10 @@ def test_a_block_may_end_in_another_thread(client: blocking.Coordination, thread
     assert client.lock("l").holder() is None
 
 
-def test_a_generator_releases_its_own_grant_in_any_thread(
-    client: blocking.Coordination, threads: ThreadPoolExecutor
-) -> None:
-    def dependency() -> Iterator[blocking.Grant]:
-        grant = semaphore.acquire()
-        yield grant
-        semaphore.release()
-
-    semaphore = client.semaphore("l", 2)
-    first, second = dependency(), dependency()
-    grants = [threads.submit(next, first).result(), next(second)]
-    list(first)
-    assert [grant.held for grant in grants] == [False, True]
-    threads.submit(list, second).result()
-    assert semaphore.holder() is None
-
-
-def test_a_generator_expression_acquires_for_its_caller(
-    client: blocking.Coordination, threads: ThreadPoolExecutor
-) -> None:
+def test_a_thread_releases_its_own_grant(client: blocking.Coordination, threads: ThreadPoolExecutor) -> None:
     semaphore = client.semaphore("l", 2, ttl=600)
     other = threads.submit(semaphore.acquire).result()
-    [own] = (each.acquire() for each in [semaphore])
+    own = semaphore.acquire()
     semaphore.release()
     assert other.held
     assert not own.held
@@ -159,59 +178,6 @@ class Wrapper:
         self.lock.release()
 
 
-@pytest.mark.parametrize("is_wrapped", [False, True])
-@pytest.mark.parametrize("limit", [1, 2])
-def test_a_generator_owns_what_it_acquires_indirectly(
-    client: blocking.Coordination, threads: ThreadPoolExecutor, limit: int, is_wrapped: bool
-) -> None:
-    def dependency() -> Iterator[blocking.Grant]:
-        with ExitStack() as stack:
-            yield stack.enter_context(Wrapper(lock) if is_wrapped else lock)
-
-    lock = client.semaphore("l", limit, ttl=600)
-    first, second = dependency(), dependency()
-    grants = [threads.submit(next, first).result()]
-    if limit == 1:
-        client.delete(grants[0].key)
-    grants.append(next(second))
-    with suppress(LockLostError):
-        list(first)
-    assert [grant.held for grant in grants] == [False, True]
-    threads.submit(list, second).result()
-    assert lock.holder() is None
-
-
-def test_a_coroutine_owns_what_it_acquires_indirectly(client: blocking.Coordination) -> None:
-    async def request() -> bool:
-        async with Wrapper(semaphore) as grant:
-            await asyncio.sleep(0)
-            return grant.held
-
-    async def serve() -> list[bool]:
-        return await asyncio.gather(request(), request())
-
-    semaphore = client.semaphore("l", 2, ttl=600)
-    assert asyncio.run(serve()) == [True, True]
-    assert semaphore.holder() is None
-
-
-def test_a_generator_that_owns_nothing_cannot_release_for_another_run(client: blocking.Coordination) -> None:
-    def dependency() -> Iterator[blocking.Grant]:
-        try:
-            yield lock.acquire(timeout=next(timeouts))
-        finally:
-            lock.release()
-
-    lock = client.lock("l", ttl=600)
-    timeouts = iter([None, 0])
-    first = dependency()
-    grant = next(first)
-    with pytest.raises(RuntimeError, match="has not acquired"):
-        next(dependency())
-    assert grant.held
-    first.close()
-
-
 def test_a_generator_may_interrupt_a_block_several_times(client: blocking.Coordination) -> None:
     @contextmanager
     def unlocked() -> Iterator[None]:
@@ -228,28 +194,6 @@ def test_a_generator_may_interrupt_a_block_several_times(client: blocking.Coordi
                 assert not lock.locked()
             assert lock.grant.held
     assert not lock.locked()
-
-
-@pytest.mark.parametrize("last_is_owner", [False, True])
-def test_a_release_without_an_owner_waits_for_the_other_users(
-    client: blocking.Coordination, threads: ThreadPoolExecutor, caplog: pytest.LogCaptureFixture, last_is_owner: bool
-) -> None:
-    def enter(stack: ExitStack) -> Iterator[blocking.Grant]:
-        with stack:
-            yield stack.enter_context(Wrapper(semaphore))
-
-    semaphore = client.semaphore("l", 2, ttl=600)
-    stacks = [ExitStack(), ExitStack()]
-    generators = [enter(stack) for stack in stacks]
-    grants = [next(generator) for generator in generators]
-    stacks[0].close()
-    assert grants[1].held
-    assert "thread_local=False" in caplog.text
-    if last_is_owner:
-        threads.submit(generators[1].close).result()
-    else:
-        stacks[1].close()
-    assert semaphore.holder() is None
 
 
 def test_a_thread_may_release_a_lock_whose_owner_is_one_of_its_coroutines(client: blocking.Coordination) -> None:
@@ -273,7 +217,7 @@ def test_the_end_of_a_block_never_releases_the_lock_of_another_thread(
     client: blocking.Coordination, threads: ThreadPoolExecutor
 ) -> None:
     lock = client.lock("l")
-    with pytest.raises(RuntimeError, match="this thread has not acquired l"), lock:
+    with lock:
         lock.release()
         other = threads.submit(lock.__enter__).result()
     assert other.held
@@ -347,31 +291,6 @@ def test_a_grant_is_released_from_anywhere_and_leaves_nothing(
     assert not grants
 
 
-def test_without_owners_each_release_frees_a_place_and_all_others_stay_valid(
-    client: blocking.Coordination, threads: ThreadPoolExecutor
-) -> None:
-    semaphore = client.semaphore("l", 2, ttl=600, thread_local=False)
-    semaphore.acquire()
-    for _ in range(3):
-        grant = semaphore.acquire(timeout=0)
-        threads.submit(semaphore.release).result()
-        assert grant.held
-        assert client.txn([grant.guard]).succeeded
-    semaphore.release()
-    assert semaphore.holder() is None
-
-
-def test_without_owners_a_late_release_after_a_loss_spares_the_next_holder(client: blocking.Coordination) -> None:
-    lock = client.lock("l", ttl=600, thread_local=False)
-    client.delete(lock.acquire().key)
-    successor = lock.acquire()
-    with pytest.raises(LockLostError):
-        lock.release()
-    assert successor.held
-    lock.release()
-    assert not lock.locked()
-
-
 def test_a_reader_does_not_overtake_a_writer(client: blocking.Coordination, threads: ThreadPoolExecutor) -> None:
     read = client.lock("l", shared=True)
     with read, read as last:
@@ -387,7 +306,7 @@ def test_a_pickled_lock_holds_nothing(url: str) -> None:
     with blocking.Coordination(url, tls=Tls()) as client, (lock := client.lock("pickled")) as grant:
         copy = pickle.loads(pickle.dumps(lock))
         assert copy.holder().token == grant.token
-        with pytest.raises(RuntimeError, match="has not acquired"):
+        with pytest.raises(RuntimeError, match="not acquired"):
             copy.release()
         with pytest.raises(TypeError, match="only a client or a blocking lock can be pickled"):
             pickle.dumps(grant)
@@ -436,7 +355,7 @@ def test_a_decorator_refuses_such_functions_behind_another_decorator(client: blo
 
 
 def test_a_loss_is_told_logged_and_raised(client: blocking.Coordination, caplog: pytest.LogCaptureFixture) -> None:
-    with pytest.raises(LockLostError), client.lock("l") as grant:
+    with pytest.raises(LockLostError), client.lock("l", interrupt=False) as grant:
         client.delete(grant.key)
         assert grant.lost.wait(PATIENCE)
         assert not grant.held
@@ -473,7 +392,7 @@ class Alarm:
                 raise TimeoutError
 
 
-@pytest.mark.parametrize("form", ["block", "lock", "grant", "any thread"])
+@pytest.mark.parametrize("form", ["block", "lock", "grant"])
 def test_an_interrupted_release_frees_its_place_and_no_other(client: blocking.Coordination, form: str) -> None:
     def use(alarm: Alarm) -> bool:
         try:
@@ -490,8 +409,9 @@ def test_an_interrupted_release_frees_its_place_and_no_other(client: blocking.Co
             sys.setprofile(None)
         return False
 
-    semaphore = client.semaphore("l", 2, ttl=600, thread_local=form != "any thread")
-    other = semaphore.acquire()
+    semaphore = client.semaphore("l", 2, ttl=600)
+    with ThreadPoolExecutor(1) as threads:
+        other = threads.submit(semaphore.acquire).result()
     first_point = 1 if form == "block" else 2  # a bare release must have begun
     gc.disable()  # finalizers drop exceptions, and the release must not need a collection
     try:
@@ -506,6 +426,7 @@ def test_an_interrupted_release_frees_its_place_and_no_other(client: blocking.Co
     finally:
         gc.enable()
     assert points > 20
+    other.release()
 
 
 def test_a_dropped_exit_stack_keeps_its_lock(client: blocking.Coordination) -> None:
@@ -539,12 +460,12 @@ def test_a_signal_handler_that_closes_lets_the_work_end_first(url: str, client: 
 def test_a_forgotten_client_is_closed_unless_it_holds_something(url: str) -> None:
     idle, holding = blocking.Coordination(url), blocking.Coordination(url)
     idle.get("k")
-    holding.lock("l").acquire()
+    grant = holding.lock("l").acquire()._grant
     background, portal = idle._client._background, weakref.ref(holding._portal)
     del idle, holding
     gc.collect()
     assert wait_until(lambda: background.closed, PATIENCE)
-    portal().close(None)
+    portal().finish(grant.release)
 
 
 def test_a_deposed_leader_is_told_and_leads_again(client: blocking.Coordination, threads: ThreadPoolExecutor) -> None:

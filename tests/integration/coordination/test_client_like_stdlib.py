@@ -5,6 +5,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, suppress
+from itertools import product
 from typing import Any
 
 import pytest
@@ -18,12 +19,10 @@ type Program = Callable[[Any, int], Any]
 
 
 def free_places(lock: Any) -> int:
-    count = 0
-    while lock.acquire(blocking=False):
-        count += 1
-    for _ in range(count):
-        lock.release()
-    return count
+    grants = list(iter(lambda: lock.acquire(blocking=False), False))
+    for grant in grants:
+        (lock if grant is True else grant).release()
+    return len(grants)
 
 
 def threads_take_turns(lock: Any, limit: int) -> int:
@@ -104,7 +103,9 @@ WITH_OWNERS = [
 @pytest.mark.parametrize("limit", [1, 3])
 @pytest.mark.parametrize("thread_local", [True, False])
 def test_like_threading(url: str, limit: int, thread_local: bool) -> None:
-    programs = WITH_OWNERS if thread_local else [*WITH_OWNERS, jobs_release, tasks_use_to_thread]
+    programs = [*WITH_OWNERS]
+    if limit == 1:  # with several holders, only `grant.release()` can tell whose grant ends
+        programs += [jobs_release, tasks_use_to_thread]
     theirs = threading.Lock() if limit == 1 else threading.BoundedSemaphore(limit)
     with blocking.Coordination(url, timeout=PATIENCE) as client:
         ours = client.semaphore(f"threading-{limit}-{thread_local}", limit, ttl=600, thread_local=thread_local)
@@ -167,10 +168,10 @@ async def an_async_block_pauses(lock: Any, limit: int) -> bool:
     return during
 
 
-@pytest.mark.parametrize("limit", [1, 3])
-@pytest.mark.parametrize(
-    "program", [tasks_take_turns, workers_release, a_waiter_times_out, a_holder_is_cancelled, an_async_block_pauses]
-)
+FOR_ANY_LIMIT = [tasks_take_turns, a_waiter_times_out, a_holder_is_cancelled, an_async_block_pauses]
+
+
+@pytest.mark.parametrize(("limit", "program"), [*product([1, 3], FOR_ANY_LIMIT), (1, workers_release)])
 def test_like_asyncio(url: str, limit: int, program: Program) -> None:
     async def compare() -> None:
         theirs = asyncio.Lock() if limit == 1 else asyncio.BoundedSemaphore(limit)

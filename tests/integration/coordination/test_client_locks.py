@@ -201,9 +201,11 @@ def test_an_error_inside_the_block_is_not_hidden_by_the_loss_of_the_lock(run: Ca
     async def scenario(client: Coordination) -> None:
         with pytest.raises(KeyError):
             async with client.lock("l", ttl=60) as grant:
-                await client.delete(grant.key)
-                await grant.lost.wait()
-                raise KeyError
+                try:
+                    await client.delete(grant.key)
+                    await grant.lost.wait()
+                finally:
+                    raise KeyError
 
     run(scenario)
 

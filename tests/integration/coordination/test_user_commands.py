@@ -107,8 +107,8 @@ def test_each_service_can_have_its_own_user(commands: Commands) -> None:
 def test_the_documented_example_gives_a_service_its_own_keys(
     url: str, project: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    text = (project / "docs/reference/client.md").read_text(encoding="utf-8")
-    blocks = text.partition("### One user per service")[2].split("```sh\n")[1:3]
+    text = (project / "docs/reference/cluster-commands.md").read_text(encoding="utf-8")
+    blocks = text.partition("## One user per service")[2].split("```sh\n")[1:3]
     monkeypatch.setenv("BALANCER_ENDPOINTS", url)
     monkeypatch.chdir(tmp_path)
     printed = ""

@@ -408,6 +408,7 @@ def test_behind_a_crowd_timeouts_hold_and_a_writer_joins_at_once() -> None:
                 assert refused.value.holder.key == grant.key
                 assert loop_time() - began == pytest.approx(timeout, abs=0.01)
             tasks.append(await enqueue(client.lock("l")))
+        await grant.give_up()
         assert {type(error) for error in await asyncio.gather(*tasks, return_exceptions=True)} == {ClosedError}
         assert not await store.client()[0].lock("l").locked()
 
@@ -623,11 +624,13 @@ def test_a_release_is_repeated_until_it_works(block: Callable[..., Any], caplog:
     assert caplog.text.count("l is not released yet") == 1
 
 
-def test_a_client_that_closes_marks_its_locks_as_lost_and_releases_them() -> None:
+def test_a_client_that_closes_marks_its_locks_as_lost_and_leaves_the_release_to_their_holders() -> None:
     async def scenario(store: Store) -> None:
         async with store.client()[0] as client:
             grant = await client.lock("l").acquire()
         assert grant.lost.is_set()
+        assert await store.client()[0].lock("l").locked()
+        await grant.give_up()
         assert not await store.client()[0].lock("l").locked()
 
     run(scenario)
@@ -638,11 +641,12 @@ def test_a_client_that_closes_ends_its_waiters_and_leaves_no_key() -> None:
         client, member = with_two_members(store)
         member.latency = 0.01
         async with client:
-            await client.lock("l").acquire()
+            grant = await client.lock("l").acquire()
             waiters = [await enqueue(lock_of(client, limit)) for limit in (1, 2, inf)]
             waiters.append(asyncio.create_task(client.lock("l").acquire()))  # this one begins during the close
         results = await asyncio.gather(*waiters, return_exceptions=True)
         assert {type(result) for result in results} == {ClosedError}
+        await grant.give_up()
         assert not await store.client()[0].lock("l").locked()
 
     run(scenario)

@@ -3,7 +3,6 @@
 import asyncio
 import gc
 import weakref
-from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from random import Random
 from unittest.mock import AsyncMock, create_autospec
@@ -21,18 +20,30 @@ def acquire_in_another_task(lock: Lock) -> asyncio.Task[Grant]:
     return asyncio.create_task(acquire())
 
 
-def test_a_release_warns_of_a_forgotten_grant_before_its_loss_is_noticed(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_forgotten_grant_makes_a_release_ambiguous_unless_it_was_given_up() -> None:
     async def scenario(store: Store) -> None:
         async with store.client()[0] as client:
-            lock = client.lock("l", thread_local=False)
-            first = await lock.acquire()
+            campaign = client.election("l").campaign("me")
+            first = await asyncio.wait_for(campaign.acquire(), 5)
             await client.delete(first.key)
-            second = await lock.acquire()
-            assert first.held
-            with pytest.raises(LockLostError):
-                await lock.release()
-            assert "l stays taken" in caplog.text
-            await second.release()
+            second = await asyncio.wait_for(campaign.acquire(), 5)
+            with pytest.raises(RuntimeError, match="l has 2 grants"):
+                await campaign.release()
+            await first.resign()
+            await campaign.release()
+            assert not second.held
+
+    run(scenario)
+
+
+def test_the_loss_of_one_place_of_a_semaphore_reaches_no_other() -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client:
+            semaphore = client.semaphore("l", 2)
+            lost, kept = await semaphore.acquire(), await semaphore.acquire()
+            await client.delete(lost.key)
+            await lost.lost.wait()
+            await kept.write(put("k", "v"))
 
     run(scenario)
 
@@ -40,23 +51,6 @@ def test_a_release_warns_of_a_forgotten_grant_before_its_loss_is_noticed(caplog:
 def test_programs_can_mock_a_lock() -> None:
     assert isinstance(create_autospec(Lock, instance=True).acquire, AsyncMock)
     assert isinstance(AsyncMock(spec=Lock).acquire, AsyncMock)
-
-
-@pytest.mark.parametrize("thread_local", [True, False])
-def test_a_forgotten_grant_takes_only_a_release_without_an_owner_and_warns(
-    caplog: pytest.LogCaptureFixture, thread_local: bool
-) -> None:
-    async def scenario(store: Store) -> None:
-        async with store.client()[0] as client:
-            campaign = client.election("l").campaign("me", thread_local=thread_local)
-            first = await asyncio.wait_for(campaign.acquire(), 5)
-            await first.resign()
-            second = await asyncio.wait_for(campaign.acquire(), 5)
-            await campaign.release()
-            assert second.held == ("l stays taken" in caplog.text) == (not thread_local)
-            await second.release()
-
-    run(scenario)
 
 
 def test_a_campaign_serves_many_tasks() -> None:
@@ -89,7 +83,7 @@ def test_a_stray_release_ends_no_block_and_nothing_after_a_failed_acquire(limit:
         async with store.client()[0] as client:
             lock = client.semaphore("l", limit)
             async with lock:
-                with pytest.raises(RuntimeError, match=r"on the grant.*thread_local=False"):
+                with pytest.raises(RuntimeError, match="not acquired by this thread or task"):
                     await asyncio.create_task(lock.release())
             await lock.acquire()
             others = asyncio.gather(*(acquire_in_another_task(lock) for _ in range(limit)))
@@ -98,7 +92,7 @@ def test_a_stray_release_ends_no_block_and_nothing_after_a_failed_acquire(limit:
             await others
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(lock.acquire(), 1)
-            with pytest.raises(RuntimeError, match="not acquired by this task"):
+            with pytest.raises(RuntimeError, match=r"not acquired by this thread or task|has 2 grants"):
                 await lock.release()
             assert await lock.locked()
 
@@ -109,10 +103,9 @@ def test_a_block_that_has_released_ends_no_other_grant() -> None:
     async def scenario(store: Store) -> None:
         async with store.client()[0] as client:
             lock = client.lock("l")
-            with pytest.raises(RuntimeError, match="not acquired by this task"):
-                async with lock:
-                    await lock.release()
-                    other = await acquire_in_another_task(lock)
+            async with lock:
+                await lock.release()
+                other = await acquire_in_another_task(lock)
             assert other.held
 
     run(scenario)
@@ -137,10 +130,10 @@ def test_the_release_of_a_task_ends_its_own_grant() -> None:
 
 @pytest.mark.parametrize("thread_local", [True, False])
 def test_any_mix_of_releases_keeps_one_place_for_each_holder(thread_local: bool) -> None:
-    async def end(grant: Grant, way: int, release_any: Callable[[], Coroutine[None, None, None]]) -> None:
-        if way >= 2:
+    async def end(grant: Grant, gives_up: bool) -> None:
+        if gives_up:
             await grant.give_up()
-        await asyncio.create_task(grant.release() if way % 2 else release_any())
+        await asyncio.create_task(grant.release())
 
     async def scenario(store: Store) -> None:
         rng = Random(1)
@@ -153,33 +146,12 @@ def test_any_mix_of_releases_keeps_one_place_for_each_holder(thread_local: bool)
                     grants.append(await semaphore.acquire())
                     seen.add(grants[-1])
                 else:
-                    await end(grants.pop(rng.randrange(len(grants))), rng.randrange(4), semaphore.release)
+                    await end(grants.pop(rng.randrange(len(grants))), rng.random() < 0.5)
                 assert (await client.get_prefix("l/")).count == len(grants)
                 assert all(grant.held and grant.remaining for grant in grants)
                 assert (await client.txn([grant.guard for grant in grants])).succeeded
             gc.collect()
             assert set(seen) == set(grants)
-
-    run(scenario)
-
-
-@pytest.mark.parametrize("deleted", [0, 1])
-def test_the_loss_of_a_counted_place_reaches_all_its_users_and_no_later_one(deleted: int) -> None:
-    async def scenario(store: Store) -> None:
-        async with store.client()[0] as client:
-            semaphore = client.semaphore("l", 2, thread_local=False)
-            grants = [await semaphore.acquire(), await semaphore.acquire()]
-            await client.delete((await client.get_prefix("l/")).kvs[deleted].key)
-            for grant in grants:
-                await grant.lost.wait()
-            later = await semaphore.acquire()
-            for _ in grants:
-                with pytest.raises(LockLostError):
-                    await semaphore.release()
-            assert later.held
-            await semaphore.release()
-            await client.flush()
-            assert await semaphore.holder() is None
 
     run(scenario)
 

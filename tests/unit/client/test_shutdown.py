@@ -4,8 +4,7 @@ import asyncio
 
 import pytest
 
-from balancer.client import ClosedError, Grant, Leadership, LockLostError
-from balancer.client.shutdown import release_all
+from balancer.client import ClosedError, Leadership, LockLostError
 from tests.support.running.virtual_loop import loop_time
 from tests.unit.daemon.cluster.virtual_store import Store, Wire, run
 
@@ -54,29 +53,15 @@ def test_a_block_may_close_its_own_client() -> None:
     run(scenario)
 
 
-def test_counted_grants_stay_until_their_release_even_if_the_closer_has_acquired_them() -> None:
+def test_grants_stay_until_their_release_even_if_the_closer_has_acquired_them() -> None:
     async def scenario(store: Store) -> None:
         async with store.client()[0] as client:
             semaphore = client.semaphore("l", 2)
-            await asyncio.gather(semaphore.acquire(), semaphore.acquire())
+            grants = await asyncio.gather(semaphore.acquire(), semaphore.acquire())
         for left in (1, 0):
             with pytest.raises(LockLostError):
-                await semaphore.release()
+                await grants[left].release()
             assert (await store.client()[0].get_prefix("l/")).count == left
-
-    run(scenario)
-
-
-def test_of_single_grants_only_that_of_the_closer_is_released_at_once() -> None:
-    async def scenario(store: Store) -> None:
-        async def job() -> Grant:
-            return await client.lock("other").acquire()
-
-        async with store.client()[0] as client:
-            await asyncio.wait_for(client.lock("own").acquire(), 5)
-            other = await asyncio.create_task(job())
-        assert [kv.key for kv in (await store.client()[0].get_prefix("")).kvs] == [other.key]
-        await other.give_up()
 
     run(scenario)
 
@@ -96,31 +81,14 @@ def test_a_release_after_the_close_warns_in_an_outage(
     assert "the lock l may stay until its TTL ends" in caplog.text
 
 
-@pytest.mark.parametrize("end", ["returns", "raises", "is cancelled", "sees the loss", "goes on", "hands over"])
-def test_close_releases_the_lock_of_a_task_that_has_ended(end: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_grant_of_a_task_that_has_ended_stays_for_one_ttl() -> None:
     async def scenario(store: Store) -> None:
         async def job() -> None:
-            grant = await client.lock("l", thread_local=end != "hands over").acquire()
-            if end == "raises":
-                raise OSError("no database")
-            if end == "sees the loss":
-                await grant.lost.wait()
-                await asyncio.sleep(0.3)
-                assert await observer.locked()
-            if end in ("is cancelled", "goes on"):
-                await asyncio.Event().wait()
+            await client.lock("l").acquire()
 
-        client, _ = store.client()
-        observer = store.client()[0].lock("l")
-        task = asyncio.create_task(job())
-        await asyncio.sleep(1)
-        assert await observer.locked()
-        if end == "is cancelled":
-            task.cancel()
-        await client.close()
-        assert await observer.locked() == (end in ("goes on", "hands over"))
-        task.cancel()
-        await release_all(client._context)
+        async with store.client()[0] as client:
+            await asyncio.create_task(job())
+        async with store.client()[0] as other, other.lock("l"):
+            assert 10 <= loop_time() < 11
 
     run(scenario)
-    assert ("a task has failed" in caplog.text) == ("no database" in caplog.text) == (end == "raises")

@@ -208,6 +208,11 @@ def test_the_hub_of_gevent_exists_before_a_thread_starts(folder: Path, environ: 
     subprocess.run([RECIPES_PYTHON, "-c", program], cwd=folder, env=environ, check=True)
 
 
+def test_under_gevent_a_loss_hits_only_its_greenlet(folder: Path, environ: dict[str, str], url: str) -> None:
+    program = [RECIPES_PYTHON, "-m", "shop.greenlets"]
+    subprocess.run(program, cwd=folder, env=environ | {"BALANCER_ENDPOINTS": url}, check=True, timeout=PATIENCE)
+
+
 def test_mypy_accepts_the_recipes(folder: Path, environ: dict[str, str]) -> None:
     mypy = [sys.executable, "-m", "mypy", "--strict", "--python-executable", RECIPES_PYTHON]
     subprocess.run(

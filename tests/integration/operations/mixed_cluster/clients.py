@@ -213,7 +213,7 @@ class Locker:
     def step(self) -> None:
         seconds = 1.5 * LOCK_TTL if self._rng.random() < 0.03 else self.turn_seconds
         try:
-            with self._client.lock(self.lock_name, ttl=LOCK_TTL, timeout=PATIENCE) as grant:
+            with self._client.lock(self.lock_name, ttl=LOCK_TTL, timeout=PATIENCE, interrupt=False) as grant:
                 self._resource.enter(grant)
                 self._journal.count("locks: grants")
                 time.sleep(seconds)

@@ -12,8 +12,9 @@ client = Coordination()
 
 
 async def become_primary() -> None:
-    await client.lock("primary", ttl=600).acquire()
-    Path("primary").touch()
+    async with client.lock("primary", ttl=600):
+        Path("primary").touch()
+        await asyncio.Event().wait()
 
 
 @asynccontextmanager
