@@ -26,7 +26,6 @@ from balancer.transport.api.http_server import BodyStream, Request, Response
 from tests.fuzz.findings import check
 from tests.fuzz.gateway_grammar import LEASES, PASSWORD, SESSION, USER
 from tests.fuzz.gateway_requests import Given
-from tests.support.cluster.admin_token import NoTokenNeeded
 from tests.support.etcd.etcd_memory_service import UNNUMBERED, MemoryService
 from tests.support.running.virtual_loop import VirtualLoop
 
@@ -49,7 +48,7 @@ class Follower(MemoryService):
 
     def __init__(self) -> None:
         super().__init__()
-        self.users.admin_token = NoTokenNeeded(lambda: self)
+        self.users.admin_token.matches = lambda _: not self.users.enabled  # each input may reach its method
         self.users.passwords._threads = cast(Any, AtOnce())
 
     async def apply(self, request: Asked, caller: Caller = ANYONE) -> msgspec.Struct:

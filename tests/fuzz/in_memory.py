@@ -260,6 +260,7 @@ def _config() -> Config:
             bind=(Bind(host="127.0.0.1", port=PORT + number),),
             routes=("some", "all"),
             trusted_proxies=(f"{PEER}/32",) if model.trusted else (),
+            trusted_for=("address", "scheme", "host"),
             forwarded=model.forwarded,
             limits=ListenerLimits(max_body=model.max_body, extra_methods=EXTRA_METHODS, **limits),
         )

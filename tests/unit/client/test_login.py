@@ -11,6 +11,7 @@ from balancer.client.login import PATH as LOG_IN
 from balancer.client.login import REFUSED_FOR
 from balancer.cluster.api.tokens import LIFETIME, Tokens
 from balancer.cluster.store.errors import Code
+from tests.support.cluster.admin_token import ADMIN_TOKEN
 from tests.support.cluster.coordination_fake import FakeGateway, Reply, ok, refused
 from tests.support.etcd.etcd_memory_service import MemoryEtcd
 
@@ -122,10 +123,11 @@ def test_a_client_logs_in_again_after_its_token_expired() -> None:
         async with MemoryEtcd() as etcd, Coordination([etcd.url], user="app", password="secret") as client:
             etcd.service.users.tokens = Tokens(now=lambda: now, wall=lambda: now)
             await client.put("/app/a", "1")
-            for user in ("root", "app"):
-                await client.add_user(user, "secret")
-                await client.grant_role(user, "root")
-            await client.enable_auth()
+            async with Coordination([etcd.url], user="root", password=ADMIN_TOKEN) as operator:
+                for user in ("root", "app"):
+                    await operator.add_user(user, "secret")
+                    await operator.grant_role(user, "root")
+                await operator.enable_auth()
             async with client.watch("/app/a") as watch:
                 await client.put("/app/a", "2")
                 now += LIFETIME + 1
