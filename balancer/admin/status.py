@@ -28,6 +28,8 @@ OUT = (UNRESOLVED, "unhealthy", "ejected", MIXED)
 OUTAGES_WITHIN = 300.0  # `Faults.outages` counts the outages within this many seconds
 TABLES_MAX = 10  # with more pools, `balancer status` shows a line for each instead of a table
 
+BY_DEFAULT = "that is the default"  # `buffers_responses` of a pool with `auto`
+
 
 class Connections(msgspec.Struct, frozen=True, kw_only=True):
     """Connections to a backend: how many are open now, and how many were opened since the start."""

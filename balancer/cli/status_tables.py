@@ -9,6 +9,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from balancer.admin.status import (
+    BY_DEFAULT,
     FAILING,
     OUT,
     REMOVED,
@@ -78,10 +79,11 @@ def _show_pool(console: Console, pool: PoolStatus, troubled: Collection[object],
 
 
 def _buffering(pool: PoolStatus) -> str:
+    """The default for responses is the same in all pools, so it gets no line."""
     if pool.buffers_requests and pool.buffers_requests == pool.buffers_responses:
         return f"requests and responses, because {pool.buffers_requests}"
     reasons = {"requests": pool.buffers_requests, "responses": pool.buffers_responses}
-    return "; ".join(f"{bodies}, because {reason}" for bodies, reason in reasons.items() if reason)
+    return "; ".join(f"{bodies}, because {why}" for bodies, why in reasons.items() if why not in ("", BY_DEFAULT))
 
 
 def _strategy_of(pool: PoolStatus) -> str:

@@ -7,7 +7,6 @@ import msgspec
 from balancer.config import model
 from balancer.config.model.config import SCHEME
 from balancer.config.model.errors import BUILT_IN
-from balancer.config.model.pools import REQUEST_BUFFER
 from balancer.config.model.tcp_routes import for_tcp
 from balancer.config.model.value_names import named
 from balancer.config.schema import addresses
@@ -228,9 +227,6 @@ def _with_defaults_of_first(made: model.Pool, pool: Pool, *, is_http: bool) -> m
 
 def _pool(name: str, pool: Pool, base: str, *, is_http: bool) -> model.Pool:
     panic_is_auto = pool.panic_threshold == "auto"
-    buffer_requests = pool.buffer_requests
-    if buffer_requests == "auto":
-        buffer_requests = None if pool.fastcgi is None else REQUEST_BUFFER
     made = same(
         pool,
         model.Pool,
@@ -246,7 +242,7 @@ def _pool(name: str, pool: Pool, base: str, *, is_http: bool) -> model.Pool:
         strategy_is_default="strategy" not in pool.model_fields_set,
         sticky=_sticky(pool, base),
         body_idle_is_written="body_idle" in pool.timeouts.model_fields_set,
-        buffer_requests=buffer_requests,
+        buffer_requests=None if pool.buffer_requests == "auto" else pool.buffer_requests,
         buffer_requests_is_auto=pool.buffer_requests == "auto",
     )
     if made.is_ordered:

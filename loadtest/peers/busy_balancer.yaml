@@ -6,4 +6,4 @@ admin: {bind: "127.0.0.1:0"}
 shutdown_delay: 0s
 shutdown_grace: 100ms
 listeners: {web: {bind: "127.0.0.1:@PORT@", pool: web}}
-pools: {web: {backends: [@BACKENDS@], health_check: /health, buffer_requests: @BUFFER_REQUESTS@}}
+pools: {web: {backends: [@BACKENDS@], health_check: /health}}

@@ -203,6 +203,7 @@ class Proxy:
         """The idle connection that the next attempt uses. There is exactly one."""
         idle = self.connections.idle
         self.connections.closings.safe_idle = math.inf  # otherwise a POST avoids it after a pause of the machine
+        self.connections.kind_cell = None  # one input must not decide how the next is sent
         if len(idle) == 1:
             return idle[0]
         self.connections.close_idle()

@@ -10,6 +10,7 @@ import pytest
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 
+from balancer.daemon.workers.shutdown import shut_down
 from balancer.protocols.http1.framing import LAST_CHUNK, encode_chunk
 from balancer.proxy.downstream import departed_client
 from balancer.proxy.upstream import body_buffer, buffer_space
@@ -19,6 +20,7 @@ from tests.support.virtual.backends import HOLD, RESET, Backend, Reply, Served
 from tests.support.virtual.clock import on_time
 from tests.support.virtual.daemon import CLIENT, VirtualDaemon
 from tests.support.virtual.network import Peer
+from tests.support.virtual.processes import NoSockets
 
 MIB = 1024 * 1024
 BODY = Random(1).randbytes(3 * MIB)
@@ -29,7 +31,9 @@ THREADS = ("Server: gunicorn",)
 SYNC = ("Server: gunicorn", CLOSE)
 ON = "buffer_responses: on"
 AUTO = "buffer_requests: auto"
+DEFAULT = "that is the default"
 USED = "balancer_buffer_space_used_bytes"
+IN_FLIGHT = "balancer_backend_in_flight"
 LIMITS = "balancer_buffer_limits_reached_total"
 
 
@@ -41,8 +45,6 @@ def directory(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.Monk
 
 
 def start(virtual: VirtualDaemon, pool: str = "", *, top: str = "", route: str = "", each: str = "") -> Backend:
-    if "buffer_requests" not in pool:
-        pool = f"{AUTO}, {pool}"
     virtual.start(f"""
         {top}
         routes: [{{name: all, pool: app, {route}}}]
@@ -87,10 +89,8 @@ def reasons(virtual: VirtualDaemon) -> tuple[str, str]:
 
 
 @pytest.mark.parametrize("fields", [SYNC, THREADS, (CLOSE,)])
-def test_without_a_setting_a_backend_can_refuse_an_upload_early(
-    virtual: VirtualDaemon, fields: tuple[str, ...]
-) -> None:
-    virtual.start("pools: {app: {backends: [10.0.0.1:80]}}")
+def test_with_off_a_backend_can_refuse_an_upload_early(virtual: VirtualDaemon, fields: tuple[str, ...]) -> None:
+    virtual.start("pools: {app: {backends: [10.0.0.1:80], buffer_requests: off}}")
     [backend] = virtual.backends()
     introduce(virtual, backend, fields)
     requests, responses = reasons(virtual)
@@ -119,10 +119,53 @@ def test_all_workers_learn_the_kind_of_a_backend_from_one_response(
 ) -> None:
     backend = start(virtual, top="workers: 2")
     introduce(virtual, backend, fields)
-    assert reasons(virtual) == (reason, reason)
+    assert reasons(virtual) == (reason, DEFAULT)
     assert is_streamed(virtual, backend) == (not reason)
     _, served = stalled_download(virtual, backend, LENGTH, *fields)
-    assert bool(served.unsent) == (not reason)
+    assert not served.unsent
+
+
+def close_after(virtual: VirtualDaemon, backend: Backend, seconds: float, status: int = 200) -> None:
+    """The response promises to keep the connection."""
+    backend.reply = HOLD
+    asked = virtual.begin("/first", worker=0)
+    served = backend.take()
+    served.answer(Reply(status))
+    assert asked.wait().status == status
+    virtual.advance(seconds)
+    served.close()
+    virtual.advance(0.01)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "status", "streams"), [(0, 200, False), (0.2, 200, False), (2, 200, True), (0, 400, True)]
+)
+def test_a_backend_that_closes_without_saying_so_gets_buffered_uploads(
+    virtual: VirtualDaemon, seconds: float, status: int, streams: bool
+) -> None:
+    backend = start(virtual, top="workers: 2")
+    close_after(virtual, backend, seconds, status)
+    assert is_streamed(virtual, backend) == streams
+
+
+def test_a_backend_that_has_really_kept_a_connection_must_close_many_silently(virtual: VirtualDaemon) -> None:
+    backend = start(virtual)
+    close_after(virtual, backend, 2)
+    for _ in range(CLOSES_IN_A_ROW):
+        assert reasons(virtual) == ("", DEFAULT)
+        close_after(virtual, backend, 0)
+    assert reasons(virtual) == ("backends close each connection", DEFAULT)
+
+
+@pytest.mark.parametrize("closes", [1, 30])
+def test_a_kept_connection_corrects_a_close_that_was_a_restart(virtual: VirtualDaemon, closes: int) -> None:
+    backend = start(virtual)
+    for _ in range(closes):
+        close_after(virtual, backend, 0)
+    for _ in range(2):
+        introduce(virtual, backend, ())
+        virtual.advance(1)
+    assert is_streamed(virtual, backend)
 
 
 def test_a_health_check_reveals_gunicorn(virtual: VirtualDaemon) -> None:
@@ -151,7 +194,7 @@ def test_a_backend_that_has_kept_a_connection_must_close_many_in_a_row(virtual: 
         introduce(virtual, backend, ())
         for _ in range(CLOSES_IN_A_ROW):  # the first of them is on the kept connection
             introduce(virtual, backend, (CLOSE,))
-        assert reasons(virtual) == ("", "")
+        assert reasons(virtual) == ("", DEFAULT)
     introduce(virtual, backend, (CLOSE,))
     assert not is_streamed(virtual, backend)
 
@@ -168,14 +211,14 @@ def test_a_new_backend_does_not_inherit_the_kind_with_the_slot(virtual: VirtualD
     for number in (2, 3):
         virtual.reload(f"pools: {{app: {{backends: [10.0.0.{number}:80], {AUTO}}}}}")
         virtual.advance(10)
-        assert reasons(virtual) == ("", "")
+        assert reasons(virtual) == ("", DEFAULT)
 
 
 def test_one_other_backend_in_the_pool_keeps_uploads_streaming(virtual: VirtualDaemon) -> None:
     virtual.start("pools: {app: {backends: [10.0.0.1:80, 10.0.0.2:80], buffer_requests: auto}}")
     virtual.backends()[0].reply = Reply(fields=SYNC)
     assert [virtual.ask().status for _ in range(2)] == [200, 200]
-    assert reasons(virtual) == ("", "backends run gunicorn")
+    assert reasons(virtual) == ("", DEFAULT)
 
 
 def test_off_wins_over_the_kind_of_the_backend(virtual: VirtualDaemon) -> None:
@@ -197,10 +240,11 @@ def test_off_wins_over_the_kind_of_the_backend(virtual: VirtualDaemon) -> None:
         ((CLOSE,), (CHUNKED,), True),
         (SYNC, (CHUNKED, "Trailer: Digest"), True),
         (THREADS, (LENGTH, "Expect: 100-continue"), False),
-        ((CLOSE,), (LENGTH, "Expect: 100-continue"), True),
+        ((CLOSE,), (LENGTH, "Expect: 100-continue"), False),
         (SYNC, (LENGTH, "Upload-Offset: 0"), True),
         (SYNC, (LENGTH, "Content-Range: bytes 0-3145727/9000000"), True),
-        (SYNC, (f"Content-Length: {64 * MIB + 1}",), True),
+        (SYNC, (f"Content-Length: {64 * MIB + 1}",), False),
+        (SYNC, (f"Content-Length: {buffer_space.ON_DISK + 1}",), True),
     ],
 )
 def test_uploads_that_may_depend_on_streaming_keep_it(
@@ -242,7 +286,7 @@ def test_chunks_from_a_slow_link_are_buffered_to_their_end(virtual: VirtualDaemo
 
 @pytest.mark.parametrize("limit", ["buffer_space", "disk"])
 def test_an_upload_without_room_is_streamed(virtual: VirtualDaemon, directory: Path, limit: str) -> None:
-    backend = start(virtual, top="buffer_space: 1MiB")
+    backend = start(virtual, top="buffer_space: 1MiB" if limit == "buffer_space" else "")
     introduce(virtual, backend, SYNC)
     if limit == "disk":
         directory.rmdir()
@@ -257,6 +301,19 @@ def test_an_upload_without_room_is_streamed(virtual: VirtualDaemon, directory: P
     assert (virtual.metric(LIMITS, limit=limit), virtual.metric(USED)) == (1, 0)
     virtual.advance(5)
     assert not virtual.events("upload.not_stored"), "that event is a problem, but the upload was served as always"
+
+
+def test_uploads_that_fit_only_alone_do_not_exceed_the_space(virtual: VirtualDaemon) -> None:
+    backend = start(virtual, top="buffer_space: 4MiB")
+    introduce(virtual, backend, SYNC)
+    clients = [virtual.connect().send(request("/photo", LENGTH, method="POST")) for _ in range(2)]
+    virtual.advance(0.1)
+    for client in clients:
+        client.send(BODY[:-1])
+        virtual.advance(1)
+    assert virtual.metric(USED) <= 4 * MIB
+    assert (len(backend.requests), virtual.metric(LIMITS, limit="buffer_space")) == (2, 1)
+    assert [client.send(BODY[-1:]).response().status for client in clients] == [200, 200]
 
 
 def two_pools(target: str, before: str = "") -> str:
@@ -301,21 +358,79 @@ def test_an_upload_reaches_its_backend_as_soon_as_its_pool_loses_the_route(
     assert client.response().status == 200
 
 
-def test_the_drain_of_the_last_backend_waits_for_an_upload(virtual: VirtualDaemon) -> None:
-    backend = start(virtual)
+def drain(virtual: VirtualDaemon, name: str = "a") -> None:
+    virtual.admin(f"/api/v1/pools/app/backends/{name}", "PATCH", {"state": "drain"})
+    virtual.advance(0.1)
+
+
+@pytest.mark.parametrize("each", ["", "max_connections: 1"])
+@pytest.mark.parametrize("framing", [LENGTH, CHUNKED])
+@pytest.mark.parametrize("pool", ["", "buffer_requests: on"])
+def test_the_drain_of_the_last_backend_waits_for_an_upload(
+    virtual: VirtualDaemon, pool: str, framing: str, each: str
+) -> None:
+    backend = start(virtual, pool, each=each)
     introduce(virtual, backend, SYNC)
     backend.reply = HOLD
-    client = virtual.connect().send(request("/photo", LENGTH, method="POST") + BODY[:MIB])
+    body = encode_chunk([BODY]) + LAST_CHUNK if framing == CHUNKED else BODY
+    client = virtual.connect().send(request("/photo", framing, method="POST") + body[:MIB])
     virtual.advance(1)
     assert len(backend.requests) == 1
-    virtual.admin("/api/v1/pools/app/backends/a", "PATCH", {"state": "drain"})
-    virtual.advance(0.1)
-    assert virtual.metric("balancer_backend_in_flight") == 1
-    client.send(BODY[MIB:])
+    drain(virtual)
+    assert virtual.metric(IN_FLIGHT) == 1
+    client.send(body[MIB:])
     served = backend.take()
+    assert virtual.metric(IN_FLIGHT) == 1
     assert served.body() == BODY
+    if pool:
+        assert backend.requests[-1].field("content-length") == str(len(BODY))
     served.answer()
     assert client.response().status == 200
+    assert virtual.metric(IN_FLIGHT) == 0
+
+
+def begin_chunks(virtual: VirtualDaemon) -> Peer:
+    client = virtual.connect().send(request("/photo", CHUNKED, method="POST") + encode_chunk([b"a"]))
+    virtual.advance(1)
+    return client
+
+
+def test_a_drain_does_not_wait_for_an_upload_whose_client_has_left(virtual: VirtualDaemon) -> None:
+    start(virtual, "buffer_requests: on")
+    client = begin_chunks(virtual)
+    drain(virtual)
+    client.close()
+    virtual.advance(0.1)
+    assert virtual.metric(IN_FLIGHT) == 0
+
+
+def test_an_upload_that_begins_after_a_drain_does_not_reach_the_backend(virtual: VirtualDaemon) -> None:
+    backend = start(virtual, "buffer_requests: on")
+    drain(virtual)
+    client = begin_chunks(virtual)
+    virtual.admin("/api/v1/pools/app/backends/a", "PATCH", {"weight": 5})
+    virtual.advance(0.1)
+    assert client.send(LAST_CHUNK).response().status == 503
+    assert not backend.requests
+
+
+def test_a_drain_leaves_an_upload_to_the_other_backends(virtual: VirtualDaemon) -> None:
+    virtual.start("pools: {app: {buffer_requests: on, backends: [{name: a, address: 10.0.0.1:80}, 10.0.0.2:80]}}")
+    client = begin_chunks(virtual)
+    drain(virtual)
+    assert virtual.metric(IN_FLIGHT) == 0
+    assert client.send(LAST_CHUNK).response().status == 200
+    assert [backend.targets for backend in virtual.backends()] == [[], ["/photo"]]
+
+
+def test_a_removed_pool_counts_an_upload_that_needs_its_length(virtual: VirtualDaemon) -> None:
+    backend = start(virtual, "buffer_requests: on", each="max_connections: 1")
+    client = begin_chunks(virtual)
+    virtual.reload("routes: [{name: all, pool: other}]\npools: {other: {backends: [10.0.0.2:80]}}")
+    virtual.advance(10)
+    assert [each["in_flight"] for each in virtual.admin("/api/v1/pools")["removed"]["app"]] == [1]
+    assert client.send(LAST_CHUNK).response().status == 200
+    assert backend.requests[-1].field("content-length") == "1"
 
 
 def upload_while_stopping(virtual: VirtualDaemon, backend: Backend, *fields: str, seconds: float = 2) -> Peer:
@@ -343,6 +458,42 @@ def test_an_upload_outlasts_a_slow_restart_that_began_while_it_was_held_back(
     assert served.body() == b"ab"
     served.answer()
     assert client.response().status == 200
+
+
+@pytest.mark.parametrize("returns", [True, False])
+@pytest.mark.parametrize("pool", ["", "health_check: {path: /health, interval: 1s}"])
+def test_a_drain_waits_for_an_upload_that_waits_for_a_restart(virtual: VirtualDaemon, pool: str, returns: bool) -> None:
+    backend = start(virtual, pool)
+    backend.reply = backend.check_reply = Reply(fields=SYNC)
+    assert virtual.ask("/first").status == 200
+    client = upload_while_stopping(virtual, backend)
+    virtual.advance(7)
+    drain(virtual)
+    virtual.advance(7)
+    assert virtual.metric(IN_FLIGHT) >= 1
+    if returns:
+        backend.connects = "accept"
+    assert (client.response().status == 200) == returns
+    assert virtual.metric(IN_FLIGHT) == 0
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("pool", ["", "health_check: {path: /health, interval: 1s}"])
+def test_a_graceful_stop_waits_for_a_buffered_upload(virtual: VirtualDaemon, pool: str, restarts: bool) -> None:
+    backend = start(virtual, pool)
+    backend.reply = backend.check_reply = Reply(fields=SYNC)
+    assert virtual.ask("/first").status == 200
+    if restarts:
+        client = upload_while_stopping(virtual, backend)
+    else:
+        client = virtual.connect().send(request("/photo", "Content-Length: 2", method="POST") + b"a")
+    virtual.advance(5)
+    parts = virtual.components
+    stop = virtual.loop.create_task(shut_down(parts.config, parts.workers, NoSockets(), bool, parts.reloader.close))
+    virtual.advance(15)
+    assert not stop.done()
+    backend.connects = "accept"
+    assert (client if restarts else client.send("b")).response().status == 200
 
 
 @pytest.mark.parametrize(
@@ -706,6 +857,36 @@ def test_no_byte_waits_for_the_rest_of_the_response(virtual: VirtualDaemon) -> N
     assert virtual.now - began == on_time(0)
 
 
+def test_short_pauses_add_up(virtual: VirtualDaemon) -> None:
+    start(virtual).reply = Reply(body=BODY)
+    client = virtual.connect().send(request())
+    for _ in range(8):
+        virtual.advance(0.02)
+        client.receive(256 * 1024)
+    assert virtual.metric(IN_FLIGHT) == 0
+    assert client.response().body == BODY
+
+
+@pytest.mark.parametrize(
+    ("backend", "fields", "seconds"),
+    [
+        ("127.0.0.1:80", (), 10),
+        ("127.0.0.1:80", (CLOSE,), 0),
+        ("{address: 127.0.0.1:80, max_connections: 9}", (), 0),
+        ("10.0.0.1:80", (), 0),
+    ],
+)
+def test_a_rest_that_the_kernel_holds_goes_to_a_file_later(
+    virtual: VirtualDaemon, backend: str, fields: tuple[str, ...], seconds: int
+) -> None:
+    virtual.start(f"pools: {{app: {{backends: [{backend}]}}}}")
+    client, _ = stalled_download(virtual, virtual.backends()[0], f"Content-Length: {MIB}", *fields, body=BODY[:MIB])
+    assert (virtual.metric(USED) == 0) == bool(seconds)
+    virtual.advance(seconds)
+    assert virtual.metric(IN_FLIGHT) == 0
+    assert client.response().body == BODY[:MIB]
+
+
 def test_a_client_that_keeps_up_needs_no_file(virtual: VirtualDaemon) -> None:
     start(virtual, ON).reply = Reply(body=BODY)
     assert virtual.connect().send(request()).response().body == BODY
@@ -791,6 +972,15 @@ def test_a_worker_buffers_a_limited_number_of_responses(
     assert virtual.metric(LIMITS, limit="count") == 1
     first.close()
     assert not stalled_download(virtual, backend)[1].unsent
+
+
+def test_many_responses_take_turns_at_the_disk(virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(buffer_space, "WRITES_MAX", 1)
+    start(virtual).reply = Reply(body=BODY[:MIB])
+    clients = [virtual.connect().send(request()) for _ in range(6)]
+    virtual.advance(1)
+    assert virtual.metric(IN_FLIGHT) == 0
+    assert all(client.response().body == BODY[:MIB] for client in clients)
 
 
 def test_without_the_directory_the_backend_waits(virtual: VirtualDaemon, directory: Path) -> None:

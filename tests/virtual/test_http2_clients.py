@@ -131,7 +131,7 @@ def test_an_unread_upload_closes_the_connection(virtual, backend) -> None:
 
 @pytest.mark.parametrize("leaves", [False, True], ids=["reads slowly", "leaves"])
 def test_no_stream_joins_a_large_response_that_is_not_read(virtual, backend, leaves: bool) -> None:
-    virtual.start(configuration("http2: {share: true}"))
+    virtual.start(configuration("http2: {share: true}, buffer_responses: off"))
     Channel(virtual).call()
     backend.on_call = lambda call: call.answer(bytes(2**22))
     reader = virtual.connect().send(request("/big"))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.clients.frame_client import ENHANCE_YOUR_CALM, FrameClient
+from tests.support.clients.frame_client import FrameClient
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.daemon import VirtualDaemon
 
@@ -28,21 +28,26 @@ def drip(virtual: VirtualDaemon, client: FrameClient, data: bytes, per_second: i
         virtual.advance(1 / per_second)
 
 
-def floods(virtual: VirtualDaemon) -> int:
-    return len(virtual.events("listener.flood_stopped", reason="frame_flood"))
-
-
-@pytest.mark.parametrize("later_rate", [400, 5], ids=["steady", "slows down"])
-def test_a_head_that_floods_ends_after_its_timeout(
-    virtual: VirtualDaemon, client: FrameClient, later_rate: int
+@pytest.mark.parametrize("per_second", [400, 5, 0], ids=["floods", "drips", "stalls"])
+def test_a_head_ends_the_connection_after_its_timeout(
+    virtual: VirtualDaemon, client: FrameClient, per_second: int
 ) -> None:
     head = client.request(3, "/", COOKIE)
-    in_time = 400 * (HEAD - 1)
-    drip(virtual, client, head[:in_time], 400)
-    assert floods(virtual) == 0
-    drip(virtual, client, head[in_time : in_time + later_rate * 3 // 2], later_rate)
-    assert floods(virtual) == 1
-    assert client.end_code() == ENHANCE_YOUR_CALM
+    client.send(head[:100])
+    if per_second:
+        drip(virtual, client, head[100 : 100 + per_second * (HEAD - 1)], per_second)
+    else:
+        virtual.advance(HEAD - 1)
+    assert not virtual.log(target="/long")
+    virtual.advance(1.2)
+    assert virtual.logged(target="/long")["reason"] == "head_timeout"
+    assert client.end_code() == 0
+
+
+def test_a_head_behind_a_request_in_the_same_read_has_the_timeout(virtual: VirtualDaemon, client: FrameClient) -> None:
+    client.send(client.request(3, "/") + client.request(5, "/", COOKIE)[:100])
+    virtual.advance(HEAD + 0.2)
+    assert virtual.logged(target="/long")["reason"] == "head_timeout"
 
 
 def test_each_head_has_its_own_time(virtual: VirtualDaemon, client: FrameClient) -> None:
@@ -52,21 +57,9 @@ def test_each_head_has_its_own_time(virtual: VirtualDaemon, client: FrameClient)
     assert client.answer(1)[0] == 200
 
 
-def test_a_late_head_within_the_allowance_is_served(virtual: VirtualDaemon, client: FrameClient) -> None:
-    head = client.request(3, "/", COOKIE)
-    drip(virtual, client, head[:2000], 80)
-    assert client.send(head[2000:]).answer(3)[0] == 200
-    assert client.answer(1)[0] == 200
-
-
-def test_a_stalled_head_is_not_blamed_for_the_parts_of_an_earlier_one(
-    virtual: VirtualDaemon, client: FrameClient
-) -> None:
-    drip(virtual, client, client.request(3, "/", COOKIE), 2000)
-    assert client.answer(3)[0] == 200
-    head = client.request(5, "/", COOKIE)
-    client.send(head[:1000])
-    virtual.advance(3 * HEAD)
-    drip(virtual, client, head[1000:1200], 1000)
-    assert client.send(head[1200:]).answer(5)[0] == 200
+def test_a_malformed_head_is_complete(virtual: VirtualDaemon, client: FrameClient) -> None:
+    head = client.request(3, "/", ("connection", "close"), COOKIE)
+    client.send(head[:100])
+    virtual.advance(1)
+    client.send(head[100:])
     assert client.answer(1)[0] == 200

@@ -18,7 +18,7 @@ BODY = bytes(range(256)) * (4 * MIB // 256)
 @pytest.fixture
 def backend(virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(http2_window, "BUDGET", BUDGET)
-    virtual.start("pools: {app: {protocol: http2, backends: [10.0.0.1:80]}}")
+    virtual.start("pools: {app: {protocol: http2, buffer_responses: off, backends: [10.0.0.1:80]}}")
     made = Http2Backend(virtual)
     made.round_trip = 0.04
     made.on_call = lambda call: (call.head(200, [(b"content-length", b"%d" % len(BODY))]), call.end(BODY))

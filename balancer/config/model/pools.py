@@ -106,9 +106,8 @@ class BackendsFrom(Struct, frozen=True, kw_only=True):
 
 
 VERSION_COOKIE = "balancer-version"
-# The limits of `auto` and `on`, in bytes.
-REQUEST_BUFFER = 64 * 1024**2
-RESPONSE_BUFFER = 1024**3  # as `proxy_max_temp_file_size` of nginx
+REQUEST_BUFFER = 64 * 1024**2  # bytes for `on`
+RESPONSE_BUFFER = 1024**3  # bytes for `auto` and `on`, as `proxy_max_temp_file_size` of nginx
 
 
 class Rollout(Struct, frozen=True, kw_only=True):
@@ -167,7 +166,7 @@ class Pool(Struct, frozen=True, kw_only=True):
     # A request body of at most this size is collected before a backend gets it; None means that no body is collected.
     buffer_requests: int | None = None
     # Without a size, the kind of the backends decides. The wire format has only a number in that field.
-    buffer_requests_is_auto: bool = False
+    buffer_requests_is_auto: bool = True
     buffer_responses: Literal["auto"] | int | None = "auto"  # bytes of one response on the disk; None means off
     # Only deployments set these two. `version` identifies the last one in the keys of the cache.
     version: str = ""

@@ -237,9 +237,9 @@ class Pool(Base):
     @model_validator(mode="before")
     @classmethod
     def _defaults_for_fastcgi(cls, value: Any) -> Any:
-        """Backends such as php-fpm need one process for each connection, so none is idle or waits for an upload."""
+        """Backends such as php-fpm need one process for each connection, so none is kept idle."""
         if isinstance(value, dict) and value.get("fastcgi") is not None:
-            return {"keepalive": {"max_idle": "off"}, "buffer_requests": "auto", **value}
+            return {"keepalive": {"max_idle": "off"}, **value}
         return value
 
     @model_validator(mode="before")
@@ -408,16 +408,15 @@ class Pool(Base):
         None, description="Speak FastCGI with the backends, such as php-fpm; {} uses all defaults. Unset: HTTP."
     )
     buffer_requests: Annotated[int | str | None, buffer_size("1B", "1TiB", on=REQUEST_BUFFER)] = key(
-        "off",
+        "auto",
         description="Buffer request bodies of at most this size before a backend gets them, so that slow clients "
-        "occupy no backend. Larger bodies are sent as they arrive. on means 64MiB. auto: on for `fastcgi`, gunicorn "
-        "and backends that close each connection, because these have few workers. off: the application can show "
-        "progress, or refuse an upload early. With `fastcgi` the default is auto, and bodies of unknown length are "
+        "occupy no backend. Larger bodies are sent as they arrive. on means 64MiB. auto: all that fit into "
+        "`buffer_space`, for `fastcgi`, gunicorn and backends that close each connection, such as uWSGI. off: the "
+        "application can show progress, or refuse an upload early. With `fastcgi`, bodies of unknown length are "
         "always buffered, because PHP needs the length.",
     )
     buffer_responses: Annotated[int | str | None, buffer_size("64KiB", "1TiB", on=RESPONSE_BUFFER)] = key(
         "auto",
         description="If a client reads slowly, put at most this much of its response into a temporary file, so that "
-        "the backend is free. No byte is delayed. on means 1GiB. auto: on for `fastcgi`, gunicorn and backends that "
-        "close each connection.",
+        "the backend is free. No byte is delayed. auto and on mean 1GiB.",
     )

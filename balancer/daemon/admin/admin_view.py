@@ -57,6 +57,7 @@ from balancer.config.checks.role_advice import ADVICE, pools_of_tcp, pools_witho
 from balancer.config.model import Config, Pool, ResolvedBackend
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.acme.certificate_orders import UNUSABLE
+from balancer.daemon.admin import buffering_reasons
 from balancer.daemon.admin.alert_series import AlertSeries
 from balancer.daemon.admin.cache_view import CacheView
 from balancer.daemon.admin.fingerprint_view import FingerprintView
@@ -73,7 +74,6 @@ from balancer.daemon.workers import backend_slots
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.protocols.http2 import session as http2
-from balancer.proxy.upstream import buffering
 from balancer.proxy.upstream.backend_kinds import KindCell
 from balancer.telemetry import metrics, standard_streams
 from balancer.telemetry.aggregate import SUPERVISOR, Aggregate
@@ -553,7 +553,7 @@ class AdminView:
             return "", ""
         cells = self._memory.kinds()
         backends = self._resolved(pool)
-        return buffering.describe(pool, [KindCell(cells, each.slot, each.address).kind for each in backends])
+        return buffering_reasons.describe(pool, [KindCell(cells, each.slot, each.address).kind for each in backends])
 
     def forget_worker(self, slot: int) -> None:
         """Remove the gauges of a worker that has ended and will not be replaced."""

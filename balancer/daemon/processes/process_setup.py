@@ -11,8 +11,12 @@ from balancer.python_process import collect_rarely
 HELD_BACK = {signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2}
 """The signals of terminals and operators. They are for the supervisor, also if they reach all our processes."""
 
-# For each variable of glibc, the number of its option in malloc.h, and our value in bytes.
-_MALLOC_OPTIONS = {"MALLOC_TRIM_THRESHOLD_": (-1, 16 * 1024**2), "MALLOC_MMAP_THRESHOLD_": (-3, 1024**2)}
+# For each variable of glibc, the number of its option in malloc.h, and our value.
+_MALLOC_OPTIONS = {
+    "MALLOC_TRIM_THRESHOLD_": (-1, 16 * 1024**2),
+    "MALLOC_MMAP_THRESHOLD_": (-3, 1024**2),
+    "MALLOC_ARENA_MAX": (-8, 1),  # the heap of each thread would keep as much, out of the reach of `FreeMemory`
+}
 
 LARGE = 2
 """A configuration counts as large if building it caused at least this many garbage collections of young objects. This

@@ -24,6 +24,7 @@ from balancer.config.model import Config
 from balancer.config.model.effective_access_log import log_places
 from balancer.config.model.private_files import private_files
 from balancer.daemon.privileges.privileges import connection_budget
+from balancer.daemon.processes.free_memory import FreeMemory
 from balancer.daemon.processes.process_setup import Settling, ignore_signals, keep_freed_memory, settle_memory
 from balancer.daemon.processes.task_failures import TaskFailures
 from balancer.daemon.workers import limit_memory, orphan, queue_memory
@@ -522,11 +523,13 @@ class Worker:
         received.reply(Counters([]))
 
     async def _push_counters(self) -> None:
+        free_memory = FreeMemory()
         while True:
             # Busy workers keep their own rhythms, so that they do not all pause at once.
             await (sleep_about(PUSH_EVERY) if self._is_idle() else asyncio.sleep(PUSH_EVERY))
             if self._server is not None and self._generation:
                 self._server.each_second()
+                free_memory.look(is_idle=self._is_idle())
                 await self._tidy(self._server)
             removed = () if self._server is None else self._server.retired.backends().values()
             retiring = Retiring(self._generation, frozenset(backend.slot for backend in removed))

@@ -9,8 +9,6 @@ from balancer.config import model
 from balancer.config.schema.path_pattern import Groups
 from balancer.health.retry import GATEWAY_TIMEOUT, IDEMPOTENT, SAFE, RetryRule
 from balancer.protocols.grpc import Call, is_connect_stream
-from balancer.proxy.upstream.backend_kinds import Kind
-from balancer.proxy.upstream.buffering import response_limit
 from balancer.proxy.upstream.pool_plan import OF_CALLS
 from balancer.proxy.upstream.queue_keys import key_text, priority_in
 from balancer.routing.values import RequestValues
@@ -77,9 +75,10 @@ def pool_limits(
         limits["respect_retry_after"] = f"a backend rests for up to {longest} after 429 or 503 with Retry-After"
     if pool.buffer_requests and method is not None and not is_call:
         limits["buffer_requests"] = size_text(pool.buffer_requests)
-    limit = response_limit(pool.buffer_responses, Kind.UNKNOWN, is_fastcgi=pool.fastcgi is not None)
-    if limit and method is not None and not is_call:
-        limits["buffer_responses"] = size_text(limit)
+    elif pool.buffer_requests_is_auto and pool.fastcgi is not None and method is not None:
+        limits["buffer_requests"] = "auto"
+    if isinstance(pool.buffer_responses, int) and method is not None and not is_call:  # `auto` is alike in all pools
+        limits["buffer_responses"] = size_text(pool.buffer_responses)
     return limits
 
 

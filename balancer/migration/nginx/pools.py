@@ -167,7 +167,7 @@ def _buffer_responses(pool: str, sizes: set[int], plan: Plan) -> None:
     """The largest size wins. Most locations switch buffering off because it delays bytes, which ours does not."""
     settings = plan.pools[pool].settings
     most = max(sizes)
-    if most != _TEMP_FILE or "fastcgi" not in settings:
+    if most != _TEMP_FILE:
         settings["buffer_responses"] = byte_size(most) if most else "off"
     if len(sizes) > 1:
         plan.remark(f"`buffer_responses` of the pool {pool} applies to all its routes. It never delays a response.")

@@ -61,7 +61,6 @@ static int count_idle(Session *self) { return ++self->idle > self->most_idle ? f
 static int on_begin_frame(nghttp2_session *Py_UNUSED(session), const nghttp2_frame_hd *frame, void *data) {
     Session *self = data;
     self->noticed = 1;
-    self->in_head = frame->type == FRAME_HEADERS || frame->type == FRAME_CONTINUATION;
     self->wire = frame->type == FRAME_CONTINUATION ? self->wire + frame->length : frame->length;
     if (frame->type == FRAME_HEADERS) {
         self->heads++;
@@ -223,7 +222,6 @@ static int on_frame_received(nghttp2_session *Py_UNUSED(session), const nghttp2_
         self->pinging = 0;
     if (type != FRAME_HEADERS && type != FRAME_DATA && type != FRAME_RST_STREAM)
         return 0;
-    self->in_head = 0;
     if (type == FRAME_DATA && self->padding) {
         self->padding = 0;
         self->idle++;

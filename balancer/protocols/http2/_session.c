@@ -213,7 +213,7 @@ static PyObject *read_frames(Session *self, PyObject *data) {
     size_t allowed = before_fault(&self->order, (const uint8_t *)bytes, (size_t)size, FRAMES, &code);
     ssize_t result = nghttp2.session_mem_recv(engine(self), (const uint8_t *)bytes, allowed);
     /* Only a part of a frame has arrived, or only frames that are ignored, such as the rest of a refused upload.
-     * Parts of a head are also counted apart, because `Misuse` tolerates them for some time. */
+     * Parts of a head are also counted apart, because only a timeout limits them. */
     if (!self->noticed) {
         self->idle += 1 + (int)(allowed / IGNORED);
         self->head_parts += is_within_head(&self->order);
@@ -603,9 +603,14 @@ static PyObject *Session_holds(Session *self, void *Py_UNUSED(closure)) {
 
 static PyObject *Session_behind(Session *self, void *Py_UNUSED(closure)) { return PyBool_FromLong(self->rest != NULL); }
 
+static PyObject *Session_in_head(Session *self, void *Py_UNUSED(closure)) {
+    return PyBool_FromLong(is_within_head(&self->order));
+}
+
 static PyGetSetDef computed[] = {
     {"behind", (getter)Session_behind, NULL, NULL, NULL},
     {"holds", (getter)Session_holds, NULL, NULL, NULL},
+    {"in_head", (getter)Session_in_head, NULL, NULL, NULL},
     {"over", (getter)Session_over, NULL, NULL, NULL},
     {"pending", (getter)Session_pending, NULL, NULL, NULL},
     {"unread", (getter)Session_unread, NULL, NULL, NULL},
@@ -622,7 +627,6 @@ static PyMemberDef members[] = {
     {"unsent", T_PYSSIZET, offsetof(Session, queued), READONLY, NULL},
     {"idle", T_INT, offsetof(Session, idle), READONLY, NULL},
     {"heads", T_UINT, offsetof(Session, heads), READONLY, NULL},
-    {"in_head", T_BOOL, offsetof(Session, in_head), READONLY, NULL},
     {NULL, 0, 0, 0, NULL},
 };
 

@@ -60,7 +60,6 @@ typedef struct {
     PyObject *rest;     /* received frames for the next call of `feed`, or NULL */
     char noticed;       /* `feed` has received something that libnghttp2 does not ignore */
     char padding;       /* no content arrived in this DATA frame yet */
-    char in_head;       /* a head has begun, and is not complete */
     unsigned int heads; /* the number of heads that have begun */
     Head *head;         /* the head that is arriving now, or NULL */
     size_t wire;        /* bytes of the frames with the latest head */

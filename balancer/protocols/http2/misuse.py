@@ -7,9 +7,7 @@ users keep their connections.
 A session counts the frames. `Misuse` gets these counts from time to time, and remembers the used part of each
 allowance.
 
-A valid head may arrive in thousands of small parts. So its parts are a flood only if they exceed the allowance for
-frames, and the head also takes longer than `timeouts.head`. The time alone is no reason to end the other streams of the
-connection: the client's link may have stalled.
+A valid head may arrive in thousands of small parts. So its parts are no flood, and only `timeouts.head` limits them.
 """
 
 from typing import Final, NamedTuple
@@ -72,15 +70,11 @@ PROVOKED: Final = Allowance(100, 10, ERROR_FLOOD, "too many requests have errors
 class Misuse:
     """Remembers how much of its allowances the client of one connection has used."""
 
-    __slots__ = ("_at", "_head", "_head_began", "_head_floods", "_spent", "_spent_with_head")
+    __slots__ = ("_at", "_spent")
 
     def __init__(self, now: float) -> None:
         self._at = now
         self._spent = [0.0, 0.0, 0.0]  # of FRAMES, RESETS and PROVOKED
-        self._head = 0  # the number of the latest head that arrived in parts
-        self._head_began = now
-        self._head_floods = False  # whether the parts of that head have exceeded FRAMES
-        self._spent_with_head = 0.0  # of FRAMES, if these parts count too
 
     def judge(self, counts: Counts, now: float, free_resets: float = 0.0) -> Allowance | None:
         """Add `counts`. Return the allowance that the client has exceeded, or None."""
@@ -89,9 +83,6 @@ class Misuse:
         # Over HTTP/3, a reset can arrive without the request that would pay for its frame.
         other_frames = counts.idle - counts.resets
         unpaid_frames = other_frames - FRAMES_PAID * (counts.requests + counts.parts)
-        self._spent_with_head = _spend(FRAMES, self._spent_with_head, seconds, unpaid_frames)
-        if self._spent_with_head > FRAMES.burst:
-            self._head_floods = True
         new = (
             (FRAMES, unpaid_frames - counts.head_parts),
             (RESETS, counts.resets - counts.responses - free_resets),
@@ -103,15 +94,6 @@ class Misuse:
             if spent > allowance.burst and exceeded is None:
                 exceeded = allowance
         return exceeded
-
-    def judge_head(self, number: int, now: float, timeout: float) -> bool:
-        """Note that the head `number` is still incomplete after a read. Return whether it must end the connection."""
-        if number != self._head:
-            self._head = number
-            self._head_began = now
-            self._head_floods = False
-            self._spent_with_head = self._spent[0]
-        return self._head_floods and now - self._head_began > timeout
 
 
 def _spend(allowance: Allowance, spent: float, seconds: float, count: float) -> float:

@@ -17,7 +17,7 @@ from balancer.proxy.upstream.connections.tcp import keep_alive
 from balancer.proxy.upstream.stream import HIGH_WATER
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 from balancer.transport.sockets.socket_state import RESET, unsent
-from balancer.transport.sockets.transports import allow_half_close, has_unread_input
+from balancer.transport.sockets.transports import allow_half_close, has_unread_input, room_of
 from balancer.transport.tls.client_certificate import ClientCertificate
 from balancer.transport.tls.contexts import hold_unread
 
@@ -177,6 +177,9 @@ class ClientConnection(ClientSide):
         if self.logins is None:
             self.logins = LoginConnections(self.view(head).address)
         return self.logins
+
+    def room(self) -> int:
+        return room_of(self.transport)
 
     def take_requests(self) -> int:
         """Return the number of requests since the last call."""

@@ -67,6 +67,7 @@ from balancer.proxy.downstream.multiplexed_connection import (
 )
 from balancer.proxy.downstream.refused_requests import record_fault
 from balancer.proxy.downstream.stream_table import StreamTable
+from balancer.proxy.upstream.connections.small_reads import SMALL
 from balancer.proxy.upstream.connections.upstream import FULL_READ
 from balancer.proxy.upstream.stream import HIGH_WATER
 from balancer.telemetry.cells import add
@@ -76,6 +77,7 @@ from balancer.transport.sockets.transports import yield_to_others
 if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
     from balancer.proxy.exchange.listener_plan import ListenerPlan
+    from balancer.transport.scheduling.timers import Deadline
     from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 
 FLOOD_SECONDS: Final = 1.0  # after a flood, we stop reading, and close the connection after this many seconds
@@ -85,6 +87,9 @@ IN_KERNEL: Final = 512 * 1024
 # Bytes per write for a client that reads everything immediately. Large writes save time with large responses. Slower
 # clients get smaller writes, because an urgent response would have to wait behind a large write.
 FAST_PIECE: Final = 256 * 1024
+# After so many bytes, a client has shown that it reads. Before, its responses are also read in small pieces.
+PROVEN: Final = 2 * IN_KERNEL
+FIRST_PIECE: Final = 32 * 1024
 MOST_SETTLING: Final = 1.0  # SETTLING can last up to this many seconds if the event loop is late in reading requests
 MOST_PINGING: Final = 10.0  # replaces MOST_SETTLING after a PING, which a busy browser answers only after seconds
 # Replaces LINGER_SECONDS when the worker stops. So clients that never close their connection do not delay the stop.
@@ -95,7 +100,18 @@ CHROMIUM_WINDOW: Final = 6 * 1024 * 1024
 
 
 class Http2Connection(MultiplexedConnection):
-    __slots__ = ("_flushing", "_frames", "_is_httpx", "_lagged", "_piece", "_repeats_dropped")
+    __slots__ = (
+        "_flushing",
+        "_frames",
+        "_head",
+        "_head_due",
+        "_head_timer",
+        "_is_httpx",
+        "_lagged",
+        "_piece",
+        "_repeats_dropped",
+        "_written",
+    )
 
     def __init__(
         self, server: ConnectionServer, listener: ListenerPlan, reported: ConnectionEnds | None = None
@@ -105,7 +121,11 @@ class Http2Connection(MultiplexedConnection):
         self._repeats_dropped = False
         self._lagged = False  # whether our PING had no answer at the last call of `_settle`
         self._flushing = False  # whether a call of `_flush` is planned
-        self._piece = HIGH_WATER  # the maximum number of bytes to write at once
+        self._piece = FIRST_PIECE  # the maximum number of bytes to write at once
+        self._written = 0
+        self._head = 0  # the number of the last head that has arrived in parts
+        self._head_due = 0.0
+        self._head_timer: Deadline | None = None
 
     # The beginning.
 
@@ -166,11 +186,8 @@ class Http2Connection(MultiplexedConnection):
             events = self.streams.take_turn(events)
         if events:
             self.streams.serve(events)
-        elif session.in_head:
-            if self.streams.stop_if_dripping(session.heads):
-                return
-            if not self.streams.running:
-                self._watch_until(min(self.deadline, monotonic() + self.listener.timeouts.head))
+        if session.in_head and session.heads != self._head:
+            self._watch_head()
         if (session.pending or self.streams.waiting) and not self._flushing:
             self._flush()
         if session.behind:
@@ -184,6 +201,36 @@ class Http2Connection(MultiplexedConnection):
         if self._frames.behind and not self.closed and not self.transport.is_closing():
             self.transport.resume_reading()
             self.data_received(b"")
+
+    def _watch_head(self) -> None:
+        """The rest of a head must arrive within `timeouts.head`. New data does not extend this time."""
+        self._head = self._frames.heads
+        self._head_due = monotonic() + self.listener.timeouts.head
+        if self._head_timer is None and not self.closed:
+            self._head_timer = self.server.deadlines.at(self._head_due, self._check_head, False)
+
+    def _check_head(self, has_read: bool) -> None:
+        """No other frame can follow an incomplete head (RFC 9113 section 4.3), so all streams end with it."""
+        self._head_timer = None
+        # Before the first request, `on_deadline` has an earlier limit.
+        if not self._frames.in_head or not self.requests or self.state == LINGERING:
+            return
+        now = monotonic()
+        if now < self._head_due:
+            self._head_timer = self.server.deadlines.at(self._head_due, self._check_head, False)
+        elif not has_read and self.may_have_unread():  # timers run before the event loop reads
+            self._head_timer = self.server.deadlines.at(now + READ_ON, self._check_head, True)
+        elif self.streams.running:
+            self.end_now(HEAD_TIMEOUT)
+        elif self.state != ENDED:
+            self.count_end(HEAD_TIMEOUT)
+            self._end(now)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._head_timer is not None:
+            self._head_timer.cancel()
+            self._head_timer = None
+        super().connection_lost(exc)
 
     def may_have_unread(self) -> bool:
         return self._frames.behind or super().may_have_unread()
@@ -224,6 +271,16 @@ class Http2Connection(MultiplexedConnection):
 
     # Sending.
 
+    def room(self) -> int:
+        return FIRST_PIECE if self._written < PROVEN else max(super().room(), HIGH_WATER)
+
+    def room_for(self, number: int) -> int:
+        session = self._frames
+        return max(min(self.room(), max(session.credit(number), HIGH_WATER)) - session.queued(number), SMALL)
+
+    def is_stuck(self) -> bool:
+        return self.blocked and self._written < PROVEN
+
     def send_soon(self) -> None:
         if not self._flushing:
             self._flushing = True
@@ -239,13 +296,14 @@ class Http2Connection(MultiplexedConnection):
             out = session.pull(most)
             whole = len(out) < most
             if out:
+                self._written += len(out)
                 self.transport.write(out)
             if self.streams.unsent and not self.blocked and not self.transport.is_closing():
                 self.streams.report_sent()
             if whole:
                 break
             if not self.blocked:
-                self._piece = HIGH_WATER if self.streams.budget.is_full else FAST_PIECE
+                self._piece = min(HIGH_WATER if self.streams.budget.is_full else FAST_PIECE, self.room())
         is_pending = session.pending
         if is_pending or self.streams.waiting or self.streams.slow:
             self.streams.take_more()
@@ -259,7 +317,7 @@ class Http2Connection(MultiplexedConnection):
     def pause_writing(self) -> None:
         """Called when the client reads slowly. The streams of this client keep their data until it reads again."""
         self.blocked = True
-        self._piece = HIGH_WATER
+        self._piece = min(self._piece, HIGH_WATER)
         self._watch_until(self._watch_stall(monotonic(), self.listener.timeouts.send))
 
     def resume_writing(self) -> None:

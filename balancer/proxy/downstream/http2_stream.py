@@ -372,7 +372,10 @@ class Http2Stream(ClientSide):
 
     @property
     def _high_water(self) -> int:
-        return THROTTLED_WATER if self.is_throttled else HIGH_WATER
+        return THROTTLED_WATER if self.is_throttled or self._connection.is_stuck() else HIGH_WATER
+
+    def room(self) -> int:
+        return HIGH_WATER if self.closed else self._connection.room_for(self.number)
 
     def waiting_bytes(self) -> int:
         return self._connection.session.queued(self.number) + held_back(self._connection.transport)

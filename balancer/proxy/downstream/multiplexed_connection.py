@@ -14,6 +14,7 @@ from balancer.errors import Outcome
 from balancer.protocols.http2.session import REFUSED_STREAM, Session
 from balancer.proxy.downstream.client_connection import ClientConnection
 from balancer.proxy.exchange.exchange import Exchange
+from balancer.transport.sockets.splicing import ALL
 
 if TYPE_CHECKING:
     from balancer.config.model import Http2, Http3
@@ -129,6 +130,14 @@ class MultiplexedConnection(ClientConnection):
     @abstractmethod
     def send_soon(self) -> None:
         """Send the ready data of the session in the next turn of the event loop."""
+
+    def room_for(self, number: int) -> int:
+        """Return `room` for one stream."""
+        return ALL
+
+    def is_stuck(self) -> bool:
+        """Whether the client takes nothing now, and has never taken much."""
+        return False
 
     def leaves_at_once(self, number: int) -> bool:
         """Whether a complete response can be reported before it is sent. With TCP, only the write shows that."""

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from balancer.clock import monotonic
-from balancer.errors import FRAME_FLOOD, HEAD_TOO_LARGE, Outcome, ProtocolError
+from balancer.errors import HEAD_TOO_LARGE, Outcome, ProtocolError
 from balancer.protocols.grpc import without_socket_path
 from balancer.protocols.http2.misuse import PATIENT, Counts, Misuse
 from balancer.protocols.http2.session import (
@@ -84,7 +84,7 @@ class StreamTable:
         self._counter = server.registry.cells(requests, connection.listener.name)
         self._completed = 0  # the value of `session.completed` when `serve_next` last began a request
         self._discarded = 0  # the value of `session.discarded` at the last call of `upload_advanced`
-        self._misuse: Misuse | None = None  # created when there is a first sign of misuse, or a head in parts
+        self._misuse: Misuse | None = None  # created when there is a first sign of misuse
         self._free_resets = 0.0  # what the client has earned by waiting, since `_misuse` last judged it
         self._limit_timer: Any = None  # a handle of the event loop, while the client may be at `max_streams`
         self._reader: Reader | None = None  # None as long as the client has read everything immediately
@@ -378,16 +378,6 @@ class StreamTable:
         if exceeded is not None:
             self.stop_flood(exceeded.outcome, exceeded.detail)
         return exceeded is not None
-
-    def stop_if_dripping(self, head: int) -> bool:
-        """End the connection and return True if the incomplete head with this number is both late and a flood."""
-        now = monotonic()
-        if self._misuse is None:
-            self._misuse = Misuse(now)
-        is_dripping = self._misuse.judge_head(head, now, self._connection.listener.timeouts.head)
-        if is_dripping:
-            self.stop_flood(FRAME_FLOOD, "a head arrives in too many parts, and takes longer than timeouts.head")
-        return is_dripping
 
     def stop_flood(self, outcome: Outcome, detail: str) -> None:
         self._server.floods.stopped(self._connection.listener.name, self._connection.peer, outcome, detail)

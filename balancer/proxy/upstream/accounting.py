@@ -274,3 +274,12 @@ class Account(Waiter):
         was_silent = self.since < now and self._backend.heard == self.heard
         if was_silent and not self.is_long_poll(state.limiter, now):
             state.note_abandoned(self._backend, now - self.since, now)
+
+
+def reserve(loads: LoadTable, backend: BackendState) -> None:
+    """Count a request as in flight before it has an attempt, whatever the backend's limit."""
+    loads.own[backend.slot] += 1
+
+
+def end_reservation(loads: LoadTable, backend: BackendState) -> None:
+    loads.own[backend.slot] -= 1

@@ -62,6 +62,7 @@ from balancer.proxy.upstream.wait_queue import WaitQueue
 
 if TYPE_CHECKING:
     from balancer.proxy.upstream.requester import Requester
+    from balancer.transport.scheduling.timers import Deadline
 
 IDLE: Final = 0
 PICKED: Final = 1
@@ -73,6 +74,10 @@ IN_TUNNEL: Final = 5
 COMPLETED: Final = errors.COMPLETED  # compiled code would look up an imported constant at each use
 AWAY: Final = 0.5  # a client that sends or reads nothing for this number of seconds counts as away
 UNSENT_CHECK: Final = 1.0  # most seconds between two checks whether the backend has read more of the request
+# After so many seconds of pauses, a response is buffered. Even a fast client falls behind for a moment, and the disk
+# would only slow it down.
+PATIENCE: Final = 0.05
+PATIENCE_IN_KERNEL: Final = 10.0  # replaces PATIENCE while the backend loses nothing by the pauses
 INTERIM_MAX: Final = 20  # interim responses that one request may have
 
 
@@ -98,11 +103,13 @@ class Attempt(ResponseReceiver):
         "_idle_limit",
         "_interims",
         "_may_buffer",
+        "_patience",
         "_pool",
         "_progress_at",
         "_quiet",
         "_replay",
         "_unsent",
+        "_waited",
         "account",
         "asked",
         "backend",
@@ -143,6 +150,8 @@ class Attempt(ResponseReceiver):
         self._head: ResponseHead | None = None  # of the response whose body is under way; None for gRPC
         self._has_length = True  # of the response
         self._may_buffer = False  # whether buffering this body is still undecided
+        self._waited = 0.0  # seconds of the pauses that have ended in this body
+        self._patience: Deadline | None = None  # for the next decision about that
         self._quiet = 0.0  # seconds without data in an event stream, at its last timeout
         self._idle_limit: float | None = None  # seconds without data, in the body or the tunnel
         self._client_was_away = False  # the client once read nothing of the response for AWAY seconds
@@ -345,6 +354,7 @@ class Attempt(ResponseReceiver):
             if self.call is None:  # a call is never buffered, and thousands may stay open
                 self._head = head
                 self._may_buffer = True
+                self._waited = 0.0
             self.limit_idle(self.timeouts.body_idle)
         if self.call is not None:
             self.call.read_head(head, last, trailers)
@@ -502,6 +512,9 @@ class Attempt(ResponseReceiver):
     def is_throttled(self) -> bool:
         return self.requester.client.is_throttled
 
+    def room(self) -> int:
+        return self.requester.client.room()
+
     def waiting_bytes(self) -> int:
         return self.requester.client.waiting_bytes()
 
@@ -520,33 +533,54 @@ class Attempt(ResponseReceiver):
 
     def client_is_slow(self) -> None:
         self.slow_since = monotonic()
-        if self._may_buffer:
-            self._buffer_response()
+        if self._may_buffer and self._patience is None and self.account.running:
+            self._be_patient(PATIENCE)
         self.pause()
 
-    def _buffer_response(self) -> None:
-        """Put a buffer before the stream, if the pool and the response allow that."""
+    def _be_patient(self, seconds: float) -> None:
+        """One timer serves all pauses of a response, so a client that keeps up costs nothing else."""
+        self._patience = self._context.deadlines.at(self.slow_since + seconds - self._waited, self._check_patience)
+
+    def _check_patience(self) -> None:
+        self._patience = None
         stream = self.stream
-        head = self._head
         backend = self.backend
+        if not self.slow_since or not self._may_buffer or stream is None or backend is None:
+            return
+        is_harmless = backend.max_connections is None and stream.is_rest_in_kernel()
+        seconds = PATIENCE_IN_KERNEL if is_harmless else PATIENCE
+        if monotonic() < self.slow_since + seconds - self._waited:
+            self._be_patient(seconds)
+        else:
+            self._buffer_response(stream, backend)
+
+    def _stop_patience(self) -> None:
+        if self._patience is not None:
+            self._patience.cancel()
+            self._patience = None
+
+    def _buffer_response(self, stream: BackendStream, backend: BackendState) -> None:
+        """Put a buffer before the paused stream, if the pool and the response allow that."""
+        head = self._head
         upload = self._replay.upload
         if self.requester.uploading or (upload is not None and upload.is_sending) or not self.requester.status:
             return
         self._may_buffer = False
-        if stream is None or head is None or backend is None or not self.account.running:
-            return
-        connections: BackendConnections = backend.connections
-        limit = response_limit(self._pool.buffer_responses, connections.kind(), is_fastcgi=self._pool.is_fastcgi)
-        if not limit or stream.receiver is None or not suits_buffer(head, limit):
+        limit = response_limit(self._pool.buffer_responses)
+        if head is None or not limit or stream.receiver is None or not suits_buffer(head, limit):
             return
         space = self._context.buffer_space
         if space.try_begin_response(backend.pool):
             buffer = ResponseBuffer(self._context.loop, space, backend.pool, limit)
             self.stream = BufferedResponse(stream, buffer, self._context)
+            self.pause()
 
     def client_caught_up(self) -> None:
-        if monotonic() - self.slow_since >= AWAY:
+        pause = monotonic() - self.slow_since
+        if pause >= AWAY:
             self._client_was_away = True
+        if self.slow_since:
+            self._waited += pause
         self.slow_since = 0.0
         self.resume()
 
@@ -672,6 +706,8 @@ class Attempt(ResponseReceiver):
     def _release(self, now: float) -> None:
         self.state = IDLE
         self._head = None
+        if self._patience is not None:  # saves usual requests the call
+            self._stop_patience()
         stream = self.stream
         if stream is not None:
             self.stream = None
@@ -683,6 +719,7 @@ class Attempt(ResponseReceiver):
         """Cancel the stream, or stop connecting. `hold` and the result are as in `end`."""
         self.state = IDLE
         self._head = None
+        self._stop_patience()
         stream = self.stream
         if stream is not None:
             self.stream = None

@@ -1,4 +1,4 @@
-"""Finds the backends at which a slow client occupies a worker. Responses and health checks show that.
+"""Finds the backends at which a slow upload occupies a worker. Responses and health checks show that.
 
 All processes of a daemon share one cell for each slot. Any of them may write it, and the last observation wins.
 
@@ -26,9 +26,10 @@ class Kind(IntEnum):
 
     UNKNOWN = 0
     CONCURRENT = 1  # it keeps connections, so it can probably serve many at once
-    CLOSING = 2  # it closes each connection
-    GUNICORN = 3  # with threads or greenlets, or known only from a health check
-    GUNICORN_SYNC = 4  # gunicorn that closes each connection
+    SILENTLY_CLOSING = 2  # it closes each connection, although its responses promise to keep it, as those of uWSGI do
+    CLOSING = 3  # it closes each connection, and says so
+    GUNICORN = 4  # with threads or greenlets, or known only from a health check
+    GUNICORN_SYNC = 5  # gunicorn that closes each connection
 
 
 _KINDS: Final = tuple(Kind)
@@ -37,7 +38,7 @@ _KINDS: Final = tuple(Kind)
 class KindCell:
     """The kind of the backend at `address`, which has the column `slot` of `cells`."""
 
-    __slots__ = ("_cells", "_closes", "_last_close", "_slot", "_stamp")
+    __slots__ = ("_cells", "_closes", "_last_close", "_needed_closes", "_slot", "_stamp")
 
     def __init__(self, cells: MutableSequence[int], slot: int, address: tuple[str, int, str]) -> None:
         self._cells = cells
@@ -45,6 +46,7 @@ class KindCell:
         self._stamp = crc32(ascii(tuple(address)).encode())
         self._closes = 0  # responses in a row that have closed their connections
         self._last_close = 0  # the number of the last of them
+        self._needed_closes = 1  # how many more silent closes prove that the backend keeps no connection
 
     @property
     def kind(self) -> Kind:
@@ -65,17 +67,32 @@ class KindCell:
         """
         is_gunicorn = names_gunicorn(head.raw)
         if head.keep_alive:
-            self._set(Kind.GUNICORN if is_gunicorn else Kind.CONCURRENT)
+            if is_gunicorn or self.kind is not Kind.SILENTLY_CLOSING:
+                self._set(Kind.GUNICORN if is_gunicorn else Kind.CONCURRENT)
         elif could_keep and head.status < 400 and not (head.length < 0 and is_live(head)):
             self._note_close(number, is_gunicorn=is_gunicorn)
         elif is_gunicorn:
             self.note_gunicorn()
+
+    def note_silent_close(self) -> None:
+        """The backend has closed a connection right after the first response, which had promised to keep it."""
+        self._needed_closes -= 1
+        if self._needed_closes <= 0 and self.kind in (Kind.CONCURRENT, Kind.CLOSING):
+            self._set(Kind.SILENTLY_CLOSING)
+
+    def note_kept(self) -> None:
+        """A connection has carried a second response, or has stayed open for a while."""
+        self._needed_closes = CLOSES_IN_A_ROW
+        if self.kind is Kind.SILENTLY_CLOSING:
+            self._set(Kind.CONCURRENT)
 
     def _note_close(self, number: int, *, is_gunicorn: bool) -> None:
         self._closes = self._closes + 1 if number == self._last_close + 1 else 1
         self._last_close = number
         if is_gunicorn:
             self._set(Kind.GUNICORN_SYNC)
+        elif self.kind is Kind.SILENTLY_CLOSING:  # uWSGI's responses without a length show the close
+            return
         elif self.kind is not Kind.CONCURRENT or self._closes >= CLOSES_IN_A_ROW:
             self._set(Kind.CLOSING)
 

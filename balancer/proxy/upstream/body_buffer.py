@@ -61,7 +61,7 @@ class TemporaryFile:
             while view:
                 view = view[file.write(view) :]
 
-    def write_blocks(self, offsets: Sequence[int], data: bytearray, growth: int) -> None:
+    def write_blocks(self, offsets: Sequence[int], data: bytes, growth: int) -> None:
         """Write an equal part of `data` at each offset. This makes the file `growth` bytes longer."""
         size = len(data) // len(offsets)
         with self._lock:

@@ -1,6 +1,8 @@
 """The disk space that the buffers of all workers share (`buffer_space`), and their metrics."""
 
 import os
+from collections import deque
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Literal
 
@@ -12,6 +14,9 @@ ON_DISK: Final = 4 * 1024**3  # bytes for `auto`; room for 100 slow downloads of
 IN_MEMORY: Final = 128 * 1024**2  # files in a tmpfs count against the memory limit of a container
 # Buffered responses in one worker. Each needs a descriptor and memory, and `max_connections` no longer limits them.
 RESPONSES_MAX: Final = 1000
+WIDE_MAX: Final = 4  # of these may have more than one block in memory; the threads could not write more at once
+# Of these write at once. Each write lets its backend send more, so this bounds their work in a turn of the event loop.
+WRITES_MAX: Final = 8
 
 # The values of the label `limit`.
 RESPONSE: Final = "buffer_responses"
@@ -35,13 +40,14 @@ def is_in_memory(directory: str) -> bool:
 class BufferSpace:
     """One worker's view. `used` has one column, with the bytes of each worker."""
 
-    __slots__ = ("_auto_size", "_registry", "_responses", "_size", "_used")
+    __slots__ = ("_auto_size", "_registry", "_responses", "_size", "_used", "_wide", "_writers", "_writes")
 
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
         self._used = LoadTable([0])
         self._size = self._auto_size = ON_DISK
-        self._responses = 0
+        self._responses = self._wide = self._writes = 0
+        self._writers: deque[Callable[[], None]] = deque()  # they wait for their turn
 
     def share(self, used: LoadTable) -> None:
         self._used = used
@@ -52,6 +58,9 @@ class BufferSpace:
 
     def resize(self, size: Literal["auto"] | int) -> None:
         self._size = self._auto_size if size == "auto" else size
+
+    def has_room(self, size: int) -> bool:
+        return self._used.total(0) + size <= self._size
 
     def try_take(self, size: int) -> bool:
         """Count first and then read, as `LoadTable.claim` does, so that two workers cannot take the same room."""
@@ -79,6 +88,29 @@ class BufferSpace:
 
     def end_response(self) -> None:
         self._responses -= 1
+
+    def try_widen(self) -> bool:
+        if self._wide >= WIDE_MAX:
+            return False
+        self._wide += 1
+        return True
+
+    def end_wide(self) -> None:
+        self._wide -= 1
+
+    def has_turn(self) -> bool:
+        return self._writes < WRITES_MAX
+
+    def await_turn(self, write: Callable[[], None]) -> None:
+        self._writers.append(write)
+
+    def begin_write(self) -> None:
+        self._writes += 1
+
+    def end_write(self) -> None:
+        self._writes -= 1
+        while self._writers and self.has_turn():
+            self._writers.popleft()()
 
     def count_stored(self, pool: str, size: int) -> None:
         self._registry.cells(metrics.BUFFERED_BYTES, pool)[0] += size

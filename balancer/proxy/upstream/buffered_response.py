@@ -1,42 +1,28 @@
 """A stream between an attempt and the stream of its backend, which lets the backend finish while the client is slow.
 
-While the buffer is empty and the client reads, all events pass through, and the body is spliced. When the client has
-kept the backend waiting for PATIENCE, a pause no longer reaches the backend: the content goes into the buffer.
+While the buffer is empty and the client reads, all events pass through, and the body is spliced. A pause does not reach
+the backend: the content goes into the buffer.
 
 Invariant: the receiver gets all content in order, and only then the end or the error.
 """
 
 import asyncio
-from typing import Final
 
 from balancer.clock import monotonic
 from balancer.errors import BUFFER_LOST, COMPLETED, Outcome
 from balancer.proxy.upstream.context import UpstreamContext
+from balancer.proxy.upstream.local_stream import piece_for
 from balancer.proxy.upstream.response_buffer import ResponseBuffer
 from balancer.proxy.upstream.stream import PAUSED_CHECK, BackendStream, ResponseReceiver
-from balancer.transport.scheduling.timers import Deadline
-
-# Seconds of pauses in one response. Even a fast client falls behind for a moment, and the disk would only slow it down.
-PATIENCE: Final = 0.05
 
 
 class BufferedResponse(BackendStream):
     """Takes over `source`, whose request is complete and whose response has begun.
 
-    - `_source` is None when the backend has finished. `_outcome` then says how.
-    - `_timer` runs while the backend waits for the client.
+    `_source` is None when the backend has finished. `_outcome` then says how.
     """
 
-    __slots__ = (
-        "_buffer",
-        "_context",
-        "_detail",
-        "_outcome",
-        "_patience",
-        "_source",
-        "_timer",
-        "_trailers",
-    )
+    __slots__ = ("_buffer", "_context", "_detail", "_outcome", "_source", "_trailers")
 
     def __init__(self, source: BackendStream, buffer: ResponseBuffer, context: UpstreamContext) -> None:
         super().__init__(context.wheel)
@@ -44,8 +30,6 @@ class BufferedResponse(BackendStream):
         self._source: BackendStream | None = source
         self._buffer = buffer
         self._context = context
-        self._patience = PATIENCE
-        self._timer: Deadline | None = None
         self._outcome = COMPLETED
         self._detail = ""
         self._trailers = b""
@@ -58,27 +42,15 @@ class BufferedResponse(BackendStream):
         if self.paused or self.closed:
             return
         self.paused = True
-        if self._patience > 0.0:
-            self._timer = self._context.deadlines.at(monotonic() + self._patience, self._stop_waiting)
-            self._pace_backend()
+        self._pace_backend()
 
     def resume(self) -> None:
         if not self.paused or self.closed:
             return
         self.paused = False
-        timer = self._timer
-        if timer is not None:
-            self._timer = None
-            self._patience = timer.when - monotonic()
-            timer.cancel()
         self._pace_backend()
         if self._buffer.size:  # the caller may be in the middle of a write
             self._context.loop.call_soon(self._advance)
-
-    def _stop_waiting(self) -> None:
-        self._timer = None
-        self._patience = 0.0
-        self._pace_backend()
 
     def _advance(self) -> None:
         if self._buffer.error:
@@ -92,7 +64,7 @@ class BufferedResponse(BackendStream):
         receiver = self.receiver
         if receiver is None or self.paused:
             return False
-        piece = self._buffer.take(small=receiver.is_throttled())
+        piece = self._buffer.take(piece_for(receiver))
         if not piece:
             return False
         if self._buffer.size or self._source is not None:
@@ -108,7 +80,7 @@ class BufferedResponse(BackendStream):
         source = self._source
         if source is None:
             return
-        if self._timer is None and self._buffer.has_room:
+        if self._buffer.has_room:
             source.resume()
         else:
             source.pause()
@@ -125,7 +97,11 @@ class BufferedResponse(BackendStream):
 
     def is_direct(self) -> bool:
         """Whether new content goes straight to the receiver."""
-        return not self._buffer.size and (not self.paused or self._timer is not None)
+        return not self._buffer.size and not self.paused
+
+    def room(self) -> int:
+        receiver = self.receiver
+        return receiver.room() if receiver is not None and self.is_direct() else self._buffer.room()
 
     def add(self, content: bytes) -> None:
         receiver = self.receiver
@@ -143,6 +119,7 @@ class BufferedResponse(BackendStream):
             receiver.on_end(content, trailers)
             return
         self._buffer.add(content)
+        self._buffer.end_input()
         self._trailers = trailers
         self._release_source(monotonic())
         receiver.on_backend_done(COMPLETED)
@@ -158,6 +135,7 @@ class BufferedResponse(BackendStream):
         if not self._buffer.size:
             self.fail(outcome, detail)
             return
+        self._buffer.end_input()
         self._outcome = outcome
         self._detail = detail
         receiver.on_backend_done(outcome)
@@ -192,9 +170,6 @@ class BufferedResponse(BackendStream):
         self.closed = True
         self.receiver = None
         self._buffer.close()
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
         source = self._source
         if source is not None:
             self._source = None
@@ -231,6 +206,9 @@ class _Intake(ResponseReceiver):
 
     def is_throttled(self) -> bool:
         return self._attempt.is_throttled()
+
+    def room(self) -> int:
+        return self._response.room()
 
     def waiting_bytes(self) -> int:
         return self._attempt.waiting_bytes()

@@ -8,9 +8,9 @@ FastCGI. So a slow client does not occupy a backend.
   pool did not buffer. A chunked body for a FastCGI pool is the exception, because PHP needs the length. Such a body is
   always collected completely, and the request fails if the disk is full. Only `max_body` limits the size of this body,
   as for all uploads.
-- With `buffer_requests: auto`, the backend also gets the body as it arrives if `buffer_space` is full, if the disk
-  hangs, or if its chunks come as slowly as the messages of a live stream. For reloads and drains, see
-  `collecting_uploads`. For clients that leave after their last byte, see `departed_client`.
+- `buffer_requests: auto` has no size of its own. The backend gets the body as it arrives if `buffer_space` is full, if
+  the disk hangs, or if its chunks come as slowly as the messages of a live stream.
+- For reloads and drains, see `collecting_uploads`. For clients that leave after their last byte, see `departed_client`.
 """
 
 import asyncio
@@ -21,11 +21,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from balancer.clock import monotonic
-from balancer.config.model.pools import REQUEST_BUFFER
 from balancer.errors import UPLOAD_NOT_STORED, Outcome
 from balancer.protocols.http1.message import CHUNKED
 from balancer.proxy.upstream.body_buffer import MEMORY_BYTES, BodyBuffer, folder
-from balancer.proxy.upstream.buffer_space import DAEMON, DISK, BufferSpace
+from balancer.proxy.upstream.buffer_space import DAEMON, DISK
 from balancer.proxy.upstream.client import Client
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.stream import BackendStream
@@ -34,6 +33,7 @@ from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
 
 if TYPE_CHECKING:
+    from balancer.proxy.upstream.context import UpstreamContext
     from balancer.proxy.upstream.pool_plan import PoolPlan
 
 log: Final = get_logger()
@@ -63,7 +63,9 @@ class BufferedUpload:
         "_began",
         "_buffer",
         "_chunked",
+        "_collecting",
         "_drained",
+        "_end_early",
         "_length",
         "_loop",
         "_sending",
@@ -75,21 +77,16 @@ class BufferedUpload:
         "lacks_length",
     )
 
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        request: BackendRequest,
-        source: Client,
-        space: BufferSpace,
-        is_auto: bool,
-    ) -> None:
+    def __init__(self, context: UpstreamContext, request: BackendRequest, source: Client, is_auto: bool) -> None:
         self.is_auto = is_auto
         self.delay = 0.0
         self._began = monotonic()
-        self._space = space
+        self._collecting = context.collecting
+        self._end_early: Callback | None = None
+        self._space = context.buffer_space
         self._taken = 0  # bytes of `space`
-        self._buffer = BodyBuffer(loop)
-        self._loop = loop
+        self._buffer = BodyBuffer(context.loop)
+        self._loop = context.loop
         self._source = source
         self._sending: asyncio.Task[None] | None = None
         self._chunked = request.length == CHUNKED
@@ -117,13 +114,22 @@ class BufferedUpload:
         missing = self._length - self._buffer.size
         return self.is_auto and not self._chunked and self._buffer.waiting + missing <= TAIL_BYTES
 
+    def allow_streaming(self, pool: PoolPlan, end_collecting: Callback) -> None:
+        """Let `stream_now` call `end_collecting`, unless the backend may depend on a length that is not known yet."""
+        if not (self._chunked and pool.stores_bodies):
+            self._end_early = end_collecting
+
+    def stream_now(self) -> None:
+        if self._end_early is not None:
+            self._end_early()
+
     async def collect(self, pool: PoolPlan) -> None:
         """Wait until a backend of `pool` may get the request. Raises OSError if it never may."""
-        if self.is_auto:
+        needs_all = self._chunked and pool.is_fastcgi
+        if self.is_auto and not needs_all:
             await self._collect_for_auto(pool.name)
             return
         buffer = self._buffer
-        needs_all = self._chunked and pool.is_fastcgi
         while not buffer.complete:
             await buffer.more()
             if buffer.size > pool.buffer_max and not needs_all:
@@ -140,13 +146,18 @@ class BufferedUpload:
 
     async def _collect_for_auto(self, pool: str) -> None:
         buffer = self._buffer
+        if self._length > MEMORY_BYTES and not self._space.has_room(
+            self._length
+        ):  # it would only take room from others
+            self._space.count_limit(pool, DAEMON)
+            return
         patience = min(LIVE_AFTER + buffer.size / LIVE_RATE, LIVE_AFTER_MAX)
         while not buffer.complete:
             if self._chunked:
                 patience = await self._await_chunks(patience)
             else:
                 await buffer.more()
-            if patience <= 0.0 or buffer.size > REQUEST_BUFFER:
+            if patience <= 0.0:
                 return
             if buffer.waiting > MEMORY_BYTES and not await self._try_save(pool):
                 return
@@ -186,6 +197,7 @@ class BufferedUpload:
             raise OSError(errno.ETIMEDOUT, f"the disk has not answered for {DISK_PATIENCE:g} s") from error
 
     def end_collecting(self, now: float) -> None:
+        self._end_early = None
         if self.is_auto:
             self.delay = now - self._began
 
@@ -205,6 +217,7 @@ class BufferedUpload:
         """Send the body at the speed of the backend, and call `progress` after each piece of a complete one. `sent` or
         `failed` follows, unless the stream closes first.
         """
+        self._collecting.discard(self)
         self._sending = self._loop.create_task(self._send(stream, progress, sent, failed))
 
     async def _send(self, stream: BackendStream, progress: Callback, sent: Callback, failed: OnFailure) -> None:
@@ -242,6 +255,8 @@ class BufferedUpload:
 
     def close(self) -> None:
         self.stop_sending()
+        self._end_early = None
+        self._collecting.discard(self)
         self._buffer.close(partial(self._space.give_back, self._taken))
 
 

@@ -8,8 +8,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, Literal
 
 from balancer.balancing.backend import BackendState
-from balancer.config import model
-from balancer.config.model.pools import REQUEST_BUFFER, RESPONSE_BUFFER
+from balancer.config.model.pools import RESPONSE_BUFFER
 from balancer.protocols.http1.message import CHUNKED, RequestHead, ResponseHead
 from balancer.proxy.upstream.backend_kinds import Kind, kind_of_pool
 from balancer.proxy.upstream.long_responses import is_open_ended
@@ -21,20 +20,10 @@ _NEEDS_STREAMING: Final = re.compile(
     rb"\r\n(?:upload-offset|upload-complete|tus-resumable|content-range|trailer):", re.IGNORECASE
 ).search
 
-_WRITTEN: Final = "the file says so"
-_FASTCGI: Final = "the pool uses FastCGI"
-_CAUSES: Final = {
-    Kind.CLOSING: "backends close each connection",
-    Kind.GUNICORN: "backends run gunicorn",
-    Kind.GUNICORN_SYNC: "backends run gunicorn",
-}
 
-
-def response_limit(setting: int | Literal["auto"] | None, kind: Kind, *, is_fastcgi: bool) -> int:
-    """Return the bytes of a response that may wait on the disk, for a backend of `kind`. 0 means no buffering."""
-    if setting != "auto":
-        return setting or 0
-    return RESPONSE_BUFFER if is_fastcgi or kind >= Kind.CLOSING else 0
+def response_limit(setting: int | Literal["auto"] | None) -> int:
+    """Return the bytes of a response that may wait on the disk. 0 means no buffering."""
+    return RESPONSE_BUFFER if setting == "auto" else setting or 0
 
 
 def suits_buffer(head: ResponseHead, limit: int) -> bool:
@@ -46,28 +35,12 @@ def suits_buffer(head: ResponseHead, limit: int) -> bool:
 def is_collected_by_auto(head: RequestHead, backends: Iterable[BackendState]) -> bool:
     """Whether `buffer_requests: auto` collects the incomplete body of `head` for a pool with these backends."""
     kind = kind_of_pool(_kinds(backends))
-    if kind < Kind.CLOSING or head.length > REQUEST_BUFFER or _NEEDS_STREAMING(head.raw) is not None:
+    if kind <= Kind.CONCURRENT or _NEEDS_STREAMING(head.raw) is not None:
         return False
-    if head.length == CHUNKED:  # it may be a stream that lasts for hours, which a sync worker could not serve
-        return kind is Kind.GUNICORN_SYNC
-    # A backend may refuse an upload in place of its 100 response. gunicorn never does.
-    return kind >= Kind.GUNICORN or not head.rare.continues
+    # Chunks may be a stream that lasts for hours, which only a sync worker could not serve.
+    return head.length != CHUNKED or kind is Kind.GUNICORN_SYNC
 
 
 def _kinds(backends: Iterable[BackendState]) -> Iterator[Kind]:
     for backend in backends:
         yield Kind.UNKNOWN if backend.connections is None else backend.connections.kind()
-
-
-def describe(pool: model.Pool, kinds: list[Kind]) -> tuple[str, str]:
-    """Return why the requests and the responses of a pool with backends of `kinds` are buffered, or "" if not."""
-    requests = responses = ""
-    if pool.buffer_requests is not None:
-        requests = _FASTCGI if pool.buffer_requests_is_auto and pool.fastcgi is not None else _WRITTEN
-    elif pool.buffer_requests_is_auto:
-        requests = _CAUSES.get(kind_of_pool(kinds), "")
-    if pool.buffer_responses == "auto":
-        responses = _FASTCGI if pool.fastcgi is not None else _CAUSES.get(max(kinds, default=Kind.UNKNOWN), "")
-    elif pool.buffer_responses is not None:
-        responses = _WRITTEN
-    return requests, responses

@@ -6,6 +6,7 @@ from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.upstream.connections.login_connections import KEEPS_NONE, LoginConnections
 from balancer.proxy.upstream.stream import NO_OWNER
 from balancer.transport.scheduling.timers import Watched
+from balancer.transport.sockets.splicing import ALL
 
 if TYPE_CHECKING:
     from balancer.transport.sockets.proxy_protocol import ConnectionEnds
@@ -59,6 +60,10 @@ class Client(Watched):
     def is_throttled(self) -> bool:
         """See `ResponseReceiver.is_throttled`."""
         return False
+
+    def room(self) -> int:
+        """See `ResponseReceiver.room`."""
+        return ALL
 
     def waiting_bytes(self) -> int:
         """Return the bytes that the client does not take yet, also those in the kernel."""

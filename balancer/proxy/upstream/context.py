@@ -54,7 +54,7 @@ class UpstreamContext:
         self.reports = OutcomeReports(self.loop)
         self.mirrors = MirrorUse()
         self.buffer_space = BufferSpace(registry)
-        self.collecting = CollectingUploads()
+        self.collecting = CollectingUploads(loads)
 
     def count_retry(self, pool: str, reason: str) -> None:
         self.registry.cells(metrics.RETRIES, pool, reason)[0] += 1

@@ -57,7 +57,7 @@ from balancer.errors import (
 from balancer.health.outage import POLL, Outage
 from balancer.protocols import grpc
 from balancer.protocols.http1.message import ResponseHead
-from balancer.proxy.upstream.accounting import TUNNEL
+from balancer.proxy.upstream.accounting import TUNNEL, reserve
 from balancer.proxy.upstream.attempt import CONNECTING, IN_BODY, IN_TUNNEL, Attempt
 from balancer.proxy.upstream.buffered_upload import BufferedUpload
 from balancer.proxy.upstream.context import UpstreamContext
@@ -407,7 +407,22 @@ class Dispatch:
         return destination is not None and destination.fallback is not None
 
     def _try_other_way(self, unavailable: Outcome, now: float) -> bool:
+        if self._try_reserved(unavailable, now):
+            return True
         return self._try_await_restart(unavailable, now) or self._try_fall_back(unavailable, now)
+
+    def _try_reserved(self, unavailable: Outcome, now: float) -> bool:
+        """An upload that began before a drain still goes to the drained backend. See `collecting_uploads`."""
+        upload = self.replay.upload
+        if upload is None or (unavailable is not POOL_EMPTY and unavailable is not POOL_DOWN):
+            return False
+        backend = self._context.collecting.reserved_for(upload)
+        if backend is None or backend.pool != self.picker.pool.name or self.replay.request is None:
+            return False
+        if backend.max_connections is not None:  # as a pick does
+            reserve(self._context.loads, backend)
+        self._start_again(backend, now)
+        return True
 
     def _try_fall_back(self, unavailable: Outcome, now: float) -> bool:
         """If `unavailable` shows that no backend can serve the request, return whether the fallback pool takes it."""
@@ -470,12 +485,16 @@ class Dispatch:
             if destination.pool.is_fastcgi and upload.lacks_length:
                 return POOL_DOWN
             upload.describe(request)
+            self._context.collecting.before_pick(upload)
         elif needs_buffer(destination.pool, self.requester.head, request, self.requester.call is not None):
             context = self._context
-            is_auto = not destination.pool.stores_bodies
-            upload = BufferedUpload(context.loop, request, self.requester.client, context.buffer_space, is_auto)
+            upload = BufferedUpload(context, request, self.requester.client, destination.pool.buffers_by_auto)
             self.replay.keep_upload(upload)
             if not upload.is_complete:
+                context.collecting.add(upload, self.requester)
+                upload.allow_streaming(
+                    destination.pool, partial(self._end_collecting, upload, destination, request, again)
+                )
                 self.requester.open_journal().begin_wait(UPLOAD, now)
                 self.state = COLLECTING
                 self._task = self._context.loop.create_task(self._collect(upload, destination, request, again))
@@ -487,19 +506,14 @@ class Dispatch:
         self, upload: BufferedUpload, destination: Destination, request: BackendRequest, again: bool
     ) -> None:
         self.requester.invite_body()
-        end = partial(self._end_collecting, upload, destination, request, again)
-        if upload.is_auto:
-            self._context.collecting.add(end, self.requester, destination)
         try:
             await upload.collect(destination.pool)
         except OSError as error:
             self._task = None
             self.fail(UPLOAD_NOT_STORED, str(error))
             return
-        finally:
-            self._context.collecting.discard(end)
         self._task = None
-        end()
+        self._end_collecting(upload, destination, request, again)
 
     def _end_collecting(
         self, upload: BufferedUpload, destination: Destination, request: BackendRequest, again: bool
@@ -508,9 +522,11 @@ class Dispatch:
         if self.state != COLLECTING or self.replay.upload is not upload:  # its cancelled task has not ended yet
             return
         self.give_up()
+        self.requester.invite_body()  # the task may not have begun
         upload.describe(request)
         now = monotonic()
         upload.end_collecting(now)
+        self._context.collecting.before_pick(upload)
         unavailable = self._pick(destination, request, now, again)
         if unavailable is not None:
             self.got_no_backend(unavailable, now)
@@ -541,6 +557,10 @@ class Dispatch:
         if stream is None or stream.closed or self.replay.request is not None or self.replay.upload is not None:
             return 0
         return stream.splice_from(source, most)
+
+    def lacks_pick(self) -> bool:
+        """Whether the request waits outside of its pool, so that neither a backend nor the queue counts it."""
+        return self.state in (COLLECTING, AWAITING_RESTART)
 
     def is_delivering(self) -> bool:
         """Whether `buffer_requests: auto` has buffered a complete body, and no backend has all of it yet."""

@@ -12,12 +12,14 @@ from balancer.transport.scheduling.timers import TimerWheel
 if TYPE_CHECKING:
     from balancer.protocols.compression.codings import Coding
 
-# Bytes that are read at a time. Smaller pieces need more reads. Larger pieces need more memory for each slow client.
+# The most bytes that are read at a time. A client whose socket is nearly full gets fewer.
 PIECE: Final = 256 * 1024
 
 
 def piece_for(receiver: ResponseReceiver | None) -> int:
-    return SMALL if receiver is not None and receiver.is_throttled() else PIECE
+    if receiver is None:
+        return PIECE
+    return SMALL if receiver.is_throttled() else min(PIECE, receiver.room())
 
 
 class LocalStream(BackendStream):

@@ -70,7 +70,7 @@ class PoolPlan:
     - `buffer_max` is the largest request body, in bytes, that is collected before a backend is picked.
     - With `is_fastcgi`, all chunked bodies are collected, because scripts need the length of a body.
     - `stores_bodies` means that bodies are collected because of `buffer_max` or `is_fastcgi`.
-    - `may_store_bodies` means that otherwise the kind of the backends decides.
+    - `buffers_by_auto` means `buffer_requests: auto`. Without FastCGI, the kind of the backends then decides.
     - `events_idle` is for `AttemptTimeouts`.
     - `reports_clients` means that connections to the backends begin with the address of the client (PROXY protocol).
     - `affinity` is None if any backend may serve any request.
@@ -89,6 +89,7 @@ class PoolPlan:
         "backoffs",
         "buffer_max",
         "buffer_responses",
+        "buffers_by_auto",
         "cache_key",
         "checks_grpc",
         "events_idle",
@@ -98,7 +99,6 @@ class PoolPlan:
         "index_script",
         "is_fastcgi",
         "is_http2",
-        "may_store_bodies",
         "name",
         "policy",
         "queue",
@@ -144,7 +144,7 @@ class PoolPlan:
         self.is_http2 = pool.protocol == "http2"
         self.reports_clients = pool.proxy_protocol != "off"
         self.stores_bodies = self.buffer_max > 0 or self.is_fastcgi
-        self.may_store_bodies = pool.buffer_requests_is_auto and not self.is_http2
+        self.buffers_by_auto = pool.buffer_requests_is_auto and not self.is_http2
         self.events_idle = 0.0 if pool.body_idle_is_written else pool.tunnel_idle or math.inf
 
     def attach(self, budget: RetryBudget | None, queue: WaitQueue | None, backoffs: Backoffs | None = None) -> None:
@@ -275,13 +275,13 @@ class Destination:
 def needs_buffer(pool: PoolPlan, head: RequestHead, request: BackendRequest, is_call: bool) -> bool:
     """Whether the body must be complete before a backend of `pool` gets it. A call of gRPC may never complete it."""
     if not pool.stores_bodies:
-        may_collect = pool.may_store_bodies and not request.ended and not is_call
+        may_collect = pool.buffers_by_auto and not request.ended and not is_call
         return may_collect and is_collected_by_auto(head, pool.state.backends)
     if is_call and pool.is_http2:
         return False
     if request.length == CHUNKED:
         return pool.stores_bodies
-    return not request.ended and request.length <= pool.buffer_max
+    return not request.ended and (pool.buffers_by_auto or request.length <= pool.buffer_max)
 
 
 def is_maintenance(destination: Destination | None, status: int) -> bool:

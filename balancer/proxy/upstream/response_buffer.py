@@ -1,9 +1,11 @@
 """The part of a response that waits for a slow client: a queue of bytes in a temporary file.
 
-    take <-- loaded <-- blocks in the file <-- memory <-- add
+    take <-- loaded <-- blocks in the file <-- writing <-- memory <-- add
 
 The file consists of blocks, and a block that was read is written again. So a file that cannot grow still takes as much
 from the backend as the client reads.
+
+Memory has room for one block. A few buffers of a worker are *wide*, and take a whole read, which fills them faster.
 
 Invariant: bytes leave the memory only when they are in the file. So a failed write loses nothing.
 """
@@ -15,7 +17,7 @@ from functools import partial
 from typing import Final
 
 from balancer.clock import monotonic
-from balancer.proxy.upstream.body_buffer import MEMORY_BYTES, PIECE_BYTES, THREADS, TemporaryFile, folder
+from balancer.proxy.upstream.body_buffer import PIECE_BYTES, THREADS, TemporaryFile, folder
 from balancer.proxy.upstream.buffer_space import DAEMON, DISK, RESPONSE, BufferSpace
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
@@ -24,7 +26,7 @@ from balancer.telemetry.logs import get_logger
 log: Final = get_logger()
 _unlogged: Final = LineLimit(1)
 
-BLOCK: Final = MEMORY_BYTES
+BLOCK: Final = 32 * 1024  # bytes; with what waits in the transport, a slow client stays below 256 KiB
 
 
 class ResponseBuffer:
@@ -39,8 +41,8 @@ class ResponseBuffer:
         "_file",
         "_file_size",
         "_free",
-        "_is_overtaken",
         "_is_reading",
+        "_is_wide",
         "_is_writable",
         "_is_writing",
         "_limit",
@@ -50,6 +52,7 @@ class ResponseBuffer:
         "_pool",
         "_reached",
         "_space",
+        "_writing",
         "error",
         "size",
     )
@@ -65,11 +68,12 @@ class ResponseBuffer:
         self._blocks: deque[int] = deque()  # the offsets of the blocks with content, in order
         self._free: list[int] = []
         self._memory = bytearray()
+        self._writing = b""  # what a thread is writing, unless the client has got it meanwhile
         self._loaded = b""
         self._is_reading = False
         self._is_writing = False
         self._is_writable = True
-        self._is_overtaken = False  # the client has got the bytes that are being written
+        self._is_wide = False
         self._reached: set[str] = set()  # the limits that were counted
         self.size = 0
         self.error = ""
@@ -80,7 +84,19 @@ class ResponseBuffer:
 
     @property
     def has_room(self) -> bool:
-        return len(self._memory) < BLOCK
+        return len(self._writing) + len(self._memory) < BLOCK
+
+    def room(self) -> int:
+        """Return how many bytes the next `add` should bring at most."""
+        if not self._is_wide and not self._reached:
+            self._is_wide = self._space.try_widen()
+        return (PIECE_BYTES if self._is_wide else BLOCK) - len(self._writing) - len(self._memory)
+
+    def end_input(self) -> None:
+        """No `add` follows."""
+        if self._is_wide:
+            self._is_wide = False
+            self._space.end_wide()
 
     # Writing.
 
@@ -90,7 +106,11 @@ class ResponseBuffer:
         self._write()
 
     def _write(self) -> None:
-        if self._is_writing or not self._is_writable:
+        if self._is_writing or not self._is_writable or len(self._memory) < BLOCK:
+            return
+        if not self._space.has_turn():
+            self._is_writing = True
+            self._space.await_turn(self._take_turn)
             return
         size_before = self._file_size
         offsets: list[int] = []
@@ -99,11 +119,18 @@ class ResponseBuffer:
         if not offsets:
             return
         self._is_writing = True
-        self._is_overtaken = False
-        content = self._memory[: len(offsets) * BLOCK]
+        self._space.begin_write()
+        size = len(offsets) * BLOCK
+        self._writing = content = bytes(memoryview(self._memory)[:size])
+        self._memory = self._memory[size:]
         growth = self._file_size - size_before
         writing = self._loop.run_in_executor(THREADS, self._file.write_blocks, offsets, content, growth)
         writing.add_done_callback(partial(self._was_written, offsets, growth))
+
+    def _take_turn(self) -> None:
+        self._is_writing = False
+        if self._changed is not None:
+            self._write()
 
     def _try_grow(self) -> bool:
         if DISK in self._reached:
@@ -122,16 +149,18 @@ class ResponseBuffer:
         if writing.cancelled():  # the worker ends
             return
         error = writing.exception()
+        self._space.end_write()
         self._is_writing = False
         if self._changed is None:
             return
+        content, self._writing = self._writing, b""
         if error is not None:
+            self._memory[:0] = content
             self._give_up_growing(offsets, growth, error)
-        elif self._is_overtaken:
+        elif not content:
             self._free += offsets
         else:
             self._blocks += offsets
-            del self._memory[: len(offsets) * BLOCK]
             self._space.count_stored(self._pool, len(offsets) * BLOCK)
         self._write()
         self._changed()
@@ -154,17 +183,17 @@ class ResponseBuffer:
 
     # Reading.
 
-    def take(self, *, small: bool) -> bytes:
-        """Return the next piece, or b"" if there is none yet. `small` asks to read only one block from the file."""
+    def take(self, most: int) -> bytes:
+        """Return the next piece, or b"" if there is none yet. A read from the file has `most` bytes, or one block."""
         piece = self._loaded
         self._loaded = b""
         if not piece and not self._is_reading:
             if self._blocks:
-                self._read(1 if small else PIECE_BYTES // BLOCK)
+                self._read(max(most // BLOCK, 1))
             else:
-                piece = bytes(self._memory)
+                piece = self._writing + self._memory
+                self._writing = b""
                 self._memory.clear()
-                self._is_overtaken = True
         self.size -= len(piece)
         return piece
 
@@ -191,6 +220,8 @@ class ResponseBuffer:
 
     def close(self) -> None:
         self._changed = None
+        self._memory.clear()  # this object may still wait for its turn
+        self.end_input()
         self._space.end_response()
         if self._file_size or DISK in self._reached:  # otherwise nothing has opened the file
             self._file.delete(self._loop, partial(self._space.give_back, self._file_size))

@@ -29,6 +29,7 @@ from balancer.errors import TUNNEL_CLOSED, Outcome
 from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.transport.scheduling.timers import TimerWheel, Watched
+from balancer.transport.sockets.splicing import ALL
 
 HIGH_WATER: Final = 64 * 1024  # bytes that may wait for a slow reader before the other side is paused
 NO_OWNER: Final = 0  # stands for a client connection if a request shares its backend connection with no other
@@ -83,6 +84,12 @@ class ResponseReceiver(ResponseSink):
     def is_throttled(self) -> bool:
         """Whether content should come in small parts, because the worker holds too much for its clients."""
         return False
+
+    def room(self) -> int:
+        """Return about how many bytes the next content should have at most, because more would wait in our memory. This
+        takes a system call.
+        """
+        return ALL
 
     def waiting_bytes(self) -> int:
         """Return the bytes that wait for the client, also in the kernel. This takes a system call."""
@@ -178,6 +185,10 @@ class BackendStream(Watched):
 
     def read_small_parts(self) -> None:
         """Read little of the response at first, because the receiver will probably pause the stream."""
+
+    def is_rest_in_kernel(self) -> bool:
+        """Whether the backend can finish although the stream is paused, because socket buffers take the rest."""
+        return False
 
     def has_unread(self) -> bool:
         """Whether the backend may have sent something that the event loop has not read yet."""

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from typing import cast
 from weakref import WeakValueDictionary
 
 import uvloop
@@ -9,6 +10,7 @@ import uvloop
 from balancer.transport.sockets.layer.extension import MISSING
 from balancer.transport.sockets.loop_transports import LoopTransports
 from balancer.transport.sockets.socket_state import descriptor_of, readable
+from balancer.transport.sockets.splicing import ALL
 
 _layers: WeakValueDictionary[asyncio.AbstractEventLoop, LoopTransports] = WeakValueDictionary()
 
@@ -42,6 +44,12 @@ def read_single_records(transport: asyncio.Transport, single: bool) -> None:
     switch = getattr(transport, "read_single_records", None)
     if switch is not None:
         switch(single)
+
+
+def room_of(transport: asyncio.Transport) -> int:
+    """Return about how many bytes can be written without staying in our memory, or ALL if the transport cannot say."""
+    room = getattr(transport, "room", None)
+    return ALL if room is None else cast(int, room())
 
 
 def has_unread_input(transport: asyncio.BaseTransport) -> bool:

@@ -79,14 +79,12 @@ def start_proxy(
     *,
     folder: Path,
     backends: Sequence[str],
-    buffer_requests: str = "off",
 ) -> int:
-    """Return its port. `buffer_requests` is only for the balancer."""
+    """Return its port."""
     port = stack.enter_context(reserved_port())
     values: dict[str, object] = {"PORT": port, "FOLDER": folder}
     if name in WORKERS:
         values |= {"WORKERS": WORKERS[name], "BACKENDS": ", ".join(f'"{each}"' for each in backends)}
-        values["BUFFER_REQUESTS"] = buffer_requests
         argv = [*balancer, "run", str(fill("peers/busy_balancer.yaml", folder / "balancer.yaml", values))]
     elif name == "nginx":
         values |= {"USER": nginx_user(), "STRATEGY": "", "MORE": ""}

@@ -1,7 +1,6 @@
 """Two visitors on slow links use a gunicorn with two workers, while others ask for a quick page.
 
-The balancer has `buffer_requests: auto`, and the other proxies have their defaults. All times are a fifth of the usual
-ones, also gunicorn's timeout.
+All proxies have their defaults. All times are a fifth of the usual ones, also gunicorn's timeout.
 """
 
 import asyncio
@@ -75,9 +74,7 @@ def _measure_site(
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="slow-visitors-")))
         folder.chmod(0o755)  # the workers of nginx write their temporary files below it
         backend = start_gunicorn(stack, programs["gunicorn"], folder, "--timeout", str(WORKER_TIMEOUT))
-        port = start_proxy(
-            stack, contestant, balancer, programs, folder=folder, backends=[backend], buffer_requests="auto"
-        )
+        port = start_proxy(stack, contestant, balancer, programs, folder=folder, backends=[backend])
         return uvloop.run(_visit(port, transfer, seconds))
 
 

@@ -172,6 +172,8 @@ def _pool(pool: str, address: str, ports: Mapping[str, int], folder: Path) -> di
         for name in names.split()
     ]
     calm = {"backends": backends, "outlier_detection": "off", "retry": "off", "slow_start": "off"}
+    if "fastcgi" not in settings and not pool.startswith("tcp"):  # `auto` depends on earlier sessions
+        calm["buffer_requests"] = "off"
     if "sticky" in settings:
         settings = settings | {"sticky": {"secret_file": str(folder / "secret")}}
     return calm | settings

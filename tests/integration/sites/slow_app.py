@@ -11,12 +11,21 @@ PIECE = 100_000
 
 def application(environ: dict[str, Any], start_response: Callable[..., object]) -> Iterator[bytes]:
     name = environ["PATH_INFO"].rpartition("/")[2]
-    if name == "events":
-        start_response("200 OK", [("Content-Type", "text/event-stream")])
+    if name in ("events", "html"):
+        start_response("200 OK", [("Content-Type", "text/event-stream" if name == "events" else "text/html")])
         yield b"data: first\n\n"
         while not Path(environ["QUERY_STRING"]).exists():
             time.sleep(0.02)
         yield b"data: second\n\n"
+    elif name == "echo":
+        environ["wsgi.input"].read(100)
+        start_response("200 OK", [("Content-Type", "text/plain")])
+        yield b"<got a part>"
+        environ["wsgi.input"].read()
+        yield b"<got all>"
+    elif name == "script":
+        start_response("200 OK", [("Content-Length", str(2**20))])
+        yield Path("export").read_bytes()[: 2**20]
     elif name == "refuse":
         start_response("403 Forbidden", [("Content-Length", "0")])
     elif name == "store":
@@ -30,3 +39,5 @@ def application(environ: dict[str, Any], start_response: Callable[..., object]) 
         digest = hashlib.md5(environ["wsgi.input"].read()).hexdigest().encode()
         start_response("200 OK", [("Content-Length", str(len(digest)))])
         yield digest
+        if name == "tidy":
+            time.sleep(0.02)

@@ -1,4 +1,4 @@
-"""Slow clients occupy no worker of a real gunicorn or php-fpm. Only gunicorn's uploads need a setting."""
+"""Slow clients occupy no worker of a real gunicorn, uWSGI or php-fpm, without any setting."""
 
 import hashlib
 import os
@@ -33,9 +33,17 @@ EXPORT = random.Random(1).randbytes(12 * MIB)  # more than the kernel's buffers 
 PHOTO = EXPORT[:900_000]
 READING = EXPORT[:2000]
 GUNICORNS = {"sync": ["--workers", "2"], "threads": ["--threads", "2"]}
-CAPACITY = {"sync": 2, "threads": 2, "php": CHILDREN}
+CAPACITY = {"sync": 2, "threads": 2, "uwsgi": 1, "php": CHILDREN}
 PHP = """
-$name = basename($_SERVER['REQUEST_URI']);
+$name = basename(strtok($_SERVER['REQUEST_URI'], '?'));
+if ($name == 'events' || $name == 'html') {
+    if ($name == 'events') header('Content-Type: text/event-stream');
+    while (ob_get_level()) ob_end_flush();
+    echo "data: first\\n\\n";
+    flush();
+    while (!file_exists($_SERVER['QUERY_STRING'])) usleep(20000);
+    exit("data: second\\n\\n");
+}
 if ($name == 'known') header('Content-Length: ' . filesize('export'));
 if ($name == 'known' || $name == 'unknown') readfile('export');
 else echo md5(file_get_contents('php://input'));
@@ -58,6 +66,20 @@ def gunicorn(directory: Path, options: list[str]) -> Iterator[str]:
             os.killpg(process.pid, signal.SIGKILL)
 
 
+@contextmanager
+def uwsgi(directory: Path) -> Iterator[str]:
+    """It has one worker, and closes each connection without saying so."""
+    [port] = free_ports(1)
+    command = [str(require_program("uwsgi_python3")), "--http-socket", f"127.0.0.1:{port}", "--logto", os.devnull]
+    command += ["--wsgi-file", str(Path(__file__).with_name("slow_app.py"))]
+    with subprocess.Popen(command, cwd=directory, process_group=0, stdin=subprocess.DEVNULL) as process:
+        try:
+            assert wait_until(lambda: is_listening(port), READY_SECONDS)
+            yield f"127.0.0.1:{port}"
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)
+
+
 @pytest.fixture(scope="module")
 def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     with ExitStack() as stack:
@@ -66,11 +88,11 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         (php.root / "export").write_bytes(EXPORT)
         pools: dict[str, Any] = {"php": {"fastcgi": str(php.root), "backends": [php.address]}}
         for name, options in GUNICORNS.items():
-            pools[name] = {"backends": [stack.enter_context(gunicorn(php.root, options))], "buffer_requests": "auto"}
+            pools[name] = {"backends": [stack.enter_context(gunicorn(php.root, options))]}
+        pools["uwsgi"] = {"backends": [stack.enter_context(uwsgi(php.root))]}
         pools["single"] = {
             "backends": [{"address": pools["sync"]["backends"][0], "max_connections": 1}],
             "queue_timeout": "30s",
-            "buffer_requests": "auto",
         }
         directory = tmp_path_factory.mktemp("scene")
         pair = issued("localhost")
@@ -85,8 +107,13 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         stack.callback(scene.close)
         for name in pools:
             assert scene.ask("web", f"/{name}/page").status == 200
+        assert eventually(lambda: "because backends close each connection" in status_of(scene))
         yield scene
         scene.assert_at_rest(keeps_idle=True)
+
+
+def status_of(scene: Scene) -> str:
+    return CliRunner().invoke(main, ["status", "--admin", scene.daemon.admin]).output
 
 
 def connect(scene: Scene, *, secure: bool) -> Talk:
@@ -125,7 +152,8 @@ def test_a_buffered_response_arrives_over_http3(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize(
-    ("pool", "chunked"), [("sync", False), ("sync", True), ("threads", False), ("php", False), ("php", True)]
+    ("pool", "chunked"),
+    [("sync", False), ("sync", True), ("threads", False), ("uwsgi", False), ("php", False), ("php", True)],
 )
 def test_other_pages_are_served_beside_unfinished_uploads(scene: Scene, pool: str, chunked: bool) -> None:
     framing = "Transfer-Encoding: chunked" if chunked else f"Content-Length: {len(PHOTO)}"
@@ -137,6 +165,48 @@ def test_other_pages_are_served_beside_unfinished_uploads(scene: Scene, pool: st
         assert scene.ask("web", f"/{pool}/page").status == 200
         for client in clients:
             assert client.send(body[-100:]).response().body.decode() == hashlib.md5(PHOTO).hexdigest()
+
+
+@pytest.mark.parametrize("pool", ["sync", "uwsgi", "php"])
+def test_an_upload_above_64_mib_is_buffered(scene: Scene, pool: str) -> None:
+    body = EXPORT * 6
+    with scene.connect("web") as client:
+        client.send(request(f"/{pool}/film", f"Content-Length: {len(body)}", method="PUT") + body[:-100])
+        assert eventually(lambda: scene.metric(USED) > 70 * MIB)
+        assert scene.metric(IN_FLIGHT, pool=pool) == 0
+        assert client.send(body[-100:]).response().body.decode() == hashlib.md5(body).hexdigest()
+    assert eventually(lambda: scene.metric(USED) == 0)
+
+
+def test_uwsgi_gets_uploads_that_follow_each_other_at_once(scene: Scene) -> None:
+    """It closes a connection only after the application has cleaned up."""
+    with scene.connect("web") as client:
+        for _ in range(20):
+            upload = request("/uwsgi/tidy", f"Content-Length: {len(READING)}", method="POST") + READING
+            assert client.send(upload).response().status == 200
+
+
+def test_a_response_that_waits_in_the_kernel_has_freed_uwsgi(scene: Scene) -> None:
+    with scene.connect("web", small=True) as client:
+        client.send(request("/uwsgi/script")).head()
+        assert scene.ask("web", "/uwsgi/page").status == 200
+        assert client.exactly(MIB) == EXPORT[:MIB]
+
+
+@pytest.mark.parametrize("pool", ["sync", "threads", "uwsgi"])
+def test_a_resumable_upload_reaches_the_application_as_it_arrives(scene: Scene, pool: str) -> None:
+    fields = f"Content-Length: {len(PHOTO)}", "Upload-Offset: 0"
+    with scene.connect("web") as client:
+        client.send(request(f"/{pool}/echo", *fields, method="PATCH") + PHOTO[:100_000]).until(b"<got a part>")
+        client.send(PHOTO[100_000:]).until(b"<got all>")
+
+
+@pytest.mark.parametrize("pool", GUNICORNS)
+def test_a_duplex_stream_is_answered_before_its_end(scene: Scene, pool: str) -> None:
+    with scene.connect("web") as client:
+        client.send(request(f"/{pool}/echo", "Transfer-Encoding: chunked", method="POST") + encode_chunk([READING]))
+        client.until(b"<got a part>")
+        client.send(LAST_CHUNK).until(b"<got all>")
 
 
 def is_stored(path: Path) -> bool:
@@ -187,18 +257,19 @@ def test_an_answer_that_ignores_a_buffered_upload_reaches_the_client(scene: Scen
     assert scene.ask("web", f"/{pool}/refuse", method="POST", body=EXPORT).status == 403
 
 
-@pytest.mark.parametrize("pool", GUNICORNS)
-def test_an_event_arrives_before_the_next_one_exists(scene: Scene, pool: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["events", "html"])
+@pytest.mark.parametrize("pool", CAPACITY)
+def test_a_part_arrives_before_the_next_one_exists(scene: Scene, pool: str, name: str, tmp_path: Path) -> None:
     with scene.connect("web") as client:
-        client.send(request(f"/{pool}/events?{tmp_path}/go")).until(b"data: first")
+        client.send(request(f"/{pool}/{name}?{tmp_path}/go")).until(b"data: first")
         (tmp_path / "go").touch()
         client.until(b"data: second")
 
 
 def test_status_says_why_a_pool_is_buffered(scene: Scene) -> None:
-    shown = CliRunner().invoke(main, ["status", "--admin", scene.daemon.admin]).output
-    assert "buffered: requests and responses, because backends run gunicorn" in shown
-    assert "buffered: requests and responses, because the pool uses FastCGI" in shown
+    shown = status_of(scene)
+    assert "buffered: requests, because backends run gunicorn" in shown
+    assert "buffered: requests, because the pool uses FastCGI" in shown
 
 
 @contextmanager
@@ -247,7 +318,7 @@ def test_200_stalled_downloads_stay_within_the_limits(origin: Origin, tmp_path: 
         assert eventually(lambda: scene.metric("balancer_buffer_limits_reached_total", limit="buffer_space") > 150)
         assert eventually(lambda: file_bytes(workers, tmp_path / "bodies") > space - MIB)
         assert file_bytes(workers, tmp_path / "bodies") <= space
-        assert sum(map(peak_memory, workers)) - before < downloads * MIB
+        assert sum(map(peak_memory, workers)) - before < downloads * 256 * 1024
         for pid in workers:
             os.kill(pid, signal.SIGKILL)
         assert eventually(lambda: not any(map(is_alive, workers)))

@@ -16,7 +16,7 @@ _UNLIMITED = (
 _DEFAULTS = {
     "nginx": (
         *("timeouts.body_idle=60s", "timeouts.send=60s", "buffer_requests=1GiB", "retry.when=['connect_failure']"),
-        *("buffer_responses=1GiB", "retry.when=['connect_failure', 'reset', 'timeout']"),
+        "retry.when=['connect_failure', 'reset', 'timeout']",
     ),
     "HAProxy": (*_UNLIMITED, "timeouts.body_idle=24h", "limits.uri_bytes=16KiB"),
     "Caddy": (*_UNLIMITED, "timeouts.body_idle=24h", "limits.uri_bytes=64KiB"),

@@ -194,8 +194,8 @@ TOLD: list[tuple[str, model.Config, model.Config, list[str]]] = [
     (
         "buffering of uploads",
         BASE,
-        with_pool(buffer_requests_is_auto=True),
-        ["pool api: buffer_requests off becomes auto"],
+        with_pool(buffer_requests_is_auto=False),
+        ["pool api: buffer_requests auto becomes off"],
     ),
     (
         "no buffering of responses",

@@ -74,7 +74,7 @@ def test_the_remark_on_chunked_uploads_says_which_nginx_collects_them(
 @pytest.mark.parametrize(
     ("directives", "size"),
     [
-        ("proxy_pass http://a;", "1GiB"),
+        ("proxy_pass http://a;", None),
         ("proxy_pass http://a; proxy_buffering off;", "off"),
         ("proxy_pass http://a; proxy_max_temp_file_size 0;", "off"),
         ("proxy_pass http://a; proxy_buffering on; proxy_max_temp_file_size 2048m;", "2GiB"),
@@ -99,7 +99,7 @@ def test_a_location_without_response_buffering_leaves_the_others_protected(tmp_p
     events = "location /events/ { proxy_buffering off; proxy_pass http://u; }"
     made = imported(NGINX.format(ONE, events), tmp_path, "site.conf")
     [pool] = made.whole["pools"].values()
-    assert pool["buffer_responses"] == "1GiB"
+    assert "buffer_responses" not in pool
     assert "`buffer_responses` of the pool u applies to all its routes" in made.remarks
 
 

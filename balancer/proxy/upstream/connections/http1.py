@@ -3,7 +3,7 @@ connection can be reused (RFC 9112 sections 6, 7 and 9.3). Hot path.
 """
 
 import asyncio
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from balancer.errors import BAD_RESPONSE, TLS_TRUNCATED, ProtocolError
 from balancer.protocols.http1.body import ResponseBody
@@ -19,6 +19,8 @@ from balancer.transport.tls.contexts import requires_close_notify
 
 if TYPE_CHECKING:
     from balancer.proxy.upstream.connections.pool import BackendConnections
+
+LOOPBACK_BYTES: Final = 1024 * 1024  # on loopback, Linux gives each TCP socket a send buffer of more than twice this
 
 
 def hop_fields(request: BackendRequest) -> bytes:
@@ -174,7 +176,7 @@ class Http1Upstream(Upstream):
 
     def _begin_response(self, receiver: ResponseReceiver, head: ResponseHead, data: bytes, start: int) -> None:
         self._note_head(head, self._length != 0)
-        if self.requests == 1:
+        if self.requests <= 2:
             self._note_kind(head)
         length = head.length
         if len(data) - start == length:  # the usual case; the general code would take 38 % more Python time
@@ -199,9 +201,20 @@ class Http1Upstream(Upstream):
 
     def _note_kind(self, head: ResponseHead) -> None:
         cell = self.connections.kind_cell
-        if cell is not None:
+        if self.requests == 2:
+            self._note_kept()
+        elif cell is not None:
             could_keep = self._request_ended and self._upgrade is None
+            self._promises = could_keep and head.keep_alive and head.status < 400
             cell.note_first_response(head, self.connections.answered, could_keep=could_keep)
+            self.connections.follow_kind()
+
+    def is_rest_in_kernel(self) -> bool:
+        """A backend that closes the connection may wait for our FIN."""
+        body = self._body
+        host = self.connections.backend.address.host
+        is_local = host.startswith("127.") or host == "::1"
+        return is_local and self._persists and body is not None and 0 < body.spliceable() < LOOPBACK_BYTES
 
     def _more_body(self, receiver: ResponseReceiver, data: bytes) -> None:
         body = self._body

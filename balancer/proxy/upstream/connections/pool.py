@@ -23,7 +23,7 @@ from balancer.proxy.upstream.backend_kinds import Kind, KindCell
 from balancer.proxy.upstream.connections.requested_names import newest_first, refuses_name
 from balancer.proxy.upstream.connections.stale_connections import IdleClosings
 from balancer.proxy.upstream.connections.tcp import TcpUpstream
-from balancer.proxy.upstream.connections.upstream import Upstream
+from balancer.proxy.upstream.connections.upstream import SILENT_CLOSE, Upstream
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.stream import NO_OWNER, BackendStream
 from balancer.telemetry import metrics
@@ -63,6 +63,7 @@ class BackendConnections:
     - `flushing` holds closed connections that still send the last data of a tunnel. All backends of a worker share it,
       because such a connection can outlive its backend.
     - `touched` is that of `ActivePools`. Connections also open and close while their pool has no request.
+    - `closes_silently` means that the backend has the kind SILENTLY_CLOSING, as of its last connection to this worker.
     - `has_logins` means that the backend has asked clients to log in. Until then, `max_idle` also limits `private`,
       because any client can send a field that looks like a login.
     - `follows_host` means that the server name of each connection is the host of its first request. `max_idle` then
@@ -75,6 +76,7 @@ class BackendConnections:
         "backend",
         "bytes_in",
         "bytes_out",
+        "closes_silently",
         "closings",
         "connects",
         "factory",
@@ -126,7 +128,7 @@ class BackendConnections:
         self.touched: dict[str, None] = {}
         self.kind_cell: KindCell | None = None
         self.closings = IdleClosings()
-        self.has_logins = self.multiplexes = False
+        self.has_logins = self.multiplexes = self.closes_silently = False
         self.active = 0
         self.answered = 0  # the number of response heads received since the start
         self.bytes_in = self.bytes_out = 0  # of requests and of responses, since the last `take_bytes`
@@ -150,6 +152,8 @@ class BackendConnections:
         open. Set `poll` for requests that may be unsafe to repeat. `owner` comes from `owner_for`.
         """
         idle = self.idle
+        if self.closes_silently and self._may_all_close(now) and poll:
+            return None
         while idle:
             if server_name is not None and not newest_first(idle, server_name):
                 return None
@@ -157,6 +161,7 @@ class BackendConnections:
             if upstream.closed:
                 continue
             if upstream.is_broken(poll or now - upstream.idle_since > POLL_AFTER):
+                upstream.note_idle_end()
                 upstream.close()
                 self.stale[0] += 1
                 continue
@@ -177,6 +182,12 @@ class BackendConnections:
         is the `connection_id` of its requester.
         """
         return NO_OWNER
+
+    def _may_all_close(self, now: float) -> bool:
+        """uWSGI closes a connection only when the application has cleaned up. A request would be lost in that time."""
+        if self.idle and now - self.idle[0].idle_since > SILENT_CLOSE and not self.idle[0].is_broken():
+            self.note_kept()
+        return self.closes_silently
 
     def _may_close_soon(self, upstream: Upstream, now: float) -> bool:
         idle = now - upstream.idle_since
@@ -264,6 +275,19 @@ class BackendConnections:
 
     def kind(self) -> Kind:
         return Kind.UNKNOWN if self.kind_cell is None else self.kind_cell.kind
+
+    def note_kept(self) -> None:
+        self.closes_silently = False
+        if self.kind_cell is not None:
+            self.kind_cell.note_kept()
+
+    def note_silent_close(self) -> None:
+        if self.kind_cell is not None:
+            self.kind_cell.note_silent_close()
+            self.follow_kind()
+
+    def follow_kind(self) -> None:
+        self.closes_silently = self.kind() is Kind.SILENTLY_CLOSING
 
     def follows(self, pool: Pool) -> bool:
         """Whether `follow` would change nothing."""

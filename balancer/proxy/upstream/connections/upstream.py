@@ -64,6 +64,7 @@ FULL_READ: Final = 64 * 1024
 # has the same time by default.
 FLUSH_SECONDS: Final = 30.0
 CLOSE_SECONDS: Final = 5.0  # for the close_notify of a backend that has all data
+SILENT_CLOSE: Final = 0.5  # seconds after a response; the idle timeouts of servers are longer
 CUT_BODY: Final = "the backend closed the connection inside the body"
 UNACKNOWLEDGED: Final = "the connection timed out, because the backend has acknowledged nothing"
 CUT_HEAD: Final = "the backend closed the connection before a response"
@@ -92,6 +93,7 @@ class Upstream(BackendStream):
         "_may_have_input",
         "_on_flushed",
         "_persists",
+        "_promises",
         "_request_ended",
         "_salvage",
         "_sent",
@@ -128,6 +130,7 @@ class Upstream(BackendStream):
         self._may_be_stale = False  # the connection was idle, and the backend has sent nothing since
         self._is_spoiled = False
         self._persists = False  # the connection can be reused once the response is complete
+        self._promises = False  # the first response has promised to keep the connection, which is not proven yet
         self._got_fin = False
         self._salvage: Salvage | None = None
         self._small = False  # the transport reads small parts
@@ -151,6 +154,10 @@ class Upstream(BackendStream):
     def splice_input(self) -> bool:
         return self.state == IN_TUNNEL and self._splice_response(ALL) > 0
 
+    def read_size(self) -> int:
+        """For the socket layer."""
+        return ALL if self.receiver is None else self.receiver.room()
+
     def eof_received(self) -> bool:
         """Return whether the connection stays open for sending. That is only so in a tunnel."""
         receiver = self.receiver
@@ -159,6 +166,7 @@ class Upstream(BackendStream):
             self.connections.drop(self)
             now = monotonic()
             self.connections.closings.add(now - self.idle_since, now)
+            self.note_idle_end()
             self.closed = True
         elif self.state == IN_BODY:
             self._end_at_fin(receiver)
@@ -181,6 +189,8 @@ class Upstream(BackendStream):
         self._close_salvage()
         self._wheel.forget(self)
         if self.receiver is None:
+            if was_open and exc is None:  # TLS without a close_notify; a reset rather shows a crash
+                self.note_idle_end()
             self.connections.drop(self)
             self._end_flush()
         elif self.state != ANSWERED:
@@ -201,6 +211,7 @@ class Upstream(BackendStream):
             return FIRST_BYTE_TIMEOUT, UNACKNOWLEDGED
         if not self._may_be_stale:
             return UPSTREAM_RESET, CUT_HEAD
+        self._note_silent_close(self.requests - 1, self._sent_at)
         self.dropped = dropped_request(self, error, self._sent, self._sent_at)
         # Closing with unread data gives a reset. That can take seconds, as when gunicorn replaces a worker.
         # A quick FIN may come from a relay such as Docker's, which read the request while its server was closing.
@@ -235,7 +246,27 @@ class Upstream(BackendStream):
         else:
             self.connections.drop(self)
             self.connections.closings.stayed_open(self.deadline - self.idle_since)
+            if self._promises and self.deadline - self.idle_since > SILENT_CLOSE:
+                self._note_kept()
             self.close()
+
+    # Whether the backend really keeps its connections.
+
+    def note_idle_end(self) -> None:
+        """The backend has ended the idle connection."""
+        now = monotonic()
+        if self._promises and now - self.idle_since > SILENT_CLOSE:
+            self._note_kept()
+        self._note_silent_close(self.requests, now)
+
+    def _note_silent_close(self, responses: int, now: float) -> None:
+        if self._promises and responses == 1 and now - self.idle_since <= SILENT_CLOSE:
+            self._promises = False
+            self.connections.note_silent_close()
+
+    def _note_kept(self) -> None:
+        self._promises = False
+        self.connections.note_kept()
 
     # For the protocols.
 

@@ -17,6 +17,7 @@ class Transport(asyncio.Transport):
     """It is its own `get_extra_info("socket")`. A write after `close` or `connection_lost` does nothing.
 
     After a failed write, the protocol still gets the input that has arrived, unless its `needs_last_input` is False.
+    After a read of at least 16 KiB, the protocol's `read_size()`, if it has one, returns the most bytes of the next.
     """
 
     @property
@@ -45,6 +46,9 @@ class Transport(asyncio.Transport):
         """Like a read of at most `most` bytes and a `write` to `target`. Return their number, or 0 if only a read can
         go on. See `splicing.py`.
         """
+
+    def room(self) -> int:
+        """Return about how many bytes the kernel would take now, but at least 32 KiB. This takes a system call."""
 
     def take_delay(self) -> float:
         """Return about how many seconds the last deferred write has waited. After this call or a read, that is 0."""

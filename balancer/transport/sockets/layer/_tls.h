@@ -4,14 +4,19 @@
  * system call carries many records, no write of OpenSSL has to be repeated, and a connection holds only the start of an
  * incomplete record.
  *
- * OpenSSL writes nothing while a later handshake message, such as a session ticket, has arrived only in part. Content
- * then waits in `held`, and a close_notify behind it, until `send_held` follows the next read.
+ * Content waits in `held`, and a close_notify behind it, in two cases:
+ *
+ * - The kernel has no room for a large write. `held` has references, so slow clients share one file, and each has only
+ *   a few records of its own. `send_held` follows when the queue is empty.
+ * - A later handshake message, such as a session ticket, has arrived only in part, so OpenSSL writes nothing.
+ *   `send_held` follows the next read.
  *
  * Invariant: all connections share these buffers. Nothing that can run Python code, or release the GIL, comes between
  * filling a buffer and using it.
  */
 #define READ (256 * 1024)   /* bytes in one read; fewer make large bodies dearer */
 #define RECORD (16 * 1024)  /* the most content of a record (RFC 8446 section 5.1) */
+#define FEW_RECORDS (80 * 1024) /* bytes that are encrypted without asking the kernel: 64 KiB and their framing */
 #define ANSWERS (64 * 1024) /* bytes of alerts that may wait for a peer that provokes them and does not read */
 
 static struct {
@@ -105,39 +110,86 @@ static int transmit_outgoing(Transport *self) {
     return size == 0 || is_shut(self) ? 0 : transmit(self, outgoing.data, size, NULL);
 }
 
-static int hold(Transport *self, const char *data, size_t size) {
-    if (self->held == NULL)
-        return (self->held = PyByteArray_FromStringAndSize(data, (Py_ssize_t)size)) == NULL ? -1 : 0;
-    Py_ssize_t before = PyByteArray_GET_SIZE(self->held);
-    if (PyByteArray_Resize(self->held, before + (Py_ssize_t)size) < 0)
-        return -1;
-    memcpy(PyByteArray_AS_STRING(self->held) + before, data, size);
-    return 0;
+/* Keeps `data` from `start` on, behind all content that is held. `owner` is as in `transmit`. */
+static int hold(Transport *self, const char *data, size_t size, PyObject *owner, size_t start) {
+    PyObject *part = owner != NULL ? Py_NewRef(owner) : PyBytes_FromStringAndSize(data, (Py_ssize_t)size);
+    if (part != NULL && self->held == NULL) {
+        PyObject *parts = PyList_New(0);
+        Held *held = parts == NULL ? NULL : PyMem_Malloc(sizeof *held);
+        if (held == NULL) {
+            Py_XDECREF(parts);
+            Py_DECREF(part);
+            PyErr_NoMemory();
+            return -1;
+        }
+        *held = (Held){.parts = parts, .taken = start};
+        self->held = held;
+    }
+    int result = part == NULL ? -1 : PyList_Append(self->held->parts, part);
+    if (result == 0)
+        self->held->size += size - start;
+    Py_XDECREF(part);
+    return result;
 }
 
-static int encrypt_and_transmit(Transport *self, const char *data, size_t size) {
-    if (self->held != NULL)
-        return hold(self, data, size);
-    for (size_t at = 0; at < size && !self->ended && !self->write_failed;) {
+/* Returns how many of the next `left` bytes to encrypt and send together. 0 means that they wait for the kernel. */
+static size_t next_portion(Transport *self, size_t left) {
+    if (left <= FEW_RECORDS)
+        return left;
+    if (self->unsent > 0)
+        return 0;
+    size_t room = room_in_kernel(self) / RECORD * RECORD;
+    return Py_MIN(left, Py_MIN(room, READ));
+}
+
+/* Returns the number of bytes that need not be held, or -1. */
+static Py_ssize_t encrypt_some(Transport *self, const char *data, size_t size) {
+    for (size_t at = 0, end = 0; at < size && !self->ended && !self->write_failed;) {
+        if (at == end && (end += next_portion(self, size - at)) == at)
+            return (Py_ssize_t)at;
         bool is_alone = size <= RECORD && outgoing.size == 0 && self->unsent == 0;
         outgoing.direct = is_alone && !is_shut(self) ? self : NULL;
         outgoing.error = 0;
-        int taken = openssl.SSL_write(self->ssl, data + at, (int)Py_MIN(size - at, RECORD));
+        int taken = openssl.SSL_write(self->ssl, data + at, (int)Py_MIN(end - at, RECORD));
         outgoing.direct = NULL;
         if (outgoing.error != 0) {
             outgoing.size = 0;
-            return fail_output(self, outgoing.error);
+            return fail_output(self, outgoing.error) < 0 ? -1 : (Py_ssize_t)size;
         }
         if (taken <= 0) {
-            if (openssl.SSL_in_init(self->ssl) && openssl.SSL_want(self->ssl) == SSL_READING && !self->peer_closed) {
-                int result = hold(self, data + at, size - at);
-                return transmit_outgoing(self) < 0 ? -1 : result;
-            }
+            if (openssl.SSL_in_init(self->ssl) && openssl.SSL_want(self->ssl) == SSL_READING && !self->peer_closed)
+                return transmit_outgoing(self) < 0 ? -1 : (Py_ssize_t)(self->ended || self->write_failed ? size : at);
             outgoing.size = 0;
-            return lose_by_reason(self, take_reason());
+            return lose_by_reason(self, take_reason()) < 0 ? -1 : (Py_ssize_t)size;
         }
         at += (size_t)taken;
-        if ((at == size || outgoing.size >= READ) && transmit_outgoing(self) < 0)
+        if ((at == end || outgoing.size >= READ) && transmit_outgoing(self) < 0)
+            return -1;
+    }
+    return (Py_ssize_t)size;
+}
+
+static int encrypt_and_transmit(Transport *self, const char *data, size_t size, PyObject *owner) {
+    Py_ssize_t done = self->held != NULL ? 0 : encrypt_some(self, data, size);
+    return done < 0 ? -1 : (size_t)done < size ? hold(self, data, size, owner, (size_t)done) : 0;
+}
+
+/* Goes on until the kernel or OpenSSL takes no more. */
+static int encrypt_held(Transport *self) {
+    while (self->held != NULL && self->unsent == 0) {
+        PyObject *part = Py_NewRef(PyList_GET_ITEM(self->held->parts, 0)); /* a failure drops the list */
+        size_t left = (size_t)PyBytes_GET_SIZE(part) - self->held->taken;
+        Py_ssize_t done = encrypt_some(self, PyBytes_AS_STRING(part) + self->held->taken, left);
+        Py_DECREF(part);
+        if (done < 0 || self->held == NULL)
+            return done < 0 ? -1 : 0;
+        self->held->size -= (size_t)done;
+        self->held->taken = (size_t)done < left ? self->held->taken + (size_t)done : 0;
+        if ((size_t)done < left)
+            break;
+        if (self->held->size == 0)
+            drop_held(self);
+        else if (PyList_SetSlice(self->held->parts, 0, 1, NULL) < 0)
             return -1;
     }
     return 0;
@@ -155,13 +207,14 @@ static int send_close_notify(Transport *self) {
     return result;
 }
 
+/* Goes on with the held content, and then with the end that waits behind it. */
 static int send_held(Transport *self) {
-    PyObject *held = self->held;
-    self->held = NULL;
-    int result = held == NULL ? 0 : encrypt_and_transmit(self, PyByteArray_AS_STRING(held), PyByteArray_GET_SIZE(held));
-    Py_XDECREF(held);
-    if (result < 0 || self->ended || self->notified || !(self->closing || self->sends_fin))
-        return result;
+    if (self->held == NULL && self->notified)
+        return 0;
+    if (encrypt_held(self) < 0)
+        return -1;
+    if (self->ended || self->held != NULL || !(self->closing || self->sends_fin))
+        return 0;
     return send_close_notify(self) < 0 ? -1 : self->unsent == 0 ? drained(self) : 0;
 }
 

@@ -44,7 +44,7 @@ async def test_all_bytes_leave_in_order(
             added += len(piece)
             buffer.add(piece)
         elif rng.random() < 0.3:
-            taken += buffer.take(small=rng.random() < 0.5)
+            taken += buffer.take(rng.choice([1, 4 * BLOCK]))
         await asyncio.sleep(rng.choice([0, 0, 0.0005]))
         assert buffer.size == added - len(taken)
         assert used[0] <= LIMIT

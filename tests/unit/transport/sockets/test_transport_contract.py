@@ -12,12 +12,13 @@ import resource
 import select
 import socket
 import ssl
+import sys
 import time
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from itertools import product
+from itertools import pairwise, product
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -29,7 +30,7 @@ from balancer.transport.sockets.layer.extension import MISSING, TLS_MISSING
 from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.salvage import deliver_rest, salvage_for
 from balancer.transport.sockets.socket_state import RESET, descriptor_of
-from balancer.transport.sockets.transports import allow_half_close, take_write_delay
+from balancer.transport.sockets.transports import allow_half_close, room_of, take_write_delay
 from tests.support.network.bystanders import Bystanders
 from tests.support.network.readable import is_readable
 from tests.support.network.tls_records import HANDSHAKE
@@ -112,6 +113,48 @@ async def exchange(link: Link) -> None:
 
 
 # ---- reading and writing
+
+
+@only_layer("1.2", "1.3")
+async def test_a_large_write_is_encrypted_only_as_fast_as_the_peer_reads(case: Case) -> None:
+    async with linked(case) as link:
+        narrow(link)
+        shared = LARGE[1:]
+        references = sys.getrefcount(shared)
+        for part in (shared, b"small", bytearray(LARGE), shared):
+            link.transport.write(part)
+        assert sys.getrefcount(shared) >= references + 2
+        assert link.transport.get_write_buffer_size() > 2 * len(LARGE)
+        del part
+        link.transport.close()
+        link.peer.reads = True
+        await link.until(lambda: len(link.peer.received) >= 3 * len(LARGE) + 3)
+        assert link.peer.received == shared + b"small" + LARGE + shared
+        assert sys.getrefcount(shared) == references
+
+
+@only_layer("", "1.3")
+async def test_the_room_shrinks_while_the_peer_reads_nothing(case: Case) -> None:
+    async with linked(case) as link:
+        narrow(link)
+        assert 100_000 < room_of(link.transport) <= 200_000
+        link.transport.write(LARGE)
+        assert room_of(link.transport) == 32 * 1024
+
+
+@only_layer("", "1.3")
+async def test_the_protocol_can_limit_the_reads_of_a_large_body(case: Case) -> None:
+    async with linked(case) as link:
+        totals = [0]
+        link.user.on["data_received"] = lambda user: totals.append(len(user.data))
+        link.user.read_size = lambda: 20_000
+        link.peer.send(LARGE)
+        await link.until(lambda: len(link.user.data) == len(LARGE))
+        sizes = [later - earlier for earlier, later in pairwise(totals)]
+        record = 16 * 1024 if case.tls else 0  # it may have begun in an earlier read
+        after_large = [size for before, size in pairwise(sizes) if before >= 16 * 1024 + record]
+        assert all(size <= 20_000 + record for size in after_large)
+        assert max(sizes) <= 72 * 1024 + record
 
 
 @every_case
