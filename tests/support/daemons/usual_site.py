@@ -147,7 +147,7 @@ def _routes(host: str, public: Path) -> list[dict[str, Any]]:
         route("hidden", {"path_regex": r".*/\..*"}, respond={"status": 404}),
         route("moved", {"path_regex": "/old/(.*)"}, redirect="/new/{1}"),
         route("files", {"path_prefix": "/files"}, files=str(public)),
-        route("cache", {"path_prefix": "/cache"}, pool="app", cache="on"),
+        route("cache", {"path_prefix": "/cache"}, pool="app", cache={"ignore_cookies": ["theme", "seen"]}),
         route("assets", {"path_regex": r"(?i).*\.(css|js|png)"}, pool="app", headers=one_week),
         route("api", {"path_prefix": "/api"}, pool="app", rewrite={"strip_prefix": "/api"}),
         route("pool", {}, pool="app"),
