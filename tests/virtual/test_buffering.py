@@ -272,6 +272,29 @@ def test_a_client_that_waits_for_an_answer_to_its_chunk_gets_it(
     assert served.body() == BODY[:size] + b"more"
 
 
+@pytest.mark.parametrize("server", ["uwsgi", "gunicorn"])
+@pytest.mark.parametrize("size", [0, 5, 200_000])
+@pytest.mark.parametrize("ends_later", [False, True])
+def test_chunks_get_a_length_however_they_arrive(
+    virtual: VirtualDaemon, server: str, size: int, ends_later: bool
+) -> None:
+    """Without it, uWSGI and Django read an empty body."""
+    backend = start(virtual)
+    if server == "uwsgi":
+        close_after(virtual, backend, 0)
+    else:
+        introduce(virtual, backend, SYNC)
+    backend.reply = HOLD
+    beginning = request("/photo", CHUNKED, method="POST") + (encode_chunk([BODY[:size]]) if size else b"")
+    client = virtual.connect()
+    if ends_later:
+        client.send(beginning)
+        virtual.advance(0.1)
+    client.send(LAST_CHUNK if ends_later else beginning + LAST_CHUNK)
+    assert backend.take().body() == BODY[:size]
+    assert backend.requests[-1].field("content-length") == str(size)
+
+
 def test_chunks_from_a_slow_link_are_buffered_to_their_end(virtual: VirtualDaemon) -> None:
     backend = start(virtual)
     introduce(virtual, backend, SYNC)

@@ -22,7 +22,7 @@ _KIND_BITS: Final = 8
 
 
 class Kind(IntEnum):
-    """Each kind gets all the buffering of the kinds before it."""
+    """Each kind gets the buffering of the kinds before it, except that SILENTLY_CLOSING also gets that of chunks."""
 
     UNKNOWN = 0
     CONCURRENT = 1  # it keeps connections, so it can probably serve many at once

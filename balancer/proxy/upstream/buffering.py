@@ -33,12 +33,13 @@ def suits_buffer(head: ResponseHead, limit: int) -> bool:
 
 
 def is_collected_by_auto(head: RequestHead, backends: Iterable[BackendState]) -> bool:
-    """Whether `buffer_requests: auto` collects the incomplete body of `head` for a pool with these backends."""
+    """Whether `buffer_requests: auto` collects the body of `head` for a pool with these backends."""
     kind = kind_of_pool(_kinds(backends))
     if kind <= Kind.CONCURRENT or _NEEDS_STREAMING(head.raw) is not None:
         return False
-    # Chunks may be a stream that lasts for hours, which only a sync worker could not serve.
-    return head.length != CHUNKED or kind is Kind.GUNICORN_SYNC
+    # Chunks may be a stream that lasts for hours. But a sync worker could not serve that, and uWSGI gives its
+    # application an empty body in place of chunks.
+    return head.length != CHUNKED or kind is Kind.GUNICORN_SYNC or kind is Kind.SILENTLY_CLOSING
 
 
 def _kinds(backends: Iterable[BackendState]) -> Iterator[Kind]:

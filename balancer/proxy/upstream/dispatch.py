@@ -56,7 +56,7 @@ from balancer.errors import (
 )
 from balancer.health.outage import POLL, Outage
 from balancer.protocols import grpc
-from balancer.protocols.http1.message import ResponseHead
+from balancer.protocols.http1.message import CHUNKED, ResponseHead
 from balancer.proxy.upstream.accounting import TUNNEL, reserve
 from balancer.proxy.upstream.attempt import CONNECTING, IN_BODY, IN_TUNNEL, Attempt
 from balancer.proxy.upstream.buffered_upload import BufferedUpload
@@ -69,6 +69,7 @@ from balancer.proxy.upstream.pool_plan import (
     PoolPlan,
     is_maintenance,
     needs_buffer,
+    needs_length,
 )
 from balancer.proxy.upstream.queue_keys import client_of, priority_in
 from balancer.proxy.upstream.replay import REPLAY_BYTES, Replay
@@ -157,7 +158,8 @@ class Dispatch:
         """Begin the first attempt in a pool. Return None if it has started or waits, and otherwise why it cannot.
         `again` means that the request was already sent, or meant for another pool.
         """
-        if destination.pool.stores_bodies or not request.ended or self.replay.upload is not None:
+        may_need_buffer = destination.pool.stores_bodies or not request.ended or request.length == CHUNKED
+        if may_need_buffer or self.replay.upload is not None:
             return self._buffer_and_pick(destination, request, now, again)
         return self._pick(destination, request, now, again)
 
@@ -500,6 +502,8 @@ class Dispatch:
                 self._task = self._context.loop.create_task(self._collect(upload, destination, request, again))
                 return None
             upload.describe(request)
+        elif needs_length(destination.pool, self.requester.head, request, self.requester.call is not None):
+            request.set_length(len(request.body))
         return self._pick(destination, request, now, again)
 
     async def _collect(

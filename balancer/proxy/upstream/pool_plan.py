@@ -284,6 +284,12 @@ def needs_buffer(pool: PoolPlan, head: RequestHead, request: BackendRequest, is_
     return not request.ended and (pool.buffers_by_auto or request.length <= pool.buffer_max)
 
 
+def needs_length(pool: PoolPlan, head: RequestHead, request: BackendRequest, is_call: bool) -> bool:
+    """Whether `auto` gives a Content-Length to chunks that came with their head, as it does to those it collects."""
+    is_complete = request.length == CHUNKED and request.ended and not request.trailers
+    return is_complete and pool.buffers_by_auto and not is_call and is_collected_by_auto(head, pool.state.backends)
+
+
 def is_maintenance(destination: Destination | None, status: int) -> bool:
     """Whether a response is a maintenance page, which does not count as a failure: a 503 from a fallback pool."""
     return status == 503 and destination is not None and destination.is_fallback

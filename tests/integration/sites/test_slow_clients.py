@@ -153,7 +153,7 @@ def test_a_buffered_response_arrives_over_http3(scene: Scene) -> None:
 
 @pytest.mark.parametrize(
     ("pool", "chunked"),
-    [("sync", False), ("sync", True), ("threads", False), ("uwsgi", False), ("php", False), ("php", True)],
+    [("threads", False), *((pool, chunked) for pool in ("sync", "uwsgi", "php") for chunked in (False, True))],
 )
 def test_other_pages_are_served_beside_unfinished_uploads(scene: Scene, pool: str, chunked: bool) -> None:
     framing = "Transfer-Encoding: chunked" if chunked else f"Content-Length: {len(PHOTO)}"
