@@ -45,6 +45,13 @@ class Layout:
             offset = self._handler[offset]
             yield offset
 
+    def ends_body(self, offset: int) -> bool:
+        """Whether this step drops the result of the last statement in the body of a `with` statement."""
+        handler = self._handler.get(offset)
+        if self.steps[offset].opname != "POP_TOP" or handler not in self.withs:
+            return False
+        return handler not in self.handlers_at(offset + 2)
+
     def variable_of(self, handler: int) -> str:
         """Return the name after `as` of a `with` statement, or ""."""
         first = next(step for step in self.steps.values() if self._handler.get(step.offset) == handler)

@@ -136,7 +136,8 @@ def _on_step(code: CodeType, offset: int) -> None:
     layout = layout_of(code)
     step = layout.steps[offset]
     calls_manager = step.positions in layout.withs.values()  # an exception here would skip its exit method
-    if step.opname.startswith(_STEPS) and step.opname not in _NO_STEPS and not calls_manager:
+    is_step = step.opname.startswith(_STEPS) and step.opname not in _NO_STEPS
+    if (is_step or layout.ends_body(offset)) and not calls_manager:  # `with connection:` must not commit
         _raise_in(frame)
 
 

@@ -125,6 +125,20 @@ def test_no_step_follows_a_long_c_call_but_finally_runs(client: blocking.Coordin
     assert steps == ["first", "second"]
 
 
+def test_a_transaction_that_ends_with_a_long_c_call_is_not_committed(client: blocking.Coordination) -> None:
+    @contextmanager
+    def transaction() -> Iterator[None]:
+        threads.submit(lambda: (lose(client, grant), asleep.release()))
+        yield
+        pytest.fail("it was committed")
+
+    asleep = threading.Lock()
+    asleep.acquire()
+    with ThreadPoolExecutor(1) as threads, interrupted(), client.lock("l") as grant:
+        with transaction():
+            asleep.acquire()
+
+
 def test_a_loop_inside_try_is_interrupted_before_its_finally_clause(client: blocking.Coordination) -> None:
     with interrupted(), client.lock("l") as grant:
         try:
