@@ -4,13 +4,15 @@ PyThreadState_SetAsyncExc aims at a thread, and the exception arrives wherever t
 the block, or in another greenlet. So the thread decides itself. After a loss, `sys.monitoring` calls `_on_step` before
 each instruction of the functions that run in the block, and that raises if the stack allows it. Until a loss, nothing
 is monitored. C code has no such instructions, so a call like `time.sleep` returns first. A waiting greenlet gets the
-exception from its hub, and the client's own waits call `raise_if_due`.
+exception from its hub, and the client's own waits call `raise_if_due`. uvloop would give the exception to any of its
+tasks, so its main task is cancelled instead, as Ctrl-C does.
 
 The exception waits for the end of clean-up code: `finally` clauses, handlers of a loss, and `_UNDIVIDED` functions.
 
 Invariant: check and `raise` happen in the thread of the block, so the block cannot end between them.
 """
 
+import asyncio
 import sys
 from contextlib import suppress
 from functools import cache
@@ -61,9 +63,12 @@ class ThreadInterrupter(Interrupter):
         self._handled = sys.exception()
         self._handles_loss = False
         self._has_come = False
+        self._cancelled: asyncio.Task[Any] | None = None
 
     def end(self, error: BaseException | None) -> bool:
         self.statement = self._handled = None
+        if self._cancelled is not None and isinstance(error, asyncio.CancelledError):
+            return True
         return isinstance(error, LockLostInterrupt) and error.interrupter is self
 
     def repeat(self) -> None:
@@ -106,6 +111,12 @@ class ThreadInterrupter(Interrupter):
             _monitor()
         if self._hub is not None:
             self._hub.loop.run_callback_threadsafe(self._wake_greenlet)
+        for frame in (frame for top in sys._current_frames().values() for frame in _frames_in(statement, top)):
+            task = _uvloop_task(frame)
+            if task and task is not self._cancelled and self.may_interrupt(frame.f_back, in_hub=True):
+                self._cancelled = task
+                with suppress(RuntimeError):  # the loop has just been closed
+                    task.get_loop().call_soon_threadsafe(task.cancel)
         return False
 
     def _running_functions(self, statement: Statement) -> dict[int, CodeType]:
@@ -157,11 +168,17 @@ def _must_finish(frame: FrameType, callee: FrameType | None, statement: Statemen
     if _is_client(frame):
         return callee is None or call_program.__code__ not in (code, callee.f_code)
     is_outermost = frame is statement.frame
-    if not is_outermost and (code.co_name in _UNDIVIDED or code.co_qualname == _SWALLOWING):
+    if not is_outermost and (code.co_name in _UNDIVIDED or code.co_qualname == _SWALLOWING or _uvloop_task(frame)):
         return True
     layout = layout_of(code)
     clauses = [clause for clause in layout.finally_clauses if layout.steps[frame.f_lasti].positions in clause]
     return any(not is_outermost or statement.position not in clause for clause in clauses)
+
+
+def _uvloop_task(frame: FrameType) -> asyncio.Task[Any] | None:
+    """Return the main task, if the frame runs an event loop that is not written in Python."""
+    task: asyncio.Task[Any] | None = frame.f_locals.get("task") if frame.f_code is asyncio.Runner.run.__code__ else None
+    return None if task is None or isinstance(task.get_loop(), asyncio.BaseEventLoop) else task
 
 
 def _is_client(frame: FrameType) -> bool:

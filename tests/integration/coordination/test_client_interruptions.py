@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
 import pytest
+import uvloop
 
 from balancer.client import LockLostError, blocking, put
 from balancer.client.blocking import interruption
@@ -47,10 +48,10 @@ def work(seconds: float = PATIENCE) -> None:
 
 
 @contextmanager
-def interrupted(name: str = "l") -> Iterator[None]:
+def interrupted(name: str = "l", by: type[BaseException] = interruption.LockLostInterrupt) -> Iterator[None]:
     with pytest.raises(LockLostError, match=f"^{name}/.* was lost") as raised:
         yield
-    assert isinstance(raised.value.__cause__, interruption.LockLostInterrupt)
+    assert isinstance(raised.value.__cause__, by)
 
 
 class Wrapper:
@@ -277,15 +278,18 @@ def test_other_threads_and_tasks_go_on(client: blocking.Coordination) -> None:
     asyncio.run(serve())
 
 
-def test_an_event_loop_inside_the_block_ends(client: blocking.Coordination) -> None:
+@pytest.mark.parametrize(
+    ("run", "by"), [(asyncio.run, interruption.LockLostInterrupt), (uvloop.run, asyncio.CancelledError)]
+)
+def test_an_event_loop_inside_the_block_ends(client: blocking.Coordination, run: Any, by: Any) -> None:
     async def serve() -> None:
         asyncio.get_running_loop().call_soon(work, 0.3)
         while True:
             await asyncio.sleep(0.01)
 
-    with interrupted(), client.lock("l") as grant:
+    with interrupted(by=by), client.lock("l") as grant:
         client.delete(grant.key)
-        asyncio.run(serve())
+        run(serve())
 
 
 def test_an_exit_stack_is_interrupted_only_inside_its_own_statement(client: blocking.Coordination) -> None:
