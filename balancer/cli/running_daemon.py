@@ -100,7 +100,7 @@ class RunningDaemon:
     def local_token(self) -> str:
         """Return the token that this account can find. Raises the exceptions of `ask`."""
         answer = self.ask("/api/v1/status", good=(200, 401))  # only a daemon with a written token refuses this
-        if answer.status == 401:
+        if answer.status == 401 and not self._obstacle:
             raise RefusedError(f"{self.url} has its token in `admin.token_file`. {_WHEN_FOUND}")
         if self._written is not None:
             return self._written.value
