@@ -92,7 +92,7 @@ _HOLDER = """
     from balancer.client.kv import put
 
     async def main():
-        async with Coordination([sys.argv[1]]) as client, client.lock("l", ttl=1) as grant:
+        async with Coordination([sys.argv[1]]) as client, client.lock("l", ttl=1, interrupt=False) as grant:
             print(grant.token, flush=True)
             sys.stdin.readline()  # does not let the event loop run: nothing is renewed, no timer is looked at
             if sys.argv[2] == "looks":

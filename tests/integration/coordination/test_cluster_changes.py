@@ -61,14 +61,19 @@ def origins() -> Iterator[Origins]:
 
 
 @pytest.fixture(scope="module")
-def running(origins: Origins, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Three]:
-    folder = tmp_path_factory.mktemp("three")
-    token = folder / "token"
+def admin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
+    """The section with the token that commands and `FIELDS` send."""
+    token = tmp_path_factory.mktemp("admin") / "token"
     token.touch(0o600)
     token.write_text(TOKEN)
-    admin = {"admin": {"bind": "127.0.0.1:0", "token_file": str(token)}}
-    with pytest.MonkeyPatch.context() as patch, Three(folder, extra=lambda name: origins.pools(name) | admin) as made:
+    with pytest.MonkeyPatch.context() as patch:
         patch.setenv("BALANCER_ADMIN_TOKEN_FILE", str(token))
+        yield {"admin": {"bind": "127.0.0.1:0", "token_file": str(token)}}
+
+
+@pytest.fixture(scope="module")
+def running(origins: Origins, admin: dict[str, Any], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Three]:
+    with Three(tmp_path_factory.mktemp("three"), extra=lambda name: origins.pools(name) | admin) as made:
         assert made.serving(), made.said()
         yield made
 
@@ -348,19 +353,21 @@ def test_without_a_quorum_shared_changes_are_refused_and_requests_are_served(thr
 
 
 @pytest.mark.ci
-def test_a_balancer_without_coordination_refuses_changes_for_all_balancers(origins: Origins, tmp_path: Path) -> None:
-    with Daemon({"listeners": {"web": {"bind": "127.0.0.1:0"}}, **origins.pools("")}, tmp_path) as daemon:
+def test_a_balancer_without_coordination_refuses_changes_for_all_balancers(
+    origins: Origins, admin: dict[str, Any], tmp_path: Path
+) -> None:
+    with Daemon({"listeners": {"web": {"bind": "127.0.0.1:0"}}, **origins.pools(""), **admin}, tmp_path) as daemon:
         refused = command(daemon, "drain", "web", "a", "--cluster")
         assert (refused.returncode, refused.stdout) == (1, "")
         assert "this balancer belongs to no cluster: its file has no `coordination`" in refused.stderr
         assert set(served(daemon)) == {"a", "b"}
 
 
-def test_shared_changes_work_with_an_etcd_too(origins: Origins, tmp_path: Path) -> None:
+def test_shared_changes_work_with_an_etcd_too(origins: Origins, admin: dict[str, Any], tmp_path: Path) -> None:
     (tmp_path / "etcd").mkdir()
     with (
         Etcd(tmp_path / "etcd") as etcd,
-        Three(tmp_path, extra=origins.pools, etcd=etcd.urls) as three,
+        Three(tmp_path, extra=lambda name: origins.pools(name) | admin, etcd=etcd.urls) as three,
     ):
         assert three.serving(), three.said()
         follows_an_operator(three, origins)

@@ -322,9 +322,9 @@ def test_the_members_the_leader_and_the_locks_are_shown(page: Page, daemon: Daem
     [row] = api(daemon, "cluster/balancers")["balancers"]
     assert "n1 this one" in page.wait_for("#balancers", row["fingerprint"])
     other = {"key": base64.b64encode(f"/balancer/known/{HTML}".encode()).decode()}
-    assert three_balancers.ask(port, "/v3/kv/put", other, PATIENCE)
+    assert three_balancers.ask(port, "/v3/kv/put", other, PATIENCE, token=daemon.token)
     assert HTML in page.wait_for("#balancers", "missing")
-    assert three_balancers.ask(port, "/v3/kv/deleterange", other, PATIENCE)
+    assert three_balancers.ask(port, "/v3/kv/deleterange", other, PATIENCE, token=daemon.token)
     for lease in (1, 2):
         assert three_balancers.ask(port, "/v3/lease/grant", {"ID": lease, "TTL": 600}, PATIENCE)
     assert three_balancers.ask(port, "/v3/lock/lock", {"name": name, "lease": 1}, PATIENCE)

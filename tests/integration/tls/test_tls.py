@@ -583,7 +583,7 @@ def test_a_tls_client_that_stops_reading_occupies_limited_memory(scene: Scene, o
     stopped = threading.Event()
 
     def script(talk: Talk, _: Message) -> None:
-        talk.send(f"HTTP/1.1 200 OK\r\nContent-Length: {200 << 20}\r\n\r\n")
+        talk.send(f"HTTP/1.1 200 OK\r\nX-Accel-Buffering: no\r\nContent-Length: {200 << 20}\r\n\r\n")
         talk.sock.settimeout(0.7)
         try:
             for _ in range(200):

@@ -8,7 +8,7 @@ import httpx
 from balancer.client import CoordinationError, blocking
 from balancer.daemon.shared_config.stored_versions import PUSH
 from tests.integration.operations.mixed_cluster import shared_file, site_file
-from tests.integration.operations.mixed_cluster.balancers import PATIENCE, Balancer
+from tests.integration.operations.mixed_cluster.balancers import PATIENCE, TOKEN, Balancer
 from tests.integration.operations.mixed_cluster.clients import Browser
 from tests.integration.operations.mixed_cluster.cluster_site import Site
 from tests.integration.operations.mixed_cluster.journal import Violation
@@ -28,7 +28,9 @@ def stored_edition(site: Site) -> str:
 
 def _no_push_runs(site: Site) -> bool:
     try:
-        with blocking.Coordination(f"http://127.0.0.1:{site.spared.client_port}") as client:
+        with blocking.Coordination(
+            f"http://127.0.0.1:{site.spared.client_port}", user="root", password=TOKEN
+        ) as client:
             return client.get(PUSH) is None
     except CoordinationError:
         return False
