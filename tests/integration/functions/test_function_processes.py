@@ -60,7 +60,7 @@ class Caller:
         to.submit(cast(Call, self))
 
     def message(self) -> bytes:
-        return messages.pack_call(b"\n" * 5, b"", bytes(self._size))
+        return messages.pack_call(b"GET\na\n/\n\n\nhttp /  \r\n", b"", bytes(self._size))
 
     def may_resend(self, sends_max: int) -> bool:
         return True

@@ -122,7 +122,8 @@ def listeners() -> dict[str, object]:
         "late-tls": {**bind, "tls": {"certificates": [first]}, "timeouts": {"head": "1s"}},
         "late-header": {**bind, "proxy_protocol": "127.0.0.1", "timeouts": {"head": "1s"}},
         "half": {**bind, "tls": {"certificates": [first]}, "half_close": "allow"},
-        "modern": {**bind, "tls": {"certificates": [first], "min_version": "1.3"}},
+        # h2load makes all handshakes in one thread before it asks, which takes long on a busy machine.
+        "modern": {**bind, "tls": {"certificates": [first], "min_version": "1.3"}, "timeouts": {"head": "5m"}},
         "required": {**bind, "tls": {"certificates": [first], "client_ca": client_ca}},
         "optional": {**bind, "tls": {"certificates": [first], "client_ca": client_ca, "client_auth": "optional"}},
     }
