@@ -208,7 +208,9 @@ class BalancerTarget:
             for suffix, match in (("-backend", "{path: /host-backend}"), ("-named", "{path: /host-named}"), ("", "{}")):
                 routes.append(f"  - {{name: lane{number}{suffix}, match: {match}, pool: lane{number}{suffix}}}")
             for suffix, host in (("", "keep"), ("-backend", "backend"), ("-named", "api.internal")):
-                bare = f'host: {host}, retry: off, outlier_detection: off, backends: ["127.0.0.1:{port}"]'
+                # With `auto`, cases in which the origin closes would decide how later ones are framed.
+                rules = "retry: off, outlier_detection: off, buffer_requests: off"
+                bare = f'host: {host}, {rules}, backends: ["127.0.0.1:{port}"]'
                 pools.append(f"  lane{number}{suffix}: {{{bare}}}")
         head = [
             "workers: 1",
