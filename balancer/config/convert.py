@@ -164,6 +164,7 @@ def _backend(backend: Backend, base: str) -> model.Backend:
         host, port = addresses.backend_address(backend.address)
     return model.Backend(
         name=backend.name or addresses.normal_name(backend.address),
+        was=backend.was or "",
         host=host,
         port=port,
         path=path,
@@ -232,6 +233,7 @@ def _pool(name: str, pool: Pool, base: str, *, is_http: bool) -> model.Pool:
         model.Pool,
         base,
         name=name,
+        was=pool.was or "",
         backends=tuple(_backend(backend, base) for backend in pool.backends),
         backends_from=_backends_from(pool.backends_from, base),
         health_check=_health_check(pool, base),

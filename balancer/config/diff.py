@@ -344,7 +344,7 @@ def _pool(renames: Renames, old: model.Pool, new: model.Pool) -> Iterator[str]:
         f"{now.name}: {text}"
         for was, now in sides.both
         if was != now
-        for text in _settings(was, now, ("name", "host", "port", "path", "service"))
+        for text in (*_former_name(was, now), *_settings(was, now, ("name", "was", "host", "port", "path", "service")))
     ]
     yield from changed[:NAMES_MAX]
     if len(changed) > NAMES_MAX:
@@ -352,7 +352,8 @@ def _pool(renames: Renames, old: model.Pool, new: model.Pool) -> Iterator[str]:
     described = ("name", "backends", "adaptive_concurrency", "panic_threshold", "panic_is_auto", "version", "rollout")
     of_buffers = ("buffer_requests", "buffer_requests_is_auto", "buffer_responses")
     of_defaults = ("strategy_is_default", "body_idle_is_written", *_QUEUE_DEFAULTS.values())
-    yield from _settings(old, new, (*described, *of_buffers, *of_defaults))
+    yield from _former_name(old, new)
+    yield from _settings(old, new, ("was", *described, *of_buffers, *of_defaults))
     yield from _queue_defaults(old, new)
     yield from _buffers(old, new)
     if old.timeouts.body_idle == new.timeouts.body_idle and old.body_idle_is_written != new.body_idle_is_written:
@@ -363,6 +364,11 @@ def _pool(renames: Renames, old: model.Pool, new: model.Pool) -> Iterator[str]:
         yield "its deployment ends" if new.rollout is None else f"its deployment is at {new.rollout.percent} %"
     yield from _adaptive_concurrency(old, new)
     yield from _panic_threshold(old, new)
+
+
+def _former_name[Named: (model.Pool, model.Backend)](old: Named, new: Named) -> Iterator[str]:
+    if new.was not in (old.was, old.name):
+        yield f"was {new.was}" if new.was else "`was` removed"
 
 
 def _buffers(old: model.Pool, new: model.Pool) -> Iterator[str]:

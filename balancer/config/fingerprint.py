@@ -58,6 +58,7 @@ _REDUCTIONS: Final[tuple[tuple[Callable[[Any], object], Mapping[type, str]], ...
     # These differ between machines that are alike.
     (_omit, {model.Listener: "name bind http3 access_log", model.Route: "access_log", model.Backend: "uid"}),
     (_omit, {model.Pool: "version", Rollout: "version", model.BackendsFrom: "secret_files"}),
+    (_omit, {model.Pool: "was", model.Backend: "was"}),
     (bool, {model.Listener: "redirect_to_https"}),
     (_tls_rules, {model.Listener: "tls"}),
     # A relative path was joined to the directory of its configuration file, so only its last part counts.

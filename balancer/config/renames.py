@@ -39,6 +39,7 @@ class Inventory(msgspec.Struct, frozen=True):
 
     servers: list[Server]
     purposes: _Purposes = {}  # by pool
+    former: Mapping[Place, str] = {}  # the values of `was`; that of a pool has "" as the name of the backend
 
     def to_save(self) -> Inventory:
         """Keep only the purposes that tell apart pools at one address, so that other health checks cause no save."""
@@ -126,8 +127,13 @@ def purposes_of(config: model.Config) -> dict[str, int]:
     return {name: crc32(ascii(check.role or check.question).encode()) for name, check in checks.items()}
 
 
+def former_names_of(config: model.Config) -> dict[Place, str]:
+    of_pools = {(pool.name, ""): pool.was for pool in config.pools if pool.was}
+    return of_pools | {(pool.name, each.name): each.was for pool in config.pools for each in pool.backends if each.was}
+
+
 def inventory_of(config: model.Config) -> Inventory:
-    return Inventory(servers_of(config), purposes_of(config))
+    return Inventory(servers_of(config), purposes_of(config), former_names_of(config))
 
 
 def renames_in_file(old: model.Config, new: model.Config, hosts: Hosts = NO_HOSTS) -> Renames:
@@ -139,11 +145,11 @@ def find_renames(old: Inventory, new: Inventory, hosts: Hosts = NO_HOSTS, *, is_
     if set(old.servers).issuperset(new.servers):
         return Renames(heirs={server: server for server in new.servers})
     before, after = _by_pool(old.servers, hosts), _by_pool(new.servers, hosts)
-    pools = _pair_pools(before, after, old.purposes, new.purposes) if is_edit else {name: name for name in after}
+    pools = _pair_pools(before, after, old.purposes, new) if is_edit else {name: name for name in after}
     keys = (_NAME_AND_ADDRESS, _ADDRESS, _NAME) if is_edit else (_NAME_AND_ADDRESS, _NAME)
     heirs: dict[Server, Server] = {}
     for was, now in pools.items():
-        heirs |= _pair_servers(before.get(was, []), after[now], keys)
+        heirs |= _pair_servers(before.get(was, []), after[now], keys, new.former)
     # The rest is for health.
     alike = {was: now for was, now in pools.items() if was == now or old.purposes.get(was) == new.purposes.get(now)}
     servers = {was: now for was, now in heirs.items() if was != now and was[0] in alike and was[2] == now[2]}
@@ -170,10 +176,11 @@ def _addresses(servers: Iterable[Server]) -> dict[Address, None]:
     return {address: None for _, _, address in servers}
 
 
-def _pair_pools(old: _Pools, new: _Pools, old_purposes: _Purposes, new_purposes: _Purposes) -> dict[str, str]:
+def _pair_pools(old: _Pools, new: _Pools, old_purposes: _Purposes, edited: Inventory) -> dict[str, str]:
     """Return the new name of each old pool that continues. Each rule pairs those that the earlier rules have left."""
     pairs = {name: name for name in new if _addresses(new[name]).keys() & _addresses(old.get(name, ()))}
-    _pair_by_address(pairs, old, new, old_purposes, new_purposes)
+    pairs |= {was: name for name in new if name not in old and (was := edited.former.get((name, ""), "")) in old}
+    _pair_by_address(pairs, old, new, old_purposes, edited.purposes)
     _pair_by_address(pairs, old, new, {}, {})
     namesakes = (old.keys() - pairs.keys()) & (new.keys() - pairs.values())
     return pairs | {name: name for name in sorted(namesakes)}
@@ -199,11 +206,14 @@ def _pair_by_address(pairs: dict[str, str], old: _Pools, new: _Pools, before: _P
                 del unpaired[purpose, address][was]
 
 
-def _pair_servers(old: list[Server], new: list[Server], keys: Iterable[slice]) -> dict[Server, Server]:
+def _pair_servers(
+    old: list[Server], new: list[Server], keys: Iterable[slice], former: Mapping[Place, str]
+) -> dict[Server, Server]:
     """Return the heirs of the servers of one pool. Each key pairs those that the earlier keys have left."""
     if old == new:
         return {server: server for server in old}
-    pairs: dict[Server, Server] = {}
+    told = {(former[server[:2]], server[2]): server for server in new if server[:2] in former}
+    pairs = {server: told[server[1:]] for server in old if server[1:] in told}
     for key in keys:
         taken = set(pairs.values())
         free: dict[Hashable, list[Server]] = {}

@@ -1,12 +1,12 @@
 """Checks of a pool: its backends, their names and weights, TLS and timeouts."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 
 from balancer.config.checks.headers import values
 from balancer.config.checks.queue import check_fair_by
 from balancer.config.checks.resilience import check_resilience, written
 from balancer.config.checks.role_advice import checks_own_port, pools_of_tcp
-from balancer.config.model import IGNORE_WEIGHTS
+from balancer.config.model import IGNORE_WEIGHTS, SERVICE
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema import addresses
 from balancer.config.schema.fastcgi import FastCgi
@@ -40,6 +40,7 @@ def check_pool(name: str, pool: Pool, source: Source, base: str) -> Iterator[Pro
                 spot, f"{scheme}:// contradicts `tls` of the pool; write {backend.address}, or remove `tls`"
             )
         yield from _backend_path(backend, spot, pool, source, base)
+    yield from _former_backends(pool, place, source)
     if pool.backends_from is not None and not source.damaged((*place, "backends_from")):
         yield from _backends_from(pool.backends_from, (*place, "backends_from"), source)
     yield from _weights(pool, place, source)
@@ -64,6 +65,39 @@ def check_pool(name: str, pool: Pool, source: Source, base: str) -> Iterator[Pro
         yield from _pool_tls(pool.tls, (*place, "tls"), source)
     if pool.health_check is not None and pool.health_check.tls is not None:
         yield from _pool_tls(pool.health_check.tls, (*place, "health_check", "tls"), source)
+
+
+def check_former_pools(file: File, source: Source) -> Iterator[Problem]:
+    claims: dict[Path, tuple[str, str]] = {
+        ("pools", name, "was"): (name, pool.was) for name, pool in file.pools.items() if pool.was
+    }
+    return _former_names("pool", claims, file.pools, source)
+
+
+def _former_backends(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:
+    names = [backend.name or addresses.normal_name(backend.address) for backend in pool.backends]
+    claims: dict[Path, tuple[str, str]] = {}
+    for index, backend in enumerate(pool.backends):
+        spot = (*place, "backends", index, "was")
+        if backend.was and backend.address.startswith(SERVICE):
+            yield source.problem(spot, "the servers of SRV records get their names from DNS; remove `was`")
+        elif backend.was:
+            claims[spot] = (names[index], backend.was)
+    yield from _former_names("backend", claims, set(names), source)
+
+
+def _former_names(
+    kind: str, claims: Mapping[Path, tuple[str, str]], in_use: Collection[str], source: Source
+) -> Iterator[Problem]:
+    """Check that each former name has one heir. `claims` has the present and the former name for each `was`."""
+    heirs: dict[str, str] = {}
+    for spot, (name, was) in claims.items():
+        if was == name:
+            yield source.problem(spot, f"{shown(was)} is the present name; write the former one, or remove `was`")
+        elif was in in_use:
+            yield source.problem(spot, f"there is still a {kind} {shown(was)}; rename that one, or remove `was`")
+        elif (heir := heirs.setdefault(was, name)) != name:
+            yield source.problem(spot, f"the {kind} {shown(heir)} already continues {shown(was)}; remove one `was`")
 
 
 def _backends_from(section: BackendsFrom, place: Path, source: Source) -> Iterator[Problem]:

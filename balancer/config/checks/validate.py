@@ -24,7 +24,7 @@ from balancer.config.checks.functions import check_functions
 from balancer.config.checks.headers import edits, hosts
 from balancer.config.checks.http3 import check_http3
 from balancer.config.checks.match import check_conditions
-from balancer.config.checks.pools import check_grpc_health, check_pool, check_scripts
+from balancer.config.checks.pools import check_former_pools, check_grpc_health, check_pool, check_scripts
 from balancer.config.checks.proxy_protocol import check_proxy_protocol
 from balancer.config.checks.rate_limits import check_rate_limits
 from balancer.config.checks.routes import check_routes
@@ -62,6 +62,7 @@ def check(file: File, source: Source, base: str) -> list[Problem]:
         *check_cache(file, source),
         *check_compression(file, source),
         *check_scripts(file, source),
+        *check_former_pools(file, source),
         *check_grpc_health(file, source),
         *check_coordination(file.coordination, source),
         *check_registered(file, source),

@@ -47,6 +47,7 @@ class Backend(Struct, frozen=True, kw_only=True):
     """
 
     name: str
+    was: str = ""  # the former name, whose decisions continue here
     host: str = ""
     port: int = 0
     path: str = ""
@@ -122,6 +123,7 @@ class Rollout(Struct, frozen=True, kw_only=True):
 
 class Pool(Struct, frozen=True, kw_only=True):
     name: str
+    was: str = ""  # the former name, whose decisions continue here
     strategy: StrategyName = "round_robin"
     # The file names no strategy, so round robin follows the weights.
     strategy_is_default: bool = False

@@ -60,6 +60,13 @@ def _host(text: str) -> str:
     return text if text in ("keep", "backend") else addresses.authority(text)
 
 
+def _former_name(text: str) -> str:
+    """A backend without `name` was named after its address, so this accepts both."""
+    if "://" in text or text.startswith(("[", "unix:")):
+        return addresses.normal_name(_backend_address(text))
+    return addresses.name(text)
+
+
 def _backend_address(text: str) -> str:
     scheme, is_url, rest = text.partition("://")
     if is_url and scheme.lower() in ("http", "ws"):
@@ -185,6 +192,11 @@ class Backend(Base):
         description="Name in metrics, logs and the admin API. It must be unique in the pool. Unset: the address as "
         "in the file, which is usually unique.",
     )
+    was: Annotated[str, of("name or address", _former_name)] | None = key(
+        None,
+        description="The former name of a renamed backend, or its former address if it had no name. Its drain and "
+        "live weight then continue here. Unset: the backend has not been renamed.",
+    )
     address: Annotated[str, of("address", _backend_address)] = key(
         description="host:port, [v6]:port or unix:/path. A host name is looked up regularly (see dns), and each of "
         "its addresses is one server. If a name has IPv4 and IPv6 addresses, the balancer assumes that "
@@ -254,6 +266,11 @@ class Pool(Base):
             return {**value, "keepalive": {"idle": "60s", "max_requests": 1_000_000, **value.get("keepalive", {})}}
         return value
 
+    was: Name | None = key(
+        None,
+        description="The former name of a renamed pool. Its deployment, drains, live weights and added backends then "
+        "continue here. Unset: the pool has not been renamed.",
+    )
     strategy: Annotated[str, Kind(" or ".join(STRATEGY_NAMES), _strategy, {"enum": list(STRATEGY_NAMES)})] = key(
         "round_robin",
         description="How a backend is chosen. round_robin: each backend in turn, which is the simplest to predict. "

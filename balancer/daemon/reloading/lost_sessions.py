@@ -2,6 +2,8 @@
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
+from msgspec.structs import replace
+
 from balancer.admin.overrides import command
 from balancer.config.model import Config, Pool, Sticky
 from balancer.config.model.sticky import SHARED_SECRET, secrets_in
@@ -145,7 +147,7 @@ class _Comparison:
         if pool.sticky is None or other.sticky is None or pool.sticky.by != other.sticky.by:
             return False
         if not pool.sticky.has_codes:
-            return pool.backends == other.backends
+            return [replace(one, was="") for one in pool.backends] == [replace(one, was="") for one in other.backends]
         resolved = self._target.resolution.addresses
         addresses = {address for entry in other.backends for address in resolved[other.name, entry.name]}
         has_servers = all(address in addresses for _, _, address in homes)

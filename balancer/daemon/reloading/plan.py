@@ -15,7 +15,7 @@ from balancer.config.model.login_files import login_files
 from balancer.config.model.network_lists import FILE, is_file
 from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.config.model.sticky import SHARED_SECRET
-from balancer.config.renames import Inventory, Renames, find_renames, purposes_of, renames_in_file
+from balancer.config.renames import Inventory, Renames, find_renames, former_names_of, purposes_of, renames_in_file
 from balancer.daemon.loading.loader_messages import GoodConfig
 from balancer.daemon.loading.tls_files import named_files, tls_files
 from balancer.daemon.loading.worker_files import error_pages, passwords, session_secrets
@@ -93,7 +93,8 @@ def renames_of(old: Prepare, target: Target) -> Renames:
     places = ((pool.name, backend.name) for pool in config.pools for backend in pool.backends)
     before = [(one.pool, one.name, one.address) for one in old.backends]
     after = [(*place, address) for place in places for address in addresses[place]]
-    return find_renames(Inventory(before, purposes_of(old.config)), Inventory(after, purposes_of(config)))
+    edited = Inventory(after, purposes_of(config), former_names_of(config))
+    return find_renames(Inventory(before, purposes_of(old.config)), edited)
 
 
 def changes_in_words(old: Prepare, target: Target, file: GoodConfig, renames: Renames) -> tuple[str, ...]:
