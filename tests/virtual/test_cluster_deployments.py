@@ -123,10 +123,10 @@ def test_the_file_of_a_new_machine_wins_as_in_a_reload(fleet: Fleet, written, st
     assert at_new_machine(fleet, written, stopped=stopped) == serving
 
 
-def test_an_old_file_may_spell_its_server_differently(fleet: Fleet) -> None:
+def test_a_file_may_respell_its_server_with_was(fleet: Fleet) -> None:
     with fleet.machine("new", file(SPARE).replace("app:", "other:") + "\nroutes: [{pool: other}]") as new:
         new.virtual.names["blue.example"] = ["10.0.0.1"]
-        new.reload("blue.example:80")
+        new.reload(f"{{address: blue.example:80, was: {BLUE}}}")
         assert new.addresses() == [GREEN]
         assert (new.problems(), new.addresses()) == ([], [GREEN])
 

@@ -66,14 +66,18 @@ class Operator:
         rng = self._rng
         for server, name in zip(self.entries, rng.sample("abcdefghi", 9), strict=False):
             settings = rng.choice([{}, {"weight": 2}, {"max_connections": 50}])
+            address, before = rng.choice([ip, host])(server), self.entries[server]
+            was = before if isinstance(before, str) else before["address"]
             self.entries[server] = {
-                "address": rng.choice([ip, host])(server),
+                "address": address,
+                **({} if was == address else {"was": was}),
                 **rng.choice([{}, {"name": name}]),
                 **settings,
             }
 
     def move(self, old, new):
         self.entries[new] = self.entries.pop(old) | {"address": self._rng.choice([ip, host])(new)}
+        self.entries[new].pop("was", None)
 
     def load(self, file, *, restarts):
         """Return whether a reload has warned of lost sessions."""
@@ -137,7 +141,7 @@ def play(tmp_path, monkeypatch, seed, events):
             print(event, server, vars(model))
             if event == "deploy" and len(unused) > 1:
                 model.deploy(set(rng.sample(unused, 2)))
-                addresses = [rng.choice([ip, host])(each) for each in sorted(model.deployed)]
+                addresses = [ip(each) for each in sorted(model.deployed)]
                 assert (
                     Terminal(operator.virtual, monkeypatch).deploy(*addresses, "--move-sessions", pools=operator.pool)
                     == 0

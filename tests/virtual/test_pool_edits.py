@@ -237,10 +237,11 @@ def test_an_added_server_that_is_written_with_a_name_exists_once(virtual):
     ("backends", "expected"),
     [
         (named("ab", weight=0), {4, 5}),
-        (HOSTS[:2], {4, 5}),
+        ([{"address": host(1), "was": "a"}, {"name": "b", "address": host(2), "was": ip(2)}], {4, 5}),
+        (HOSTS[:2], {1, 2}),
         (IPS[:1], {4, 5}),
         (IPS, {3, 4, 5}),
-        (named("ab", [ip(1), ip(6)]), {4, 5}),
+        (named("ab", [ip(1), ip(6)]), {4, 5, 6}),
         (named("ab", [ip(5), host(4)]), {4, 5}),
         (named("ab", [ip(6), ip(7)]), {6, 7}),
         ([*named("ab", weight=0), ip(6)], {6}),
@@ -262,12 +263,15 @@ def test_a_deployed_server_outlasts_each_spelling_in_the_file(virtual, monkeypat
     start(virtual, app=pool(written))
     terminal = Terminal(virtual, monkeypatch)
     assert terminal.deploy(ip(5), "--move-sessions") == 0
-    assert terminal.deploy(deployed[0], ip(4), "--move-sessions") == 0
+    assert terminal.deploy(written[0], ip(4), "--move-sessions") == 0
     users = log_in(virtual)
-    for backends in (deployed, written, deployed):
-        reload(virtual, app=pool(backends))
+    for before, after in ((written, deployed), (deployed, written), (written, deployed)):
+        reload(virtual, app=pool([{"address": now, "was": was} for was, now in zip(before, after, strict=True)]))
         assert serving(virtual) == {1, 4}
         assert not logouts(virtual, users)
+    assert terminal.deploy(deployed[0], ip(5), "--move-sessions") == 0
+    reload(virtual, app=pool([{"address": now, "was": was} for was, now in zip(deployed, written, strict=True)]))
+    assert (terminal.deploy("--back"), serving(virtual)) == (0, {1, 4})
 
 
 @pytest.mark.parametrize(("options", "status", "server"), [([], 0, 1), (["--keep-sessions"], 3, 2)])
@@ -292,7 +296,8 @@ def test_a_standby_is_not_replaced(virtual, monkeypatch, first, weight, expected
 @pytest.mark.parametrize("percent", [25, 100])
 def test_a_deployment_under_way_follows_names_and_added_entries(virtual, monkeypatch, percent):
     def edit():
-        assert reload(virtual, app=pool(named("abc", HOSTS), sticky)) == ""
+        backends = [entry | {"was": was} for entry, was in zip(named("abc", HOSTS), IPS, strict=True)]
+        assert reload(virtual, app=pool(backends, sticky)) == ""
         assert logouts(virtual, users) == 0
 
     sticky = {"ends_after": "3s"}

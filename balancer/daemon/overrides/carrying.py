@@ -84,7 +84,7 @@ class _Carrier:
             pool = self._pools.get(name)
             if pool is not None and _allows(pool, deployment.new + deployment.old + deployment.kept):
                 added = [entry for place, entry in self.live.added.items() if place[0] == name]
-                if continued := deployment.following(pool, added, self._hosts):
+                if continued := deployment.following(pool, added):
                     self.live = self.live.with_deployment(name, continued)
                     continue
             self.ended.append(f"pool {name}: the file has changed the pool, so its unfinished deployment ends")
@@ -101,7 +101,7 @@ class _Carrier:
             if pool is None:
                 records[name] = replace(record, is_absent=True)
                 continue
-            records[name] = record.following(pool, self._hosts)
+            records[name] = record.following(pool)
             if record.in_use and not _allows(pool, record.backends):
                 self.ended += record.endings(pool)
                 records[name] = replace(records[name], in_use=False)
@@ -121,7 +121,7 @@ class _Carrier:
         if record.pool in self._pools or record.is_absent:
             return heirs
         taken = {name for name, other in self.live.deployed.items() if other.in_use or not other.is_absent}
-        for name in sorted(self._pools.keys() - taken - {*self._new_names.values(), *record.twins}):
+        for name in sorted(self._pools.keys() - taken - set(self._new_names.values())):
             new = (entry for entry in regular(self._pools[name].backends) if (name, entry.name) in self._renames.added)
             if any(map(Successors(new, self._hosts).at, record.file + record.silent)):
                 heirs.append(name)

@@ -4,10 +4,12 @@ A deployment means "C and D replace A and B". It lasts while the file lists A or
 D. A file with neither ends it. So does one that sends the traffic to E, and keeps A or B only as backups or with
 weight 0. One guard delays the end: a deployed server answers, and one of the file does not.
 
+A server is its address as written. Another spelling continues it only through `was`.
+
 Invariant: a record that is out of use never comes into use again. It stays for `--back` and for the cache's key.
 """
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -15,7 +17,7 @@ from msgspec.structs import replace
 from balancer.admin.overrides import DISCARD_ALL, Override, command
 from balancer.admin.status import address_text
 from balancer.config.model import Backend, Pool
-from balancer.config.renames import Address, Hosts, Successors, address_of
+from balancer.config.renames import Address, address_of
 from balancer.daemon.overrides.backend_change import LiveChange
 
 
@@ -28,7 +30,7 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     written: tuple[Backend, ...] = ()
     former: tuple[Backend, ...] = ()  # they served before the deployment
     former_changes: tuple[LiveChange, ...] = ()  # the weights and drains of the backends that it has taken out
-    twins: tuple[str, ...] = ()  # only from files up to 0.8.0: the other pools that shared its addresses
+    was: str = ""  # the former name of its pool, under which an older file finds it
     version: str = ""
     in_use: bool = True
     is_absent: bool = False  # its pool has left the file, and so was not renamed
@@ -58,34 +60,21 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         originals = set(addresses_of(self.originals))
         return originals.difference(addresses_of(self.backends)) or originals
 
-    def following(self, pool: Pool, hosts: Hosts) -> Deployed:
+    def following(self, pool: Pool) -> Deployed:
         """Take over the names and spellings that the backends have in an edited `pool`."""
-        if not self.in_use:
-            return replace(self, pool=pool.name, is_absent=False)
-        successors = Successors(pool.backends, hosts, self.file + addresses_of(self.backends))
-        # New addresses under all the old names are the next release.
-        anchors = (entry for address in self._anchors() for entry in successors.at(address))
-        follows_names = any(entry.weight for entry in regular(anchors))
         deployed = addresses_of(self.backends)
-        written = {address_of(entry): replace(entry, name="") for entry in self.written}  # a removed name is free
-        for entry in self.written:
-            is_replaced = follows_names and address_of(entry) not in deployed
-            heirs = successors.of(entry) if is_replaced else successors.at(address_of(entry))
-            written |= {address_of(heir): replace(without_settings(heir), weight=entry.weight) for heir in heirs}
-            spellings = set(addresses_of(successors.at(address_of(entry))))
-            if spellings and spellings.issubset(deployed) and address_of(entry) not in spellings:
-                written.pop(address_of(entry), None)  # it is now written as deployed, so it was kept, not replaced
-        replaced = set(addresses_of(self.written)).difference(deployed)
-        backends = []
-        for entry in self.backends:
-            heirs = [heir for heir in successors.at(address_of(entry)) if address_of(heir) not in replaced]
-            if heirs and not shares_address([entry], heirs):
-                backends += [replace(without_settings(heir), weight=entry.weight) for heir in heirs]
-                written.pop(address_of(entry), None)
-            else:
-                backends.append(entry)
-        unique = tuple(dict.fromkeys(backends))
-        return replace(self, pool=pool.name, is_absent=False, backends=unique, written=tuple(written.values()))
+        # A replaced server stays replaced in its former spelling, to which a rollback of the file may return.
+        replaced = (replace(entry, name="") for entry in self.written if address_of(entry) not in deployed)
+        written = {address_of(entry): entry for entry in (*replaced, *_respelled(self.written, pool))}
+        return replace(
+            self,
+            pool=pool.name,
+            was=pool.was,
+            is_absent=False,
+            backends=_respelled(self.backends, pool),
+            written=tuple(written.values()),
+            former=_respelled(self.former, pool),
+        )
 
     def reviewed(self, pool: Pool, answering: Collection[Address]) -> Deployed:
         """Decide between this deployment and `pool`, which was just read from the file."""
@@ -188,6 +177,26 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             if address_of(entry) in missing:
                 name = f"{entry.name}-deployed" if entry.name in names else entry.name
                 yield with_settings_of(covered, replace(entry, name=name))
+
+
+def heirs_of(earlier: Iterable[Backend], entries: Sequence[Backend]) -> dict[Backend, Backend]:
+    """Return the one of `entries` that continues each earlier entry, by its address or by `was`."""
+    by_both = {(entry.name, address_of(entry)): entry for entry in entries}
+    by_was = {entry.was: entry for entry in entries if entry.was}
+    by_address = {address_of(entry): entry for entry in reversed(entries)}
+    heirs = {}
+    for old in earlier:
+        address = address_of(old)
+        told = by_was.get(old.name) or by_was.get(address_text(*address)) if old.name else None
+        if heir := by_both.get((old.name, address)) or told or by_address.get(address):
+            heirs[old] = heir
+    return heirs
+
+
+def _respelled(entries: Sequence[Backend], pool: Pool) -> tuple[Backend, ...]:
+    heirs = heirs_of(entries, pool.backends)
+    respelled = (replace(without_settings(heirs.get(entry, entry)), weight=entry.weight) for entry in entries)
+    return tuple(dict.fromkeys(respelled))
 
 
 def without_settings(entry: Backend) -> Backend:

@@ -12,11 +12,12 @@ import msgspec
 from balancer.admin.changes import WEIGHT_MAX
 from balancer.config.model import Backend, Pool, StrategyName
 from balancer.config.model.pools import Rollout
-from balancer.config.renames import Address, Hosts, Successors, address_of
+from balancer.config.renames import Address, address_of
 from balancer.daemon.overrides.backend_change import LiveChange
 from balancer.daemon.overrides.deployed import (
     Deployed,
     addresses_of,
+    heirs_of,
     named_by,
     regular,
     shares_address,
@@ -60,13 +61,13 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
             pool, strategy=strategy, backends=pool.backends + further, rollout=self._rollout()
         )
 
-    def following(self, pool: Pool, added: Collection[Backend], hosts: Hosts) -> Deployment | None:
+    def following(self, pool: Pool, added: Collection[Backend]) -> Deployment | None:
         """Follow an edit of the file, or return None if it takes a server away. `added` have their own settings."""
-        if pool.backends == self.written and not self.joined:
+        if pool.name == self.pool and pool.backends == self.written and not self.joined:
             return self
         every = self.old + self.new + self.kept
-        heirs = _heirs(regular(self.written) + every, pool, hosts)
-        if heirs is None or not heirs.keys() >= set(regular(self.written)):
+        heirs = heirs_of(regular(self.written) + every, regular(pool.backends))
+        if not heirs.keys() >= set(regular(self.written)):
             return None
         if any(bool(entry.weight) != bool(heirs[entry].weight) for entry in regular(self.written)):
             return None
@@ -83,6 +84,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
         restored = tuple(change.at(heirs[change.entry]) for change in self.restored if change.entry in heirs)
         return msgspec.structs.replace(
             self,
+            pool=pool.name,
             written=written,
             joined=addresses_of(joined),
             old=old,
@@ -121,7 +123,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
             for entry in self._staying()
         )
         written = self._covered(on_disk, earlier)
-        result = Deployed(pool=self.pool, backends=backends, file=named, written=written)
+        result = Deployed(pool=self.pool, was=on_disk.was, backends=backends, file=named, written=written)
         is_needed = any(result.applied_to(pool).backends != pool.backends for pool in (loaded, on_disk))
         result = msgspec.structs.replace(result, in_use=is_needed)
         replaced = tuple(entry for entry in self.old if self.weights[entry.name])
@@ -168,18 +170,6 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
         exact |= {name: weight * other_factor for name, weight in others.items()}
         divisor = max(gcd(*exact.values()), max(exact.values()) / WEIGHT_MAX, 1)
         return {name: max(round(weight / divisor), 1) for name, weight in exact.items()}
-
-
-def _heirs(entries: Sequence[Backend], pool: Pool, hosts: Hosts) -> dict[Backend, Backend] | None:
-    """Return what `pool` has at the address of each entry, or None if an entry has become several."""
-    successors = Successors(regular(pool.backends), hosts)
-    heirs = {}
-    for entry in entries:
-        if successors.at(address_of(entry)):
-            heirs[entry], *others = successors.of(entry)
-            if others:
-                return None
-    return heirs
 
 
 def names_of(entries: Sequence[Backend]) -> list[str]:
