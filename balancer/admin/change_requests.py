@@ -12,7 +12,8 @@ from urllib.parse import parse_qsl, quote
 import msgspec
 
 from balancer import __version__
-from balancer.admin.changes import LiveWeight, NewBackend, SupervisorChanges
+from balancer.admin.authors import Author
+from balancer.admin.changes import LiveWeight, NewBackend, Outcome, SupervisorChanges
 from balancer.admin.shared_config import PUSH_PATH
 from balancer.config.schema.scalars import shown
 from balancer.errors import BalancerError
@@ -42,7 +43,13 @@ class _Change(msgspec.Struct, forbid_unknown_fields=True):
     state: Literal["active", "drain"] | msgspec.UnsetType = msgspec.UNSET
     sessions: Literal["keep", "move"] | msgspec.UnsetType = msgspec.UNSET
     tunnels: Literal["end"] | msgspec.UnsetType = msgspec.UNSET
-    everywhere: bool = msgspec.field(default=False, name="cluster")
+    everywhere: bool | None = msgspec.field(default=None, name="cluster")
+
+
+class _Addition(NewBackend, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The body of a POST."""
+
+    everywhere: bool | None = msgspec.field(default=None, name="cluster")
 
 
 class ChangeRequests:
@@ -55,45 +62,50 @@ class ChangeRequests:
         change = decoded_body(request, _Change, _CHANGE_LIKE)
         weight = None if change.weight is msgspec.UNSET else change.weight
         drained = None if change.state is msgspec.UNSET else change.state == "drain"
-        notes: list[str] = []
+        outcome = Outcome()
         keep_sessions = change.sessions == "keep"
         if change.sessions is not msgspec.UNSET and not drained:
             raise BadRequestError(400, "bad_body", 'sessions belongs to a drain; write {"state": "drain"} as well')
         if weight is not None or drained is not None:
-            notes = await self._changes.change(
+            outcome = await self._changes.change(
                 pool,
                 name,
                 weight=weight,
                 drained=drained,
                 everywhere=change.everywhere,
                 keep_sessions=keep_sessions,
+                author=author_of(request),
             )
         elif change.tunnels is msgspec.UNSET:
             raise BadRequestError(400, "bad_body", f"nothing to change; write weight, state or both, as {_CHANGE_LIKE}")
         if change.tunnels is not msgspec.UNSET:
             await self._changes.end_tunnels(pool, name)
-        return _json(200, {"pool": pool, "backend": name} | ({"notes": notes} if notes else {}))
+        return _json(200, _answer(pool, name, outcome))
 
     async def post_backend(self, request: Request, pool: str) -> Response:
-        spec = decoded_body(request, NewBackend, _BACKEND_LIKE)
+        spec = decoded_body(request, _Addition, _BACKEND_LIKE)
         try:
             entry = spec.entry()
         except ValueError as error:
             raise BadRequestError(400, "bad_body", str(error)) from None
-        notes = await self._changes.add(pool, spec)
+        outcome = await self._changes.add(pool, spec, everywhere=spec.everywhere, author=author_of(request))
         location = f"/api/v1/pools/{quote(pool, safe='')}/backends/{quote(entry.name, safe='')}"
-        content = {"pool": pool, "backend": entry.name} | ({"notes": notes} if notes else {})
-        return _json(201, content, (("location", location),))
+        return _json(201, _answer(pool, entry.name, outcome), (("location", location),))
 
     async def delete_backend(self, request: Request, pool: str, name: str) -> Response:
         _no_body(request, "the path names the backend")
-        await self._changes.delete(pool, name)
-        return _json(200, {"pool": pool, "backend": name})
+        everywhere = _flags(request, ("cluster",)).get("cluster")
+        outcome = await self._changes.delete(pool, name, everywhere=everywhere, author=author_of(request))
+        return _json(200, _answer(pool, name, outcome))
 
     async def reload(self, request: Request) -> Response:
         flags = _flags(request, ("dry_run", "discard_live"))
         _no_body(request, "dry_run=1 and discard_live=1 belong in the query")
-        result = await self._changes.reload(**flags)
+        result = await self._changes.reload(
+            dry_run=flags.get("dry_run", False),
+            discard_live=flags.get("discard_live", False),
+            author=author_of(request),
+        )
         content = msgspec.to_builtins(result)
         if not result.overrides:
             del content["overrides"]
@@ -107,6 +119,19 @@ class ChangeRequests:
         _flags(request, ())
         _no_body(request, "it starts the installed version")
         return _json(200, {"before": __version__, "version": await self._changes.upgrade()})
+
+
+def author_of(request: Request) -> Author:
+    return Author.from_headers(request.headers)
+
+
+def _answer(pool: str, name: str, outcome: Outcome) -> dict[str, object]:
+    answer: dict[str, object] = {"pool": pool, "backend": name}
+    if outcome.everywhere:
+        answer["cluster"] = True
+    if outcome.notes:
+        answer["notes"] = outcome.notes
+    return answer
 
 
 def check_change(request: Request, *, with_token: bool) -> None:
@@ -141,9 +166,9 @@ def _no_body(request: Request, instead: str) -> None:
 
 def _flags(request: Request, known: tuple[str, ...]) -> dict[str, bool]:
     """Return the flags in the query. Unknown flags are refused: a mistyped `dry_run` would start a real reload."""
-    flags = dict.fromkeys(known, False)
+    flags = {}
     for key, value in parse_qsl(request.query, keep_blank_values=True):
-        if key not in flags or value not in _FLAGS:
+        if key not in known or value not in _FLAGS:
             raise BadRequestError(
                 400,
                 "bad_query",

@@ -8,6 +8,7 @@ from typing import Annotated, Literal, Protocol
 
 import msgspec
 
+from balancer.admin.authors import NOBODY, Author
 from balancer.admin.overrides import Override
 from balancer.config import model
 from balancer.config.schema import addresses
@@ -87,6 +88,13 @@ class NewBackend(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
         )
 
 
+class Outcome(msgspec.Struct, frozen=True):
+    """Whether a change applies to the whole cluster, and notes for the operator."""
+
+    everywhere: bool = msgspec.field(default=False, name="cluster")
+    notes: list[str] = []
+
+
 class ReloadResult(msgspec.Struct, frozen=True):
     """The result of a reload or of its dry run.
 
@@ -107,7 +115,11 @@ class TransientRefusal(ReloadResult, frozen=True):
 
 
 class SupervisorChanges(Protocol):
-    """What the API can ask the supervisor to do. Actions that are impossible now raise RefusedChangeError."""
+    """What the API can ask the supervisor to do. Actions that are impossible now raise RefusedChangeError.
+
+    `everywhere` is whether a change applies to all balancers of the cluster. With None, it applies where its pool
+    lives. A cluster-wide change can raise OutOfReachError and UncertainChangeError.
+    """
 
     async def change(
         self,
@@ -116,32 +128,31 @@ class SupervisorChanges(Protocol):
         *,
         weight: LiveWeight | None,
         drained: bool | None,
-        everywhere: bool = False,
+        everywhere: bool | None = None,
         keep_sessions: bool = False,
-    ) -> list[str]:
-        """Set a backend's live weight, or begin or end its drain. Returns notes for the operator.
+        author: Author = NOBODY,
+    ) -> Outcome:
+        """Set a backend's live weight, or begin or end its drain.
 
         If `weight` or `drained` is None, its present value stays. With `keep_sessions`, clients with a session at the
-        drained backend stay there until their sessions end. With `everywhere`, the change applies to all balancers of
-        the coordination cluster. Raises UnknownBackendError. With `everywhere`, also raises OutOfReachError and
-        UncertainChangeError.
+        drained backend stay there until their sessions end. Raises UnknownBackendError.
         """
 
     async def end_tunnels(self, pool: str, name: str) -> None:
         """End this balancer's tunnels to a backend. Raises UnknownBackendError."""
 
-    async def add(self, pool: str, spec: NewBackend) -> list[str]:
-        """Add a backend, and return notes for the operator. `spec.entry()` has already checked its values. Raises
-        UnknownBackendError.
-        """
+    async def add(
+        self, pool: str, spec: NewBackend, *, everywhere: bool | None = None, author: Author = NOBODY
+    ) -> Outcome:
+        """Add a backend. `spec.entry()` has already checked its values. Raises UnknownBackendError."""
 
-    async def delete(self, pool: str, name: str) -> None:
+    async def delete(self, pool: str, name: str, *, everywhere: bool | None = None, author: Author = NOBODY) -> Outcome:
         """Remove a backend that was added through the API. Backends of the configuration file cannot be removed.
 
         Raises UnknownBackendError.
         """
 
-    async def reload(self, *, dry_run: bool, discard_live: bool) -> ReloadResult:
+    async def reload(self, *, dry_run: bool, discard_live: bool, author: Author = NOBODY) -> ReloadResult:
         """Read the configuration file again and use it. With `dry_run`, only report what would change. `discard_live`
         ends all live changes.
         """

@@ -8,12 +8,12 @@ from collections.abc import Callable, Sequence
 import click
 import msgspec
 
+from balancer.cli.decision_options import message_option, scope_options
 from balancer.cli.other_balancers import note_unaffected
 from balancer.cli.running_daemon import (
     RefusedError,
     RunningDaemon,
     daemon_options,
-    everywhere_option,
     print_notes,
     with_daemon,
 )
@@ -77,15 +77,17 @@ class _Pools(msgspec.Struct):
 @click.option(
     "--timeout", type=click.FloatRange(min=0), metavar="SECONDS", help="With --wait: the longest time to wait."
 )
-@everywhere_option
+@scope_options
+@message_option
 @with_daemon
 def command(
     daemon: RunningDaemon,
     pool: str | None,
     backend: str | None,
     server: str | None,
-    everywhere: bool,
     *,
+    everywhere: bool | None,
+    message: str,
     keep_sessions: bool,
     end_tunnels: bool,
     wait: bool,
@@ -104,21 +106,24 @@ def command(
     if timeout is not None and not wait:
         raise click.UsageError("--timeout needs --wait")
     selected = _selected(daemon, pool, backend, server, also_removed=not (everywhere or keep_sessions))
-    where = " in the whole cluster" if everywhere else ""
+    cluster_wide = []
     for name, each in selected:
         change = {"state": "drain"} | ({"tunnels": "end"} if end_tunnels else {})
         change |= {"sessions": "keep"} if keep_sessions else {}
-        notes = daemon.change_backend(name, each, change, everywhere=everywhere)
+        changed = daemon.change_backend(name, each, change, everywhere=everywhere, message=message)
+        where = " in the whole cluster" if changed.everywhere else ""
+        if changed.everywhere:
+            cluster_wide.append((name, each))
         work = (
             "no new clients, and existing sessions continue"
             if keep_sessions
             else "no new work, and work in flight finishes"
         )
         click.echo(f"pool {name}: backend {each} drains{where}: it gets {work}")
-        print_notes(notes)
-    unaffected = "" if everywhere else note_unaffected(daemon)
+        print_notes(changed.notes)
+    unaffected = "" if len(cluster_wide) == len(selected) else note_unaffected(daemon)
     if wait:
-        remaining = RemainingWork(daemon, selected, everywhere=everywhere)
+        remaining = RemainingWork(daemon, selected, everywhere=bool(cluster_wide))
         sessions = " or sessions that have not ended" if keep_sessions else ""
         try:
             end = f"not empty after {timeout:g} s" if wait_until_empty(remaining.count, timeout) else ""
@@ -126,7 +131,7 @@ def command(
             end = "\nnot empty yet"
         if end:
             click.echo(f"{end}: {remaining.words()}{sessions}", err=True)
-            click.echo(_still_drained(pool, backend, server, everywhere=everywhere), err=True)
+            click.echo(_still_drained(pool, backend, server, everywhere=bool(cluster_wide)), err=True)
             sys.exit(NOT_EMPTY)
         if remaining.lost:
             lost = ", ".join(sorted(remaining.lost))
@@ -153,20 +158,30 @@ def _still_drained(pool: str | None, backend: str | None, server: str | None, *,
 @click.argument("pool", required=False)
 @click.argument("backend", required=False)
 @all_pools_option
-@everywhere_option
+@scope_options
+@message_option
 @with_daemon
-def undrain(daemon: RunningDaemon, pool: str | None, backend: str | None, server: str | None, everywhere: bool) -> None:
+def undrain(
+    daemon: RunningDaemon,
+    pool: str | None,
+    backend: str | None,
+    server: str | None,
+    everywhere: bool | None,
+    message: str,
+) -> None:
     """Send new work to BACKEND of POOL again.
 
     With --cluster, this ends `drain --cluster`, but not the drains that were begun at single balancers without
     --cluster. Exit status: 0 done, 1 refused, 2 no daemon reached.
     """
-    where = " in the whole cluster" if everywhere else ""
+    is_local = False
     for name, each in _selected(daemon, pool, backend, server):
-        notes = daemon.change_backend(name, each, {"state": "active"}, everywhere=everywhere)
+        changed = daemon.change_backend(name, each, {"state": "active"}, everywhere=everywhere, message=message)
+        where = " in the whole cluster" if changed.everywhere else ""
+        is_local |= not changed.everywhere
         click.echo(f"pool {name}: backend {each} gets new work again{where}")
-        print_notes(notes)
-    if not everywhere:
+        print_notes(changed.notes)
+    if is_local:
         note_unaffected(daemon)
 
 

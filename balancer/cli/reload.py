@@ -6,6 +6,7 @@ from urllib.parse import urlencode
 import click
 
 from balancer.admin.changes import ReloadResult
+from balancer.cli.decision_options import message_option
 from balancer.cli.running_daemon import REFUSED, RunningDaemon, with_daemon
 from balancer.cli.terminal import printable
 
@@ -20,8 +21,9 @@ _TIMEOUT = 900.0
     is_flag=True,
     help="Also end deployments, live weights, drains and added backends. Changes with --cluster stay.",
 )
+@message_option
 @with_daemon
-def command(daemon: RunningDaemon, dry_run: bool, discard_live: bool) -> None:
+def command(daemon: RunningDaemon, dry_run: bool, discard_live: bool, message: str) -> None:
     """Make the running daemon read its configuration file again, and print what has changed.
 
     No request is interrupted. If the file cannot be used, nothing changes, and every problem is printed with its place.
@@ -30,7 +32,7 @@ def command(daemon: RunningDaemon, dry_run: bool, discard_live: bool) -> None:
     flags = [name for name, given in (("dry_run", dry_run), ("discard_live", discard_live)) if given]
     query = urlencode(dict.fromkeys(flags, "1"))
     path = f"/api/v1/reload?{query}" if query else "/api/v1/reload"
-    answer = daemon.ask(path, "POST", good=(200, 422), timeout=_TIMEOUT)
+    answer = daemon.ask(path, "POST", good=(200, 422), timeout=_TIMEOUT, message=message)
     result = daemon.decoded(answer, ReloadResult)
     for problem in result.problems:
         click.echo(problem, err=True)

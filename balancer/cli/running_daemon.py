@@ -1,6 +1,9 @@
 """The options with which commands name a daemon, and their requests to its admin address."""
 
 import functools
+import getpass
+import os
+import socket
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from http import HTTPStatus
@@ -11,6 +14,7 @@ from urllib.parse import quote, urlsplit
 import click
 import msgspec
 
+from balancer.admin.authors import Author
 from balancer.cli.generated_token import Lookup, look_up
 from balancer.cli.local_daemons import Intent, LocalDaemons, NoDaemonError, WrittenToken
 from balancer.errors import BalancerError
@@ -49,7 +53,8 @@ class _ErrorBody(msgspec.Struct):
     error: _Error
 
 
-class _Changed(msgspec.Struct):
+class Changed(msgspec.Struct):
+    everywhere: bool = msgspec.field(default=False, name="cluster")
     notes: list[str] = []
 
 
@@ -74,17 +79,19 @@ class RunningDaemon:
         *,
         good: Collection[int] = (200, 201),
         timeout: float = _TIMEOUT,
+        message: str = "",
     ) -> Response:
         """Send one request and return the answer. `change` is the body of the request, and is sent as JSON. Raises
         NoDaemonError if the daemon does not answer, and RefusedError if the status of the answer is not in `good`.
 
-        `timeout` is the limit for the whole exchange, in seconds.
+        `timeout` is the limit for the whole exchange, in seconds. A change carries its author, and `message`.
         """
         body = b"" if change is None else msgspec.json.encode(change)
+        headers = [] if method == "GET" else Author(_user_at_host(), message).headers()
         try:
-            answer = self._exchange(method, path, body, timeout)
+            answer = self._exchange(method, path, body, headers, timeout)
             if answer.status == 401 and self._find_token():
-                answer = self._exchange(method, path, body, timeout)
+                answer = self._exchange(method, path, body, headers, timeout)
         except HttpClientError as error:
             if method != "GET" and isinstance(error, ExchangeError) and error.sent:
                 raise NoDaemonError(f"{error}, {_MAY_APPLY}") from None
@@ -134,17 +141,27 @@ class RunningDaemon:
             raise RefusedError(f"{self.url} answers, but it is not a balancer of this version") from None
 
     def change_backend(
-        self, pool: str, backend: str, change: Mapping[str, object], *, everywhere: bool = False
-    ) -> list[str]:
-        """Change a backend, and return notes for the user. Raises the exceptions of `ask`."""
-        answer = self.ask(backend_path(pool, backend), "PATCH", {**change, "cluster": True} if everywhere else change)
+        self,
+        pool: str,
+        backend: str,
+        change: Mapping[str, object],
+        *,
+        everywhere: bool | None = None,
+        message: str = "",
+    ) -> Changed:
+        """Raises the exceptions of `ask`."""
+        body = change if everywhere is None else {**change, "cluster": everywhere}
+        answer = self.ask(backend_path(pool, backend), "PATCH", body, message=message)
         try:
-            return msgspec.json.decode(answer.body, type=_Changed).notes
+            changed = msgspec.json.decode(answer.body, type=Changed)
         # The answer cannot be read, but the change was made, so this is no error.
         except msgspec.DecodeError, UnicodeDecodeError:
-            return []
+            changed = Changed()
+        return Changed(everywhere or changed.everywhere, changed.notes)
 
-    def _exchange(self, method: str, path: str, body: bytes, timeout: float) -> Response:
+    def _exchange(
+        self, method: str, path: str, body: bytes, headers: list[tuple[str, str]], timeout: float
+    ) -> Response:
         with closing(Connection(self.url, timeout)) as connection:
             token = self.token
             if self._written is not None and self._written.may_go_to(connection):
@@ -155,12 +172,13 @@ class RunningDaemon:
                     return lookup.answer  # no supervisor runs, or it has too many connections
                 token = lookup.token
             if connection.is_reusable:
-                return connection.ask(method, path, body, [("authorization", f"Bearer {token}")] if token else [])
+                authorization = [("authorization", f"Bearer {token}")] if token else []
+                return connection.ask(method, path, body, headers + authorization)
         # The server has closed the connection. If it was a daemon that steps down, its successor needs a new proof.
         if token is not None:
-            return self._exchange(method, path, body, timeout)
+            return self._exchange(method, path, body, headers, timeout)
         with closing(Connection(self.url, timeout)) as connection:
-            return connection.ask(method, path, body)
+            return connection.ask(method, path, body, headers)
 
     def _look_up(self, connection: Connection) -> Lookup:
         try:
@@ -170,6 +188,14 @@ class RunningDaemon:
             raise
         self._obstacle = lookup.obstacle
         return lookup
+
+
+def _user_at_host() -> str:
+    try:
+        user = os.environ.get("SUDO_USER") or getpass.getuser()
+    except OSError:  # a container's uid need not have a name
+        user = str(os.getuid())
+    return f"{user}@{socket.gethostname().partition('.')[0]}"
 
 
 def backend_path(pool: str, backend: str) -> str:
@@ -187,14 +213,6 @@ def daemon_options() -> list[str]:
 def print_notes(notes: Iterable[str]) -> None:
     for note in notes:
         click.echo(f"note: {note}", err=True)
-
-
-everywhere_option = click.option(
-    "--cluster",
-    "everywhere",
-    is_flag=True,
-    help="Change it at all balancers of the cluster, including those that start later.",
-)
 
 
 token_option = click.option(

@@ -8,9 +8,10 @@ import click
 import msgspec
 
 from balancer.admin.status import PoolStatus
+from balancer.cli.decision_options import message_option, scope_options
 from balancer.cli.other_balancers import note_unaffected
 from balancer.cli.pool_shares import shares_line
-from balancer.cli.running_daemon import RunningDaemon, everywhere_option, print_notes, with_daemon
+from balancer.cli.running_daemon import RunningDaemon, print_notes, with_daemon
 from balancer.errors import BalancerError
 
 _WEIGHT_MAX = 65535
@@ -49,9 +50,12 @@ class _Command(click.Command):
 @click.argument("pool")
 @click.argument("backend")
 @click.argument("weight", metavar="N", type=_WeightOrFile())
-@everywhere_option
+@scope_options
+@message_option
 @with_daemon
-def command(daemon: RunningDaemon, pool: str, backend: str, weight: int | str, everywhere: bool) -> None:
+def command(
+    daemon: RunningDaemon, pool: str, backend: str, weight: int | str, everywhere: bool | None, message: str
+) -> None:
     """Set the weight of BACKEND of POOL to N, from 0 to 65535. 0 means no new traffic, and sticky sessions move;
     `drain --keep-sessions` lets them stay. The word `file` restores the weight in the configuration file.
 
@@ -60,13 +64,13 @@ def command(daemon: RunningDaemon, pool: str, backend: str, weight: int | str, e
     The weight stays after reloads, until it is set again, or until the backend's weight in the file changes. With
     --cluster, it stays until it is set again with --cluster. Exit status: 0 done, 1 refused, 2 no daemon reached.
     """
-    notes = daemon.change_backend(pool, backend, {"weight": weight}, everywhere=everywhere)
-    where = " in the whole cluster" if everywhere else ""
+    changed = daemon.change_backend(pool, backend, {"weight": weight}, everywhere=everywhere, message=message)
+    where = " in the whole cluster" if changed.everywhere else ""
     now = "the weight of the file again" if weight == _OF_FILE else f"weight {weight}"
     click.echo(f"pool {pool}: backend {backend} has {now}{where}")
     _print_shares(daemon, pool, backend)
-    print_notes(notes)
-    if not everywhere:
+    print_notes(changed.notes)
+    if not changed.everywhere:
         note_unaffected(daemon)
 
 

@@ -85,6 +85,8 @@ def difference(
     words += _Sides(old.listeners, new.listeners).words("listener", _listener)
     words += _routes(old.routes, new.routes, disabled)
     words += _Sides(old.pools, new.pools, renames.pools).words("pool", partial(_pool, renames))
+    if not words and old.shared_pools != new.shared_pools:
+        words.append("pools move into or out of a shared configuration")
     if not words:
         words.append("the order of listeners, pools or backends in the file")
     return Difference(
@@ -124,7 +126,7 @@ class _Sides[Named: (model.Listener, model.Route, model.Pool, model.Backend)]:
 
 
 def _process(old: model.Config, new: model.Config) -> Iterator[tuple[str, str]]:
-    for path, was, now in _fields(old, new, "", _SECTIONS):
+    for path, was, now in _fields(old, new, "", (*_SECTIONS, "shared_pools")):
         if path == "containers.entry_points" and _follows_listeners(old, new):
             continue
         if _is_for_first_start(path, old, new):

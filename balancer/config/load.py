@@ -18,6 +18,7 @@ from balancer.config.hints.examples import BY_PLACE, likely_example, place_of
 from balancer.config.hints.file_names import is_file_name
 from balancer.config.hints.look_alikes import in_value
 from balancer.config.hints.nginx_haproxy_hints import LOCAL_CERTIFICATE, key_here, key_in_section
+from balancer.config.model.config import SCHEME
 from balancer.config.reading.files import Reader, Texts, nothing_found
 from balancer.config.reading.include import include
 from balancer.config.reading.listener_routes import assign_routes, collect_routes
@@ -98,6 +99,8 @@ def load(
         if good:
             raise
         raise ConfigError(_bounded(_ordered(problems, source))) from None
+    shared_pools = frozenset(pool for pool in file.pools if source.file(("pools", pool)).startswith(SCHEME))
+    config = msgspec.structs.replace(config, shared_pools=shared_pools)
     places: dict[str, Path] = {route.name: ("routes", index) for index, route in enumerate(file.routes)}
     problems += further(Loaded(config, [], source, places))
     problems = _ordered(problems + source.doubts(problems), source)

@@ -264,6 +264,8 @@ class Components:
         generated = None if self.config.admin.token_file else GeneratedToken(opened.state.generated_token)
         self.tokens = TokenFiles(self.config.admin, opened.tokens, generated)
         self.stored_deployments = self._make_stored_deployments()
+        if (stored := self.stored_deployments) is not None:
+            self.operator.has_cluster_deployment = lambda pool: bool(stored.stored_addresses(pool))
         self._shared = self._make_shared_config(opened)
         self.view: AdminView = AdminView(
             self.config,

@@ -76,6 +76,7 @@ class Config(Struct, frozen=True, kw_only=True):
     notify: Notify | None = None
     watch: bool = False  # reload when the file changes
     include: tuple[str, ...] = ()  # patterns of the included files, whose content is already part of this configuration
+    shared_pools: frozenset[str] = frozenset()  # those that a shared configuration defines
     rate_limit_clients: int = 100_000
     buffer_space: Literal["auto"] | int = "auto"
     cache: CacheStore = CacheStore()

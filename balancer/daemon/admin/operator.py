@@ -6,12 +6,14 @@ commands that change something at this balancer are refused.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 
+from balancer.admin.authors import NOBODY, Author
 from balancer.admin.changes import (
     UPGRADING,
     LiveWeight,
     NewBackend,
+    Outcome,
     RefusedChangeError,
     ReloadResult,
     UnknownBackendError,
@@ -20,6 +22,8 @@ from balancer.admin.overrides import Override
 from balancer.admin.status import Condition
 from balancer.clock import monotonic, wall
 from balancer.config.diff import slow_start_of
+from balancer.config.model import Backend
+from balancer.config.model.tokens import is_loopback
 from balancer.config.schema.scalars import shown
 from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.handover.orphan_work import orphan_notes
@@ -50,6 +54,7 @@ ON_ITS_OWN = (
     "this balancer belongs to no cluster: its file has no `coordination`. Without --cluster the command changes this "
     "balancer alone"
 )
+_ADDED_HERE = "an added backend belongs to one balancer"
 
 
 def _only_plain_drain(address: str) -> RefusedChangeError:
@@ -86,10 +91,17 @@ class Operator:
         self._reopen_logs = reopen_logs
         self._one_at_a_time = asyncio.Lock()
         self._reloading = asyncio.Lock()
+        self.has_cluster_deployment: Callable[[str], bool] = lambda pool: False
         self.upgrading = False
         """Whether an upgrade is under way. The successor starts with the present state of this daemon. So operators may
         change nothing until the successor serves or has failed.
         """
+
+    def is_cluster_wide(self, pool: str, entries: Iterable[Backend]) -> bool:
+        """Whether a command for these backends acts on the cluster if it has neither --cluster nor --local."""
+        if any(entry.path or is_loopback(entry.host) for entry in entries):
+            return False  # at another balancer, this address is another server
+        return self._reloader.is_shared(pool) or self.has_cluster_deployment(pool)
 
     # ---- commands of the admin API
 
@@ -100,10 +112,28 @@ class Operator:
         *,
         weight: LiveWeight | None,
         drained: bool | None,
-        everywhere: bool = False,
+        everywhere: bool | None = None,
         keep_sessions: bool = False,
-    ) -> list[str]:
+        author: Author = NOBODY,
+    ) -> Outcome:
         self._refuse_during_upgrade()
+        if everywhere is None:
+            entry = self._live.backends().get(pool, {}).get(name)
+            is_added_here = (pool, name) in self._live.changes.added
+            everywhere = entry is not None and not is_added_here and self.is_cluster_wide(pool, [entry])
+        notes = await self._change(pool, name, weight, drained, everywhere=everywhere, keep_sessions=keep_sessions)
+        return Outcome(everywhere, notes)
+
+    async def _change(
+        self,
+        pool: str,
+        name: str,
+        weight: LiveWeight | None,
+        drained: bool | None,
+        *,
+        everywhere: bool,
+        keep_sessions: bool,
+    ) -> list[str]:
         if keep_sessions:
             self._refuse_without_sessions(pool)
         expects_work = not drained and weight != 0
@@ -198,8 +228,12 @@ class Operator:
                 raise
         self._end_tunnels(frozenset(slots))
 
-    async def add(self, pool: str, spec: NewBackend) -> list[str]:
+    async def add(
+        self, pool: str, spec: NewBackend, *, everywhere: bool | None = None, author: Author = NOBODY
+    ) -> Outcome:
         self._refuse_during_upgrade()
+        if everywhere:
+            raise RefusedChangeError(_ADDED_HERE)
         entry = spec.entry()
         async with self._one_at_a_time:
             await self._edit(pool, lambda live, file: live.with_backend(file, pool, entry))
@@ -208,13 +242,16 @@ class Operator:
         notes = [] if settings.health_check is None else [f"it gets no work {_WITHOUT_WORK[State.CHECKING]}"]
         if slow := slow_start_of(settings, [entry.name], [entry.name]):
             notes.append(f"it gets less than its share at first ({slow})")
-        return notes + self._live.saving_notes()
+        return Outcome(notes=notes + self._live.saving_notes())
 
-    async def delete(self, pool: str, name: str) -> None:
+    async def delete(self, pool: str, name: str, *, everywhere: bool | None = None, author: Author = NOBODY) -> Outcome:
         self._refuse_during_upgrade()
+        if everywhere:
+            raise RefusedChangeError(_ADDED_HERE)
         async with self._one_at_a_time:
             self._refuse_registered(pool, name)
             await self._edit(pool, lambda live, file: live.without_backend(file, pool, name))
+        return Outcome()
 
     async def edit(self, pool: str, edit: Edit) -> None:
         async with self._one_at_a_time:
@@ -236,6 +273,7 @@ class Operator:
         discard_live: bool,
         sources: Callable[[], Sources] | None = None,
         edit: Edit | None = None,
+        author: Author = NOBODY,
     ) -> ReloadResult:
         if not dry_run:
             self._reopen_logs()

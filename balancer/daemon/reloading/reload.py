@@ -95,6 +95,9 @@ class Reloader:
         """The admin address answers before the first generation exists. Until then, there are no pools."""
         return self.in_use.table.pools.get(name) if self._applier.has_started else None
 
+    def is_shared(self, pool: str) -> bool:
+        return pool in self._as_read.shared_pools
+
     async def start(
         self, config: Config, files: dict[str, bytes], worker_slots: Sequence[int], *, is_upgrade: bool = False
     ) -> None:

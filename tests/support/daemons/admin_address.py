@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from balancer.admin.changes import LiveWeight, NewBackend, ReloadResult
+from balancer.admin.authors import NOBODY, Author
+from balancer.admin.changes import LiveWeight, NewBackend, Outcome, ReloadResult
 from balancer.admin.listener_status import Http3Status, UdpStatus
 from balancer.admin.overrides import Override
 from balancer.admin.pool_statuses import PoolFacts, pool_statuses
@@ -65,6 +66,8 @@ class Supervisor:
         self.live = LiveChanges()
         self.result = ReloadResult(True, 2, ["pool api: +1 backend"])
         self.reloads: list[tuple[bool, bool]] = []
+        self.authors: list[Author] = []
+        self.shared_pools: set[str] = set()
         self.everywhere: list[tuple[str, str, LiveWeight | None, bool | None]] = []
         self.notes: list[str] = []
         self.fault: Exception | None = None
@@ -132,30 +135,36 @@ class Supervisor:
         *,
         weight: LiveWeight | None,
         drained: bool | None,
-        everywhere: bool = False,
+        everywhere: bool | None = None,
         keep_sessions: bool = False,
-    ) -> list[str]:
+        author: Author = NOBODY,
+    ) -> Outcome:
+        self.authors.append(author)
         if self.fault is not None:
             raise self.fault
-        if everywhere:
+        if everywhere or (everywhere is None and pool in self.shared_pools):
             self.everywhere.append((pool, name, weight, drained))
-            return self.notes
+            return Outcome(True, self.notes)
         self.live = self.live.with_change(
             self.file, pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions
         )
-        return []
+        return Outcome()
 
     async def end_tunnels(self, pool: str, name: str) -> None:
         self.ended.append((pool, name))
 
-    async def add(self, pool: str, spec: NewBackend) -> list[str]:
+    async def add(
+        self, pool: str, spec: NewBackend, *, everywhere: bool | None = None, author: Author = NOBODY
+    ) -> Outcome:
         self.live = self.live.with_backend(self.file, pool, spec.entry())
-        return []
+        return Outcome()
 
-    async def delete(self, pool: str, name: str) -> None:
+    async def delete(self, pool: str, name: str, *, everywhere: bool | None = None, author: Author = NOBODY) -> Outcome:
         self.live = self.live.without_backend(self.file, pool, name)
+        return Outcome()
 
-    async def reload(self, *, dry_run: bool, discard_live: bool) -> ReloadResult:
+    async def reload(self, *, dry_run: bool, discard_live: bool, author: Author = NOBODY) -> ReloadResult:
+        self.authors.append(author)
         self.reloads.append((dry_run, discard_live))
         return self.result
 

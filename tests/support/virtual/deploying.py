@@ -34,8 +34,8 @@ class Terminal:
             running_daemon.RunningDaemon, "_exchange", lambda _, *request: virtual.run(self.exchange(*request))
         )
 
-    async def exchange(self, method: str, path: str, body: bytes, timeout: float = 0) -> Any:
-        headers = self.virtual.admin_headers
+    async def exchange(self, method: str, path: str, body: bytes, further: Any = (), timeout: float = 0) -> Any:
+        headers = self.virtual.admin_headers | dict(further)
         return await self.virtual.components.admin_api(Request(method, path, "1.1", headers, body))
 
     def _sleep(self, seconds: float) -> None:

@@ -96,7 +96,7 @@ def test_a_patch_affects_only_this_balancer_unless_it_asks_for_all_balancers(
     body: dict[str, object], asked: object
 ) -> None:
     supervisor = Supervisor()
-    assert ask(supervisor, "PATCH", A, body)[:2] == (200, {"pool": "api", "backend": "a"})
+    assert ask(supervisor, "PATCH", A, body)[:2] == (200, {"pool": "api", "backend": "a", "cluster": True})
     assert (supervisor.everywhere, len(supervisor.live)) == ([asked], 0)
     ask(supervisor, "PATCH", A, {"weight": 7, "cluster": False})
     assert len(supervisor.everywhere) == len(supervisor.live) == 1
@@ -333,7 +333,7 @@ def test_the_config_answer_lists_differences_from_the_file() -> None:
 
 def test_a_change_that_is_impossible_now_is_answered_with_409() -> None:
     class Busy(Supervisor):
-        async def reload(self, *, dry_run: bool, discard_live: bool) -> ReloadResult:
+        async def reload(self, **_options: object) -> ReloadResult:
             raise RefusedChangeError("the daemon is stopping")
 
     status, answer, _ = ask(Busy(), "POST", RELOAD)

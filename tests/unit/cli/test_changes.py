@@ -11,7 +11,7 @@ from click.testing import CliRunner, Result
 from balancer import __version__
 from balancer.admin import balancers
 from balancer.admin.api import AdminApi, json_response, reading
-from balancer.admin.changes import OutOfReachError, RefusedChangeError, ReloadResult, UncertainChangeError
+from balancer.admin.changes import Outcome, OutOfReachError, RefusedChangeError, ReloadResult, UncertainChangeError
 from balancer.admin.tokens import Tokens
 from balancer.cli import drain
 from balancer.cli.main import main
@@ -208,8 +208,8 @@ def test_a_negative_weight_is_refused_and_not_read_as_an_option(here: Here, word
 
 
 def test_a_note_about_a_weight_is_printed(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def change(*_: object, **__: object) -> list[str]:
-        return ["this weight has no effect"]
+    async def change(*_: object, **__: object) -> Outcome:
+        return Outcome(notes=["this weight has no effect"])
 
     monkeypatch.setattr(here.supervisor, "change", change)
     result = here.run("weight", "odd/[pool]", "127.0.0.1:9001", "7")

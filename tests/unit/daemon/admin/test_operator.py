@@ -124,6 +124,9 @@ class Balancer:
     def pool(self, name: str) -> model.Pool | None:
         return next((pool for pool in self.file.pools if pool.name == name), None)
 
+    def is_shared(self, pool: str) -> bool:
+        return pool in self.file.shared_pools
+
     def put_to_use(self, file: model.Config, *, discard: bool = False, starting: bool = False) -> None:
         """Use `file` as a reload does when every worker is ready."""
         plan = self.live.plan(file, discard=discard)
@@ -150,7 +153,7 @@ class Balancer:
 
     def change(self, name: str = "a", *, everywhere: bool = False, **change: Any) -> list[str]:
         asked: dict[str, Any] = {"weight": None, "drained": None, **change}
-        return asyncio.run(self.operator.change("api", name, everywhere=everywhere, **asked))
+        return asyncio.run(self.operator.change("api", name, everywhere=everywhere, **asked)).notes
 
     def in_use(self, name: str = "a") -> int:
         """Return the weight that workers use. It is 0 while the backend is drained."""
