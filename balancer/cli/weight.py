@@ -56,8 +56,8 @@ class _Command(click.Command):
 def command(
     daemon: RunningDaemon, pool: str, backend: str, weight: int | str, everywhere: bool | None, message: str
 ) -> None:
-    """Set the weight of BACKEND of POOL to N, from 0 to 65535. 0 means no new traffic, and sticky sessions move;
-    `drain --keep-sessions` lets them stay. The word `file` restores the weight in the configuration file.
+    """Set the weight of BACKEND of POOL to N, from 0 to 65535. 0 means no new clients; sticky sessions by cookie
+    or header stay until a drain. The word `file` restores the weight in the configuration file.
 
     The command then prints each backend's share of the pool. Load, sessions and a slow start can shift these shares.
 

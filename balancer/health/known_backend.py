@@ -127,6 +127,7 @@ class KnownBackend:
         "busy",
         "evidence",
         "kept",
+        "may_have_sessions",
         "name",
         "proven",
         "question",
@@ -148,6 +149,7 @@ class KnownBackend:
         self.slot = backend.slot
         self.wanted = wanted
         self.added = added
+        self.may_have_sessions = not added  # a standby that returns after a rollback must not get its users back
         self.tracker: HealthTracker | None = None
         self.question: tuple[object, ...] = ()  # the request and the port of the backend's health checks
         self.unanswered = False  # its last health check got neither an answer nor a refusal

@@ -1,7 +1,7 @@
 """Decides in the supervisor which backends of a sticky pool keep their sessions. No I/O.
 
-A backend that gets no new clients keeps them during its grace (`session_grace`), while it terminates, and in a drain
-with --keep-sessions. Workers decide about single requests (`balancing.sessions`).
+A backend that gets no new clients keeps them during its grace (`session_grace`), while it terminates, at weight 0,
+and in a drain with --keep-sessions. Workers decide about single requests (`balancing.sessions`).
 """
 
 from collections.abc import Callable, Iterable, Set
@@ -89,8 +89,11 @@ class PoolSessions:
         if known.use is not Use.BARRED:
             return in_grace
         wanted = known.wanted
-        is_allowed = wanted.has_sessions and wanted.weight > 0 and known.address not in wanted.drained_addresses
-        return is_allowed and (known.up or in_grace)
+        if known.address in wanted.drained_addresses or not known.may_have_sessions:
+            return False
+        is_allowed = wanted.has_sessions if wanted.drained else self._has_codes and wanted.weight == 0
+        works = known.up and not self._grace.has_expired(known.slot)  # only a backend in use is ever ejected
+        return is_allowed and (works or in_grace)
 
     def may_have_backlog(self, slot: int, unanswered: int) -> bool:
         """Whether the next process must expect a silence of the backend, and keep its sessions meanwhile."""

@@ -619,6 +619,8 @@ class PoolStandings:
         known.up = not ejected and (health is None or health is Health.HEALTHY)
         if health is None or health is Health.HEALTHY:
             known.proven = True
+        if wanted.weight > 0:
+            known.may_have_sessions = True
         # A reload has added the checks. The backend serves on, or the first one to pass would get all traffic.
         serves_on = health is Health.CHECKING and known.proven and self._role is None
         use = use_of(

@@ -3,6 +3,7 @@
 import json
 import shutil
 from collections import Counter
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -184,7 +185,7 @@ def test_pools_with_other_servers_do_not_disturb_each_other(virtual, sticky):
     ("before", "after", "way"),
     [
         (pool(), pool(IPS[:2]), f"`balancer drain app {ip(3)} --keep-sessions --wait`"),
-        (pool(), pool([*IPS[:2], {"address": ip(3), "weight": 0}]), f"drain app {ip(3)} --keep-sessions"),
+        (pool(sticky="address"), pool([*IPS[:2], {"address": ip(3), "weight": 0}], "address"), "and weights"),
         (pool(named("a")), pool(named("a", [ip(4)])), "if the new address is another server"),
         (pool(named("abc")), pool(named("ab", IPS[1:])), "After the edit, a is another server"),
         (pool(), {"backends": IPS}, "leave it as it is"),
@@ -439,12 +440,47 @@ def test_a_rollback_restores_weights_and_drains(virtual, monkeypatch):
 def test_a_command_says_who_loses_a_session(virtual, sticky, is_shared):
     start(virtual, app=pool(named("abc"), sticky), api=pool(HOSTS, sticky))
     users = log_in(virtual)
-    way = "`balancer drain app a --keep-sessions`, then `balancer weight app a file`"
-    assert way in change(virtual, "a", weight=0)
-    assert drain(virtual, "a", sessions="keep") == change(virtual, "a", weight="file") == ""
+    assert change(virtual, "b", weight=0) == drain(virtual, "a", sessions="keep") == ""
     assert logouts(virtual, users) == 0
     assert ("also lose their sessions in pool api" in drain(virtual, "b")) == is_shared
-    assert change(virtual, "b", weight=0) == ""
+
+
+@pytest.mark.parametrize("keys", [{}, {"strategy": "first"}, {"health_check": "/", "sticky": SHARED[2]}], ids=str)
+def test_weight_zero_keeps_sessions_until_a_drain(virtual, keys):
+    backup = {"address": ip(3), "backup": True}
+    start(virtual, app=pool([*named("ab"), backup], **keys))
+    users = log_in(virtual)
+    assert change(virtual, "a", weight=0) == ""
+    assert (logouts(virtual, users), serving(virtual)) == (0, {2})
+    assert "lose" not in reload(virtual, app=pool([*named("ab", weight=0), backup], **keys))
+    assert (logouts(virtual, users), serving(virtual)) == (0, {3})
+    drain(virtual, "a", sessions="keep")
+    assert logouts(virtual, users) == 0
+    drain(virtual, "a")
+    assert 1 not in {user.visit(virtual) for user in users}
+
+
+@pytest.mark.parametrize("keys", [{}, {"health_check": "/"}], ids=str)
+def test_sessions_leave_a_failing_backend_with_weight_zero(virtual, keys):
+    start(virtual, app=pool(IPS[:2], **keys))
+    user = User(virtual)
+    change(virtual, ip(user.home), weight=0)
+    virtual.backend(ip(user.home)).reply = Reply(status=503, body=b"0")
+    for page in range(12):
+        virtual.advance(1)
+        with suppress(AssertionError):  # a session gets the errors of its backend at first
+            user.visit(virtual, "/" + "a" * page)
+    assert user.visit(virtual) != user.home
+
+
+def test_users_do_not_return_to_a_standby_after_a_rollback(virtual, monkeypatch):
+    start(virtual, app=pool([ip(1), {"address": ip(2), "weight": 0}]))
+    terminal = Terminal(virtual, monkeypatch)
+    assert terminal.deploy(ip(2), "--move-sessions") == 0
+    user, idle = User(virtual), User(virtual)
+    assert (terminal.deploy("--back"), user.visit(virtual)) == (0, 1)
+    reload(virtual, app=pool([ip(1), {"address": ip(2), "weight": 0}]))
+    assert (user.visit(virtual), idle.visit(virtual)) == (1, 1)
 
 
 def test_a_reload_warns_of_a_copy_of_a_deployed_pool(virtual, monkeypatch):

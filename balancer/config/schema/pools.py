@@ -208,8 +208,8 @@ class Backend(Base):
     )
     weight: Annotated[int, integer(0, 65535)] = key(
         1,
-        description="Share of the traffic, relative to the other weights in the pool. 0 means no new traffic. 1: "
-        "equal shares.",
+        description="Share of the traffic, relative to the other weights in the pool. 0 means no new traffic, but "
+        "sticky sessions by cookie or header stay. 1: equal shares.",
     )
     max_connections: Annotated[int | None, integer_or_off(1, 10_000_000)] = key(
         "off",

@@ -137,8 +137,7 @@ class Operator:
         if keep_sessions:
             self._refuse_without_sessions(pool)
         expects_work = not drained and weight != 0
-        moves_sessions = weight == 0 or (drained and not keep_sessions)
-        losses = self._lost_sessions(pool, name, weight) if moves_sessions else []
+        losses = self._lost_sessions(pool, name) if drained and not keep_sessions else []
         if drained:
             losses += orphan_notes()
         if everywhere:
@@ -166,15 +165,15 @@ class Operator:
             notes += self._less_work(pool, name) if expects_work else self._emptied_pool(pool)
             return self._ignored_weight(pool, weight) + losses + notes + self._live.saving_notes()
 
-    def _lost_sessions(self, pool: str, name: str, weight: LiveWeight | None) -> list[str]:
+    def _lost_sessions(self, pool: str, name: str) -> list[str]:
         """Call this before a change that moves the backend's sessions."""
         settings = self._reloader.pool(pool)
         if settings is None or settings.sticky is None or not self._standings.has(pool, name):
             return []
-        if not any(each.eligible or each.keeps_sessions for each in self._standings.facts(pool, name)):
+        standings = filter(None, (self._standings.standing(each.slot) for each in self._standings.facts(pool, name)))
+        if not any(each.eligible or each.keeps_sessions for each in standings):
             return []
-        notes = lost_sessions.of_weight_zero(settings, name) if weight == 0 else []
-        return notes + lost_sessions.in_other_pools(self._reloader.generation, settings, name)
+        return lost_sessions.in_other_pools(self._reloader.generation, settings, name)
 
     def _emptied_pool(self, pool: str) -> list[str]:
         """Warn if a drain or weight 0 has taken the last working backend out of use."""

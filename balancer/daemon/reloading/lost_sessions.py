@@ -44,17 +44,6 @@ def at_other_balancers(config: Config, renames: Renames) -> Iterator[str]:
             )
 
 
-def of_weight_zero(pool: Pool, name: str) -> list[str]:
-    """HAProxy keeps the sessions at weight 0, so its users do not expect this."""
-    if pool.sticky is None:
-        return []
-    text = "its users lose their sessions with their next request"
-    if not pool.sticky.has_codes:
-        return [text]
-    drain = command("drain", pool.name, name, "--keep-sessions")
-    return [f"{text}. To keep them, run {drain}, then {command('weight', pool.name, name, 'file')}"]
-
-
 def share_sessions(pool: Pool, other: Pool | None) -> bool:
     if other is None or pool.sticky is None or other.sticky is None:
         return False
@@ -158,11 +147,9 @@ class _Comparison:
         if after is None or _kind(before) != _kind(after):
             yield "users lose their sessions, because `sticky` changes. To keep them, leave it as it is"
             return
-        leaving = [each for each in homes if each not in self._heirs or self._gets_weight_zero(each)]
+        leaving = [each for each in homes if each not in self._heirs]
         if leaving:
-            text = _of_leaving(
-                leaving, ", because their backend is removed or gets weight 0", has_codes=before.has_codes
-            )
+            text = _of_leaving(leaving, ", because their backend is removed", has_codes=before.has_codes)
             yield text + self._of_reused_name(leaving[0], pool)
         moving = [each for each in homes if each in self._heirs and self._heirs[each][2] != each[2]]
         if moving:
@@ -180,9 +167,6 @@ class _Comparison:
         _, name, address = server
         addresses = self._target.resolution.addresses.get((pool.name, name))
         return f". After the edit, {name} is another server" if addresses and address not in addresses else ""
-
-    def _gets_weight_zero(self, server: Server) -> bool:
-        return self._before[server].weight > 0 and not self._after[self._heirs[server]].weight
 
     def _keeps_secret(self, before: Sticky, after: Sticky) -> bool:
         """A dry run has no shared secret of its own."""

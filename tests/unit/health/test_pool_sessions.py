@@ -21,6 +21,7 @@ def scene(by="cookie", failure="status_500", *, check=None, mode="enforce", even
     )
     for name, value in {"use": Use.EJECTED, "proven": True, **attributes}.items():
         setattr(known if hasattr(known, name) else wanted, name, value)
+    wanted.drained = wanted.keeps_sessions
     sessions = PoolSessions(lambda: (0, 1), lambda _: failure)
     detection = mode and OutlierDetection(mode=mode)
     sessions.configure(
@@ -52,7 +53,10 @@ def scene(by="cookie", failure="status_500", *, check=None, mode="enforce", even
         (DRAINED, True),
         ({**DRAINED, "up": True}, True),
         ({**DRAINED, "event": "expiry"}, False),
-        ({**DRAINED, "weight": 0}, False),
+        ({**DRAINED, "weight": 0}, True),
+        ({"use": Use.BARRED, "weight": 0, "up": True}, True),
+        ({"use": Use.BARRED, "weight": 0, "up": True, "event": "expiry"}, False),
+        ({"use": Use.BARRED, "weight": 0, "up": True, "by": "address"}, False),
         ({**DRAINED, "drained_addresses": {ADDRESS}}, False),
         ({"by": "address", "check": HealthCheck()}, True),
         ({"by": "address", "check": HealthCheck(type="udp")}, False),

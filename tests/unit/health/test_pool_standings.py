@@ -1129,7 +1129,7 @@ def test_a_drain_releases_sessions_at_once_unless_it_keeps_them() -> None:
     standings.set_drained("a", True, 1.0)
     standings.set_drained("b", True, 1.0, keeps_sessions=True)
     standings.set_weight("c", 0, 1.0)
-    assert releasing(standings) == "ac"
+    assert releasing(standings) == "a"
 
 
 @pytest.mark.parametrize(("by", "kept"), [("cookie", "C"), ("address", "")])
