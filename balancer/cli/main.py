@@ -33,6 +33,7 @@ _COMMANDS = {
     "drain": _Entry("drain", "Send no new work to a backend."),
     "undrain": _Entry("undrain", "Send new work to a backend again."),
     "weight": _Entry("weight", "Set the weight of a backend."),
+    "history": _Entry("history", "List who has drained, deployed or pushed what, and why."),
     "cache": _Entry("cache", "Remove responses from the cache."),
     "notify": _Entry("notify", "Send a test message to the webhook for problems."),
     "token": _Entry("token", "Print the admin token, for the dashboard and for scripts."),

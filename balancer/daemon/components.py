@@ -27,6 +27,7 @@ from balancer.daemon.admin.cluster_deployments import ClusterDeployments
 from balancer.daemon.admin.deployments import Deployments
 from balancer.daemon.admin.explanations import Explanations
 from balancer.daemon.admin.generated_token import GeneratedToken
+from balancer.daemon.admin.history_view import history_paths
 from balancer.daemon.admin.member_token import MemberToken
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.own_report import OwnReport
@@ -59,6 +60,7 @@ from balancer.daemon.reloading.apply import Applier
 from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
+from balancer.daemon.saved_state.history import History
 from balancer.daemon.saved_state.session_history import SessionHistory
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
@@ -129,8 +131,15 @@ class Components:
 
             self.member_upgrade = MemberUpgrade(self.member)
         self._found = FoundBackends(counted)
+        self.history = History(self._state.history)
         coordination = self.coordination = join(
-            config.coordination, self.member, counted, folder, self._found, changes=self._state.shared_changes
+            config.coordination,
+            self.member,
+            counted,
+            folder,
+            self._found,
+            changes=self._state.shared_changes,
+            history=self.history,
         )
         self._live = AppliedLiveChanges(
             self._state.live_changes,
@@ -151,6 +160,7 @@ class Components:
             self.standings,
             self.reloader,
             RemovedBackends(lambda slot: self.memory.total(Area.IN_FLIGHT, slot)),
+            history=self.history,
             upgrade=upgrade,
             end_tunnels=lambda slots: self.workers.send_all(EndTunnels(slots)),
             reopen_logs=self.reopen_moved_logs,
@@ -320,7 +330,7 @@ class Components:
             relay.connect(self._deployments.obey, self.tokens.current)
         further |= self._deployments.paths | self._notifier.paths
         further |= process_paths(lambda: self.config, lambda: self.view.draining)
-        further |= self._own_report.paths
+        further |= self._own_report.paths | history_paths(self.history, self.coordination)
         if generated is not None:
             further |= generated.paths
         if self.stored_deployments is not None:
@@ -416,6 +426,7 @@ class Components:
         self._state.live_changes.may_write = False
         self._state.deployment_marks.may_write = False
         self._state.session_history.may_write = False
+        self._state.history.may_write = False
 
     async def _run_in_charge(self, is_sole_daemon: asyncio.Event) -> None:
         """Run the tasks that end with `retire`. Some wait until no other daemon runs."""

@@ -302,6 +302,9 @@ LIVE_CHANGES_NOT_SAVED = _event(
     "path",
     "error",
 )
+HISTORY_LOST = _event(
+    "live.history_lost", "The local entries of `balancer history` cannot be read or saved.", "path", "error"
+)
 LIVE_CHANGES_UNREADABLE = _event(
     "live.unreadable", "The saved deployments, weights and drains cannot be read.", "path", "error", "kept_as"
 )

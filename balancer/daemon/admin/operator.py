@@ -18,6 +18,7 @@ from balancer.admin.changes import (
     ReloadResult,
     UnknownBackendError,
 )
+from balancer.admin.decisions import change_in_words
 from balancer.admin.overrides import Override
 from balancer.admin.status import Condition
 from balancer.clock import monotonic, wall
@@ -34,6 +35,7 @@ from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.reloading import lost_sessions
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit
+from balancer.daemon.saved_state.history import History
 from balancer.health.known_backend import State
 
 STILL_FAILING = 5.0
@@ -78,6 +80,7 @@ class Operator:
         reloader: Reloader,
         removed: RemovedBackends,
         *,
+        history: History,
         upgrade: Callable[[], Awaitable[str]],
         end_tunnels: Callable[[frozenset[int]], None],
         reopen_logs: Callable[[], None],
@@ -86,6 +89,7 @@ class Operator:
         self._standings = standings
         self._reloader = reloader
         self.removed = removed
+        self.history = history
         self._upgrade = upgrade
         self._end_tunnels = end_tunnels
         self._reopen_logs = reopen_logs
@@ -121,7 +125,11 @@ class Operator:
             entry = self._live.backends().get(pool, {}).get(name)
             is_added_here = (pool, name) in self._live.changes.added
             everywhere = entry is not None and not is_added_here and self.is_cluster_wide(pool, [entry])
-        notes = await self._change(pool, name, weight, drained, everywhere=everywhere, keep_sessions=keep_sessions)
+        notes = await self._change(
+            pool, name, weight, drained, author, everywhere=everywhere, keep_sessions=keep_sessions
+        )
+        if not everywhere:
+            self.history.record(author, change_in_words(pool, name, weight, drained, keep_sessions=keep_sessions))
         return Outcome(everywhere, notes)
 
     async def _change(
@@ -130,6 +138,7 @@ class Operator:
         name: str,
         weight: LiveWeight | None,
         drained: bool | None,
+        author: Author,
         *,
         everywhere: bool,
         keep_sessions: bool,
@@ -141,7 +150,7 @@ class Operator:
         if drained:
             losses += orphan_notes()
         if everywhere:
-            await self._change_everywhere(pool, name, weight, drained, keep_sessions=keep_sessions)
+            await self._change_everywhere(pool, name, weight, drained, author, keep_sessions=keep_sessions)
             notes = self._notes(pool, name, weight, drained) + self._ignored_weight(pool, weight) + losses
             return notes + (self._less_work(pool, name) if expects_work else self._emptied_pool(pool))
         async with self._one_at_a_time:
@@ -236,6 +245,7 @@ class Operator:
         entry = spec.entry()
         async with self._one_at_a_time:
             await self._edit(pool, lambda live, file: live.with_backend(file, pool, entry))
+            self.history.record(author, f"add {pool} {entry.name} at {spec.address}")
             settings = self._reloader.pool(pool)
         assert settings is not None
         notes = [] if settings.health_check is None else [f"it gets no work {_WITHOUT_WORK[State.CHECKING]}"]
@@ -250,6 +260,7 @@ class Operator:
         async with self._one_at_a_time:
             self._refuse_registered(pool, name)
             await self._edit(pool, lambda live, file: live.without_backend(file, pool, name))
+            self.history.record(author, f"delete {pool} {name}")
         return Outcome()
 
     async def edit(self, pool: str, edit: Edit) -> None:
@@ -278,7 +289,10 @@ class Operator:
             self._reopen_logs()
             self._refuse_during_upgrade()
         async with self._reloading:
-            return await self._reloader.reload(dry_run=dry_run, discard_live=discard_live, sources=sources, edit=edit)
+            result = await self._reloader.reload(dry_run=dry_run, discard_live=discard_live, sources=sources, edit=edit)
+        if discard_live and result.ok and not dry_run:
+            self.history.record(author, "reload --discard-live")
+        return result
 
     async def upgrade(self) -> str:
         async with self._reloading, self._one_at_a_time:  # wait until a change that has begun is complete
@@ -346,7 +360,14 @@ class Operator:
             )
 
     async def _change_everywhere(
-        self, pool: str, name: str, weight: LiveWeight | None, drained: bool | None, *, keep_sessions: bool
+        self,
+        pool: str,
+        name: str,
+        weight: LiveWeight | None,
+        drained: bool | None,
+        author: Author,
+        *,
+        keep_sessions: bool,
     ) -> None:
         everywhere = self._live.everywhere
         if everywhere is None:
@@ -357,7 +378,7 @@ class Operator:
             if not self._standings.has(pool, name) and self._live.names_at(pool, name):
                 raise _only_plain_drain(name)
             self._live.entry(pool, name)
-        await everywhere.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
+        await everywhere.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions, author=author)
 
     def _refuse_overruled(self, pool: str, name: str, weight: LiveWeight | None, drained: bool | None) -> None:
         """Refuse a local change if a cluster-wide setting would override it."""

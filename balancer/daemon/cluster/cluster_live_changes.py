@@ -9,19 +9,23 @@ Otherwise drained backends would get traffic again.
 
 import asyncio
 import shlex
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 
+from balancer.admin.authors import NOBODY, Author
 from balancer.admin.changes import LiveWeight, OutOfReachError, RefusedChangeError, UncertainChangeError
+from balancer.admin.decisions import change_in_words
 from balancer.admin.overrides import Override
 from balancer.client.errors import NotReachedError, OutcomeUnknownError, RefusedError
-from balancer.client.kv import delete, modified_at, put
+from balancer.client.kv import Operation, delete, modified_at, put
 from balancer.clock import wall
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.requests import RangeRequest
 from balancer.cluster.store.responses import RangeResponse
 from balancer.config import model
+from balancer.daemon.cluster.history_keys import with_history
 from balancer.daemon.cluster.link import ClusterLink, Reached
 from balancer.daemon.cluster.live_change_keys import (
     ENTRIES_MAX,
@@ -211,7 +215,14 @@ class ClusterLiveChanges:
     # ---- writing
 
     async def change(
-        self, pool: str, name: str, *, weight: LiveWeight | None, drained: bool | None, keep_sessions: bool = False
+        self,
+        pool: str,
+        name: str,
+        *,
+        weight: LiveWeight | None,
+        drained: bool | None,
+        keep_sessions: bool = False,
+        author: Author = NOBODY,
     ) -> None:
         """Change a backend in the whole cluster. Returns when the cluster has the change, and this balancer uses it.
 
@@ -221,7 +232,7 @@ class ClusterLiveChanges:
         doubts: list[str] = []
         try:
             async with asyncio.timeout(ANSWER_WITHIN):
-                await self._write((pool, name), weight, drained, doubts, keep_sessions=keep_sessions)
+                await self._write((pool, name), weight, drained, doubts, author, keep_sessions=keep_sessions)
         except (TimeoutError, CoordinationError) as error:
             why = str(error) or f"no answer within {ANSWER_WITHIN:g} s"
             if doubts:
@@ -232,8 +243,7 @@ class ClusterLiveChanges:
             if isinstance(error, RefusedError):
                 raise RefusedChangeError(f"the cluster refused the change, and nothing was changed: {why}") from None
             raise OutOfReachError(
-                f"the cluster does not answer, so nothing was changed ({why}). Traffic is not affected. Without "
-                "--cluster, the command changes only this balancer"
+                f"the cluster does not answer, so nothing was changed ({why}). Traffic is not affected"
             ) from None
         self._save()
 
@@ -243,6 +253,7 @@ class ClusterLiveChanges:
         weight: LiveWeight | None,
         drained: bool | None,
         doubts: list[str],
+        author: Author,
         *,
         keep_sessions: bool,
     ) -> None:
@@ -254,8 +265,9 @@ class ClusterLiveChanges:
         it.
         """
         key = key_of(*place)
+        what = change_in_words(*place, weight, drained, keep_sessions=keep_sessions)
         while True:
-            answer = await self._link.client.range(RangeRequest(key.encode()))
+            answer = await self._link.read_promptly(self._link.client.range(RangeRequest(key.encode())))
             found = answer.kvs[0] if answer.kvs else None
             try:
                 before = None if found is None else change_of(found.value)
@@ -281,12 +293,15 @@ class ClusterLiveChanges:
                 raise RefusedChangeError(
                     f"the cluster has {ENTRIES_MAX:,} such changes, which is the limit; undo some of them first"
                 )
-            revision = await self._try(key, after, found.mod_revision if found else 0, doubts)
+            write = partial(self._try, key, after, found.mod_revision if found else 0, doubts)
+            revision = await with_history(author, what, write)
             if revision:
                 self._wrote(place, after, revision)
                 return
 
-    async def _try(self, key: str, change: Change | None, known: int, doubts: list[str]) -> int:
+    async def _try(
+        self, key: str, change: Change | None, known: int, doubts: list[str], also: Sequence[Operation]
+    ) -> int:
         """Write the key if it is still at the revision `known`. Returns the new revision.
 
         Returns 0 if the key has changed or if the result is unknown. The caller must then read the key again.
@@ -295,7 +310,7 @@ class ClusterLiveChanges:
         doubts.append("a write was sent")
         then = delete(key) if change is None else put(key, change.to_bytes())
         try:
-            done = await self._link.client.txn([modified_at(key, known)], then=[then])
+            done = await self._link.client.txn([modified_at(key, known)], then=[then, *also])
         except OutcomeUnknownError:
             await asyncio.sleep(BEFORE_ANOTHER_LOOK)
             return 0

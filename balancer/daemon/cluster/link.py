@@ -70,6 +70,9 @@ A cluster that answers needs less time. If the cluster does not answer, the leas
 TTL.
 """
 
+NODE_PART = "node"  # the part that keeps this balancer's lease, and so is the first to notice a lost majority
+_LAST_CHANCE = 1.0  # seconds for an answer after that, because the majority may just have returned
+
 MEMBER = "the cluster member of this balancer"
 """The name of the embedded member in messages. Its private connections have no address that could be shown."""
 
@@ -119,6 +122,19 @@ class ClusterLink:
         """Let this balancer read the keys below these prefixes. An etcd uses its own roles instead."""
         if self.member is not None:
             self.member.allow_reading(prefixes)
+
+    async def read_promptly[T](self, read: Awaitable[T]) -> T:
+        """Wait for the first read of a command, but only briefly without a majority. Raises CoordinationError."""
+        answer = asyncio.ensure_future(read)
+        try:
+            while not answer.done():
+                failure = self.failures.get(NODE_PART)
+                await asyncio.wait([answer], timeout=_LAST_CHANCE)
+                if failure is not None and NODE_PART in self.failures and not answer.done():
+                    raise NotReachedError("this balancer reaches no majority of the members")
+            return answer.result()
+        finally:
+            answer.cancel()
 
     async def keep(self, part: str, life: Callable[[Reached], Awaitable[None]]) -> None:
         """Run `life(reached)` again and again, until cancelled. The pauses grow until a run reaches the cluster.

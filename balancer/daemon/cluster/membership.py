@@ -21,11 +21,11 @@ from balancer.cluster.reports import remedy_when_full, shares
 from balancer.cluster.storage.errors import hang_of, slowness_of
 from balancer.cluster.tolerance import REPLACE, Tolerance
 from balancer.config.model import EmbeddedCluster
-from balancer.daemon.cluster.link import ClusterLink
+from balancer.daemon.cluster.link import NODE_PART, ClusterLink
 from balancer.daemon.cluster.loopback_member import OnLoopback, find_loopback
 from balancer.daemon.cluster.member_connections import MemberConnections
 from balancer.daemon.cluster.member_messages import MemberReport
-from balancer.daemon.cluster.nodes import PART, Nodes
+from balancer.daemon.cluster.nodes import Nodes
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.recent_events import RECENT
@@ -155,7 +155,7 @@ class Membership:
             yield problem_kinds.CUT_OFF.problem(text, remedy=remedy), 0.0
         else:
             pending = "its lease has ended, and it asks for a new one" if self._nodes.has_joined else _NO_ANSWER
-            failure = self._link.failures.get(PART, pending)
+            failure = self._link.failures.get(NODE_PART, pending)
             yield problem_kinds.CUT_OFF.problem(f"this balancer cannot use the cluster: {failure}"), RESTART
 
     def _of_embedded(self, member: MemberConnections) -> _Found:

@@ -23,7 +23,7 @@ from balancer.client.kv import get, missing, modified_at, put
 from balancer.client.lease import Lease
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse, TxnResponse
 from balancer.daemon.cluster.key_mirror import KeyMirror
-from balancer.daemon.cluster.link import ClusterLink, Reached
+from balancer.daemon.cluster.link import NODE_PART, ClusterLink, Reached
 from balancer.daemon.cluster.report import TEXT_MAX
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.telemetry import events
@@ -32,7 +32,6 @@ from balancer.telemetry.logs import get_logger
 log = get_logger()
 
 PREFIX = "/balancer/nodes/"
-PART = "node"  # the name in the log for the task that maintains the key of this balancer
 TTL = 2.0
 """The duration of a balancer's lease in seconds. An etcd with its default settings grants no shorter leases.
 
@@ -105,7 +104,7 @@ class Nodes:
     async def run(self) -> None:
         """Keep the key of this balancer, and watch the keys of all balancers. At the end, delete our key."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._link.keep(PART, self._keep_key))
+            tasks.create_task(self._link.keep(NODE_PART, self._keep_key))
             tasks.create_task(self._link.keep_following("nodes", PREFIX, read=self._read, apply=self._apply))
 
     # ---- the key of this balancer

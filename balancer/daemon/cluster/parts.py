@@ -12,6 +12,7 @@ from balancer.daemon.cluster.compaction import Compaction
 from balancer.daemon.cluster.deployment_keys import DeploymentKeys
 from balancer.daemon.cluster.drained_work import DrainedWork
 from balancer.daemon.cluster.duties import Duties
+from balancer.daemon.cluster.history_keys import ClusterHistory
 from balancer.daemon.cluster.link import ClusterLink, warn_of_faults
 from balancer.daemon.cluster.membership import Membership
 from balancer.daemon.cluster.nodes import Nodes
@@ -21,6 +22,7 @@ from balancer.daemon.cluster.roster import Roster
 from balancer.daemon.cluster.shared_limits import SharedLimits
 from balancer.daemon.cluster.shared_session_secret import SharedSessionSecret
 from balancer.daemon.cluster.survey import Survey
+from balancer.daemon.saved_state.history import History
 from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.found_backends import FoundBackends
@@ -37,7 +39,14 @@ class ClusterParts:
     """
 
     def __init__(
-        self, link: ClusterLink, counted: Aggregate, folder: Path, found: FoundBackends, *, changes: SavedFile
+        self,
+        link: ClusterLink,
+        counted: Aggregate,
+        folder: Path,
+        found: FoundBackends,
+        *,
+        changes: SavedFile,
+        history: History,
     ) -> None:
         self.link = link
         self.nodes = Nodes(link)
@@ -47,6 +56,7 @@ class ClusterParts:
         self.survey = Survey(link, self.nodes, self.membership)
         self.duties = Duties(link, counted)
         self.changes = ClusterLiveChanges(link, changes)
+        self.history = ClusterHistory(link, history)
         self.discovery = Discovery(link, found, folder)
         self.drained_work = DrainedWork(link, self.nodes, self.changes)
         self.limits = SharedLimits(link, self.nodes)
@@ -77,6 +87,7 @@ class ClusterParts:
             "cluster problems": self.membership.run,
             "cluster duties": self.duties.run,
             "cluster changes": self.changes.run,
+            "cluster history": self.history.run,
             "cluster registrations": self.discovery.watch,
             "cluster drains": self.drained_work.run,
             "cluster rate limits": self.limits.run,

@@ -36,6 +36,7 @@ _LOOK_EVERY = 0.01
 LIVE_CHANGES = "live-changes.json"
 SHARED_CHANGES = "cluster-changes.json"
 DEPLOYMENT_MARKS = "cluster-deployments.json"  # which of the stored deployments this balancer has dealt with
+HISTORY = "history.json"  # the local entries of `balancer history`
 SESSION_HISTORY = "session-history.json"  # the former names of the backends of sticky pools
 SESSION_SECRET = "session-secret"  # the secret for the cookies of sticky sessions
 GENERATED_TOKEN = "generated-token"  # the admin token, unless the configuration names one
@@ -311,7 +312,7 @@ def _as_root_in(path: Path) -> Iterator[None]:
 def _make_ours(path: Path) -> None:
     """Make the current user the owner of the folder and of the daemon's files in it. Other files are not changed."""
     with _as_root_in(path):
-        for name in (LOCK, RUNNING, ADMIN_URL, GENERATED_TOKEN, *_SAVED, *_CACHES):
+        for name in (LOCK, RUNNING, ADMIN_URL, GENERATED_TOKEN, HISTORY, *_SAVED, *_CACHES):
             with suppress(FileNotFoundError):
                 os.chown(path / name, os.getuid(), os.getgid(), follow_symlinks=False)
         os.chown(path, os.getuid(), os.getgid())

@@ -16,6 +16,7 @@ from typing import Protocol
 
 import msgspec
 
+from balancer.admin.authors import NOBODY, Author
 from balancer.admin.changes import LiveWeight, UnknownBackendError
 from balancer.admin.overrides import Override
 from balancer.admin.status import address_text
@@ -64,7 +65,14 @@ class ChangesEverywhere(Everywhere, Protocol):
         """Like `words`, with the way back."""
 
     async def change(
-        self, pool: str, name: str, *, weight: LiveWeight | None, drained: bool | None, keep_sessions: bool = False
+        self,
+        pool: str,
+        name: str,
+        *,
+        weight: LiveWeight | None,
+        drained: bool | None,
+        keep_sessions: bool = False,
+        author: Author = NOBODY,
     ) -> None:
         """Change a setting for the whole cluster. Raises the exceptions of `SupervisorChanges.change`."""
 

@@ -129,7 +129,9 @@ class SavedFile:
         if problem == self.problem:
             return
         self.problem = problem
-        if self.survives_restart or self.path.name == runtime_dir.GENERATED_TOKEN:
+        if self.path.name == runtime_dir.HISTORY:
+            log.warning(events.HISTORY_LOST, path=str(self.path), error=error)
+        elif self.survives_restart or self.path.name == runtime_dir.GENERATED_TOKEN:
             log.warning(events.STATE_NOT_SAVED, path=folder, error=error, remedy=REMEDY)
         elif self.path.name == runtime_dir.SESSION_SECRET:
             log.warning(events.SESSION_SECRET_NOT_SAVED, path=str(self.path), error=error)

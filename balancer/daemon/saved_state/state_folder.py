@@ -90,6 +90,7 @@ class StateFolder:
         self.live_changes = self._file(runtime_dir.LIVE_CHANGES)
         self.shared_changes = self._file(runtime_dir.SHARED_CHANGES)
         self.deployment_marks = self._file(runtime_dir.DEPLOYMENT_MARKS)
+        self.history = self._file(runtime_dir.HISTORY)
         self.session_secret = self._file(runtime_dir.SESSION_SECRET)
         self.session_history = self._file(runtime_dir.SESSION_HISTORY)
         self.member_data_dir = self._file(runtime_dir.EARLIER_MEMBER)
@@ -100,6 +101,7 @@ class StateFolder:
             self.session_secret,
             self.member_data_dir,
             self.session_history,
+            self.history,
         ]
         # Not in `_files`: every start makes one, so it does not show that a site has used the folder.
         self.generated_token = self._file(runtime_dir.GENERATED_TOKEN)

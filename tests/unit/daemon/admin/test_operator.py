@@ -18,6 +18,7 @@ from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Backends
+from balancer.daemon.saved_state.history import History
 from balancer.daemon.workers.messages import BackendStates
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.daemons.admin_address import backend, file_of
@@ -70,7 +71,14 @@ class Everywhere:
         return [f"{name} of {len(backends['api'])}" for _, name in self.said]
 
     async def change(
-        self, pool: str, name: str, *, weight: LiveWeight | None, drained: bool | None, keep_sessions: bool = False
+        self,
+        pool: str,
+        name: str,
+        *,
+        weight: LiveWeight | None,
+        drained: bool | None,
+        keep_sessions: bool = False,
+        author: object = None,
     ) -> None:
         if self.fault is not None:
             raise self.fault
@@ -103,6 +111,7 @@ class Balancer:
             self.states,
             cast("Reloader", self),
             RemovedBackends(lambda _: 0),
+            history=History(loaded(folder / "history.json")),
             upgrade=self.upgrade,
             end_tunnels=lambda _: None,
             reopen_logs=lambda: None,

@@ -231,7 +231,7 @@ def test_a_shared_change_is_refused_without_the_cluster_and_old_changes_stay(tmp
             await until(lambda: second.says() == (None, True), 0.5)
             second.link.wire.snap()
             began = loop_time()
-            with pytest.raises(OutOfReachError, match=r"nothing was changed.*Without --cluster") as refused:
+            with pytest.raises(OutOfReachError, match=r"nothing was changed.*Traffic is not affected") as refused:
                 await second.drain(False)
             assert "outcome" not in str(refused.value)
             assert loop_time() - began <= ANSWER_WITHIN

@@ -8,6 +8,7 @@ import pytest
 from balancer.cluster.store.requests import RangeRequest
 from balancer.daemon.cluster.live_change_keys import Change, key_of
 from balancer.daemon.cluster.parts import ClusterParts
+from balancer.daemon.saved_state.history import History
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.daemons.saved_files import loaded
@@ -24,7 +25,12 @@ def test_a_change_that_meets_an_internal_error_is_applied_later(tmp_path: Path) 
 
     async def scenario(store: Store) -> None:
         parts = ClusterParts(
-            store.link("n1"), Aggregate(), tmp_path, FoundBackends(Aggregate()), changes=loaded(tmp_path / "changes")
+            store.link("n1"),
+            Aggregate(),
+            tmp_path,
+            FoundBackends(Aggregate()),
+            changes=loaded(tmp_path / "changes"),
+            history=History(loaded(tmp_path / "history")),
         )
         parts.changes.on_change(fail_once)
         asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context["failed_task"]))
@@ -51,6 +57,7 @@ def test_automatic_compaction_can_be_switched_off(tmp_path: Path, wanted: bool) 
             tmp_path,
             FoundBackends(Aggregate()),
             changes=loaded(tmp_path / "changes"),
+            history=History(loaded(tmp_path / "history")),
         )
         running = asyncio.create_task(parts.run())
         client = store.client()[0]
