@@ -11,5 +11,9 @@ def private_state() -> Iterator[None]:
     """All child processes get a temporary state folder."""
     with tempfile.TemporaryDirectory(prefix="state-", ignore_cleanup_errors=True) as folder:
         os.chmod(folder, 0o711)  # a daemon may change its user
-        os.environ["STATE_DIRECTORY"] = folder
+        # A start also looks for its state beside STATE_DIRECTORY, where it must not find that of another run.
+        state = os.path.join(folder, "state")
+        os.mkdir(state)
+        os.chmod(state, 0o711)
+        os.environ["STATE_DIRECTORY"] = state
         yield

@@ -28,6 +28,7 @@ from balancer.admin.changes import RefusedChangeError
 from balancer.admin.compiled_parts import COMPILED_PARTS
 from balancer.clock import monotonic
 from balancer.config.model import Config
+from balancer.config.reading.files import Texts
 from balancer.daemon.admin.servers import AdminServers
 from balancer.daemon.components import Components
 from balancer.daemon.handover.heartbeat import Heartbeat
@@ -115,13 +116,17 @@ class Supervisor:
             upgrade=self.upgrade,
         )
         self._workers, self._reloader = self._components.workers, self._components.reloader
-        self._reloader.on_texts = self._heartbeat.keep_texts
+        self._reloader.on_texts = self._keep_texts
         self._view, self._member = self._components.view, self._components.member
         self._admin = AdminServers(self._components.admin_api)
 
     @property
     def _config(self) -> Config:
         return self._components.config
+
+    def _keep_texts(self, texts: Texts) -> None:
+        self._heartbeat.keep_texts(texts)
+        self._state_folder.mark_reload(texts.main, self._config)
 
     async def serve(self) -> int:
         """Run the daemon until it ends. Returns the exit code. Raises UnableError if the daemon cannot serve."""

@@ -284,15 +284,15 @@ STATE_NOT_SAVED = _event(
     "error",
     "remedy",
 )
-STATE_LEFT_BEHIND = _event(
-    "state.left_behind",
-    "The daemon has started without saved state, but another folder has some for the same file or listener.",
+STATE_MOVED = _event(
+    "state.moved",
+    "The configuration file has another path, so the daemon has renamed the directory of its saved state.",
     "path",
-    "remedy",
+    "former",
 )
 STATE_TIED_TO_RELEASE = _event(
     "state.tied_to_release",
-    "The daemon was started inside a release folder, so a start in the next one will not find the saved state.",
+    "The daemon was started inside a release folder, so a start in the next one may be refused.",
     "problem",
     "remedy",
 )

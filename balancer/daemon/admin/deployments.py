@@ -40,7 +40,7 @@ from balancer.daemon.reloading.deployed_pools import DeployedPools
 from balancer.daemon.reloading.lost_sessions import share_sessions
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
-from balancer.daemon.saved_state.state_folder import StateFolder, how_to_use
+from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.health.checks import Health
 from balancer.health.known_backend import State
@@ -148,9 +148,6 @@ class Deployments:
         found = []
         if self._state.unread:
             found.append(NOT_SAVED.problem(f"the daemon has started without the saved state in {self._state.unread}"))
-        if folder := self._state.left_behind():
-            text = f"the daemon has started without the saved state in {folder}"
-            found.append(NOT_SAVED.problem(text, remedy=how_to_use(folder)))
         unsaved = self._state.unsaved()
         reason = self._state.live_changes.problem
         if reason and any(each.in_use for each in self._live.changes.deployed.values()):

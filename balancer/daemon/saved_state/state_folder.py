@@ -7,17 +7,18 @@ Invariant: only the daemon in charge writes or deletes, so a failed start or upg
 
 import os
 import shlex
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
+from balancer.config.model import Config
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.saved_state import earlier_files, given_path, old_formats, saved_changes
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
 from balancer.daemon.saved_state.saved_file import SavedFile
-from balancer.daemon.saved_state.site_mark import SiteMark
+from balancer.daemon.saved_state.site_mark import SiteMark, site_of
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.ticks import sleep_about
@@ -26,7 +27,7 @@ log = get_logger()
 
 SYSTEM = Path("/var/lib/balancer-state")  # /var/lib/balancer is the usual `data_dir` of a member
 _SAVE_AGAIN_AFTER = 5.0  # seconds; whoever repairs a disk often reboots next
-_NEIGHBOURS_MAX = 1000  # a huge folder must not delay the start
+NEIGHBOURS_MAX = 1000  # a huge folder must not delay the start
 _UNREAD_REMEDY = "give it to the daemon's user alone, or delete it; then run `balancer upgrade`"
 
 
@@ -34,22 +35,12 @@ def default_path(config_path: str, environ: Mapping[str, str], uid: int) -> Path
     return _base(environ, uid) / f"balancer-{runtime_dir.digest_of(given_path.find(config_path, environ))}"
 
 
-def path_of_target(config_path: str, default: Path) -> Path:
-    """Return the folder of a start that did not see the links in the path (`warn_of_hidden_link`)."""
-    return default.with_name(f"balancer-{runtime_dir.digest_of(os.path.realpath(config_path))}")
-
-
 def likely_places(default: Path, environ: Mapping[str, str], uid: int) -> Iterator[Path]:
     """Yield the folders that the same file has without STATE_DIRECTORY, or with one next to the present one."""
     yield _base({**environ, "STATE_DIRECTORY": ""}, uid) / default.name
     yield SYSTEM / default.name
     with suppress(OSError), os.scandir(default.parent.parent) as entries:  # the account need not be able to list it
-        yield from (Path(entry.path, default.name) for entry in islice(entries, _NEIGHBOURS_MAX))
-
-
-def how_to_use(folder: Path) -> str:
-    parent = shlex.quote(str(folder.parent))
-    return f"To use this state, restart with STATE_DIRECTORY={parent}. Otherwise, delete {folder}."
+        yield from (Path(entry.path, default.name) for entry in islice(entries, NEIGHBOURS_MAX))
 
 
 def warn_of_hidden_link(config_path: str, environ: Mapping[str, str]) -> None:
@@ -61,7 +52,7 @@ def warn_of_hidden_link(config_path: str, environ: Mapping[str, str]) -> None:
         command = shlex.join(["balancer", "run", str(linked)])
         log.warning(
             events.STATE_TIED_TO_RELEASE,
-            problem=f"deployments, drains and sessions are saved for {path}; a start in another release loses them",
+            problem=f"deployments, drains and sessions are saved for {path}; a start in another release is refused",
             remedy=f"use `{command}`; to keep the present state, restart so before the link changes",
         )
 
@@ -83,10 +74,9 @@ class StateFolder:
 
     def __init__(self, path: Path, runtime: Path, mark: SiteMark | None = None) -> None:
         self.path = path
-        self._mark = mark or SiteMark()
+        self._mark = mark
         self.unread = ""  # why the daemon has started without some saved state
         self._runtime = runtime
-        self._left_behind: Path | None = None
         self.live_changes = self._file(runtime_dir.LIVE_CHANGES)
         self.shared_changes = self._file(runtime_dir.SHARED_CHANGES)
         self.deployment_marks = self._file(runtime_dir.DEPLOYMENT_MARKS)
@@ -103,7 +93,7 @@ class StateFolder:
             self.session_history,
             self.history,
         ]
-        # Not in `_files`: every start makes one, so it does not show that a site has used the folder.
+        # Not in `_files`: the daemon can make another one, so a failed save holds nothing up.
         self.generated_token = self._file(runtime_dir.GENERATED_TOKEN)
         self._earlier: list[Path] = []  # the folders to clear when all files are saved
         self._copies: list[Path] = []  # these have no other purpose, so they are removed
@@ -135,37 +125,6 @@ class StateFolder:
                 self._earlier = []
         if os.path.isdir(self.path) and self.path not in folders:
             self._protect_skipped_files()
-
-    def warn_of_state_in(self, folders: Iterable[Path]) -> None:
-        """Call this after `restore`. The files are not taken over, because this start may be a trial beside a site."""
-        if self.unread or any(file.content is not None for file in self._files):
-            return
-        others = (folder for folder in folders if folder != self.path)
-        self._left_behind = next(filter(self._has_state, others), None)
-        if self._left_behind is not None:
-            log.warning(events.STATE_LEFT_BEHIND, path=str(self._left_behind), remedy=how_to_use(self._left_behind))
-        elif former := self._folder_of_moved_file():
-            # The status does not show this, because another site may have had the address.
-            remedy = (
-                f"If you have moved the configuration file, stop the daemon, and replace {self.path} with {former}. "
-                "Otherwise, nothing is lost."
-            )
-            log.warning(events.STATE_LEFT_BEHIND, path=str(former), remedy=remedy)
-
-    def _folder_of_moved_file(self) -> Path | None:
-        with suppress(OSError):  # the account need not be able to list the folders
-            neighbours = islice(self.path.parent.glob("balancer-*"), _NEIGHBOURS_MAX)
-            found = [folder for folder in neighbours if self._mark.matches(folder) and self._has_state(folder)]
-            return max(found, key=os.path.getmtime, default=None)
-        return None
-
-    def left_behind(self) -> Path | None:
-        """Return the folder that `warn_of_state_in` has found, until an operator deletes it."""
-        folder = self._left_behind
-        return folder if folder is not None and self._has_state(folder) else None
-
-    def _has_state(self, folder: Path) -> bool:
-        return any(os.path.exists(folder / file.path.name) for file in self._files)
 
     def _protect_skipped_files(self) -> None:
         for file in self._files:
@@ -215,9 +174,10 @@ class StateFolder:
     def own(self) -> None:
         """Save all files, and delete the earlier ones. Call this when no other daemon runs any more."""
         self.begin_saving()
+        if self._mark is not None:
+            self._mark.save_in(self.path)
         if not all(file.survives_reboot for file in self._files):
             return
-        self._save_mark()
         names = [file.path.name for file in (*self._files, self.generated_token) if file.survives_reboot]
         while self._earlier:
             folder = self._earlier.pop()
@@ -227,18 +187,17 @@ class StateFolder:
                 remedy = f"delete it; the state is now in {self.path}"
                 log.warning(events.STATE_NOT_SAVED, path=str(error.filename), error=error.strerror, remedy=remedy)
 
-    def _save_mark(self) -> None:
-        if any(file.may_write and file.content is not None and file.survives_reboot for file in self._files):
-            self._mark.save_in(self.path)
-
     async def keep_saved(self) -> None:
         """Repeat a save that has failed. Otherwise a reboot, even weeks later, would return to stopped servers."""
-        try:
-            while True:
-                await sleep_about(_SAVE_AGAIN_AFTER)
-                self.own()
-        finally:
-            self._save_mark()  # the first state may be younger than the last round
+        while True:
+            await sleep_about(_SAVE_AGAIN_AFTER)
+            self.own()
+
+    def mark_reload(self, text: bytes, config: Config) -> None:
+        if self._mark is not None:
+            self._mark.site = site_of(self._mark.site.path, text, config)
+            if self.live_changes.may_write:
+                self._mark.save_in(self.path)
 
     def save_for_successor(self) -> None:
         for file in self._files:

@@ -41,12 +41,13 @@ from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.privileges.runtime_dir import RuntimeDir, RuntimeDirError
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CANNOT_BIND, CRASHED, UnableError
 from balancer.daemon.reloading.reload import NO_VERSION
-from balancer.daemon.saved_state import state_folder
+from balancer.daemon.saved_state import given_path, state_folder
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
-from balancer.daemon.saved_state.site_mark import SiteMark
+from balancer.daemon.saved_state.site_mark import SiteMark, site_of
 from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.starting.change_user import change_user
 from balancer.daemon.starting.missing_parts import can_serve
+from balancer.daemon.starting.moved_state import adopt_moved_state
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.supervisor import Supervisor
 from balancer.daemon.workers.listening_sockets import ListeningSockets
@@ -119,16 +120,21 @@ def _supervise(
         raise UnableError(objection, BAD_CONFIGURATION)
     is_lenient = partial(_is_lenient, predecessor, inheritance)
     config, included, texts = _read(config_path, is_lenient, inheritance.replaced)
+    logs.configure(config.log.level, config.log.format, sys.stderr, process="supervisor")
+    default_state = state_folder.default_path(config_path, os.environ, os.geteuid())
+    given = given_path.find(config_path, os.environ)
+    may_adopt = config.runtime_dir is None and predecessor is None and inheritance.replaced is None
+    doubt = adopt_moved_state(site_of(given, texts.main, config), config) if may_adopt else ""
+    if may_adopt and awaited_in(texts) and os.path.exists(default_state / saved_shared.FILE):
+        config, included, texts = _read(config_path, is_lenient, None)  # the adopted state has the shared parts
     lenient = is_lenient(config)
     source = early_member.identify(config_path, texts.main)
-    logs.configure(config.log.level, config.log.format, sys.stderr, process="supervisor")
     raise_descriptor_limit()
     if len(config.listeners) >= CONNECTION_COLUMNS:
         raise UnableError(f"listeners: at most {CONNECTION_COLUMNS - 1} can be counted", BAD_CONFIGURATION)
     default_place = runtime_dir.default_path(config_path, os.environ, os.geteuid())
     place = config.runtime_dir or default_place
-    default_state = state_folder.default_path(config_path, os.environ, os.geteuid())
-    mark = None if config.runtime_dir else SiteMark(bind for each in config.listeners for bind in each.bind)
+    mark = None if config.runtime_dir else SiteMark(site_of(given, texts.main, config))
     state = StateFolder(Path(config.runtime_dir or default_state), Path(place), mark)
     if config.runtime_dir is None:
         state_folder.warn_of_hidden_link(config_path, os.environ)
@@ -144,11 +150,8 @@ def _supervise(
     except (FilesError, PrivilegeError, OSError, EncodingError, TakeoverError) as error:
         raise UnableError(error, BAD_CONFIGURATION) from error
     inherited = _predecessor_folders(inheritance)
-    if predecessor is not None and config.coordination is not None and config.coordination.embedded is not None:
-        from balancer.daemon.cluster.upgrade_check import check_member  # other starts do not load the member's code
-
-        records = [str(folder / runtime_dir.EARLIER_MEMBER) for folder in inherited or ()]
-        check_member(config.coordination.embedded, predecessor.pid, records)
+    if predecessor is not None:
+        _check_member(config, predecessor, inherited)
     try:
         runtime = _runtime_folder(str(place), inheritance, keeper.pid)
         runtime.inherited |= inheritance.replaced is not None  # a failed start must leave its files to the next one
@@ -158,15 +161,14 @@ def _supervise(
     try:
         with contextlib.ExitStack() as opened:
             opened.callback(runtime.close)
-            others = [default_place, state_folder.path_of_target(config_path, default_state)]
-            state.restore(default_state, others, inherited)
-            if config.runtime_dir is None and inherited is None:
-                state.warn_of_state_in(state_folder.likely_places(default_state, os.environ, os.geteuid()))
+            state.restore(default_state, [default_place], inherited)
             patience = PATIENCE_AFTER_CRASH if runtime.after_crash else 0.0
             bindings = ListeningSockets.open(config, patience=patience, inherited=inheritance.addresses, ahead=lenient)
             opened.callback(bindings.remove_files)
             opened.callback(bindings.close)
             opened.callback(bindings.http3.close)
+            if doubt:  # only now, because an address in use is the better explanation
+                raise UnableError(doubt, BAD_CONFIGURATION, verbatim=True)
             admin = _open_admin(config, patience, inheritance, ahead=lenient)
             opened.callback(admin.remove_files)
             new = partial(
@@ -182,6 +184,15 @@ def _supervise(
                 return runner.run(_serve(new))
     except BindError as error:
         raise UnableError(error, CANNOT_BIND) from error
+
+
+def _check_member(config: Config, predecessor: Predecessor, inherited: PredecessorFolders | None) -> None:
+    if config.coordination is None or config.coordination.embedded is None:
+        return
+    from balancer.daemon.cluster.upgrade_check import check_member  # other starts do not load the member's code
+
+    records = [str(folder / runtime_dir.EARLIER_MEMBER) for folder in inherited or ()]
+    check_member(config.coordination.embedded, predecessor.pid, records)
 
 
 def _is_lenient(predecessor: Predecessor | None, inheritance: Inheritance, config: Config) -> bool:

@@ -1,4 +1,4 @@
-"""A deployment, a drain, a weight and the cookies' secret survive an upgrade, and the start after each release."""
+"""A deployment, a drain, a weight and the cookies' secret survive an upgrade, a move, and each release."""
 
 import json
 import os
@@ -66,10 +66,10 @@ class Site:
         self.runtime = runtime_dir.default_path(f"{folder}/balancer.yaml", self._environ, folder.stat().st_uid)
         stack.callback(shutil.rmtree, self.runtime, ignore_errors=True)
 
-    def start(self) -> None:
-        daemon = DefaultFolders(
-            self.file, self.folder, environ=self._environ, current_folder=self.folder, ready_within=SOON
-        )
+    def start(self, folder: Path | None = None) -> None:
+        folder = folder or self.folder
+        folder.mkdir(exist_ok=True)
+        daemon = DefaultFolders(self.file, folder, environ=self._environ, current_folder=self.folder, ready_within=SOON)
         self.daemon = self._stack.enter_context(daemon)
 
     def change_all(self) -> None:
@@ -155,10 +155,16 @@ def test_a_failed_upgrade_changes_nothing_and_the_next_one_takes_all_over(site: 
     site.upgrade()
     site.assert_whole()
     assert [json.loads(each)["version"] for each in site.saved("live-changes.*")] == [VERSION]
+    site.file["shutdown_grace"] = "20s"
+    site.daemon.write(site.file)
+    assert CliRunner().invoke(main, ["reload", "--admin", site.daemon.admin]).exit_code == 0
+    token = site.daemon.token
     site.daemon.stop()
     shutil.rmtree(site.runtime, ignore_errors=True)
-    site.start()
+    site.daemon.config_path.unlink()
+    site.start(site.folder / "moved")
     site.assert_whole()
+    assert site.daemon.token == token
 
 
 @pytest.mark.parametrize("frozen", FROZEN, ids=lambda path: f"{path.parent.name}-{path.stem}")

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from balancer.config.model import Bind
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges.runtime_dir import (
     EARLIER_MEMBER,
@@ -21,7 +20,6 @@ from balancer.daemon.privileges.runtime_dir import (
 from balancer.daemon.saved_state import given_path, state_folder
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
 from balancer.daemon.saved_state.saved_changes import to_bytes
-from balancer.daemon.saved_state.site_mark import SiteMark
 from balancer.daemon.saved_state.state_folder import StateFolder, default_path
 
 HOME, COPY = "disk/balancer-abc", "disk/balancer-1234-abc"  # 0.6.0 kept the copy, under another uid
@@ -244,51 +242,3 @@ def test_another_uid_gets_the_state_of_its_group(
     (tmp_path / "disk").chmod(mode)
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     assert (restored(tmp_path).session_secret.content == b"secret") == is_used
-
-
-@pytest.mark.parametrize("base", ["other-disk", "home/.local/state/balancer"])
-def test_a_start_with_another_state_directory_names_the_former_one(tmp_path: Path, base: str) -> None:
-    def start() -> StateFolder:
-        state = restored(tmp_path)
-        environ = {"HOME": f"{tmp_path}/home", "STATE_DIRECTORY": f"{tmp_path}/disk"}
-        state.warn_of_state_in(state_folder.likely_places(tmp_path / HOME, environ, 7))
-        state.own()
-        return state
-
-    put(tmp_path / base / "balancer-of-another-file", ALL)
-    assert start().left_behind() is None
-    put(tmp_path / base / "balancer-abc", ALL)
-    before = files_below(tmp_path)
-    with capture_logs() as logs:
-        warned = start()
-    assert warned.left_behind() == tmp_path / base / "balancer-abc"
-    assert [each["event"] for each in logs] == ["state.left_behind"]
-    assert files_below(tmp_path) == before
-    put(tmp_path / HOME, ALL)
-    assert start().left_behind() is None
-    shutil.rmtree(tmp_path / base)
-    assert warned.left_behind() is None
-
-
-@pytest.mark.parametrize(
-    ("ports", "secret", "is_named"),
-    [([80, 443], b"secret", True), ([81], b"secret", False), ([0], b"secret", False), ([80], None, False)],
-    ids=["the same site", "another site", "any free port", "nothing saved"],
-)
-def test_a_start_with_a_moved_file_names_the_former_state(
-    tmp_path: Path, ports: list[int], secret: bytes | None, is_named: bool
-) -> None:
-    def start(name: str, ports: list[int]) -> StateFolder:
-        mark = SiteMark(Bind(host="127.0.0.1", port=port) for port in ports)
-        state = StateFolder(tmp_path / name, tmp_path / "run", mark)
-        state.restore(state.path, [])
-        state.warn_of_state_in([])
-        return state
-
-    former = start("balancer-abc", [0, 80])
-    former.session_secret.save(secret)
-    former.own()
-    with capture_logs() as logs:
-        moved = start("balancer-def", ports)
-    assert [each["path"] for each in logs] == ([str(former.path)] if is_named else [])
-    assert moved.session_secret.content is None
