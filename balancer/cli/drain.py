@@ -3,7 +3,7 @@
 import shlex
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 import click
 import msgspec
@@ -98,32 +98,31 @@ def command(
 
     BACKEND can also be one address of a host name, as IP:PORT.
 
+    For a pool from a shared configuration, or with a cluster-wide deployment, the command acts on the whole cluster.
+    Other pools, and backends on loopback or a Unix socket, change at this balancer alone.
+
     The backend stays drained after reloads, until `undrain`, until it leaves the configuration file, or
-    until it has been absent from its source for an hour. With --cluster, only `undrain --cluster` ends it.
+    until it has been absent from its source for an hour.
 
     Exit status: 0 done, 1 refused or, with --wait, not empty in time, 2 no daemon reached.
     """
     if timeout is not None and not wait:
         raise click.UsageError("--timeout needs --wait")
     selected = _selected(daemon, pool, backend, server, also_removed=not (everywhere or keep_sessions))
-    cluster_wide = []
-    for name, each in selected:
-        change = {"state": "drain"} | ({"tunnels": "end"} if end_tunnels else {})
-        change |= {"sessions": "keep"} if keep_sessions else {}
-        changed = daemon.change_backend(name, each, change, everywhere=everywhere, message=message)
-        where = " in the whole cluster" if changed.everywhere else ""
-        if changed.everywhere:
-            cluster_wide.append((name, each))
-        work = (
-            "no new clients, and existing sessions continue"
-            if keep_sessions
-            else "no new work, and work in flight finishes"
-        )
-        click.echo(f"pool {name}: backend {each} drains{where}: it gets {work}")
-        print_notes(changed.notes)
-    unaffected = "" if len(cluster_wide) == len(selected) else note_unaffected(daemon)
+    change = {"state": "drain"} | ({"tunnels": "end"} if end_tunnels else {})
+    change |= {"sessions": "keep"} if keep_sessions else {}
+    work = (
+        "no new clients, and existing sessions continue"
+        if keep_sessions
+        else "no new work, and work in flight finishes"
+    )
+    cluster_wide = _change_all(daemon, selected, change, f"drains{{where}}: it gets {work}", everywhere, message)
+    is_everywhere = cluster_wide.issuperset(selected)
+    if cluster_wide and end_tunnels:
+        print_notes(["--end-tunnels closes only the tunnels of this balancer; repeat the command at the others"])
+    unaffected = note_unaffected(daemon, everywhere=is_everywhere)
     if wait:
-        remaining = RemainingWork(daemon, selected, everywhere=bool(cluster_wide))
+        remaining = RemainingWork(daemon, selected, cluster_wide)
         sessions = " or sessions that have not ended" if keep_sessions else ""
         try:
             end = f"not empty after {timeout:g} s" if wait_until_empty(remaining.count, timeout) else ""
@@ -131,7 +130,7 @@ def command(
             end = "\nnot empty yet"
         if end:
             click.echo(f"{end}: {remaining.words()}{sessions}", err=True)
-            click.echo(_still_drained(pool, backend, server, everywhere=bool(cluster_wide)), err=True)
+            click.echo(_still_drained(pool, backend, server, everywhere=is_everywhere or everywhere), err=True)
             sys.exit(NOT_EMPTY)
         if remaining.lost:
             lost = ", ".join(sorted(remaining.lost))
@@ -139,17 +138,17 @@ def command(
             sys.exit(NOT_EMPTY)
         click.echo("all sessions have ended" if keep_sessions else "nothing is in flight any more")
         if unaffected:
-            advice = "before you stop the server, also drain it there, or use --cluster --wait"
-            print_notes([f"{unaffected} may still use the backend; {advice}"])
+            advice = "with --local" if is_everywhere else "or use --cluster --wait"
+            print_notes(
+                [f"{unaffected} may still use the backend; before you stop the server, also drain it there, {advice}"]
+            )
 
 
-def _still_drained(pool: str | None, backend: str | None, server: str | None, *, everywhere: bool) -> str:
-    """Return the message for a wait that has ended early.
-
-    It describes the state, and names the command to end the drain.
-    """
+def _still_drained(pool: str | None, backend: str | None, server: str | None, *, everywhere: bool | None) -> str:
+    """Return the message for a wait that has ended early, with the command that ends the drain."""
     words = ["balancer", "undrain", *(["--all-pools", server] if server is not None else [pool or "", backend or ""])]
-    words += ["--cluster"] * everywhere
+    if everywhere is not None:
+        words.append("--cluster" if everywhere else "--local")
     words += daemon_options()
     return f"it stays drained, and gets no new work; to end this: {shlex.join(words)}"
 
@@ -171,18 +170,31 @@ def undrain(
 ) -> None:
     """Send new work to BACKEND of POOL again.
 
-    With --cluster, this ends `drain --cluster`, but not the drains that were begun at single balancers without
-    --cluster. Exit status: 0 done, 1 refused, 2 no daemon reached.
+    It acts on the same balancers as `drain`. Exit status: 0 done, 1 refused, 2 no daemon reached.
     """
-    is_local = False
-    for name, each in _selected(daemon, pool, backend, server):
-        changed = daemon.change_backend(name, each, {"state": "active"}, everywhere=everywhere, message=message)
+    selected = _selected(daemon, pool, backend, server)
+    cluster_wide = _change_all(daemon, selected, {"state": "active"}, "gets new work again{where}", everywhere, message)
+    note_unaffected(daemon, everywhere=cluster_wide.issuperset(selected))
+
+
+def _change_all(
+    daemon: RunningDaemon,
+    backends: Sequence[tuple[str, str]],
+    change: Mapping[str, str],
+    report: str,
+    everywhere: bool | None,
+    message: str,
+) -> set[tuple[str, str]]:
+    """Print `report` for each backend, with its scope in place of {where}. Returns the cluster-wide ones."""
+    cluster_wide = set()
+    for pool, name in backends:
+        changed = daemon.change_backend(pool, name, change, everywhere=everywhere, message=message)
+        if changed.everywhere:
+            cluster_wide.add((pool, name))
         where = " in the whole cluster" if changed.everywhere else ""
-        is_local |= not changed.everywhere
-        click.echo(f"pool {name}: backend {each} gets new work again{where}")
+        click.echo(f"pool {pool}: backend {name} {report.format(where=where)}")
         print_notes(changed.notes)
-    if is_local:
-        note_unaffected(daemon)
+    return cluster_wide
 
 
 def _selected(
@@ -248,14 +260,16 @@ def _host(address: str) -> str:
 class RemainingWork:
     """The requests and tunnels that are still in flight at some backends.
 
-    `everywhere` includes the work of all other balancers of the cluster. `lost` has the names of balancers that left
-    the cluster before they had reported that their work was done.
+    For those in `cluster_wide`, the work of all other balancers counts too. `lost` has the names of balancers that
+    left the cluster before they had reported that their work was done.
     """
 
-    def __init__(self, daemon: RunningDaemon, backends: Sequence[tuple[str, str]], *, everywhere: bool = False) -> None:
+    def __init__(
+        self, daemon: RunningDaemon, backends: Sequence[tuple[str, str]], cluster_wide: Collection[tuple[str, str]] = ()
+    ) -> None:
         self._daemon = daemon
         self._backends = set(backends)
-        self._everywhere = everywhere
+        self._cluster_wide = cluster_wide
         self._here = 0
         self._elsewhere: dict[str, int | None] = {}
         self.lost: set[str] = set()
@@ -280,10 +294,11 @@ class RemainingWork:
             for address, in_flight in each.drained_addresses.items()
             if (pool.name, address) in self._backends
         )
-        if self._everywhere and not all(each.drained for each in found):
+        shared = [each for pool in now.pools for each in pool.backends if (pool.name, each.name) in self._cluster_wide]
+        if not all(each.drained for each in shared):
             raise RefusedError("another command has ended the drain")
         before, self._elsewhere = self._elsewhere, {}
-        for each in found if self._everywhere else ():
+        for each in shared:
             for balancer, work in each.in_flight_elsewhere.items():
                 known = self._elsewhere.get(balancer, 0)
                 self._elsewhere[balancer] = None if work is None or known is None else known + work

@@ -132,6 +132,7 @@ class LazyGroup(click.Group):
 
             if close := get_close_matches(args[0], _COMMANDS, n=1):
                 ctx.fail(f"No such command {args[0]!r}. Did you mean {close[0]!r}?")
+        ctx.meta["arguments"] = tuple(args)  # as typed, for a command that prints another form of itself
         return super().resolve_command(ctx, args)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:

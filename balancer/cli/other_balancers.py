@@ -89,18 +89,22 @@ def _balancers(daemon: RunningDaemon) -> Balancers:
     return daemon.decoded(daemon.ask(PATH), Balancers)
 
 
-def note_unaffected(daemon: RunningDaemon) -> str:
-    """After a local change, name the other balancers that may have traffic. Returns these names, or ""."""
+def note_unaffected(daemon: RunningDaemon, *, everywhere: bool = False) -> str:
+    """After a change, name the balancers that may have traffic and do not have the change. Returns the names, or ""."""
     try:
         cluster = _balancers(daemon)
     except BalancerError as error:  # the change was made, so the command must not fail
         print_notes([f"it is not known whether there are other balancers, which this would not affect: {error}"])
         return ""
     others = [each for each in cluster.balancers if each.name != cluster.name and each.has_listeners is not False]
+    if everywhere:
+        others = [each for each in others if each.state == "missing"]
     others.sort(key=lambda each: each.state == "missing")
     names = printable(", ".join(each.name for each in others[:_NAMES_MAX]))
     if len(others) > _NAMES_MAX:
         names += f" and {len(others) - _NAMES_MAX} more"
-    if names:
+    if names and everywhere:
+        print_notes([f"stopped or cut off, and so without this change until it returns: balancer {names}"])
+    elif names:
         print_notes([f"this changes only balancer {printable(cluster.name)}, and not {names} (see --cluster)"])
     return names

@@ -19,7 +19,7 @@ _TIMEOUT = 900.0
 @click.option(
     "--discard-live",
     is_flag=True,
-    help="Also end deployments, live weights, drains and added backends. Changes with --cluster stay.",
+    help="Also end this balancer's deployments, weights, drains and added backends. Those of the cluster stay.",
 )
 @message_option
 @with_daemon

@@ -40,6 +40,10 @@ class RefusedError(BalancerError):
         self.code = code
 
 
+class OutOfReachExit(click.ClickException):
+    """The command needs the cluster, which the daemon does not reach."""
+
+
 class _NotReachedError(click.ClickException):
     exit_code = NOT_REACHED
 
@@ -271,7 +275,8 @@ def daemon_at(
     except NoDaemonError as error:
         raise _NotReachedError(f"{error}\nOr {instead}." if instead else str(error)) from None
     except RefusedError as error:
-        raise click.ClickException(str(error)) from None
+        kind = OutOfReachExit if error.code == "out_of_reach" else click.ClickException
+        raise kind(str(error)) from None
 
 
 def _token_of(file: Path | None) -> str | None:

@@ -61,8 +61,8 @@ def command(
 
     The command then prints each backend's share of the pool. Load, sessions and a slow start can shift these shares.
 
-    The weight stays after reloads, until it is set again, or until the backend's weight in the file changes. With
-    --cluster, it stays until it is set again with --cluster. Exit status: 0 done, 1 refused, 2 no daemon reached.
+    It acts on the same balancers as `drain`. The weight stays after reloads, until it is set again. A local weight also
+    ends if the backend's weight in the file changes. Exit status: 0 done, 1 refused, 2 no daemon reached.
     """
     changed = daemon.change_backend(pool, backend, {"weight": weight}, everywhere=everywhere, message=message)
     where = " in the whole cluster" if changed.everywhere else ""
@@ -70,8 +70,7 @@ def command(
     click.echo(f"pool {pool}: backend {backend} has {now}{where}")
     _print_shares(daemon, pool, backend)
     print_notes(changed.notes)
-    if not changed.everywhere:
-        note_unaffected(daemon)
+    note_unaffected(daemon, everywhere=changed.everywhere)
 
 
 def _print_shares(daemon: RunningDaemon, pool: str, backend: str) -> None:

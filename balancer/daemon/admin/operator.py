@@ -406,7 +406,7 @@ class Operator:
         if weight == "file" and live is not None:
             notes.append(f"here it has weight {live}, which was set at this balancer alone")
         if drained is False and self._live.changes.drained(pool, name):
-            notes.append("here it stays drained: that was begun at this balancer alone, and ends without --cluster")
+            notes.append("here it stays drained: that was begun at this balancer alone, and ends with --local")
         return notes
 
     def _refuse_registered(self, pool: str, name: str) -> None:

@@ -50,8 +50,8 @@ def replaced_pools(live: LiveChanges, file: Mapping[str, model.Pool]) -> list[st
     return [pool.name for pool in pools if live.deployed[pool.name].applied_to(pool).backends != pool.backends]
 
 
-def overrides(live: LiveChanges, file: Mapping[str, model.Pool], now: float) -> Iterator[Override]:
-    """Yield each difference with its way back."""
+def overrides(live: LiveChanges, file: Mapping[str, model.Pool], now: float, *scope: str) -> Iterator[Override]:
+    """Yield each difference with its way back. `scope` has the option that limits a command to this balancer."""
     for pool, deployment in live.deployments.items():
         yield Override(pool, str(deployment), command("deploy", pool, "--undo"))
     for pool in replaced_pools(live, file):
@@ -61,7 +61,7 @@ def overrides(live: LiveChanges, file: Mapping[str, model.Pool], now: float) -> 
     for (pool, name), change in live.changes.items():
         if not change.has_expired(now):
             drained = change.drained or bool(change.drained_addresses)
-            remedy = commands_to_end(pool, name, drained=drained, weight=change.weight)
+            remedy = commands_to_end(pool, name, *scope, drained=drained, weight=change.weight)
             yield Override(pool, f"backend {name}: {change}", remedy)
 
 

@@ -452,7 +452,8 @@ class AppliedLiveChanges:
         if file is None:
             return []
         wide = () if self.everywhere is None else self.everywhere.overrides(self.backends())
-        return [*descriptions.overrides(changes, file.pools, wall()), *wide]
+        scope = () if self.everywhere is None else ("--local",)
+        return [*descriptions.overrides(changes, file.pools, wall(), *scope), *wide]
 
     # ---- the file
 

@@ -336,10 +336,15 @@ def test_without_a_quorum_shared_changes_are_refused_and_requests_are_served(thr
             assert time.monotonic() - began < 20
             assert (refused.returncode, refused.stdout) == (1, "")
             assert "the cluster does not answer, so nothing was changed" in refused.stderr
-            assert "Without --cluster, the command changes only this balancer" in refused.stderr
+            assert f"balancer undrain web a --admin {alone.admin} --local" in refused.stderr
             assert of_backend(alone)["drained"]
             load.go_on(50)
-            done(alone, "weight", "web", "b", "2")
+            done(alone, "weight", "web", "b", "2", "-m", "no majority")
+            history = command(alone, "history", "-n", "2")
+            _, of_cluster, local = (line.split() for line in history.stdout.splitlines())
+            assert (of_cluster[0].isdigit(), of_cluster[3:]) == (True, ["drain", "web", "a"])
+            assert (local[0], local[3:]) == ("local", ["weight", "web", "b", "2", "no", "majority"])
+            assert "some of its decisions may be missing" in history.stderr
             assert of_backend(alone, "b")["weight_by"] == "balancer"
             done(alone, "weight", "web", "b", "file")
         finally:

@@ -1,5 +1,6 @@
 """The commands `reload`, `drain`, `undrain` and `weight` with a real admin address."""
 
+import shlex
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -11,6 +12,7 @@ from click.testing import CliRunner, Result
 from balancer import __version__
 from balancer.admin import balancers
 from balancer.admin.api import AdminApi, json_response, reading
+from balancer.admin.authors import Author
 from balancer.admin.changes import Outcome, OutOfReachError, RefusedChangeError, ReloadResult, UncertainChangeError
 from balancer.admin.tokens import Tokens
 from balancer.cli import drain
@@ -159,7 +161,7 @@ def test_a_drain_at_all_balancers_waits_for_each_of_them(monkeypatch: pytest.Mon
         return SimpleNamespace(pools=[SimpleNamespace(name="api", backends=[backend])], removed={})
 
     monkeypatch.setattr(drain, "_pools_of", pools)
-    remaining = drain.RemainingWork(cast(RunningDaemon, None), [("api", "a")], everywhere=True)
+    remaining = drain.RemainingWork(cast(RunningDaemon, None), [("api", "a")], [("api", "a")])
     looks += [{"n2": None, "n3": 2}, {"n2": 0, "n3": 1}, {"n2": 0, "n3": 0}]
     assert remaining.count() == 3
     assert remaining.words() == "2 in flight, 2 of them at balancer n3, balancer n2 has not reported its requests"
@@ -269,11 +271,78 @@ def test_the_weight_argument_file_restores_the_configured_weight(here: Here) -> 
     assert not here.supervisor.live
 
 
-@pytest.mark.parametrize("fault", [RefusedChangeError("this"), OutOfReachError("that"), UncertainChangeError("or so")])
+@pytest.mark.parametrize("fault", [RefusedChangeError("this"), UncertainChangeError("or so")])
 def test_a_refused_change_prints_its_reason_and_exits_1(here: Here, fault: Exception) -> None:
     here.supervisor.fault = fault
     result = here.run("drain", "api", "a", "--cluster")
     assert (result.exit_code, result.stdout, result.stderr) == (1, "", f"Error: {fault}\n")
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["drain", "api", "a", "--wait", "--timeout", "0", "-m", "it's $HOME; `x`"],
+        ["drain", "--cluster", "--all-pools", "a", "-m", "--cluster"],
+        ["weight", "--cluster", "--", "api", "a", "0"],
+    ],
+)
+def test_without_a_majority_a_command_prints_its_local_form(here: Here, words: list[str]) -> None:
+    here.supervisor.shared_pools = {"api"}
+    here.supervisor.fault = OutOfReachError("no majority")
+    result = CliRunner().invoke(main, [words[0], "--admin", here.url, *words[1:]])
+    reason, advice = result.stderr.splitlines()
+    assert (result.exit_code, reason) == (1, "Error: no majority")
+    here.supervisor.fault = None
+    program, *printed = shlex.split(advice.removeprefix("To change only this balancer: "))
+    assert (program, CliRunner().invoke(main, printed).exit_code) == ("balancer", 0)
+    assert here.supervisor.live
+    assert not here.supervisor.everywhere
+    assert len(set(here.supervisor.authors)) == 1, "the message stays"
+
+
+def test_a_wait_follows_the_scope_that_the_daemon_has_chosen(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
+    def pools(_: object) -> drain._Pools:
+        shared = drain._Backend("a", "127.0.0.1:9001", drained=True, in_flight_elsewhere={"n2": 2})
+        local = drain._Backend("127.0.0.1:9001", "127.0.0.1:9001", in_flight_elsewhere={"n2": 5})
+        return drain._Pools([drain._Pool("api", [shared]), drain._Pool("odd/[pool]", [local])])
+
+    monkeypatch.setattr(drain, "_pools_of", pools)
+    here.supervisor.shared_pools = {"api"}
+    result = here.run("drain", "--all-pools", "a", "--wait", "--timeout", "0")
+    assert ["in the whole cluster" in line for line in result.stdout.splitlines()] == [True, False]
+    assert "2 in flight, 2 of them at balancer n2" in result.stderr
+    assert "undrain --all-pools a --admin" in result.stderr
+    assert "undrain api a --cluster --admin" in here.run("drain", "api", "a", "--wait", "--timeout", "0").stderr
+
+
+def test_a_cluster_wide_change_names_the_balancers_that_it_has_not_reached() -> None:
+    async def three(_: Request) -> Response:
+        running = [balancers.BalancerStatus(name=name, state="ready") for name in ("n1", "n2")]
+        missing = balancers.BalancerStatus(name="n3", state="missing")
+        return json_response(balancers.Balancers(name="n1", balancers=(*running, missing)))
+
+    supervisor = Supervisor()
+    supervisor.shared_pools = {"api"}
+    with served(
+        AdminApi(supervisor, Tokens(), frozenset(), supervisor, {balancers.PATH: reading(three)}).answer_owner
+    ) as url:
+        here = Here(supervisor, url)
+        assert here.run("drain", "api", "a").stderr.endswith("until it returns: balancer n3\n")
+        assert "only balancer n1, and not n2, n3" in here.run("drain", "api", "a", "--local").stderr
+
+
+def test_a_command_names_the_user_behind_sudo_and_its_message(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SUDO_USER", "zoë")
+    monkeypatch.setattr("socket.gethostname", lambda: "n1.example.com")
+    here.run("drain", "api", "a", "-m", "100 % full\r\nX: \x1b[2J\udcff")
+    here.run("reload", "--discard-live")
+    assert here.supervisor.authors == [Author("zoë@n1", "100 % full X: ?[2J?"), Author("zoë@n1")]
+
+
+@pytest.mark.parametrize("words", [["--local", "--cluster"], ["-m", "x" * 201]])
+def test_two_scopes_or_a_long_message_are_refused(here: Here, words: list[str]) -> None:
+    assert here.run("drain", "api", "a", *words).exit_code == 2
+    assert not here.supervisor.authors
 
 
 @pytest.mark.parametrize("command", ["drain", "undrain", "weight"])

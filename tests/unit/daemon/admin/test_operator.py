@@ -9,7 +9,9 @@ from random import Random
 from typing import Any, cast
 
 import pytest
+from msgspec.structs import replace
 
+from balancer.admin.authors import Author
 from balancer.admin.changes import LiveWeight, OutOfReachError, RefusedChangeError, ReloadResult, UnknownBackendError
 from balancer.config import model
 from balancer.daemon.admin.operator import Operator
@@ -186,6 +188,33 @@ def test_a_local_weight_applies_again_when_the_shared_weight_ends(balancer: Bala
     assert balancer.in_use("b") == 1
 
 
+@pytest.mark.parametrize(
+    ("entry", "lives", "asked", "everywhere"),
+    [
+        (backend("a", host="10.0.0.7"), "in the file", None, False),
+        (backend("a", host="10.0.0.7"), "shared", None, True),
+        (backend("a", host="10.0.0.7"), "deployed", None, True),
+        (backend("a", host="10.0.0.7"), "shared", False, False),
+        (backend("a", host="127.0.0.2"), "shared", None, False),
+        (backend("a", host="::1"), "deployed", None, False),
+        (backend("a", host="localhost"), "shared", None, False),
+        (model.Backend(name="a", path="/run/a.sock"), "shared", None, False),
+        (backend("a", host="127.0.0.2"), "in the file", True, True),
+    ],
+)
+def test_a_command_acts_where_its_backend_lives(
+    tmp_path: Path, entry: model.Backend, lives: str, asked: bool | None, everywhere: bool
+) -> None:
+    file = file_of(model.Pool(name="api", backends=(entry,)))
+    balancer = Balancer(tmp_path, replace(file, shared_pools=frozenset({"api"})) if lives == "shared" else file)
+    balancer.operator.has_cluster_deployment = lambda pool: lives == "deployed"
+    author = Author("alice@n1", "disk full")
+    change = balancer.operator.change("api", "a", weight=None, drained=True, everywhere=asked, author=author)
+    assert asyncio.run(change).everywhere == balancer.everywhere.drained("api", "a") == everywhere
+    local = [(each.by, each.what, each.message) for each in balancer.operator.history.merged_with([])]
+    assert local == ([] if everywhere else [("alice@n1", "drain api a", "disk full")])
+
+
 def test_an_undrain_mentions_a_slow_start_that_still_lasts(balancer: Balancer) -> None:
     balancer.put_to_use(
         file_of(model.Pool(name="api", slow_start=30.0, backends=file_with(a=3, b=1, c=1).pools[0].backends))
@@ -198,7 +227,7 @@ def test_a_local_drain_continues_when_the_shared_drain_ends(balancer: Balancer) 
     balancer.change(drained=True)
     balancer.everywhere.say("a", drained=True)
     assert balancer.change(drained=False, everywhere=True) == [
-        "here it stays drained: that was begun at this balancer alone, and ends without --cluster"
+        "here it stays drained: that was begun at this balancer alone, and ends with --local"
     ]
     assert balancer.in_use() == 0
     assert balancer.change(drained=False) == []
