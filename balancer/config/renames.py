@@ -1,4 +1,4 @@
-"""The identity of backends and pools across an edit, for health, drains, live weights, sessions and deployments.
+"""The identity of backends and pools across an edit, for health and sessions. Operators' decisions follow only `was`.
 
 A backend stays the same while its address or its name stays. In a conflict, the address decides. Its settings and the
 name of its pool never count. A host name stands for its addresses. `find_renames` decides this, first for the pools and
@@ -10,7 +10,7 @@ Invariant: each old pool or server has at most one heir, and each new one has at
 """
 
 from collections import Counter
-from collections.abc import Collection, Hashable, Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 from itertools import islice
 from zlib import crc32
 
@@ -21,8 +21,6 @@ from balancer.config import model
 type Place = tuple[str, str]  # the names of a pool and of a backend
 type Address = tuple[str, int, str]  # host, port and path, either resolved or as in the file
 type Server = tuple[str, str, Address]  # the names of a pool and of a backend, and one address of this backend
-type Hosts = Mapping[str, Collection[str]]  # the IP addresses of some host names
-NO_HOSTS: Hosts = frozendict()
 type _Pools = dict[str, list[Server]]
 type _Purposes = Mapping[str, int]
 
@@ -40,12 +38,6 @@ class Inventory(msgspec.Struct, frozen=True):
     servers: list[Server]
     purposes: _Purposes = {}  # by pool
     former: Mapping[Place, str] = {}  # the values of `was`; that of a pool has "" as the name of the backend
-
-    def to_save(self) -> Inventory:
-        """Keep only the purposes that tell apart pools at one address, so that other health checks cause no save."""
-        users = Counter(address for _, _, address in self.servers)
-        sharing = {pool for pool, _, address in self.servers if users[address] > 1}
-        return Inventory(self.servers, {pool: each for pool, each in self.purposes.items() if pool in sharing})
 
 
 class Renames(msgspec.Struct, frozen=True):
@@ -68,50 +60,9 @@ def address_of(entry: model.Backend) -> Address:
     return entry.looked_up, entry.port, entry.path
 
 
-def resolved(address: Address, hosts: Hosts) -> list[Address]:
-    host, port, path = address
-    return [(ip, port, path) for ip in hosts.get(host) or (host,)]
-
-
 def is_other_instance(old: model.Backend, new: model.Backend) -> bool:
     """Whether a new pod or container has taken the name or the address of an old one."""
     return bool(old.uid and new.uid) and old.uid != new.uid
-
-
-class Successors:
-    """Finds the `entries` of an edited pool that continue an old backend. `before` has the pool's old addresses."""
-
-    def __init__(self, entries: Iterable[model.Backend], hosts: Hosts, before: Iterable[Address] = ()) -> None:
-        self._hosts = hosts
-        self._before = {each for address in before for each in resolved(address, hosts)}
-        self.by_name = {entry.name: entry for entry in entries}
-        self._by_address: dict[Address, list[model.Backend]] = {}
-        for entry in self.by_name.values():
-            for address in resolved(address_of(entry), hosts):
-                self._by_address.setdefault(address, []).append(entry)
-
-    def of(self, old: model.Backend) -> list[model.Backend]:
-        """There are several if the addresses of a host name get entries of their own."""
-        namesake = self.by_name.get(old.name)
-        if namesake is not None and address_of(namesake) == address_of(old):
-            return [namesake]
-        if at_address := self.at(address_of(old)):
-            return at_address
-        if namesake is not None and self._before.isdisjoint(resolved(address_of(namesake), self._hosts)):
-            return [namesake]
-        return []
-
-    def at(self, address: Address) -> list[model.Backend]:
-        entries = (entry for each in resolved(address, self._hosts) for entry in self._by_address.get(each, ()))
-        return list(dict.fromkeys(entries))
-
-
-def hosts_to_compare(old: Iterable[Server], new: Iterable[Server]) -> set[str]:
-    """Return the hosts of which only DNS can tell whether an edit has just spelled them differently."""
-    before = {(pool, address) for pool, _, address in old}
-    after = {(pool, address) for pool, _, address in new}
-    ports = {port for _, (_, port, _) in before - after} & {port for _, (_, port, _) in after - before}
-    return {host for _, (host, port, _) in before ^ after if port and port in ports}
 
 
 def servers_of(config: model.Config) -> list[Server]:
@@ -136,15 +87,15 @@ def inventory_of(config: model.Config) -> Inventory:
     return Inventory(servers_of(config), purposes_of(config), former_names_of(config))
 
 
-def renames_in_file(old: model.Config, new: model.Config, hosts: Hosts = NO_HOSTS) -> Renames:
-    return find_renames(inventory_of(old), inventory_of(new), hosts)
+def renames_in_file(old: model.Config, new: model.Config) -> Renames:
+    return find_renames(inventory_of(old), inventory_of(new))
 
 
-def find_renames(old: Inventory, new: Inventory, hosts: Hosts = NO_HOSTS, *, is_edit: bool = True) -> Renames:
+def find_renames(old: Inventory, new: Inventory, *, is_edit: bool = True) -> Renames:
     """O(backends). Without `is_edit`, only names count: a source gives a free address to another server."""
     if set(old.servers).issuperset(new.servers):
         return Renames(heirs={server: server for server in new.servers})
-    before, after = _by_pool(old.servers, hosts), _by_pool(new.servers, hosts)
+    before, after = _by_pool(old.servers), _by_pool(new.servers)
     pools = _pair_pools(before, after, old.purposes, new) if is_edit else {name: name for name in after}
     keys = (_NAME_AND_ADDRESS, _ADDRESS, _NAME) if is_edit else (_NAME_AND_ADDRESS, _NAME)
     heirs: dict[Server, Server] = {}
@@ -165,10 +116,10 @@ def find_renames(old: Inventory, new: Inventory, hosts: Hosts = NO_HOSTS, *, is_
     )
 
 
-def _by_pool(servers: Iterable[Server], hosts: Hosts) -> _Pools:
+def _by_pool(servers: Iterable[Server]) -> _Pools:
     pools: _Pools = {}
     for pool, name, address in servers:
-        pools.setdefault(pool, []).extend((pool, name, each) for each in resolved(address, hosts))
+        pools.setdefault(pool, []).append((pool, name, address))
     return pools
 
 

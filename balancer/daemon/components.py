@@ -53,7 +53,6 @@ from balancer.daemon.loading.network_watch import NetworkWatch
 from balancer.daemon.loading.replaced_files import ReplacedFiles
 from balancer.daemon.logins.providers import Providers
 from balancer.daemon.notify.notifier import Notifier
-from balancer.daemon.overrides import inherited_drains
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.processes.task_failures import TaskFailures
 from balancer.daemon.reloading.apply import Applier
@@ -138,7 +137,6 @@ class Components:
             counted,
             folder,
             self._found,
-            changes=self._state.shared_changes,
             history=self.history,
         )
         self._live = AppliedLiveChanges(
@@ -146,7 +144,7 @@ class Components:
             self.standings,
             first_pools=config.pools,
             registered=self._found,
-            everywhere=None if coordination is None else coordination.changes,
+            copy_of_cluster=None if coordination is None else self._state.shared_changes,
         )
         self._make_sources(folder, rng)
         loader = Loader(config_path)
@@ -161,6 +159,7 @@ class Components:
             self.reloader,
             RemovedBackends(lambda slot: self.memory.total(Area.IN_FLIGHT, slot)),
             history=self.history,
+            cluster=None if coordination is None else coordination.changes,
             upgrade=upgrade,
             end_tunnels=lambda slots: self.workers.send_all(EndTunnels(slots)),
             reopen_logs=self.reopen_moved_logs,
@@ -218,6 +217,7 @@ class Components:
     def _connect_coordination(self, session_secret: SessionSecret) -> None:
         if self.coordination is not None:
             self.coordination.connect(self.reloader.reapply, session_secret)
+            self.coordination.changes.connect(self._live, self.reloader.update_pools, lambda: self.tokens.current())
             self.coordination.limits.connect(self.memory, self.workers)
             self.coordination.purges.connect(self.workers.cache)
 
@@ -286,7 +286,7 @@ class Components:
             operator=self.operator,
             warnings=lambda: self._certificates.warnings() + self._replaced_files.problems + self.tokens.problems,
             further_problems=(
-                lambda: inherited_drains.problems(self._live.changes),
+                self._live.problems,
                 self._missing.problems,
                 list if self._shared is None else self._shared.follower.problems,
                 partial(port_problems, self.config, opened.admin),
@@ -493,7 +493,7 @@ class Components:
         with contained("certificate expiry"):
             yield from self._certificates.configure(config, generation.files)
         if self.coordination is not None:
-            yield from self.coordination.configure(config)
+            self.coordination.configure(config)
         level = config.log.level
         if level != log_before.level:
             logs.set_level(level)
@@ -570,7 +570,7 @@ class Components:
     def inherit(self, known: TakeOver) -> None:
         """Raises NotUsableError if this daemon must not take over."""
         self.reloader.check_takeover({backend.pool for backend in known.backends})
-        self._live.inherit(self.standings.remember(known.backends))
+        self.standings.remember(known.backends)
         self.workers.tickets.inherit(known.tickets, known.tickets_since)
 
     @contained("statistics")

@@ -766,14 +766,14 @@ CACHE_PURGED = _event(
 )
 CHANGE_TAKEN = _event(
     "cluster.change_taken",
-    "An operator changed the weight or the drain of a backend for all balancers of the cluster. If "
-    "`weight` is null and `drained` is false, this change has ended.",
-    *("pool", "backend", "weight", "drained", "by"),
+    "The balancer has learned of a decision for the whole cluster. `weight` and `drained` are what the cluster now "
+    "says of the backend. For a block or maintenance, `backend` is the network or the route.",
+    *("pool", "backend", "weight", "drained", "decision", "by"),
 )
 CHANGE_COPIED = _event(
     "cluster.change_copied",
-    "The balancer now uses another cluster or etcd, and has copied a drain or weight of its earlier cluster there.",
-    *("pool", "backend", "weight", "drained"),
+    "The balancer now uses another cluster or etcd, and has copied a decision of its earlier cluster there.",
+    *("pool", "backend", "weight", "drained", "decision"),
 )
 CLUSTER_REQUEST_REFUSED = _event(
     "cluster.request_refused",

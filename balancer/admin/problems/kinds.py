@@ -564,6 +564,12 @@ DRAIN_INHERITED = _kind(
     "A drained backend, or one with the live weight 0, has got a new address in the file, and still gets no work.",
     "Put it into use (`balancer undrain`, `balancer weight`). If it should stay out of use, drain it again.",
 )
+DECISION_ORPHANED = _kind(
+    "decision_orphaned",
+    "configuration",
+    "A drain, weight or deployment does not apply, because its server is in use under another name.",
+    "Add the `was` line and reload, or end the decision.",
+)
 UPGRADE_FAILED = _kind(
     "upgrade_failed",
     "daemon",

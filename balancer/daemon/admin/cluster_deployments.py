@@ -20,16 +20,14 @@ from balancer.admin.problems.kinds import DEPLOYMENT_NOT_APPLIED, DEPLOYMENT_NOT
 from balancer.admin.tokens import Tokens
 from balancer.clock import monotonic, wall
 from balancer.config.model import Config, Pool
-from balancer.config.renames import hosts_to_compare, servers_of
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.health.health_checks import HealthChecks
-from balancer.daemon.overrides.carrying import carried_to, known_servers
+from balancer.daemon.overrides.carrying import carried_to
 from balancer.daemon.overrides.deployed import Deployed, addresses_of, listed, regular
 from balancer.daemon.overrides.deployment_plan import why_not_deployable
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.overrides.stored_deployment import Mark, StoredDeployment, with_record, with_result
 from balancer.daemon.reloading.deployed_pools import DeployedPools
-from balancer.daemon.reloading.gather import NEW_NAME_TIMEOUT
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state import old_formats
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
@@ -234,9 +232,7 @@ class ClusterDeployments:
             return record
         part = replace(self._reloader.in_use.table.config, pools=(pool,))
         live = LiveChanges(deployed={pool.name: record})
-        unclear = hosts_to_compare(known_servers(live), servers_of(part))
-        hosts = await self._names.addresses_of(unclear, timeout=NEW_NAME_TIMEOUT)
-        live, _ = carried_to(live, part, hosts=hosts)
+        live, _ = carried_to(live, {pool.name: pool})
         review = await self._servers().review(live, part)
         record = review(live, part).deployed[pool.name]
         return None if await self._leads_to_stopped_servers(record, pool) else record

@@ -21,7 +21,6 @@ from balancer.admin.status import BackendStatus
 from balancer.clock import monotonic
 from balancer.config.checks.role_advice import pools_of_tcp
 from balancer.config.model import Config, HealthCheck, Pool, ResolvedBackend
-from balancer.config.renames import renames_in_file
 from balancer.daemon.admin.admin_view import AdminView
 from balancer.daemon.admin.cluster_deployments import ClusterDeployments
 from balancer.daemon.admin.operator import ON_ITS_OWN, Operator
@@ -366,9 +365,10 @@ class Deployments:
         )
 
     def _differences(self, pool: Pool, on_disk: Config) -> list[str]:
-        in_use = replace(on_disk, pools=tuple(self._live.written_pools.values()))
-        live, _ = carried_to(self._live.changes.of_pools({pool.name}), on_disk, renames_in_file(in_use, on_disk))
-        return list(descriptions.words(live, {each.name: each for each in on_disk.pools}))
+        pools = {each.name: each for each in on_disk.pools}
+        live, _ = carried_to(self._live.changes, pools)
+        prefixes = tuple(f"pool {each.name}: " for each in on_disk.pools if pool.name in (each.name, each.was))
+        return [line for line in descriptions.words(live, pools) if line.startswith(prefixes)]
 
     def _results(self, pool: Pool) -> list[tuple[str, str, str, int]]:
         every = [one for part in self._view.counted.series(metrics.DEPLOYMENT_REQUESTS, pool.name) for one in part]

@@ -6,7 +6,10 @@ commands that change something at this balancer are refused.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from balancer.admin.authors import NOBODY, Author
 from balancer.admin.changes import (
@@ -31,12 +34,19 @@ from balancer.daemon.handover.orphan_work import orphan_notes
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.loading.loader_messages import Sources
+from balancer.daemon.overrides.decisions import Decision
+from balancer.daemon.overrides.deployment import names_of
+from balancer.daemon.overrides.descriptions import origin
+from balancer.daemon.overrides.identity import placed_at
 from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.reloading import lost_sessions
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit
 from balancer.daemon.saved_state.history import History
 from balancer.health.known_backend import State
+
+if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
+    from balancer.daemon.cluster.cluster_live_changes import ClusterLiveChanges
 
 STILL_FAILING = 5.0
 """If the next report about a failing backend is this many seconds late, the status no longer shows it as failing.
@@ -56,7 +66,7 @@ ON_ITS_OWN = (
     "this balancer belongs to no cluster: its file has no `coordination`. Without --cluster the command changes this "
     "balancer alone"
 )
-_ADDED_HERE = "an added backend belongs to one balancer"
+_WISHED = ("kind", "is_on", "weight", "keep_sessions")
 
 
 def _only_plain_drain(address: str) -> RefusedChangeError:
@@ -64,6 +74,10 @@ def _only_plain_drain(address: str) -> RefusedChangeError:
         f"{address} is one address of a host name; it can be drained, but a weight, --keep-sessions and --cluster "
         "need the name of the backend"
     )
+
+
+def _authored(decisions: Iterable[Decision], author: Author) -> list[Decision]:
+    return [replace(each, at=wall(), by=author.by, message=author.message) for each in decisions]
 
 
 class Operator:
@@ -81,6 +95,7 @@ class Operator:
         removed: RemovedBackends,
         *,
         history: History,
+        cluster: ClusterLiveChanges | None = None,
         upgrade: Callable[[], Awaitable[str]],
         end_tunnels: Callable[[frozenset[int]], None],
         reopen_logs: Callable[[], None],
@@ -90,6 +105,7 @@ class Operator:
         self._reloader = reloader
         self.removed = removed
         self.history = history
+        self.cluster = cluster
         self._upgrade = upgrade
         self._end_tunnels = end_tunnels
         self._reopen_logs = reopen_logs
@@ -121,58 +137,115 @@ class Operator:
         author: Author = NOBODY,
     ) -> Outcome:
         self._refuse_during_upgrade()
-        if everywhere is None:
-            entry = self._live.backends().get(pool, {}).get(name)
-            is_added_here = (pool, name) in self._live.changes.added
-            everywhere = entry is not None and not is_added_here and self.is_cluster_wide(pool, [entry])
-        notes = await self._change(
-            pool, name, weight, drained, author, everywhere=everywhere, keep_sessions=keep_sessions
-        )
-        if not everywhere:
-            self.history.record(author, change_in_words(pool, name, weight, drained, keep_sessions=keep_sessions))
-        return Outcome(everywhere, notes)
-
-    async def _change(
-        self,
-        pool: str,
-        name: str,
-        weight: LiveWeight | None,
-        drained: bool | None,
-        author: Author,
-        *,
-        everywhere: bool,
-        keep_sessions: bool,
-    ) -> list[str]:
         if keep_sessions:
             self._refuse_without_sessions(pool)
-        expects_work = not drained and weight != 0
+        wishes = []
+        if weight is not None:
+            number = 1 if weight == "file" else weight
+            wishes.append(Decision(kind="weight", pool=pool, name=name, is_on=weight != "file", weight=number))
+        if drained is not None:
+            keeps = drained and keep_sessions
+            wishes.append(Decision(kind="drain", pool=pool, name=name, is_on=drained, keep_sessions=keeps))
+        what = change_in_words(pool, name, weight, drained, keep_sessions=keep_sessions)
+        entry = self._live.backends().get(pool, {}).get(name)
+        if entry is None:
+            return await self._change_unknown(wishes, everywhere, author, what)
+        is_shared = self._scope(wishes, entry, everywhere)
         losses = self._lost_sessions(pool, name) if drained and not keep_sessions else []
         if drained:
             losses += orphan_notes()
-        if everywhere:
-            await self._change_everywhere(pool, name, weight, drained, author, keep_sessions=keep_sessions)
-            notes = self._notes(pool, name, weight, drained) + self._ignored_weight(pool, weight) + losses
-            return notes + (self._less_work(pool, name) if expects_work else self._emptied_pool(pool))
+        decisions = [self._about(wish, entry, is_shared=is_shared) for wish in wishes]
+        notes = await self._store(decisions, author, what, is_shared=is_shared)
+        notes += self._less_work(pool, name) if not drained and weight != 0 else self._emptied_pool(pool)
+        return Outcome(is_shared, self._ignored_weight(pool, weight) + losses + notes)
+
+    def _about(self, wish: Decision, entry: Backend, *, is_shared: bool) -> Decision:
+        """Name the backend of `wish` by all that the file says, and by the former names of earlier decisions."""
+        pool = self._live.written(wish.pool)
+        earlier = self._live.changes.last.get(wish.subject, wish)
+        is_written = pool.backends_from is not None and wish.place not in self._live.registered
+        decision = placed_at(replace(wish, was=earlier.was, is_written=is_written), pool, entry)
+        if wish.kind == "weight" and wish.weight == entry.weight and not is_shared:  # other files may differ
+            return replace(decision, is_on=False)
+        return decision
+
+    async def _change_unknown(
+        self, wishes: Sequence[Decision], everywhere: bool | None, author: Author, what: str
+    ) -> Outcome:
+        """The name may be that of an absent backend with decisions, or one address of a host name."""
+        pool, name = wishes[0].place
+        if names := self._live.names_at(pool, name):
+            if everywhere or [(each.kind, each.keep_sessions) for each in wishes] != [("drain", False)]:
+                raise _only_plain_drain(name)
+            for owner in names:
+                if not wishes[0].is_on and self.values.drained(pool, owner):
+                    raise RefusedChangeError(f"all addresses of {shown(owner)} are drained; undrain it by this name")
+            wishes = [replace(wishes[0], name=owner, address=address) for owner, address in names.items()]
+            decisions = [self._about(each, self._live.entry(*each.place), is_shared=False) for each in wishes]
+            return Outcome(notes=await self._store(decisions, author, what, is_shared=False))
+        live = self._live.changes
+        waiting = [each for each in live.last.values() if each.place == (pool, name) and each.is_on]
+        if not waiting:
+            if [(each.kind, each.is_on) for each in wishes] == [("drain", True)] and self.removed.slots(pool, name):
+                return Outcome(notes=["it was removed, so it drains already"])
+            known = self._live.backends()
+            raise UnknownBackendError(pool, name if pool in known else None, known.get(pool, known))
+        is_shared = self._scope(wishes, waiting[-1].entry, everywhere)
+        decisions = [
+            replace(waiting[-1], **{field: getattr(wish, field) for field in _WISHED}, address=None) for wish in wishes
+        ]
+        notes = await self._store(decisions, author, what, is_shared=is_shared)
+        return Outcome(is_shared, ["it is absent now, so this applies when it returns", *notes])
+
+    async def decide(self, decision: Decision, *, everywhere: bool | None, author: Author, what: str = "") -> Outcome:
+        """Store a block or a route's maintenance, by default in the cluster. `what` is the text for the history."""
+        self._refuse_during_upgrade()
+        is_shared = self.cluster is not None if everywhere is None else everywhere
+        what = what or f"{decision.title}: {decision if decision.is_on else f'{decision.kind} ended'}"
+        return Outcome(is_shared, await self._store([decision], author, what, is_shared=is_shared))
+
+    def _scope(self, wishes: Sequence[Decision], entry: Backend | None, everywhere: bool | None) -> bool:
+        """Return whether the command acts on the cluster. Only --local overrides a decision of the cluster."""
+        if everywhere is not None:
+            return everywhere
+        live, (pool, name) = self._live.changes, wishes[0].place
+        if added := live.in_force("backend", pool, name):
+            if added.is_shared:
+                return True
+        elif entry is not None and self.is_cluster_wide(pool, [entry]):
+            return True
+        for wish in wishes:
+            shared = live.of_cluster.get(wish.subject)
+            if (
+                shared is not None
+                and live.in_force(wish.kind, pool, name)
+                and not (wish.kind == "drain" and wish.is_on)
+            ):
+                verb = "has" if wish.kind == "weight" else "is"
+                raise RefusedChangeError(
+                    f"backend {shown(name)} of pool {shown(pool)} {verb} {shared} in the whole cluster, "
+                    f"{origin(shared)}; add --cluster to change that, or --local for this balancer alone"
+                )
+        return False
+
+    async def _store(self, decisions: Sequence[Decision], author: Author, what: str, *, is_shared: bool) -> list[str]:
+        """Return notes for the operator."""
+        decisions = _authored(decisions, author)
+        if is_shared:
+            if self.cluster is None:
+                raise RefusedChangeError(ON_ITS_OWN)
+            await self.cluster.decide(decisions, author, what)
+            return []
         async with self._one_at_a_time:
-            try:
-                self._live.entry(pool, name)
-            except UnknownBackendError:
-                if self._live.changes.is_absent(pool, name):
-                    self._refuse_overruled(pool, name, weight, drained)
-                    self._live.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
-                    return ["it is absent now, so this applies when it returns", *self._live.saving_notes()]
-                if self._live.names_at(pool, name):
-                    if drained is None or weight is not None or keep_sessions:
-                        raise _only_plain_drain(name) from None
-                    self._change_address(pool, name, drained=drained)
-                    return self._live.saving_notes()
-                if drained and weight is None and self.removed.slots(pool, name):
-                    return ["it was removed, so it drains already"]
-                raise
-            self._refuse_overruled(pool, name, weight, drained)
-            notes = self._live.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
-            notes += self._less_work(pool, name) if expects_work else self._emptied_pool(pool)
-            return self._ignored_weight(pool, weight) + losses + notes + self._live.saving_notes()
+            self._refuse_during_upgrade()
+            self._live.changes.refuse_during_deployment(decisions[0].pool)
+            if decisions[0].kind == "backend":
+                await self._edit(decisions[0].pool, lambda live, _: live.with_decisions(decisions))
+                notes = []
+            else:
+                notes = self._live.decide(decisions)
+            self.history.record(author, what)
+        return notes + self._live.saving_notes()
 
     def _lost_sessions(self, pool: str, name: str) -> list[str]:
         """Call this before a change that moves the backend's sessions."""
@@ -203,14 +276,6 @@ class Operator:
         ignores = f"the strategy of pool {pool}, {settings.strategy}, ignores all weights except 0"
         return [f"{ignores}, so this weight has no effect; remove `strategy` from the pool"]
 
-    def _change_address(self, pool: str, text: str, *, drained: bool) -> None:
-        names = self._live.names_at(pool, text)
-        for name in names:
-            if not drained and self.values.drained(pool, name):
-                raise RefusedChangeError(f"all addresses of {shown(name)} are drained; undrain it by this name")
-        for name, address in names.items():
-            self._live.change_address(pool, name, address, drained=drained)
-
     def _less_work(self, pool: str, name: str) -> list[str]:
         """Describe why a backend gets less than its weight promises."""
         try:
@@ -240,27 +305,35 @@ class Operator:
         self, pool: str, spec: NewBackend, *, everywhere: bool | None = None, author: Author = NOBODY
     ) -> Outcome:
         self._refuse_during_upgrade()
-        if everywhere:
-            raise RefusedChangeError(_ADDED_HERE)
-        entry = spec.entry()
-        async with self._one_at_a_time:
-            await self._edit(pool, lambda live, file: live.with_backend(file, pool, entry))
-            self.history.record(author, f"add {pool} {entry.name} at {spec.address}")
-            settings = self._reloader.pool(pool)
-        assert settings is not None
+        entry, settings = spec.entry(), self._live.written(pool)
+        self._live.changes.check_new_backend(settings, entry)
+        is_shared = self.is_cluster_wide(pool, [entry]) if everywhere is None else everywhere
+        decision = placed_at(Decision(kind="backend", pool=pool, name=entry.name), settings, entry)
+        what = f"add {pool} {entry.name} at {spec.address}"
+        saving_notes = await self._store([decision], author, what, is_shared=is_shared)
         notes = [] if settings.health_check is None else [f"it gets no work {_WITHOUT_WORK[State.CHECKING]}"]
         if slow := slow_start_of(settings, [entry.name], [entry.name]):
             notes.append(f"it gets less than its share at first ({slow})")
-        return Outcome(notes=notes + self._live.saving_notes())
+        return Outcome(is_shared, notes + saving_notes)
 
     async def delete(self, pool: str, name: str, *, everywhere: bool | None = None, author: Author = NOBODY) -> Outcome:
         self._refuse_during_upgrade()
-        if everywhere:
-            raise RefusedChangeError(_ADDED_HERE)
+        what = f"delete {pool} {name}"
+        added = self._live.changes.in_force("backend", pool, name)
+        if added is not None:
+            self._live.changes.refuse_during_deployment(pool)
+            is_shared = added.is_shared if everywhere is None else everywhere
+            notes = await self._store([replace(added, is_on=False)], author, what, is_shared=is_shared)
+            return Outcome(is_shared, notes)
+        self._refuse_registered(pool, name)
+        if name in names_of(self._live.written(pool).backends):
+            raise RefusedChangeError(f"{shown(name)} is a backend of the file; drain it, or remove it there and reload")
+        entry = self._live.entry(pool, name)
+        if everywhere or (everywhere is None and self.is_cluster_wide(pool, [entry])):
+            raise RefusedChangeError(f"{shown(name)} is deployed; drain it, or deploy the other addresses again")
         async with self._one_at_a_time:
-            self._refuse_registered(pool, name)
-            await self._edit(pool, lambda live, file: live.without_backend(file, pool, name))
-            self.history.record(author, f"delete {pool} {name}")
+            await self._edit(pool, lambda live, _: live.without_deployed(pool, entry))
+            self.history.record(author, what)
         return Outcome()
 
     async def edit(self, pool: str, edit: Edit) -> None:
@@ -358,56 +431,6 @@ class Operator:
                 f"pool {shown(pool)} recognises clients by their address, which does not show who has a session; drain "
                 "without --keep-sessions, or use sticky: cookie"
             )
-
-    async def _change_everywhere(
-        self,
-        pool: str,
-        name: str,
-        weight: LiveWeight | None,
-        drained: bool | None,
-        author: Author,
-        *,
-        keep_sessions: bool,
-    ) -> None:
-        everywhere = self._live.everywhere
-        if everywhere is None:
-            raise RefusedChangeError(ON_ITS_OWN)
-        only_ends = weight in (None, "file") and not drained
-        # An operator can remove a cluster-wide setting even if its backend no longer exists.
-        if not (only_ends and everywhere.origin_of(pool, name)):
-            if not self._standings.has(pool, name) and self._live.names_at(pool, name):
-                raise _only_plain_drain(name)
-            self._live.entry(pool, name)
-        await everywhere.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions, author=author)
-
-    def _refuse_overruled(self, pool: str, name: str, weight: LiveWeight | None, drained: bool | None) -> None:
-        """Refuse a local change if a cluster-wide setting would override it."""
-        everywhere = self._live.everywhere
-        if everywhere is None:
-            return
-        named = f"backend {shown(name)} of pool {shown(pool)}"
-        origin = everywhere.origin_of(pool, name)
-        wide = everywhere.weight(pool, name)
-        if weight is not None and wide is not None:
-            raise RefusedChangeError(
-                f"{named} has weight {wide} in the whole cluster, {origin}; change that with --cluster, or end it with "
-                "`balancer weight POOL BACKEND file --cluster`"
-            )
-        if drained is False and everywhere.drained(pool, name):
-            raise RefusedChangeError(
-                f"{named} is drained in the whole cluster, {origin}; to end that, write `balancer undrain POOL BACKEND "
-                "--cluster`"
-            )
-
-    def _notes(self, pool: str, name: str, weight: LiveWeight | None, drained: bool | None) -> list[str]:
-        """Describe the local settings that still apply after the cluster-wide settings have ended."""
-        notes = []
-        live = self._live.changes.weight(pool, name)
-        if weight == "file" and live is not None:
-            notes.append(f"here it has weight {live}, which was set at this balancer alone")
-        if drained is False and self._live.changes.drained(pool, name):
-            notes.append("here it stays drained: that was begun at this balancer alone, and ends with --local")
-        return notes
 
     def _refuse_registered(self, pool: str, name: str) -> None:
         settings = self._reloader.pool(pool)

@@ -1,238 +1,224 @@
-"""Cluster-wide weights and drains of backends. This module reads and writes them in the cluster, and applies them.
+"""Stores decisions in the cluster, and appends the cluster's decisions to this balancer's record.
 
-While the cluster does not answer, the last known changes stay in effect, and new changes are refused. A file in
-the state folder keeps the known changes. The next daemon uses this file until the cluster answers.
-
-If another cluster answers, for example an etcd in place of the embedded cluster, the known changes are copied to it.
+If another cluster answers, for example an etcd in place of the embedded cluster, the known decisions are copied to it.
 Otherwise drained backends would get traffic again.
+
+Invariant: each write compares the revisions of its keys, so it loses no decision, and a late copy changes nothing.
 """
 
 import asyncio
+import secrets
 import shlex
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime
 from functools import partial
+from typing import Final
 
-from balancer.admin.authors import NOBODY, Author
-from balancer.admin.changes import LiveWeight, OutOfReachError, RefusedChangeError, UncertainChangeError
-from balancer.admin.decisions import change_in_words
-from balancer.admin.overrides import Override
+import msgspec
+from msgspec.structs import replace
+
+from balancer.admin.authors import Author
+from balancer.admin.changes import OutOfReachError, RefusedChangeError, UncertainChangeError
+from balancer.admin.tokens import Tokens
 from balancer.client.errors import NotReachedError, OutcomeUnknownError, RefusedError
-from balancer.client.kv import Operation, delete, modified_at, put
+from balancer.client.kv import Operation, delete, get, modified_at, put
 from balancer.clock import wall
 from balancer.cluster.store.errors import CoordinationError
-from balancer.cluster.store.requests import RangeRequest
 from balancer.cluster.store.responses import RangeResponse
-from balancer.config import model
+from balancer.config.renames import Place
 from balancer.daemon.cluster.history_keys import with_history
+from balancer.daemon.cluster.key_mirror import KeyMirror
 from balancer.daemon.cluster.link import ClusterLink, Reached
-from balancer.daemon.cluster.live_change_keys import (
-    ENTRIES_MAX,
-    PREFIX,
+from balancer.daemon.cluster.signed_keys import matches, sign
+from balancer.daemon.overrides import upkeep
+from balancer.daemon.overrides.decisions import Decision
+from balancer.daemon.overrides.live_changes import DECISIONS_MAX, LiveChanges
+from balancer.daemon.overrides.shared_values import (
+    CHANGES,
+    OTHERS,
+    VERSION,
     Change,
-    Place,
-    UnreadableChangeError,
     change_of,
-    changed,
-    cluster_in,
-    combined,
-    from_bytes,
+    decisions_in,
+    drain_mark,
     key_of,
-    mirror,
-    origin,
-    overrides,
-    to_bytes,
-    words,
 )
-from balancer.daemon.saved_state.saved_file import SavedFile
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError
+from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
 log = get_logger()
 
-ANSWER_WITHIN = 8.0
-"""The time limit for a change, in seconds. The CLI commands wait longer than this for the result.
-
-A single request to the cluster fails earlier if it gets no answer.
-"""
-
-# If it is unknown whether a write succeeded, wait this number of seconds before reading the key again.
-BEFORE_ANOTHER_LOOK = 0.1
-SAVE_AFTER = 0.2  # the file is written this many seconds after a change, because further changes may follow
-IN_ONE_TURN = 100  # after this many changed backends, the event loop gets time for other work
+VALUE_MAX: Final = 16_384  # bytes; a usual value has about 400
+# All times are in seconds.
+ANSWER_WITHIN: Final = 8.0  # for a change; the commands wait longer
+BEFORE_ANOTHER_LOOK: Final = 0.1  # after a write whose outcome is unknown
+_BATCH_FOR: Final = 0.05  # each batch of changes is saved, and further ones may follow
+_UPKEEP_AGAIN_AFTER: Final = 5.0
+_UPKEEP_EVERY: Final = 600.0  # for decisions that expire
 
 
 class _OtherClusterError(Exception):
-    """The keys in `answer` come from another cluster than the known changes."""
-
-    def __init__(self, answer: RangeResponse) -> None:
-        self.answer = answer
+    """The answer comes from another cluster than the known decisions."""
 
 
 class ClusterLiveChanges:
-    """The cluster-wide changes of backends. Create the object inside the running event loop.
+    """Call `connect` first. `balancers()` names all that must have removed a backend before its decisions end."""
 
-    `run` runs until it is cancelled. Call `close` after that.
-    """
-
-    def __init__(self, link: ClusterLink, saved: SavedFile) -> None:
+    def __init__(self, link: ClusterLink, balancers: Callable[[], Collection[str]]) -> None:
         self._link = link
-        self._saved = saved
-        self._known = mirror(self._take)
-        self._cluster_id = 0  # the cluster from which the known changes come, or 0 if that is unknown
-        self._load()
-        self._changed: Callable[[str, str], None] = lambda pool, name: None
-        self._to_use: dict[Place, None] = {}
-        self._stirred, self._unsaved = asyncio.Event(), asyncio.Event()
+        self._balancers = balancers
+        self._stirred = asyncio.Event()
+        self._mirrors = {prefix: self._mirror(prefix) for prefix in (CHANGES, OTHERS)}
+        self._clusters: dict[str, int] = {}  # from which each prefix was read
+        self._read_prefixes: set[str] = set()  # their mirrors have the keys of the present cluster
+        self._taking = asyncio.Lock()
+        self._stale_pools: set[str] = set()  # their added backends have changed
+        self._unsigned: set[str] = set()  # the ids that were logged
+        self.is_read = asyncio.Event()
 
-    def on_change(self, changed: Callable[[str, str], None]) -> None:
-        """Set the callback for a change of a backend's cluster-wide weight or drain. It gets the pool and the name."""
-        self._changed = changed
+    def _mirror(self, prefix: str) -> KeyMirror[str, list[Decision]]:
+        def stir(keys: Collection[str]) -> None:
+            if keys:
+                self._stirred.set()
 
-    def configure(self) -> Iterator[None]:
-        """Apply all changes to the backends of a new generation.
+        return KeyMirror(prefix, "changes", prefix.__add__, _decisions_at, changed=stir, most=DECISIONS_MAX)
 
-        Yields often, so that the event loop can run. O(changes).
-        """
-        for number, place in enumerate([*self._known.values], start=1):
-            self._changed(*place)
-            if number % IN_ONE_TURN == 0:
-                yield
-
-    # ---- the known changes
-
-    def weight(self, pool: str, name: str) -> int | None:
-        change = self._known.values.get((pool, name))
-        return None if change is None else change.weight
-
-    def drained(self, pool: str, name: str) -> bool:
-        """Whether the backend is drained in the whole cluster."""
-        change = self._known.values.get((pool, name))
-        return change is not None and change.drained
-
-    def drain_of(self, pool: str, name: str) -> str | None:
-        """Return the text that identifies the cluster-wide drain of a backend, or None if there is no such drain."""
-        change = self._known.values.get((pool, name))
-        return f"{change.by} {change.at}" if change is not None and change.drained else None
+    def connect(
+        self,
+        live: AppliedLiveChanges,
+        update_pools: Callable[[Collection[str]], Awaitable[object]],
+        tokens: Callable[[], Awaitable[Tokens]],
+    ) -> None:
+        self._live = live
+        self._update_pools = update_pools
+        self._tokens = tokens
 
     @property
     def drains(self) -> dict[Place, str]:
-        """The texts that identify the cluster-wide drains, by pool and backend name. O(changes)."""
-        return {place: f"{one.by} {one.at}" for place, one in self._known.values.items() if one.drained}
+        """The texts that identify the cluster-wide drains which this balancer obeys. O(decisions)."""
+        places = (each.place for each in self._live.changes.of_cluster.values() if each.kind == "drain")
+        return {place: mark for place in places if (mark := self.drain_of(*place))}
 
-    def keeps_sessions(self, pool: str, name: str) -> bool:
-        """Whether sticky sessions stay at the backend during its cluster-wide drain."""
-        change = self._known.values.get((pool, name))
-        return change is not None and change.keep_sessions
+    def drain_of(self, pool: str, name: str) -> str | None:
+        live = self._live.changes
+        drain = live.of_cluster.get(("drain", pool, name, None))
+        return drain_mark(drain) if drain is not None and live.in_force("drain", pool, name) else None
 
-    def origin_of(self, pool: str, name: str) -> str:
-        """Return a phrase with the author and the time of a backend's cluster-wide change, or "" if it has none."""
-        change = self._known.values.get((pool, name))
-        return "" if change is None else origin(change)
-
-    def words(self, backends: dict[str, dict[str, model.Backend]]) -> Iterable[str]:
-        """Return one line for each backend with a cluster-wide change. `backends` are the backends of this balancer."""
-        return words(self._known.values, backends)
-
-    def overrides(self, backends: dict[str, dict[str, model.Backend]]) -> Iterable[Override]:
-        return overrides(self._known.values, backends)
-
-    # ---- reading and applying
+    # ---- reading
 
     async def run(self) -> None:
-        """Follow the changes in the cluster, apply them here, and save them for the next start, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._link.keep("changes", self._follow))
-            tasks.create_task(self._put_to_use())
-            tasks.create_task(self._save_now_and_then())
+            tasks.create_task(self._link.keep("changes", partial(self._follow, CHANGES)))
+            tasks.create_task(self._link.keep("decisions", partial(self._follow, OTHERS)))
+            tasks.create_task(self._take_all())
+            tasks.create_task(self._keep_up())
 
-    def close(self) -> None:
-        """Write the known changes to the file for the next start, if the file does not have them yet."""
-        if self._unsaved.is_set():
-            self._save()
+    async def _follow(self, prefix: str, reached: Reached) -> None:
+        mirror = self._mirrors[prefix]
 
-    async def _follow(self, reached: Reached) -> None:
+        def read(answer: RangeResponse) -> None:
+            if self._clusters.get(prefix, self._live.changes.cluster) not in (0, answer.header.cluster_id):
+                raise _OtherClusterError(answer.header.cluster_id)
+            self._clusters[prefix] = answer.header.cluster_id
+            mirror.read(replace(answer, kvs=tuple(sorted(answer.kvs, key=lambda each: each.mod_revision))))
+            self._read_prefixes.add(prefix)
+            self._stirred.set()
+
         while True:
             try:
-                await self._link.follow(PREFIX, read=self._read, apply=self._known.apply, reached=reached)
+                await self._link.follow(prefix, read=read, apply=mirror.apply, reached=reached)
             except _OtherClusterError as other:
-                await self._copy_to(other.answer)
+                self._read_prefixes.discard(prefix)
+                await self._copy_known(prefix)
+                self._clusters[prefix] = other.args[0]
 
-    async def _copy_to(self, answer: RangeResponse) -> None:
-        """Add the known changes to the keys in `answer`. Until this succeeds, the known changes stay in use."""
-        keys = {kv.key: kv for kv in answer.kvs}
-        for place in [*self._known.values]:
-            key, earlier = key_of(*place), self._known.values.get(place)
-            found, present = keys.get(key.encode()), None
-            with suppress(UnreadableChangeError):  # an invalid value has no effect, and the mirror logs it
-                present = None if found is None else change_of(found.value)
-            if earlier is None or (found and not present) or (change := combined(present, earlier)) == present:
-                continue
-            unchanged = modified_at(key, found.mod_revision if found else 0)
-            if (await self._link.client.txn([unchanged], then=[put(key, change.to_bytes())])).succeeded:
-                pool, name = place
-                log.warning(events.CHANGE_COPIED, pool=pool, backend=name, weight=change.weight, drained=change.drained)
-        self._cluster_id = answer.header.cluster_id
+    async def _copy_known(self, prefix: str) -> None:
+        """Until this succeeds, the known decisions stay in use."""
+        for each in self._live.changes.decisions:
+            if each.is_shared and each.is_on and key_of(each).startswith(prefix):
+                with suppress(RefusedChangeError):  # an invalid value has no effect, and the mirror logs it
+                    if await self._write(upkeep.copying(each), []):
+                        log.warning(events.CHANGE_COPIED, **_fields(each, self._live.changes))
 
-    def _read(self, answer: RangeResponse) -> None:
-        if self._cluster_id not in (0, answer.header.cluster_id):
-            raise _OtherClusterError(answer)
-        self._cluster_id = answer.header.cluster_id
-        self._known.read(answer)
-        self._unsaved.set()
-
-    def _take(self, places: Collection[Place]) -> None:
-        if places:
-            self._to_use.update(dict.fromkeys(places))
-            self._stirred.set()
-            self._unsaved.set()
-
-    async def _put_to_use(self) -> None:
+    async def _take_all(self) -> None:
+        self._stirred.set()  # also if this task was restarted
         while True:
-            if not self._to_use:
-                await self._stirred.wait()
+            await self._stirred.wait()
             self._stirred.clear()
-            while self._to_use:
-                for place in [*self._to_use][:IN_ONE_TURN]:
-                    self._use(place)
-                await asyncio.sleep(0)
+            await self._take()
+            await asyncio.sleep(_BATCH_FOR)
 
-    def _use(self, place: Place) -> None:
-        self._to_use.pop(place, None)
-        pool, name = place
-        change = self._known.values.get(place, Change())
-        log.info(
-            events.CHANGE_TAKEN, pool=pool, backend=name, weight=change.weight, drained=change.drained, by=change.by
-        )
-        try:
-            self._changed(pool, name)
-        except Exception:
-            self._to_use[place] = None  # for the next run, behind the others
-            raise
+    async def _take(self) -> None:
+        """Keys that were not read yet keep their known decisions."""
+        async with self._taking:
+            token = (await self._tokens()).full
+            before = self._live.changes
+            known = {each.id: each for each in before.decisions if each.is_shared}
+            read = tuple(self._read_prefixes)
+            shared = [each for each in known.values() if not key_of(each).startswith(read)]
+            for prefix in read:
+                stored = (each for value in self._mirrors[prefix].values.values() for each in value)
+                shared += [each for each in stored if self._is_authentic(each, known.get(each.id), token)]
+            is_whole = len(read) == len(self._mirrors) and len(set(self._clusters.values())) == 1
+            self._live.take(shared, self._clusters[CHANGES] if is_whole else before.cluster)
+            _log_changes(known, self._live.changes)
+            added = before.added.items() ^ self._live.changes.added.items()
+            self._stale_pools |= {pool for (pool, _), _ in added}
+            if self._stale_pools:
+                await self._update_pools(self._stale_pools)
+                self._stale_pools = set()
+            if is_whole:
+                self.is_read.set()
+
+    def _is_authentic(self, decision: Decision, known: Decision | None, token: str | None) -> bool:
+        """The right to write keys is not the right to choose backends. A known one outlasts a rotation of the token."""
+        if decision.kind != "backend" or not decision.is_on:
+            return True
+        if known is not None and (known.place, known.entry) == (decision.place, decision.entry):
+            return True
+        if token and matches(decision.signature, _signature(decision, token)):
+            return True
+        if decision.id not in self._unsigned and len(self._unsigned) < DECISIONS_MAX:
+            self._unsigned.add(decision.id)
+            reason = "it is not signed with the admin token of this balancer"
+            log.warning(events.KEY_IGNORED, part="changes", key=key_of(decision), reason=reason)
+        return False
+
+    async def _keep_up(self) -> None:
+        await self.is_read.wait()
+        while True:
+            self._live.changed.clear()
+            live, pause = self._live.changes, _UPKEEP_EVERY
+            writes = list(upkeep.upkeep(live, self._link.name, self._balancers(), wall()))
+            if writes or any(each.left for each in live.decisions):
+                pause = _UPKEEP_AGAIN_AFTER
+            with suppress(CoordinationError, RefusedChangeError):  # the parts that follow the keys report both
+                for write in writes:
+                    if not self._live.is_on_trial and self._live.changes is live:
+                        await self._write(write, [])
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._live.changed.wait(), pause)
 
     # ---- writing
 
-    async def change(
-        self,
-        pool: str,
-        name: str,
-        *,
-        weight: LiveWeight | None,
-        drained: bool | None,
-        keep_sessions: bool = False,
-        author: Author = NOBODY,
-    ) -> None:
-        """Change a backend in the whole cluster. Returns when the cluster has the change, and this balancer uses it.
+    async def decide(self, decisions: Sequence[Decision], author: Author, what: str = "") -> None:
+        """Store decisions about one key, with the entry `what` of the history. Returns when this balancer uses them.
 
-        If `weight` or `drained` is None, its present value stays. Raises OutOfReachError or RefusedChangeError if
-        nothing was changed, and UncertainChangeError if it is unknown whether something was changed.
+        Raises OutOfReachError or RefusedChangeError if nothing was changed, and otherwise UncertainChangeError.
         """
+        if any(each.kind == "backend" and each.is_on for each in decisions) and not (await self._tokens()).full:
+            raise RefusedChangeError("a backend for the whole cluster needs `admin.token_file`")
+        new = [replace(each, id=secrets.token_hex(8), by=each.by or self._link.name) for each in decisions]
+        if not self._mirror_of(key_of(new[0])).has_room_for(key_of(new[0])):
+            raise RefusedChangeError(f"the cluster has {DECISIONS_MAX:,} decisions, the limit; end some first")
         doubts: list[str] = []
         try:
             async with asyncio.timeout(ANSWER_WITHIN):
-                await self._write((pool, name), weight, drained, doubts, author, keep_sessions=keep_sessions)
+                await self._link.read_promptly(self.is_read.wait())
+                write = partial(self._write, upkeep.deciding(self._live.changes, new), doubts)
+                await (with_history(author, what, write) if what else write())
         except (TimeoutError, CoordinationError) as error:
             why = str(error) or f"no answer within {ANSWER_WITHIN:g} s"
             if doubts:
@@ -245,110 +231,107 @@ class ClusterLiveChanges:
             raise OutOfReachError(
                 f"the cluster does not answer, so nothing was changed ({why}). Traffic is not affected"
             ) from None
-        self._save()
+        await self._take()
 
-    async def _write(
-        self,
-        place: Place,
-        weight: LiveWeight | None,
-        drained: bool | None,
-        doubts: list[str],
-        author: Author,
-        *,
-        keep_sessions: bool,
-    ) -> None:
-        """Write the key of the backend at `place`. Other balancers may write the key at the same time, so the write is
-        repeated until the key has the wanted value.
+    def _mirror_of(self, key: str) -> KeyMirror[str, list[Decision]]:
+        return self._mirrors[CHANGES if key.startswith(CHANGES) else OTHERS]
 
-        A change of the weight keeps a drain that another balancer has set. Likewise, a drain keeps the weight. `doubts`
-        has an entry for each write whose outcome is unknown. Such a write may have changed the key, or may still change
-        it.
-        """
-        key = key_of(*place)
-        what = change_in_words(*place, weight, drained, keep_sessions=keep_sessions)
+    async def _write(self, write: upkeep.Write, doubts: list[str], also: Sequence[Operation] = ()) -> bool:
+        """Return whether the keys had to change. `doubts` gets an entry for each write whose outcome is unknown."""
+        keys = list(dict.fromkeys(map(key_of, write.touched)))
+        token = (await self._tokens()).full or ""
         while True:
-            answer = await self._link.read_promptly(self._link.client.range(RangeRequest(key.encode())))
-            found = answer.kvs[0] if answer.kvs else None
-            try:
-                before = None if found is None else change_of(found.value)
-            except UnreadableChangeError as error:
-                raise RefusedChangeError(
-                    f"the value of {key} in the cluster is not valid ({error}); nothing was changed. "
-                    f"`balancer cluster kv get {shlex.quote(key)}` shows it, and `kv del` deletes it"
-                ) from None
-            by, at = self._link.name, datetime.fromtimestamp(wall(), UTC).isoformat(timespec="milliseconds")
-            after = changed(
-                before,
-                weight=weight,
-                drained=drained,
-                keep_sessions=keep_sessions,
-                by=by,
-                at=at.replace("+00:00", "Z"),
-            )
-            # The key already has the wanted value. Perhaps an earlier write with an unknown result did succeed.
-            if after is before:
-                self._wrote(place, before, found.mod_revision if found else answer.header.revision)
-                return
-            if after is not None and not self._known.has_room_for(place):
-                raise RefusedChangeError(
-                    f"the cluster has {ENTRIES_MAX:,} such changes, which is the limit; undo some of them first"
-                )
-            write = partial(self._try, key, after, found.mod_revision if found else 0, doubts)
-            revision = await with_history(author, what, write)
-            if revision:
-                self._wrote(place, after, revision)
-                return
+            revisions, stored, revision = await self._read_keys(keys)
+            wanted = write.edit(stored)
+            if set(wanted) == set(stored):  # perhaps by an earlier write with an unknown outcome
+                self._wrote(keys, stored, revision)
+                return False
+            wanted = [_signed(each, token) if each not in stored else each for each in wanted]
+            values = {key: [each for each in wanted if key_of(each) == key] for key in keys}
+            operations = [_operation(key, value) for key, value in values.items()]
+            if revision := await self._try(revisions, [*operations, *also], doubts):
+                self._wrote(keys, wanted, revision)
+                return True
 
-    async def _try(
-        self, key: str, change: Change | None, known: int, doubts: list[str], also: Sequence[Operation]
-    ) -> int:
-        """Write the key if it is still at the revision `known`. Returns the new revision.
+    async def _read_keys(self, keys: Sequence[str]) -> tuple[dict[str, int], list[Decision], int]:
+        revisions, stored, revision = dict.fromkeys(keys, 0), [], 0
+        for key in keys:
+            answer = await self._link.read_promptly(self._link.client.range(get(key)))
+            revision = revision or answer.header.revision
+            for found in answer.kvs:
+                revisions[key] = found.mod_revision
+                try:
+                    stored += _decisions_at(key, found.value) or []
+                except UnreadableJsonError as error:
+                    raise RefusedChangeError(
+                        f"the value of {key} in the cluster is not valid ({error}); nothing was changed. "
+                        f"`balancer cluster kv get {shlex.quote(key)}` shows it, and `kv del` deletes it"
+                    ) from None
+        return revisions, stored, revision
 
-        Returns 0 if the key has changed or if the result is unknown. The caller must then read the key again.
-        """
-        before = len(doubts)
+    async def _try(self, revisions: dict[str, int], operations: Sequence[Operation], doubts: list[str]) -> int:
+        """Return the new revision, or 0 if a key has changed or the outcome is unknown."""
         doubts.append("a write was sent")
-        then = delete(key) if change is None else put(key, change.to_bytes())
         try:
-            done = await self._link.client.txn([modified_at(key, known)], then=[then, *also])
+            done = await self._link.client.txn([modified_at(*each) for each in revisions.items()], then=operations)
         except OutcomeUnknownError:
             await asyncio.sleep(BEFORE_ANOTHER_LOOK)
             return 0
-        except NotReachedError:
-            del doubts[before:]
+        except (NotReachedError, RefusedError) as error:
+            if not (isinstance(error, RefusedError) and error.doubtful):
+                doubts.pop()
             raise
-        except RefusedError as error:
-            if not error.doubtful:
-                del doubts[before:]
-            raise
-        # The outcome of this write is known, so remove it from `doubts`. The outcomes of earlier writes stay unknown.
-        del doubts[before:]
+        doubts.pop()
         return done.header.revision if done.succeeded else 0
 
-    def _wrote(self, place: Place, change: Change | None, revision: int) -> None:
-        self._known.wrote(place, change, revision)
-        if place in self._to_use:
-            self._use(place)
+    def _wrote(self, keys: Sequence[str], decisions: Sequence[Decision], revision: int) -> None:
+        for key in keys:
+            own = [each for each in decisions if key_of(each) == key]
+            self._mirror_of(key).wrote(key, decisions_in(key, change_of(own)) if own else None, revision)
 
-    # ---- data for the next start
 
-    async def _save_now_and_then(self) -> None:
-        while True:
-            await self._unsaved.wait()
-            await asyncio.sleep(SAVE_AFTER)
-            self._save()
+def _decisions_at(key: str, value: bytes) -> list[Decision] | None:
+    """Raises UnreadableJsonError."""
+    if len(value) > VALUE_MAX:
+        raise UnreadableJsonError(f"it has more than {VALUE_MAX} bytes")
+    try:
+        return decisions_in(key, decode(value, Change, VERSION)) or None
+    except ValueError as error:
+        raise UnreadableJsonError(str(error)) from None
 
-    def _save(self) -> None:
-        self._unsaved.clear()
-        self._saved.save(to_bytes(self._known.values, self._cluster_id) if self._known.values else None)
 
-    def _load(self) -> None:
-        content = self._saved.content
-        if content is None:
-            return
-        try:
-            self._known.values.update(from_bytes(content))
-            self._cluster_id = cluster_in(content)
-        except UnreadableJsonError as error:
-            kept_as = str(self._saved.set_aside())
-            log.warning(events.LIVE_CHANGES_UNREADABLE, path=str(self._saved.path), error=str(error), kept_as=kept_as)
+def _operation(key: str, decisions: Sequence[Decision]) -> Operation:
+    return put(key, msgspec.json.encode(change_of(decisions))) if decisions else delete(key)
+
+
+def _signature(decision: Decision, token: str) -> str:
+    entry = decision.entry
+    server = entry and (entry.host, entry.port, entry.path, entry.weight, entry.max_connections, entry.backup)
+    return sign(token, key_of(decision), decision.id, server)
+
+
+def _signed(decision: Decision, token: str) -> Decision:
+    return replace(decision, signature=_signature(decision, token)) if decision.kind == "backend" else decision
+
+
+def _log_changes(known: dict[str, Decision], live: LiveChanges) -> None:
+    shared = {each.id: each for each in live.decisions if each.is_shared}
+    subjects = {each.subject for each in shared.values()}
+    for each in known.values():
+        if each.is_on and each.id not in shared and each.subject not in subjects:
+            log.info(events.CHANGE_TAKEN, by="", **_fields(replace(each, is_on=False), live))
+    for each in shared.values():
+        if each.id not in known:
+            log.info(events.CHANGE_TAKEN, by=each.by, **_fields(each, live))
+
+
+def _fields(decision: Decision, live: LiveChanges) -> dict[str, object]:
+    pool, name = live.placed.get(decision.id, decision).place
+    weight = live.of_cluster.get(("weight", pool, name, None))
+    return {
+        "pool": pool,
+        "backend": name,
+        "weight": None if weight is None else weight.weight,
+        "drained": ("drain", pool, name, None) in live.of_cluster,
+        "decision": str(decision) if decision.is_on else f"{decision.kind} ended",
+    }

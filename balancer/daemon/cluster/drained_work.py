@@ -20,10 +20,10 @@ from typing import Final
 import msgspec
 
 from balancer.cluster.store.errors import CoordinationError
+from balancer.config.renames import Place
 from balancer.daemon.cluster.cluster_live_changes import ClusterLiveChanges
 from balancer.daemon.cluster.key_mirror import KeyMirror
 from balancer.daemon.cluster.link import CLOSE_WITHIN, ClusterLink, Reached
-from balancer.daemon.cluster.live_change_keys import Place
 from balancer.daemon.cluster.nodes import NODES_MAX, Nodes
 from balancer.daemon.saved_state.saved_json import decode
 from balancer.telemetry import events

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 from balancer.config.model import Coordination
 from balancer.daemon.cluster.member_process import MemberProcess
 from balancer.daemon.saved_state.history import History
-from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.telemetry.aggregate import Aggregate
 
@@ -21,12 +20,11 @@ def join(
     folder: Path,
     found: FoundBackends,
     *,
-    changes: SavedFile,
     history: History,
 ) -> ClusterParts | None:
     """Create the parts of the balancer that use the cluster. Return None if this balancer belongs to no cluster.
 
-    The parts cache registered backends in `folder`, and save the cluster's drains and weights in `changes`.
+    The parts cache registered backends in `folder`.
     """
     if settings is None:
         return None
@@ -34,4 +32,4 @@ def join(
     from balancer.daemon.cluster.parts import ClusterParts
 
     link = ClusterLink(settings, None if member is None else member.connections)
-    return ClusterParts(link, counted, folder, found, changes=changes, history=history)
+    return ClusterParts(link, counted, folder, found, history=history)

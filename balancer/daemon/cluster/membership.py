@@ -67,6 +67,12 @@ class Membership:
     def problems(self) -> list[Problem]:
         return self._problems
 
+    def balancers(self) -> set[str]:
+        """Return the running balancers and all members. While they are not known, the result has the name ""."""
+        report = None if self._link.member is None else _report(self._link.member)
+        is_known = self._nodes.name in self._nodes.live and (report is not None or self._link.member is None)
+        return {*self._nodes.live, *(() if report is None else report.members)} if is_known else {""}
+
     @property
     def leader(self) -> int:
         if self._link.member is not None:

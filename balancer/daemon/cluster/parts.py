@@ -1,6 +1,6 @@
 """All cluster functions of a balancer in one object, which the supervisor starts, configures and ends."""
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 
@@ -23,7 +23,6 @@ from balancer.daemon.cluster.shared_limits import SharedLimits
 from balancer.daemon.cluster.shared_session_secret import SharedSessionSecret
 from balancer.daemon.cluster.survey import Survey
 from balancer.daemon.saved_state.history import History
-from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.daemon.sources.registered.discovery import Discovery
@@ -45,7 +44,6 @@ class ClusterParts:
         folder: Path,
         found: FoundBackends,
         *,
-        changes: SavedFile,
         history: History,
     ) -> None:
         self.link = link
@@ -55,7 +53,7 @@ class ClusterParts:
         self.roster = Roster(link, self.reports, self.membership)
         self.survey = Survey(link, self.nodes, self.membership)
         self.duties = Duties(link, counted)
-        self.changes = ClusterLiveChanges(link, changes)
+        self.changes = ClusterLiveChanges(link, self.membership.balancers)
         self.history = ClusterHistory(link, history)
         self.discovery = Discovery(link, found, folder)
         self.drained_work = DrainedWork(link, self.nodes, self.changes)
@@ -75,9 +73,7 @@ class ClusterParts:
         """
         self.session_secret.connect(secret, reapply)
 
-    def configure(self, config: Config) -> Iterator[None]:
-        """Use this generation from now on. Yields often, so that the event loop can do other work."""
-        yield from self.changes.configure()
+    def configure(self, config: Config) -> None:
         self.session_secret.configure(config)
 
     async def run(self) -> None:
@@ -102,5 +98,4 @@ class ClusterParts:
         await keep_all_running(works)
 
     async def close(self) -> None:
-        self.changes.close()
         await self.link.close()

@@ -23,7 +23,7 @@ from balancer.admin.changes import UnknownBackendError
 from balancer.admin.status import Faults, LastCheck, address_text
 from balancer.clock import wall
 from balancer.config.model import Config, Pool, ResolvedBackend
-from balancer.config.renames import Inventory, Renames, find_renames
+from balancer.config.renames import Inventory, find_renames
 from balancer.daemon.handover.takeover_messages import KnownBackend
 from balancer.daemon.health.fault_records import FaultRecords
 from balancer.daemon.health.kept_sessions import KeptSessions
@@ -434,9 +434,9 @@ class Standings:
             for latest in [results[pool, one.name, one.address]]
         ]
 
-    def remember(self, backends: Sequence[KnownBackend]) -> Renames:
+    def remember(self, backends: Sequence[KnownBackend]) -> None:
         """Restore the state of the backends. `backends` is the result of `known_backends` in the previous supervisor.
-        Backends that are no longer configured are ignored. Returns the renames since that supervisor. O(backends).
+        Backends that are no longer configured are ignored. O(backends).
         """
         now = self._now()
         slots = {(place.pool.name, place.name, place.address): slot for slot, place in self._places.items()}
@@ -460,7 +460,6 @@ class Standings:
                 self._happened(pool, pool.resume(slot, history, now))
                 self._records.results(slot).add(one.succeeded_at, one.failures, wall() - now)
         self._send()
-        return renames
 
     def servers_without_backlog(self, abandoned: Callable[[str, str], int]) -> set[Address]:
         """Return the servers of sticky pools whose silence after a restart counts as a freeze. O(backends).

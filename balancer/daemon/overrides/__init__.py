@@ -1,5 +1,5 @@
-"""What overrides the pools of the file: a deployment, then this balancer's changes, then the cluster's. No I/O.
+"""What is live: the file, plus one ordered record of operators' decisions. No I/O.
 
-`LiveChanges.pool_in_use` computes a pool's backends, and `layers` their weights and drains. `carrying` takes the
-overrides to an edited file. `saved_state` applies and saves them.
+docs/concepts/what-is-live.md has the model. `LiveChanges` is the record, `carrying` finds what it means for a file, and
+`identity` follows renames. `saved_state` applies and saves the record, and `cluster` shares its decisions.
 """

@@ -1,19 +1,16 @@
-"""Tells operators how the live changes differ from the file. `file` has its pools by name."""
+"""Tells operators how the record differs from the file. `file` has its pools by name."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from urllib.parse import quote
 
-from balancer.admin.overrides import Override, command, commands_to_end
+from balancer.admin.overrides import DISCARD_ALL, Override, command
 from balancer.admin.status import address_text, time_text
 from balancer.config import model
-from balancer.config.renames import Place
+from balancer.config.schema.scalars import shown
+from balancer.daemon.overrides.decisions import Decision
 from balancer.daemon.overrides.deployed import Deployed, addresses_of, listed, named_by
 from balancer.daemon.overrides.deployment import names_of
 from balancer.daemon.overrides.live_changes import LiveChanges
-
-
-def named(place: Place) -> str:
-    return f"pool {place[0]}: backend {place[1]}"
 
 
 def words(live: LiveChanges, file: Mapping[str, model.Pool], now: float = 0.0) -> Iterator[str]:
@@ -22,26 +19,17 @@ def words(live: LiveChanges, file: Mapping[str, model.Pool], now: float = 0.0) -
         yield f"pool {pool}: {deployment}"
     for pool in replaced_pools(live, file):
         yield from _deployed(live.deployed[pool], file[pool])
-    for place, entry in live.added.items():
-        yield f"{named(place)}: {_added(entry)}"
-    for place, change in live.changes.items():
-        if change.expires is None:
-            yield f"{named(place)}: {change}"
-        elif not change.has_expired(now):
-            yield f"{named(place)}: {change}, if it returns before {time_text(change.expires)}"
+    for decision in _listed(live, now):
+        yield f"{decision.title}: {_described(decision, live)}"
 
 
 def _deployed(record: Deployed, pool: model.Pool) -> Iterator[str]:
     written = names_of(pool.backends)
     for entry in record.brought_into(pool):
-        difference = "live weight 1 instead of 0" if entry.name in written else _added(entry)
-        yield f"{named((pool.name, entry.name))}: {difference}"
+        added = Decision(kind="backend", pool=pool.name, name=entry.name, entry=entry)
+        yield f"{added.title}: {'live weight 1 instead of 0' if entry.name in written else added}"
     for entry in record.replaced_in(pool):
-        yield f"{named((pool.name, entry.name))}: replaced by a deployment"
-
-
-def _added(entry: model.Backend) -> str:
-    return f"added, {address_text(entry.host, entry.port, entry.path)}, weight {entry.weight}"
+        yield f"pool {pool.name}: backend {entry.name}: replaced by a deployment"
 
 
 def replaced_pools(live: LiveChanges, file: Mapping[str, model.Pool]) -> list[str]:
@@ -50,19 +38,57 @@ def replaced_pools(live: LiveChanges, file: Mapping[str, model.Pool]) -> list[st
     return [pool.name for pool in pools if live.deployed[pool.name].applied_to(pool).backends != pool.backends]
 
 
-def overrides(live: LiveChanges, file: Mapping[str, model.Pool], now: float, *scope: str) -> Iterator[Override]:
-    """Yield each difference with its way back. `scope` has the option that limits a command to this balancer."""
+def overrides(live: LiveChanges, file: Mapping[str, model.Pool], now: float) -> Iterator[Override]:
+    """Yield each difference with its way back."""
     for pool, deployment in live.deployments.items():
         yield Override(pool, str(deployment), command("deploy", pool, "--undo"))
     for pool in replaced_pools(live, file):
         yield live.deployed[pool].override_of(file[pool])
-    for pool, name in live.added:
-        yield Override(pool, f"backend {name}: added", f"`DELETE /api/v1/pools/{pool}/backends/{quote(name, ':')}`")
-    for (pool, name), change in live.changes.items():
-        if not change.has_expired(now):
-            drained = change.drained or bool(change.drained_addresses)
-            remedy = commands_to_end(pool, name, *scope, drained=drained, weight=change.weight)
-            yield Override(pool, f"backend {name}: {change}", remedy)
+    for decision in _listed(live, now):
+        title = f"backend {decision.name}" if decision.pool else decision.title
+        yield Override(decision.pool, f"{title}: {_described(decision, live)}", way_back(decision, live))
+
+
+def _listed(live: LiveChanges, now: float) -> Iterator[Decision]:
+    """An end is listed if it is a local exception from a decision of the cluster."""
+    for subject, decision in live.last.items():
+        shown_one = decision if decision.is_on else live.of_cluster.get(subject)
+        has_ended = decision.id in live.removed and not decision.is_shared
+        if shown_one is not None and not shown_one.has_expired(now) and not has_ended:
+            yield decision
+
+
+def _described(decision: Decision, live: LiveChanges) -> str:
+    if not decision.is_on:
+        return f"{_described(live.of_cluster[decision.subject], live)}, but not at this balancer"
+    text = f"{decision} in the whole cluster, {origin(decision)}" if decision.is_shared else str(decision)
+    if decision.id in live.placed:
+        return text
+    if decision.until is not None:
+        return f"{text}, if it returns before {time_text(decision.until)}"
+    return f"{text}, and there is no such backend here"
+
+
+def origin(decision: Decision) -> str:
+    by = f"set by {shown(decision.by)}" if decision.by else "set by an unknown author"
+    return f"{by} ({time_text(decision.at)})" if decision.at else by
+
+
+def way_back(decision: Decision, live: LiveChanges) -> str:
+    """Return the command that ends `decision`."""
+    if not decision.is_on:
+        return DISCARD_ALL
+    scope = ["--cluster" if decision.is_shared else "--local"] if decision.is_shared or live.cluster else []
+    match decision.kind:
+        case "backend":
+            query = f"?cluster={str(decision.is_shared).lower()}" if scope else ""
+            return f"`DELETE /api/v1/pools/{decision.pool}/backends/{quote(decision.name, ':')}{query}`"
+        case "drain":
+            name = decision.name if decision.address is None else address_text(*decision.address)
+            return command("undrain", decision.pool, name, *scope)
+        case "weight":
+            return command("weight", decision.pool, decision.name, "file", *scope)
+    return command(decision.kind, decision.name, "--end", *scope)
 
 
 def silent_servers(live: LiveChanges) -> list[str]:

@@ -1,64 +1,54 @@
 """A drain, or a live weight 0, that has followed a backend's name to a new address. No I/O.
 
-The new address may be the same server, or a replacement that nobody will undrain. So such a drain stays, but ends when
-no other regular backend of the pool can serve.
+The new address may be the same server, or a replacement that nobody will undrain. So such a drain stays, but a local
+one ends when no other regular backend of the pool can serve.
 """
 
 from collections.abc import Collection, Iterator
 
 from msgspec.structs import replace
 
-from balancer.admin.overrides import commands_to_end
 from balancer.admin.problems.kinds import DRAIN_INHERITED, Problem
 from balancer.config.model import Pool
-from balancer.daemon.overrides.backend_change import LiveChange
-from balancer.daemon.overrides.descriptions import named
-from balancer.daemon.overrides.layers import Everywhere, Layers
+from balancer.daemon.overrides.decisions import Decision
+from balancer.daemon.overrides.descriptions import way_back
+from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.overrides.live_changes import LiveChanges
 
 
-def ended_if_needed(
-    live: LiveChanges, pool: Pool, everywhere: Everywhere | None, unusable: Collection[str] = ()
-) -> tuple[LiveChanges, list[str]]:
-    """Return the changes that stay, and a text for each drain that ends. `pool` is as in the file."""
-    layers = Layers(live, everywhere)
+def inherited(live: LiveChanges) -> list[Decision]:
+    """A deployment under way decides alone which backends of its pool serve."""
+    drains = (each for each in live.last.values() if each.is_inherited_drain and each.id in live.placed)
+    return [each for each in drains if each.pool not in live.deployments]
+
+
+def ended_if_needed(live: LiveChanges, pool: Pool, unusable: Collection[str] = ()) -> tuple[LiveChanges, list[str]]:
+    """Return the record without the drains that end, and a text for each. `pool` is as in the file."""
+    layers = Layers(live)
     entries = live.pool_in_use(pool).backends
     if any(layers.allows_work(pool.name, each) for each in entries if not each.backup and each.name not in unusable):
         return live, []
-    changes = {}
-    texts = []
-    for place, change in live.changes.items():
-        kept = change
-        if change.pool == pool.name and change.is_inherited_drain:
-            kept = replace(change, drained=False, keep_sessions=False, weight=change.weight or None, has_moved=False)
-            texts.append(f"{named(place)}: no other backend can serve, so the drain from its former address ends")
-        if not kept.is_empty:
-            changes[place] = kept
-    return replace(live, changes=changes), texts
+    ending = {each.id: each for each in inherited(live) if each.pool == pool.name and not each.is_shared}
+    reason = "no other backend can serve, so the drain from its former address ends"
+    decisions = tuple(each for each in live.decisions if each.id not in ending)
+    return replace(live, decisions=decisions), [f"{each.title}: {reason}" for each in ending.values()]
 
 
 def warnings(before: LiveChanges, after: LiveChanges) -> Iterator[str]:
-    for place, change in after.changes.items():
-        if change.is_inherited_drain and change != before.changes.get(place):
-            commands = _commands_to_end(change)
-            yield f"{named(place)} is still drained at its new address, until {commands}, or until no other can serve"
+    for each in inherited(after):
+        if each != before.placed.get(each.id):
+            net = "" if each.is_shared else ", or until no other can serve"
+            yield f"{each.title} is still drained at its new address, until {way_back(each, after)}{net}"
 
 
 def problems(live: LiveChanges) -> list[Problem]:
     """A script that never undrains shrinks its pool, although each of its commands succeeds."""
-    pools = live.pools_with_inherited_drains
     return [
         DRAIN_INHERITED.problem(
             "it gets no work, because it was taken out of use at its former address",
-            remedy=f"Run {_commands_to_end(change)}. If it should stay out of use, drain it again.",
-            pool=pool,
-            backend=name,
+            remedy=f"Run {way_back(each, live)}. If it should stay out of use, drain it again.",
+            pool=each.pool,
+            backend=each.name,
         )
-        for (pool, name), change in live.changes.items()
-        if pool in pools and change.is_inherited_drain
+        for each in inherited(live)
     ]
-
-
-def _commands_to_end(change: LiveChange) -> str:
-    weight = 0 if change.weight == 0 else None
-    return commands_to_end(change.pool, change.entry.name, drained=change.drained, weight=weight)

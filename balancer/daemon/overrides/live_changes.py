@@ -1,41 +1,83 @@
-"""Live changes: the deployments, added backends, weights and drains of this balancer, and an operator's edits of them.
+"""The record: all decisions that this balancer knows, in their order, and the deployments of its pools.
 
-Invariant: each fact is stored once, in its own layer. Nothing here is derived from another layer.
+An edit only appends. `carrying` then finds what is in force for a file, and drops what no longer counts.
+
+Invariant: the cluster's decisions stay in the record as the cluster has them, also while a local one overrides them.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+import secrets
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 
 import msgspec
 from msgspec.structs import replace
 
-from balancer.admin.changes import LiveWeight, RefusedChangeError, UnknownBackendError
+from balancer.admin.changes import RefusedChangeError
 from balancer.admin.deployments import ways_to_end
 from balancer.config import model
-from balancer.config.model.containers import SUFFIX
-from balancer.config.renames import Address, Inventory, Place, address_of
+from balancer.config.renames import Address, Place, address_of
 from balancer.config.schema.scalars import shown
 from balancer.daemon.overrides.backend_change import LiveChange
-from balancer.daemon.overrides.deployed import Deployed, addresses_of
+from balancer.daemon.overrides.decisions import Decision, Kind, Subject
+from balancer.daemon.overrides.deployed import Deployed
 from balancer.daemon.overrides.deployment import Deployment, names_of
+
+DECISIONS_MAX = 10_000  # of this balancer; the cluster may have as many keys
 
 
 class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
-    """Each edit returns a new object. So if a change fails, there is nothing to undo.
+    """Each edit returns a new object. So if a change fails, there is nothing to undo."""
 
-    An argument `file` is the configuration without any live changes.
-    """
-
+    decisions: tuple[Decision, ...] = ()  # the last comes last
     deployed: Mapping[str, Deployed] = {}  # the last finished deployment, by pool
-    added: Mapping[Place, model.Backend] = {}
-    changes: Mapping[Place, LiveChange] = {}
     deployments: Mapping[str, Deployment] = {}  # under way, by pool
-    # All addresses of the pools in `changes`. They show after a restart that a name has gone to a neighbour.
-    addresses: Mapping[str, tuple[Address, ...]] = {}
-    inventory: Inventory | None = None  # the file of the last run, until the start has carried the changes
+    cluster: int = 0  # the id of the cluster that has the shared decisions; 0 if unknown
+
+    # What `carrying` has found for the file in use. Neither is saved.
+    placed: Mapping[str, Decision] = {}  # the decisions whose subjects exist, under their present names, by id
+    removed: frozenset[str] = frozenset()  # the ids of those whose subjects an edit has removed
 
     def __len__(self) -> int:
-        return len(self.changes) + len(self.added) + len(self.deployments) + len(self.deployed)
+        return len(self.decisions) + len(self.deployments) + len(self.deployed)
+
+    # ---- what is in force
+
+    @cached_property
+    def last(self) -> Mapping[Subject, Decision]:
+        """The last decision about each subject, also about those that do not exist here."""
+        present = (self.placed.get(each.id, each) for each in self.decisions)
+        return {each.subject: each for each in present}
+
+    @cached_property
+    def of_cluster(self) -> Mapping[Subject, Decision]:
+        """What the cluster has decided and not ended, also if a local decision overrides it."""
+        present = (self.placed.get(each.id, each) for each in self.decisions if each.is_shared)
+        last = {each.subject: each for each in present}
+        return {subject: each for subject, each in last.items() if each.is_on}
+
+    def in_force(self, kind: Kind, pool: str, name: str) -> Decision | None:
+        decision = self.last.get((kind, pool, name, None))
+        return decision if decision is not None and decision.is_on else None
+
+    def _applying(self, *kinds: Kind) -> list[Decision]:
+        return [each for each in self.last.values() if each.kind in kinds and each.is_on and each.id in self.placed]
+
+    def restrictions(self, now: float) -> list[Decision]:
+        """Return the blocks and the maintenance of routes."""
+        return [each for each in self._applying("block", "maintenance") if not each.has_expired(now)]
+
+    @cached_property
+    def added(self) -> Mapping[Place, model.Backend]:
+        return {each.place: each.entry for each in self._applying("backend") if each.entry is not None}
+
+    @cached_property
+    def changes(self) -> Mapping[Place, LiveChange]:
+        changes: dict[Place, LiveChange] = {}
+        for each in self._applying("drain", "weight"):
+            assert each.entry is not None, "it is placed"
+            change = changes.get(each.place) or LiveChange(pool=each.pool, entry=each.entry)
+            changes[each.place] = change.including(each)
+        return changes
 
     @cached_property
     def in_effect(self) -> Mapping[Place, LiveChange]:
@@ -45,24 +87,20 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             changes |= {(pool, each.entry.name): each for each in deployment.restored if not each.stops_work}
             keeps = deployment.percent == 100 and not deployment.move_sessions
             for entry, weight, drained in deployment.settings():
-                base = changes.get((pool, entry.name)) or LiveChange(pool=pool, entry=entry)
-                changes[pool, entry.name] = replace(
-                    base, weight=weight, drained=drained, keep_sessions=drained and keeps
-                )
+                drain = self.in_force("drain", pool, entry.name)
+                if drain is None or not drain.is_shared:  # another balancer may drain a server meanwhile
+                    base = changes.get((pool, entry.name)) or LiveChange(pool=pool, entry=entry)
+                    changes[pool, entry.name] = replace(
+                        base, weight=weight, drained=drained, keep_sessions=drained and keeps
+                    )
         return changes
-
-    @cached_property
-    def pools_with_inherited_drains(self) -> set[str]:
-        """A deployment under way decides alone which backends of its pool serve."""
-        return {change.pool for change in self.changes.values() if change.is_inherited_drain} - self.deployments.keys()
 
     def pool_in_use(self, pool: model.Pool) -> model.Pool:
         """Lay over a pool of the file: its finished deployment, added backends, and its deployment under way."""
         if pool.name in self.deployed:
             pool = self.deployed[pool.name].applied_to(pool)
-        names = set(names_of(pool.backends))
-        added = tuple(entry for (owner, name), entry in self.added.items() if owner == pool.name and name not in names)
-        pool = replace(pool, backends=pool.backends + added)
+        if added := [entry for place, entry in self.added.items() if place[0] == pool.name]:
+            pool = replace(pool, backends=(*pool.backends, *added))
         if pool.name in self.deployments:
             pool = self.deployments[pool.name].applied_to(pool)
         return pool
@@ -75,113 +113,45 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             file, pools=tuple(self.pool_in_use(pool) if pool.name in changed else pool for pool in file.pools)
         )
 
-    def of_pools(self, pools: Collection[str]) -> LiveChanges:
-        return LiveChanges(
-            deployed={pool: each for pool, each in self.deployed.items() if pool in pools},
-            added={place: each for place, each in self.added.items() if place[0] in pools},
-            changes={place: each for place, each in self.changes.items() if place[0] in pools},
-            deployments={pool: each for pool, each in self.deployments.items() if pool in pools},
-            addresses={pool: each for pool, each in self.addresses.items() if pool in pools},
-        )
+    # ---- decisions
 
-    # ---- the settings of one backend
+    def with_decisions(self, decisions: Iterable[Decision]) -> LiveChanges:
+        """Append decisions of this balancer. Raises RefusedChangeError."""
+        new = tuple(replace(each, id=secrets.token_hex(8), is_shared=False) for each in decisions)
+        is_full = sum(not each.is_shared for each in self.decisions) >= DECISIONS_MAX
+        if is_full and any(each.is_on for each in new):
+            raise RefusedChangeError(f"this balancer has {DECISIONS_MAX:,} decisions, the limit; end some first")
+        undrained = {each.place for each in new if each.kind == "drain" and not each.is_on and each.address is None}
+        kept = (each for each in self.decisions if each.address is None or each.place not in undrained)
+        return replace(self, decisions=(*kept, *new))
 
-    def weight(self, pool: str, name: str) -> int | None:
-        change = self.in_effect.get((pool, name))
-        return None if change is None else change.weight
+    def with_shared(self, shared: Sequence[Decision], cluster: int) -> LiveChanges:
+        """Take the cluster's decisions, in the order of their revisions. Those that are new here come last."""
+        new = {each.id: each for each in shared}
+        known = [new.pop(each.id, None) if each.is_shared else each for each in self.decisions]
+        return replace(self, decisions=(*filter(None, known), *new.values()), cluster=cluster)
 
-    def drained(self, pool: str, name: str) -> bool:
-        change = self.in_effect.get((pool, name))
-        return change is not None and change.drained
+    def without_local(self, places: Collection[Place], kinds: Sequence[Kind] = ("drain", "weight")) -> LiveChanges:
+        """Forget the decisions of this balancer about these backends."""
+        ending = {each.id for each in self._applying(*kinds) if each.place in places and not each.is_shared}
+        return replace(self, decisions=tuple(each for each in self.decisions if each.id not in ending))
 
-    def keeps_sessions(self, pool: str, name: str) -> bool:
-        change = self.in_effect.get((pool, name))
-        return change is not None and change.keep_sessions
+    def discarded(self) -> LiveChanges:
+        shared = tuple(each for each in self.decisions if each.is_shared)
+        return replace(self, decisions=shared, deployed={}, deployments={})
 
-    def drained_addresses(self, pool: str, name: str) -> frozenset[tuple[str, int, str]]:
-        change = self.in_effect.get((pool, name))
-        return frozenset() if change is None else change.drained_addresses
+    def about(self, subject: Subject) -> list[Decision]:
+        """Return all decisions about `subject`, under any of its names."""
+        return [each for each in self.decisions if self.placed.get(each.id, each).subject == subject]
 
-    def is_absent(self, pool: str, name: str) -> bool:
-        """Whether a change waits for the return of this backend."""
-        change = self.in_effect.get((pool, name))
-        return change is not None and change.expires is not None
-
-    # ---- changes by operators; each method returns a new object with all live changes
-
-    def with_change(
-        self,
-        file: model.Config,
-        pool: str,
-        name: str,
-        *,
-        weight: LiveWeight | None,
-        drained: bool | None,
-        keep_sessions: bool = False,
-        addresses: frozenset[tuple[str, int, str]] | None = None,
-        registered: bool = False,
-    ) -> LiveChanges:
-        """Set the live weight of a backend, or begin or end its drain. If `weight` or `drained` is None, its present
-        value stays. `keep_sessions` is only used if `drained` is True. O(backends). Raises UnknownBackendError.
-
-        The live weight is removed if `weight` is "file", or if it equals the weight in the backend's entry. `addresses`
-        replaces the drained addresses. `registered` means that the backend comes from `backends_from`.
-        """
-        self.refuse_during_deployment(pool)
-        known = dict(self.addresses)
-        if self.is_absent(pool, name):
-            base = self.changes[pool, name]
-        else:
-            in_use = self.pool_in_use(_pool_of(file, pool))
-            if not has_source(in_use):
-                known[pool] = addresses_of(in_use.backends)
-            written = not registered and in_use.backends_from is not None
-            base = LiveChange(pool=pool, entry=_entry_of(in_use, name), written=written)
-        if (pool, name) in self.changes and not drained and weight != 0:
-            base = replace(base, has_moved=self.changes[pool, name].has_moved)
-        if addresses is None:
-            addresses = frozenset() if drained is False else self.drained_addresses(pool, name)
-        if weight is None:
-            weight = self.weight(pool, name)
-        change = replace(
-            base,
-            drained_addresses=addresses,
-            weight=None if isinstance(weight, str) or weight == base.entry.weight else weight,
-            drained=self.drained(pool, name) if drained is None else drained,
-            keep_sessions=self.keeps_sessions(pool, name) if drained is None else drained and keep_sessions,
-        )
-        changes = {**self.changes, (pool, name): change}
-        if change.is_empty:
-            del changes[pool, name]
-        return replace(self, changes=changes, addresses=known)
-
-    def with_backend(self, file: model.Config, pool: str, entry: model.Backend) -> LiveChanges:
-        """Add a backend. O(backends). Raises UnknownBackendError and RefusedChangeError."""
-        self.refuse_during_deployment(pool)
-        place = _pool_of(file, pool)
-        if entry.name in names_of(place.backends + self.pool_in_use(place).backends):
+    def check_new_backend(self, pool: model.Pool, entry: model.Backend) -> None:
+        """Raises RefusedChangeError."""
+        self.refuse_during_deployment(pool.name)
+        present = pool.backends + self.pool_in_use(pool).backends
+        if any(entry.name in (each.name, each.was) for each in present):
             raise RefusedChangeError(f"there is a backend {shown(entry.name)}; give the new one another name")
-        unfit = why_unfit(entry, place)
-        if unfit:
+        if unfit := why_unfit(entry, pool):
             raise RefusedChangeError(unfit)
-        return replace(self, added={**self.added, (pool, entry.name): entry})
-
-    def without_backend(self, file: model.Config, pool: str, name: str) -> LiveChanges:
-        """Remove an added or deployed backend. O(backends). Raises UnknownBackendError and RefusedChangeError."""
-        self.refuse_during_deployment(pool)
-        written = _pool_of(file, pool)
-        if name in names_of(written.backends):
-            raise RefusedChangeError(f"{shown(name)} is a backend of the file; drain it, or remove it there and reload")
-        address = address_of(_entry_of(self.pool_in_use(written), name))
-        changes = {place: change for place, change in self.changes.items() if place != (pool, name)}
-        if (pool, name) in self.added:
-            added = {place: entry for place, entry in self.added.items() if place != (pool, name)}
-            return replace(self, changes=changes, added=added)
-        record = self.deployed[pool]
-        left = tuple(entry for entry in record.backends if address_of(entry) != address)
-        if not left:
-            raise RefusedChangeError(f"{shown(name)} is the last deployed backend; deploy others in its place")
-        return replace(self, changes=changes, deployed={**self.deployed, pool: replace(record, backends=left)})
 
     # ---- deployments
 
@@ -194,22 +164,28 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return replace(self, deployments={name: each for name, each in deployments.items() if each is not None})
 
     def with_result_of(self, deployment: Deployment, file: Sequence[model.Pool] = ()) -> LiveChanges:
-        """Finish a deployment. `file` has the pools that are on disk. Call `carried_to` next."""
+        """Finish a deployment. `file` has the pools that are on disk."""
         pool = deployment.pool
-        moved = {(pool, name) for name in names_of(deployment.old + deployment.new)}
         ending = tuple(self.changes[pool, name] for name in names_of(deployment.old) if (pool, name) in self.changes)
-        changes = {place: change for place, change in self.changes.items() if place not in moved}
-        changes |= {(pool, change.entry.name): change for change in deployment.restored}
-        for entry in deployment.kept + deployment.new:
-            change = changes.get((pool, entry.name))
-            if change is not None and not entry.weight:  # a deployed standby gets weight 1, but not by an edit
-                changes[pool, entry.name] = replace(change, entry=replace(entry, weight=1))
-        return replace(
-            self.with_deployment(pool, None),
-            changes=changes,
-            added={place: entry for place, entry in self.added.items() if place[0] != pool or entry.backup},
-            deployed={**self.deployed, pool: deployment.result(self.deployed.get(pool), file, ending)},
-        )
+        record = deployment.result(self.deployed.get(pool), file, ending)
+        live = self.without_local({(pool, name) for name in names_of(deployment.old + deployment.new)})
+        live = live.with_deployment(pool, None).with_decisions(self.consequences_of(deployment))
+        return replace(live, deployed={**self.deployed, pool: record})
+
+    def consequences_of(self, deployment: Deployment) -> list[Decision]:
+        """At the end of a deployment, added backends leave, and `--back` restores drains and weights."""
+        added = (each for each in self._applying("backend") if each.pool == deployment.pool)
+        leaving = [replace(each, is_on=False) for each in added if each.entry is not None and not each.entry.backup]
+        return [*leaving, *(each for change in deployment.restored for each in change.decisions())]
+
+    def without_deployed(self, pool: str, entry: model.Backend) -> LiveChanges:
+        """Raises RefusedChangeError."""
+        self.refuse_during_deployment(pool)
+        record = self.deployed[pool]
+        left = tuple(each for each in record.backends if address_of(each) != address_of(entry))
+        if not left:
+            raise RefusedChangeError(f"{shown(entry.name)} is the last deployed backend; deploy others in its place")
+        return replace(self, deployed={**self.deployed, pool: replace(record, backends=left)})
 
     def reviewed(self, file: model.Config, answering: Mapping[str, Collection[Address]]) -> LiveChanges:
         """Let the file take over the pools in `answering`. Call `carried_to` before and afterwards."""
@@ -218,25 +194,6 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             if pool.name in answering and pool.name in records and pool.name not in self.deployments:
                 records[pool.name] = records[pool.name].reviewed(pool, answering[pool.name])
         return replace(self, deployed=records)
-
-
-def _pool_of(file: model.Config, name: str) -> model.Pool:
-    for pool in file.pools:
-        if pool.name == name:
-            return pool
-    raise UnknownBackendError(name, None, [pool.name for pool in file.pools])
-
-
-def _entry_of(pool: model.Pool, name: str) -> model.Backend:
-    for entry in pool.backends:
-        if entry.name == name:
-            return entry
-    raise UnknownBackendError(pool.name, name, names_of(pool.backends))
-
-
-def has_source(pool: model.Pool) -> bool:
-    """Whether backends come and go without an edit of the file."""
-    return pool.backends_from is not None or pool.name.endswith(SUFFIX) or any(each.service for each in pool.backends)
 
 
 def why_unfit(entry: model.Backend, pool: model.Pool) -> str:

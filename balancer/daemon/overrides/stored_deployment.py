@@ -93,14 +93,7 @@ def with_record(live: LiveChanges, record: Deployed) -> LiveChanges:
     """As at the end of the command, added backends leave, and a backend that comes into use loses its drain."""
     name = record.pool
     new = set(addresses_of(record.backends)).difference(addresses_of(record.former))
-    changes = {
-        place: change
-        for place, change in live.changes.items()
-        if place[0] != name or address_of(change.entry) not in new
-    }
-    return replace(
-        live.with_deployment(name, None),
-        changes=changes,
-        added={place: entry for place, entry in live.added.items() if place[0] != name or entry.backup},
-        deployed={**live.deployed, name: record},
-    )
+    returning = [place for place, each in live.changes.items() if place[0] == name and address_of(each.entry) in new]
+    added = [place for place, entry in live.added.items() if place[0] == name and not entry.backup]
+    live = live.with_deployment(name, None).without_local(returning).without_local(added, ("backend",))
+    return replace(live, deployed={**live.deployed, name: record})

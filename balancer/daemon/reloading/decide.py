@@ -37,6 +37,8 @@ class Room(NamedTuple):
 
 def decide(in_use: Prepare, inputs: Inputs, room: Room) -> ReloadPlan:
     """Raises NotUsableError."""
+    if inputs.cause.reads_file and inputs.live.refusals:
+        raise NotUsableError(*inputs.live.refusals)
     target = target_of(inputs, room)
     renames = renames_of(in_use, target) if inputs.cause.reads_file else NO_RENAMES
     changes = changes_in_words(in_use, target, inputs.file, renames)

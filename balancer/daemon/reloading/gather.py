@@ -80,7 +80,7 @@ class Gatherer:
         return msgspec.structs.replace(file, files=file.files | sockets, warnings=(*file.warnings, *warnings))
 
     def _with_live_backends(self, config: Config) -> Config:
-        return self.live.plan(config, finds_renames=False).config
+        return self.live.plan(config).config
 
     async def _ask_sources(self, file: Config) -> dict[str, Listing]:
         listings: dict[str, Listing] = {}
@@ -122,20 +122,16 @@ class Gatherer:
         keep = not cause.is_dry
         timeout = TIMEOUT if again else NEW_NAME_TIMEOUT
         expanded = await self.names.expand(config, again=again, keep=keep, timeout=timeout, fetched=fetched)
-        unclear = self.live.hosts_to_compare(expanded) if cause.reads_file else ()
-        hosts = await self.names.addresses_of(unclear, timeout=timeout, fetched=fetched)
-        live = self.live.plan(
-            expanded, discard=change.discard_live, finds_renames=cause.reads_file, edit=change.edit, hosts=hosts
-        )
+        live = self.live.plan(expanded, discard=change.discard_live, edit=change.edit)
         if cause.reads_file and live.kept.deployed:
             review = await DeployedPools(self.names, self.health, proposal.file.files).review(live.kept, live.file)
-            live = self.live.plan(expanded, review=review, edit=change.edit, hosts=hosts)
+            live = self.live.plan(expanded, review=review, edit=change.edit)
         return live, await self.names.resolve(live.config, again=again, keep=keep, timeout=timeout, fetched=fetched)
 
     async def gather_pools(self, part: Config, edit: Edit | None) -> Inputs:
         """Like `gather`, in O(backends of `part`)."""
         expanded = await self.names.expand(part, again=False, timeout=NEW_NAME_TIMEOUT)
-        live = self.live.plan_pools(expanded, edit)
+        live = self.live.plan(expanded, edit=edit, is_part=True)
         resolution = await self.names.resolve(live.config, again=False, timeout=NEW_NAME_TIMEOUT)
         return Inputs(
             cause=Cause.REAPPLY,

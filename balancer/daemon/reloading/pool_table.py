@@ -9,7 +9,6 @@ from collections.abc import Iterable
 import msgspec
 
 from balancer.config.model import Config, Pool
-from balancer.config.renames import inventory_of
 
 
 class PoolTable:
@@ -17,14 +16,6 @@ class PoolTable:
         self.pools = {pool.name: pool for pool in config.pools}
         self._config = config
         self._is_current = True
-        self._inventory: bytes | None = None
-
-    @property
-    def inventory(self) -> bytes:
-        """The JSON that is saved with each live change. Those leave the pools equal, so it is rarely computed."""
-        if self._inventory is None:
-            self._inventory = msgspec.json.encode(inventory_of(self.config).to_save())
-        return self._inventory
 
     @property
     def config(self) -> Config:
@@ -38,8 +29,6 @@ class PoolTable:
 
     def update(self, pools: Iterable[Pool]) -> None:
         for pool in pools:
-            if self._inventory is not None and self.pools.get(pool.name) != pool:
-                self._inventory = None
             self.pools[pool.name] = pool
         self._is_current = False
 

@@ -1,80 +1,48 @@
-"""The live changes in use. These are the weights, drains and added backends that operators set while the daemon runs.
-
-The standings use the live changes, and send them to the workers. The live changes are also saved in the state
-folder, which the next start reads. If a backend has a setting for the whole cluster and a setting for this
-balancer, the setting for the cluster wins.
+"""The record in use. It goes to the standings, which send it to the workers, and to the state directory.
 
 Invariant: a successful change is in the standings and in the file. If the file cannot be written, the error is logged,
-and the change still stays in effect until the daemon ends. A refused change is neither in the standings nor in the
-file.
+and the change still stays in effect until the daemon ends. A refused change is in neither.
 """
 
 import asyncio
+from collections import ChainMap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Protocol
 
 import msgspec
+from msgspec.structs import replace
 
-from balancer.admin.authors import NOBODY, Author
-from balancer.admin.changes import LiveWeight, UnknownBackendError
+from balancer.admin.changes import UnknownBackendError
 from balancer.admin.overrides import Override
+from balancer.admin.problems.kinds import Problem
 from balancer.admin.status import address_text
 from balancer.clock import wall
 from balancer.config.model import Backend, Config, Pool
-from balancer.config.renames import NO_HOSTS, NO_RENAMES, Hosts, Renames, hosts_to_compare, renames_in_file, servers_of
+from balancer.config.renames import Place
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.overrides import descriptions, inherited_drains
-from balancer.daemon.overrides.carrying import carried_to, carried_to_pools, known_servers, with_copies
-from balancer.daemon.overrides.layers import Everywhere, Layers
+from balancer.daemon.overrides import descriptions, inherited_drains, untold_renames
+from balancer.daemon.overrides.carrying import carried_to, settled
+from balancer.daemon.overrides.decisions import Decision
+from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.overrides.trial import Trial
+from balancer.daemon.overrides.untold_renames import Site
 from balancer.daemon.reloading.pool_table import PoolTable
 from balancer.daemon.saved_state import old_formats, saved_changes
 from balancer.daemon.saved_state.saved_file import SavedFile
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, version_of
 from balancer.daemon.workers.backend_slots import Address, is_name
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
 log = get_logger()
 
-type Backends = dict[str, dict[str, Backend]]
-"""The configuration entries of all backends, first by pool name and then by backend name."""
+type Backends = dict[str, dict[str, Backend]]  # by the names of pool and backend
 Edit = Callable[[LiveChanges, Config], LiveChanges]
-"""An operator's edit. It receives the present live changes and the configuration of the file, and returns the new live
-changes. Raises RefusedChangeError.
-"""
+"""An operator's edit, which also gets the configuration of the file. Raises RefusedChangeError."""
 Review = Edit
 """Decides between deployments and a file that was just read."""
-
-
-class ChangesEverywhere(Everywhere, Protocol):
-    """The settings that operators made for all balancers of the cluster."""
-
-    def on_change(self, changed: Callable[[str, str], None]) -> None:
-        """Set the callback for a change of a backend's setting. The callback gets the pool and the name."""
-
-    def origin_of(self, pool: str, name: str) -> str:
-        """Return a phrase with the author and the time of a backend's setting, or ""."""
-
-    def words(self, backends: Backends) -> Iterable[str]:
-        """Return one line for each backend of this balancer that has a setting in the cluster."""
-
-    def overrides(self, backends: Backends) -> Iterable[Override]:
-        """Like `words`, with the way back."""
-
-    async def change(
-        self,
-        pool: str,
-        name: str,
-        *,
-        weight: LiveWeight | None,
-        drained: bool | None,
-        keep_sessions: bool = False,
-        author: Author = NOBODY,
-    ) -> None:
-        """Change a setting for the whole cluster. Raises the exceptions of `SupervisorChanges.change`."""
 
 
 class Registered(Protocol):
@@ -84,39 +52,23 @@ class Registered(Protocol):
         """Return `file` with the registered backends added. In each pool, they come after the backends of the file."""
 
 
-class LivePlan(msgspec.Struct, frozen=True):
-    """What happens to the live settings when another configuration comes into use."""
+class LivePlan(msgspec.Struct, frozen=True, kw_only=True):
+    """What happens to the record when another configuration, or a part of it, comes into use."""
 
-    file: Config
-    """The configuration of the file, with the backends that registered themselves."""
-    config: Config
-    """The configuration to use: `file` with the backends that operators added."""
+    file: Config  # with the backends that have registered themselves
+    config: Config  # `file` with deployed and added backends
     before: LiveChanges
-    """The live changes from which the plan was made."""
     kept: LiveChanges
-    """The live changes that stay in effect after `config` is used."""
-    ended: tuple[str, ...]
-    """A description of each live change that ends when `config` comes into use."""
-    registered: frozenset[tuple[str, str]]
-    """The pool and name of each backend that registered itself."""
+    ended: tuple[str, ...]  # a text for each decision that ends
+    refusals: tuple[str, ...]  # the missing `was` lines
+    registered: frozenset[Place]
     discard: bool
-    """Whether the operator wants to end all live changes."""
-    renames: Renames
-    """The renames that the live changes follow."""
-    review: Review | None = None
-    hosts: Hosts = {}
-    edit: Edit | None = None
-
-    def edited(self, changes: LiveChanges) -> LiveChanges:
-        return changes if self.edit is None else self.edit(changes, self.file)
+    review: Review | None
+    edit: Edit | None
 
 
 class AppliedLiveChanges:
-    """The live settings of this balancer. `registered` and `everywhere` are None if the balancer does not belong to a
-    cluster.
-
-    If the file with the live changes cannot be read, this is logged, and the file is kept under another name.
-    """
+    """`copy_of_cluster` is the file in which earlier releases kept the cluster's decisions; None without a cluster."""
 
     def __init__(
         self,
@@ -125,161 +77,124 @@ class AppliedLiveChanges:
         *,
         first_pools: Sequence[Pool] = (),
         registered: Registered | None = None,
-        everywhere: ChangesEverywhere | None = None,
+        copy_of_cluster: SavedFile | None = None,
     ) -> None:
         self._saved = saved
         self._standings = standings
         self._registrations = registered
-        self.everywhere = everywhere
+        self._copy_of_cluster = copy_of_cluster
         self.changes = self._read(first_pools)
-        """The live changes that operators made for this balancer alone."""
-        self.registered: set[tuple[str, str]] = set()
-        """The pool and name of each registered backend that is in use."""
+        self.registered: set[Place] = set()  # those in use
+        self.changed = asyncio.Event()  # set when the record or the file has changed; the cluster's part clears it
+        self._restrictions_changed: Callable[[], None] = lambda: None
         self._trial: Trial | None = None
         self._file: PoolTable | None = None  # the `file` of the last plan that was used
         self._config: Config | None = None  # the configuration of the generation in use
         self._backends: Backends | None = None  # the backends of `_config`
         standings.on_loss(self._backend_lost)
-        if everywhere is not None:
-            everywhere.on_change(self.apply_to)
+
+    def on_restrictions(self, changed: Callable[[], None]) -> None:
+        """Set the callback for a change of blocks or maintenance."""
+        self._restrictions_changed = changed
 
     # ---- a change of the configuration
-
-    def hosts_to_compare(self, file: Config) -> set[str]:
-        """Return the hosts whose addresses `plan` needs to recognise the backends that have overrides."""
-        if not self.changes and self.everywhere is None:
-            return set()
-        written = [] if self._file is None else servers_of(self._file.config)
-        hosts = hosts_to_compare(written + known_servers(self.changes), servers_of(file))
-        for earlier in () if self._trial is None else self._trial.files:
-            hosts |= hosts_to_compare(servers_of(earlier), servers_of(file))
-        return hosts
 
     def plan(
         self,
         file: Config,
         *,
         discard: bool = False,
-        finds_renames: bool = True,
         edit: Edit | None = None,
         review: Review | None = None,
-        hosts: Hosts = NO_HOSTS,
+        is_part: bool = False,
     ) -> LivePlan:
-        """Decide which live changes stay in effect when `file` is used. This method changes nothing. O(backends).
-
-        `discard` ends all live changes.
-        """
+        """Decide what stays in effect with `file`. This changes nothing. With `is_part`, all other pools stay."""
         extended = file if self._registrations is None else self._registrations.extend(file)
-        if self._file is None and self.changes.inventory is not None:
-            renames = saved_changes.renames_since(self.changes.inventory, file, extended, hosts)
-        elif self._file is None:
-            renames = old_formats.guessed_renames(self.changes, file, hosts)
-        elif self._trial is not None and edit == self.without_trial:
-            renames = self._trial.renames(self._file.config, extended, hosts)
-        else:
-            renames = renames_in_file(self._file.config, extended, hosts) if finds_renames else NO_RENAMES
-        edited = self.changes if edit is None else edit(self.changes, extended)
-        kept, ended = self._carried(edited, extended, renames, review, hosts, discard=discard)
         registered = _further(file, extended)
-        return LivePlan(
-            extended, kept.apply(extended), self.changes, kept, ended, registered, discard, renames, review, hosts, edit
-        )
+        return self._plan(extended, registered, discard=discard, edit=edit, review=review, is_part=is_part)
 
-    def use(self, plan: LivePlan) -> None:
-        """Apply and save the live changes of `plan`. Call this when the standings have its configuration."""
-        kept, ended = plan.kept, plan.ended
-        # A weight or a drain has changed while the workers prepared the configuration.
-        if self.changes is not plan.before:
-            kept, ended = self._carried(
-                plan.edited(self.changes), plan.file, plan.renames, plan.review, plan.hosts, discard=plan.discard
-            )
-        if self._trial is not None and plan.discard:
-            self._trial = Trial()
-        elif self._trial is not None and plan.edit is None:
-            self._trial.record(self.changes, kept, None if self._file is None else self._file.config)
-        self._file, self.registered = PoolTable(plan.file), set(plan.registered)
-        self._switch_to(kept, ended)
-        if plan.review is not None:
-            for warning in descriptions.silent_servers(kept):
-                log.warning(events.FILE_SERVERS_SILENT, problem=warning)
-
-    def plan_pools(self, part: Config, edit: Edit | None) -> LivePlan:
-        """Like `plan`, but the other pools stay as they are. Call `update_pools` in place of `use`."""
-        extended = part if self._registrations is None else self._registrations.extend(part)
-        edited = self.changes if edit is None else edit(self.changes, extended)
-        kept, ended = carried_to_pools(edited, extended, wall())
-        registered = _further(part, extended)
-        return LivePlan(
-            extended, kept.apply(extended), self.changes, kept, (*ended,), registered, False, NO_RENAMES, edit=edit
-        )
-
-    def update_pools(self, plan: LivePlan, part: Config) -> None:
-        """Like `configure` and `use`. `part` has the backends of the plan that have got slots."""
-        assert self._file is not None, "the first configuration is in use"
-        kept, ended = plan.kept, list(plan.ended)
-        if self.changes is not plan.before:
-            kept, ended = carried_to_pools(plan.edited(self.changes), plan.file, wall())
-        for words in ended:
-            log.info(events.LIVE_CHANGE_ENDED, change=words)
-        if kept is not self.changes:
-            self._keep(kept)
-        layers, changed = self.values, set(self._standings.changed_live(pool.name for pool in part.pools))
-        changed.update(kept.in_effect)
-        for pool in part.pools:
-            self.registered -= {(pool.name, entry.name) for entry in self._file.pools[pool.name].backends}
-            self.backends()[pool.name] = {entry.name: entry for entry in pool.backends}
-            # Drains come last, so that the pool is never empty in between.
-            for entry in sorted(pool.backends, key=lambda entry: kept.drained(pool.name, entry.name)):
-                if (pool.name, entry.name) in changed or layers.in_use(pool.name, entry) != (entry.weight, False):
-                    self._apply(pool.name, entry, kept)
-        self.registered |= plan.registered
-        self._file.update(plan.file.pools)
-        for name in kept.pools_with_inherited_drains:
-            self._backend_lost(name)
-
-    def inherit(self, renames: Renames) -> None:
-        """Finish an upgrade. `renames` lead from the backends of the predecessor to those in use."""
-        if self.everywhere is not None and self._file is not None:
-            self._switch_to(*with_copies(self.changes, self.everywhere, self._file.config, renames))
-
-    def _carried(
+    def _plan(
         self,
-        changes: LiveChanges,
         file: Config,
-        renames: Renames,
-        review: Review | None,
-        hosts: Hosts,
+        registered: frozenset[Place],
         *,
         discard: bool,
-    ) -> tuple[LiveChanges, tuple[str, ...]]:
-        """Return the live changes that stay in effect with `file`, and a description of each change that ends."""
+        edit: Edit | None,
+        review: Review | None,
+        is_part: bool,
+    ) -> LivePlan:
+        own = {pool.name: pool for pool in file.pools}
+        pools: Mapping[str, Pool] = ChainMap(own, self._file.pools) if is_part and self._file is not None else own
+        live = self.changes if edit is None else edit(self.changes, file)
+        ended = []
         if discard:
-            kept = LiveChanges()
-            ended = [f"{words}: discarded" for words in descriptions.words(changes, self.written_pools)]
-        else:
-            kept, ended = carried_to(changes, file, renames, wall(), hosts)
+            local = replace(live, decisions=tuple(each for each in live.decisions if not each.is_shared))
+            ended = [f"{words}: discarded" for words in descriptions.words(local, self.written_pools)]
+            live = live.discarded()
+        kept, carried = carried_to(live, pools, wall(), is_start=self._file is None)
+        ended += carried
         if review is not None:
             reviewed = review(kept, file)
             ended += descriptions.ended_deployments(kept, reviewed, file.pools)
-            kept, taken_over = carried_to(reviewed, file, now=wall())
-            ended += taken_over
-        if self.everywhere is not None and self._file is not None:  # at a start, the cluster's settings may be stale
-            kept, copied = with_copies(kept, self.everywhere, file, renames)
-            ended += copied
-        for pool in file.pools:
-            if pool.name in kept.pools_with_inherited_drains:
-                kept, needed = inherited_drains.ended_if_needed(kept, pool, self.everywhere)
-                ended += needed
-        return kept, tuple(ended)
+            kept, carried = carried_to(reviewed, pools, wall())
+            ended += carried
+        for name in {each.pool for each in inherited_drains.inherited(kept)}:
+            kept, needed = inherited_drains.ended_if_needed(kept, pools[name])
+            ended += needed
+        refusals: dict[str, str] = {}
+        if self._file is not None and not is_part and live:
+            refusals = untold_renames.untold_renames(Site(live, self._file.pools), Site(kept, pools))
+        if edit == self.without_trial:  # the cluster has decided on this file, so such decisions wait, as at a start
+            kept = replace(kept, removed=kept.removed.difference(refusals))
+            refusals = {}
+        return LivePlan(
+            file=file,
+            config=kept.apply(file),
+            before=self.changes,
+            kept=kept,
+            ended=tuple(ended),
+            refusals=tuple(refusals.values()),
+            registered=registered,
+            discard=discard,
+            review=review,
+            edit=edit,
+        )
 
-    def _switch_to(self, kept: LiveChanges, ended: Iterable[str]) -> None:
-        for words in ended:
-            log.info(events.LIVE_CHANGE_ENDED, change=words)
-        self._keep(kept)
-        for pool, name in dict.fromkeys([*kept.in_effect, *self._standings.changed_live()]):
-            self.apply_to(pool, name)
-        for pool in kept.pools_with_inherited_drains:
-            self._backend_lost(pool)
+    def _renewed(self, plan: LivePlan, *, is_part: bool) -> LivePlan:
+        """The record may have changed while the workers prepared the configuration."""
+        if self.changes is plan.before:
+            return plan
+        new = self._plan(
+            plan.file, plan.registered, discard=plan.discard, edit=plan.edit, review=plan.review, is_part=is_part
+        )
+        # It is too late to refuse, so a decision that has come meanwhile waits for its backend.
+        return replace(new, kept=replace(new.kept, removed=new.kept.removed & plan.kept.removed))
+
+    def use(self, plan: LivePlan) -> None:
+        """Apply and save the record of `plan`. Call this when the standings have its configuration."""
+        plan = self._renewed(plan, is_part=False)
+        if self._trial is not None and plan.discard:
+            self._trial = Trial()
+        elif self._trial is not None and plan.edit is None:
+            self._trial.record(self.changes, plan.kept)
+        self._file, self.registered = PoolTable(plan.file), set(plan.registered)
+        self._switch_to(plan.kept, plan.ended, [*plan.kept.in_effect, *self._standings.changed_live()])
+        if plan.review is not None:
+            for warning in descriptions.silent_servers(plan.kept):
+                log.warning(events.FILE_SERVERS_SILENT, problem=warning)
+
+    def update_pools(self, plan: LivePlan, part: Config) -> None:
+        """Like `configure` and `use`, for a plan with `is_part`. `part` has its backends that have got slots."""
+        assert self._file is not None, "the first configuration is in use"
+        plan = self._renewed(plan, is_part=True)
+        for pool in part.pools:
+            self.registered -= {(pool.name, entry.name) for entry in self._file.pools[pool.name].backends}
+            self.backends()[pool.name] = {entry.name: entry for entry in pool.backends}
+        self.registered |= plan.registered
+        self._file.update(plan.file.pools)
+        names = {pool.name for pool in part.pools}
+        places = [place for place in plan.kept.in_effect if place[0] in names]
+        self._switch_to(plan.kept, plan.ended, places + self._standings.changed_live(names))
 
     def configure(self, config: Config) -> None:
         """Remember the configuration of the generation in use."""
@@ -304,102 +219,69 @@ class AppliedLiveChanges:
             self._trial = None
             self._keep(self.changes)
 
-    # ---- an operator's change of one backend
+    # ---- decisions that need no new generation
 
-    def change(
-        self, pool: str, name: str, *, weight: LiveWeight | None, drained: bool | None, keep_sessions: bool = False
-    ) -> list[str]:
-        """Change a backend at this balancer, and return a text for each inherited drain that this ends.
+    def decide(self, decisions: Iterable[Decision]) -> list[str]:
+        """Append local decisions. Returns a text for each inherited drain that this ends. Raises RefusedChangeError."""
+        return self._change_to(self.changes.with_decisions(decisions))
 
-        An argument that is None keeps the old value. Raises UnknownBackendError.
-        """
-        assert self._file is not None, "the first configuration is in use"
-        changes = self.changes.with_change(
-            self._file.config,
-            pool,
-            name,
-            weight=weight,
-            drained=drained,
-            keep_sessions=keep_sessions,
-            registered=(pool, name) in self.registered,
+    def take(self, shared: Sequence[Decision], cluster: int) -> None:
+        """Use the decisions of the cluster. If `added` changes, the caller updates these pools."""
+        self._change_to(self.changes.with_shared(shared, cluster))
+
+    def _change_to(self, live: LiveChanges) -> list[str]:
+        if self._file is None:
+            self.changes = live
+            return []
+        live, ended = carried_to(live, self._file.pools, wall())
+        needed = []
+        for pool in {each.pool for each in inherited_drains.inherited(live)}:
+            live, texts = inherited_drains.ended_if_needed(live, self.written(pool), self._standings.unusable(pool))
+            needed += texts
+        before, after = self.changes.in_effect, live.in_effect
+        self._switch_to(
+            live, ended + needed, [each for each in {**before, **after} if before.get(each) != after.get(each)]
         )
-        ended: list[str] = []
-        if not self.changes.is_absent(pool, name):
-            entry = self.entry(pool, name)
-            changes, ended = self._end_inherited_drains(pool, changes)  # first, so that the pool is never empty
-            self._apply(pool, entry, changes)
-        self._keep(changes)
-        return ended
+        return needed
 
-    def names_at(self, pool: str, text: str) -> dict[str, Address]:
-        """Return the backends whose host names have the address `text`, or had it when its drain began."""
-        names = {}
-        for name, entry in self.backends().get(pool, {}).items():
-            if is_name(entry) and self._standings.has(pool, name):
-                present = {facts.address for facts in self._standings.facts(pool, name)}
-                for address in present | self.changes.drained_addresses(pool, name):
-                    if address_text(*address) == text:
-                        names[name] = address
-        return names
-
-    def change_address(self, pool: str, name: str, address: Address, *, drained: bool) -> None:
-        """Begin or end the drain of an address from `names_at`."""
-        assert self._file is not None, "the first configuration is in use"
-        before = self.changes.drained_addresses(pool, name)
-        addresses = before | {address} if drained else before - {address}
-        registered = (pool, name) in self.registered
-        changes = self.changes.with_change(
-            self._file.config, pool, name, weight=None, drained=None, addresses=addresses, registered=registered
-        )
-        self._apply(pool, self.entry(pool, name), changes)
-        self._keep(changes)
-
-    def apply_to(self, pool: str, name: str) -> None:
-        """Apply the live settings of a backend to its standing. Does nothing if the backend is not in use."""
-        entry = self.backends().get(pool, {}).get(name)
-        if entry is not None:
-            # After a reload, the standings may not have this pool yet. The settings of the pool are then applied later.
-            with suppress(UnknownBackendError):
-                self._apply(pool, entry, self.changes)
-
-    def _apply(self, pool: str, entry: Backend, changes: LiveChanges) -> None:
-        layers = Layers(changes, self.everywhere)
-        weight, drained = layers.in_use(pool, entry)
-        keeps = drained and layers.keeps_sessions(pool, entry)
-        self._standings.set_live(pool, entry.name, weight=weight, drained=drained, keeps_sessions=keeps)
-        self._standings.set_drained_addresses(pool, entry.name, changes.drained_addresses(pool, entry.name))
-
-    # ---- inherited drains
+    def _switch_to(self, live: LiveChanges, ended: Iterable[str], places: Iterable[Place]) -> None:
+        for words in ended:
+            log.info(events.LIVE_CHANGE_ENDED, change=words)
+        layers, backends = Layers(live), self.backends()
+        entries = [
+            (pool, backends[pool][name]) for pool, name in dict.fromkeys(places) if name in backends.get(pool, ())
+        ]
+        # Drains come last, so that a pool is never empty in between.
+        for pool, entry in sorted(entries, key=lambda each: not layers.allows_work(*each)):
+            change = live.in_effect.get((pool, entry.name))
+            weight, drained = layers.in_use(pool, entry)
+            keeps = change is not None and change.keep_sessions
+            addresses = frozenset() if change is None else change.drained_addresses
+            with suppress(UnknownBackendError):  # a reload is under way, and applies it afterwards
+                self._standings.set_live(pool, entry.name, weight=weight, drained=drained, keeps_sessions=keeps)
+                self._standings.set_drained_addresses(pool, entry.name, addresses)
+        self._keep(live)
+        for pool in {each.pool for each in inherited_drains.inherited(live)}:
+            self._backend_lost(pool)
 
     def _backend_lost(self, pool: str) -> None:
-        if pool in self.changes.pools_with_inherited_drains:
+        if any(each.pool == pool for each in inherited_drains.inherited(self.changes)):
             # The standings are in the middle of a change.
             asyncio.get_running_loop().call_soon(self._keep_serving, pool)
 
     def _keep_serving(self, pool: str) -> None:
-        changes, ended = self._end_inherited_drains(pool, self.changes)
-        if ended:
-            self._keep(changes)
-
-    def _end_inherited_drains(self, pool: str, changes: LiveChanges) -> tuple[LiveChanges, list[str]]:
-        """End them in the standings if the pool needs their backends. The caller keeps the returned changes."""
-        if pool not in changes.pools_with_inherited_drains or pool not in self.written_pools:
-            return changes, []
-        unusable = self._standings.unusable(pool)
-        kept, ended = inherited_drains.ended_if_needed(changes, self.written(pool), self.everywhere, unusable)
-        for words in ended:
-            log.info(events.LIVE_CHANGE_ENDED, change=words)
-        for name, entry in self.backends().get(pool, {}).items():
-            if kept.changes.get((pool, name)) != changes.changes.get((pool, name)) and self._standings.has(pool, name):
-                self._apply(pool, entry, kept)
-        return kept, ended
+        if pool in self.written_pools:
+            _, needed = inherited_drains.ended_if_needed(
+                self.changes, self.written(pool), self._standings.unusable(pool)
+            )
+            if needed:
+                self._change_to(self.changes)
 
     # ---- what is in use
 
     @property
     def values(self) -> Layers:
-        """The settings that operators made for this balancer and for the whole cluster."""
-        return Layers(self.changes, self.everywhere, self.registered, self.written_pools)
+        return Layers(self.changes, self.registered, self.written_pools)
 
     @property
     def written_pools(self) -> Mapping[str, Pool]:
@@ -427,6 +309,19 @@ class AppliedLiveChanges:
             raise UnknownBackendError(pool, name, backends[pool])
         return backends[pool][name]
 
+    def names_at(self, pool: str, text: str) -> dict[str, Address]:
+        """Return the backends whose host names have the address `text`, or had it when its drain began."""
+        names = {}
+        for name, entry in self.backends().get(pool, {}).items():
+            if is_name(entry) and self._standings.has(pool, name):
+                addresses = {facts.address for facts in self._standings.facts(pool, name)}
+                if change := self.changes.changes.get((pool, name)):
+                    addresses |= change.drained_addresses
+                for address in addresses:
+                    if address_text(*address) == text:
+                        names[name] = address
+        return names
+
     def slots_with_sessions(self) -> frozenset[int]:
         """Return the backends of sticky pools that serve sessions now."""
         sticky = (pool.name for pool in self.written_pools.values() if pool.sticky is not None)
@@ -437,9 +332,11 @@ class AppliedLiveChanges:
         return frozenset(each.slot for each in standings if each.eligible or each.keeps_sessions)
 
     def words(self) -> list[str]:
-        """Return one line of text for each backend with a live setting, for this balancer or for the whole cluster."""
-        wide = () if self.everywhere is None else self.everywhere.words(self.backends())
-        return [*descriptions.words(self.changes, self.written_pools, wall()), *wide]
+        return list(descriptions.words(self.changes, self.written_pools, wall()))
+
+    def problems(self) -> list[Problem]:
+        orphans = () if self._file is None else untold_renames.problems(Site(self.changes, self._file.pools))
+        return [*inherited_drains.problems(self.changes), *orphans]
 
     def saving_notes(self) -> list[str]:
         """Return a warning for the operator who has just changed something, if it is not on disk."""
@@ -449,34 +346,51 @@ class AppliedLiveChanges:
     def overrides(self, plan: LivePlan | None = None) -> list[Override]:
         """Return what differs from the file now, or after `plan`."""
         changes, file = (self.changes, self._file) if plan is None else (plan.kept, PoolTable(plan.file))
-        if file is None:
-            return []
-        wide = () if self.everywhere is None else self.everywhere.overrides(self.backends())
-        scope = () if self.everywhere is None else ("--local",)
-        return [*descriptions.overrides(changes, file.pools, wall(), *scope), *wide]
+        return [] if file is None else list(descriptions.overrides(changes, file.pools, wall()))
 
     # ---- the file
 
     def _keep(self, changes: LiveChanges) -> None:
-        self.changes = changes
+        before = self.changes
+        after = changes if self.is_on_trial else settled(changes)
+        self.changes = before if after == before else after  # others compare by identity
+        self.changed.set()
         # The file stays after the last change has ended, so that no earlier file can take its place.
         if len(changes) or self._saved.content is not None:
-            lasting = self.without_trial(changes)
-            self._saved.save(saved_changes.to_bytes(lasting, None if self._file is None else self._file.inventory))
+            self._saved.save(saved_changes.to_bytes(self.without_trial(self.changes)))
+        if self._copy_of_cluster is not None and self._saved.survives_reboot:
+            self._copy_of_cluster.save(None)
+        if before.restrictions(0.0) != self.changes.restrictions(0.0):
+            self._restrictions_changed()
 
     def _read(self, pools: Sequence[Pool]) -> LiveChanges:
-        if self._saved.content is None:
-            return LiveChanges()
+        """A file that cannot be read is kept under another name."""
+        live, is_converted = LiveChanges(), False
+        file = self._saved
         try:
-            return old_formats.live_changes(self._saved.content, pools)
+            if file.content is not None:
+                live = old_formats.live_changes(file.content, pools)
+                is_converted = version_of(file.content) == saved_changes.VERSION
         except UnreadableJsonError as error:
-            kept_as = str(self._saved.set_aside())
-            log.warning(events.LIVE_CHANGES_UNREADABLE, path=str(self._saved.path), error=str(error), kept_as=kept_as)
-            return LiveChanges()
+            _set_aside(file, error)
+        copy = self._copy_of_cluster
+        if copy is None:
+            return live.with_shared((), 0)
+        try:
+            return (
+                live if is_converted or copy.content is None else old_formats.with_copy_of_cluster(live, copy.content)
+            )
+        except UnreadableJsonError as error:
+            _set_aside(copy, error)
+            return live
 
 
-def _further(file: Config, extended: Config) -> frozenset[tuple[str, str]]:
-    """Return the pool and name of each backend that is in `extended`, but not in `file`. O(backends)."""
+def _set_aside(file: SavedFile, error: UnreadableJsonError) -> None:
+    log.warning(events.LIVE_CHANGES_UNREADABLE, path=str(file.path), error=str(error), kept_as=str(file.set_aside()))
+
+
+def _further(file: Config, extended: Config) -> frozenset[Place]:
+    """Return the backends that are in `extended`, but not in `file`. O(backends)."""
     if extended is file:
         return frozenset()
     own = {(pool.name, backend.name) for pool in file.pools for backend in pool.backends}

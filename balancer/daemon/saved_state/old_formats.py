@@ -6,8 +6,9 @@
 | 0.6.0 | A second directory, with the uid in its name, has copies. An empty file marks a deletion. |
 | up to 0.6.0 | A finished deployment is a set of marked changes and added backends. |
 | up to 0.7.0 | The record of a deployment lacks the entries of the file. |
-| up to 0.8.0 | The live changes have no inventory, and the deployments of a cluster have no marks. |
+| up to 0.8.0 | The deployments of a cluster have no marks. |
 | 0.9.0 | The record of a deployment also lists the entries of the file that serve beside it. |
+| up to 0.9.0 | Drains and weights have no order, and those of the cluster have a file of their own. |
 
 Invariant: this module converts in memory and writes nothing. The first save of the daemon in charge has today's format.
 """
@@ -15,39 +16,60 @@ Invariant: this module converts in memory and writes nothing. The first save of 
 import glob
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import product
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
 from balancer.config import model
-from balancer.config.model.containers import SUFFIX
-from balancer.config.renames import Address, Hosts, Renames, address_of, inventory_of, resolved
+from balancer.config.renames import Address, address_of
+from balancer.daemon.overrides.backend_change import LiveChange
+from balancer.daemon.overrides.decisions import Decision
 from balancer.daemon.overrides.deployed import Deployed, addresses_of, named_by, regular
+from balancer.daemon.overrides.deployment import Deployment
 from balancer.daemon.overrides.live_changes import LiveChanges
+from balancer.daemon.overrides.shared_values import Change, decisions_in, key_of
 from balancer.daemon.overrides.stored_deployment import Mark
 from balancer.daemon.saved_state import saved_changes
-from balancer.daemon.saved_state.saved_json import decode, version_of
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode, version_of
 
 TOMBSTONE = "live-changes.deleted"  # its time says when the last live change ended
 LEFTOVERS = (TOMBSTONE, "not-restored")
-_FIRST_VERSION = 1  # of the live changes
 
 
-class _Marked(msgspec.Struct, frozen=True):
+class _Change(LiveChange, frozen=True, kw_only=True):
+    written: bool = False
+    expires: float | None = None
+    has_moved: bool = False
+    replaced: bool = False  # version 1
+
+
+class _Added(msgspec.Struct, frozen=True):
     pool: str
     entry: model.Backend
-    replaced: bool = False
-    deployed: bool = False
+    deployed: bool = False  # version 1
 
 
-class _Marks(msgspec.Struct, frozen=True):
-    """What version 1 of the live changes has beyond today's."""
+class _Saved(msgspec.Struct, frozen=True):
+    """Versions 1 and 2 of the live changes."""
 
-    changes: tuple[_Marked, ...]
-    added: tuple[_Marked, ...]
-    beside: dict[str, tuple[Address, ...]] = {}
+    changes: tuple[_Change, ...]
+    added: tuple[_Added, ...]
+    deployments: tuple[Deployment, ...] = ()
+    deployed: tuple[Deployed, ...] = ()
+    beside: dict[str, tuple[Address, ...]] = {}  # version 1
+
+
+class _SharedChange(msgspec.Struct, frozen=True):
+    pool: str
+    name: str
+    change: Change
+
+
+class _SavedShared(msgspec.Struct, frozen=True):
+    changes: tuple[_SharedChange, ...]
+    cluster: int = 0
 
 
 def copies_beside(default: Path) -> list[Path]:
@@ -66,40 +88,48 @@ def marks_of(deployed_pools: Iterable[str], now: float) -> dict[str, Mark]:
 
 def live_changes(data: bytes, file: Sequence[model.Pool] = ()) -> LiveChanges:
     """Read any version. Raises UnreadableJsonError. `file` supplies what was not saved. Call `carried_to` next."""
-    if version_of(data) != _FIRST_VERSION:
+    version = version_of(data)
+    if version not in (1, 2):
         return saved_changes.from_bytes(data)
-    live = saved_changes.from_bytes(data, _FIRST_VERSION)
-    marks = decode(data, _Marks, _FIRST_VERSION)
-    pools = {pool.name: pool for pool in file}
-    deployed = (_without(record, marks.beside.get(record.pool, ())) for record in live.deployed.values())
-    records = (*_records_from(marks, pools), *deployed)
-    unmarked = {(each.pool, each.entry.name) for each in marks.changes if not (each.replaced or each.deployed)}
-    return replace(
-        live,
-        deployed={each.pool: _completed(each, pools.get(each.pool)) for each in records},
-        added={(each.pool, each.entry.name): each.entry for each in marks.added if not each.deployed},
-        changes={place: change for place, change in live.changes.items() if place in unmarked},
+    saved = decode(data, _Saved, version)
+    records = saved.deployed
+    if version == 1:
+        pools = {pool.name: pool for pool in file}
+        deployed = (_without(record, saved.beside.get(record.pool, ())) for record in records)
+        records = tuple(_completed(each, pools.get(each.pool)) for each in (*_records_from(saved, pools), *deployed))
+    try:
+        decisions = tuple(replace(each, id=f"saved {number}") for number, each in enumerate(_decisions_in(saved)))
+    except ValueError as error:
+        raise UnreadableJsonError(str(error)) from None
+    return LiveChanges(
+        decisions=decisions,
+        deployed={each.pool: each for each in records},
+        deployments={each.pool: each for each in saved.deployments},
     )
 
 
-def guessed_renames(live: LiveChanges, file: model.Config, hosts: Hosts) -> Renames:
-    """Stand in for `saved_changes.renames_since` if `live` has no inventory. O(backends)."""
-    written = [server for server in inventory_of(file).servers if not server[0].endswith(SUFFIX)]
-    sought = {(pool, each) for pool, address in _possibly_new(live, file) for each in resolved(address, hosts)}
-    found = (each for each in written if sought.intersection(product((each[0], None), resolved(each[2], hosts))))
-    return Renames(added=frozenset(server[:2] for server in found))
+def _decisions_in(saved: _Saved) -> Iterator[Decision]:
+    for added in saved.added:
+        if not added.deployed:
+            yield Decision(kind="backend", pool=added.pool, name=added.entry.name, entry=added.entry)
+    for change in saved.changes:
+        for decision in () if change.replaced else change.decisions():
+            yield replace(decision, is_written=change.written, until=change.expires, has_moved=change.has_moved)
 
 
-def _possibly_new(live: LiveChanges, file: model.Config) -> Iterator[tuple[str | None, Address]]:
-    """Yield the pools and addresses where heirs may be. None is any pool."""
-    pools = {pool.name for pool in file.pools}
-    entries = {place: change.entry for place, change in live.changes.items()} | dict(live.added)
-    for (pool, name), entry in entries.items():
-        if not pool.endswith(SUFFIX) and (pool in pools or (pool, name) not in live.added):
-            yield pool if pool in pools else None, address_of(entry)
-    for record in live.deployed.values():
-        if record.pool not in pools and not record.is_absent:
-            yield from product([None], record.file + record.silent)
+def with_copy_of_cluster(live: LiveChanges, data: bytes) -> LiveChanges:
+    """Add the content of cluster-changes.json. Raises UnreadableJsonError.
+
+    The cluster's weight counted before a local one, and either drain was enough. The order keeps that.
+    """
+    saved = decode(data, _SavedShared, 1)
+    shared: list[Decision] = []
+    for each in saved.changes:
+        with suppress(ValueError):  # the cluster cannot have such a key
+            shared += decisions_in(key_of(Decision(kind="drain", pool=each.pool, name=each.name)), each.change)
+    drains = [each for each in shared if each.kind == "drain"]
+    weights = [each for each in shared if each.kind == "weight"]
+    return replace(live, decisions=(*drains, *live.decisions, *weights), cluster=saved.cluster)
 
 
 def _without(record: Deployed, addresses: Sequence[Address]) -> Deployed:
@@ -116,9 +146,9 @@ def _completed(record: Deployed, pool: model.Pool | None) -> Deployed:
     return replace(record, written=tuple(written))
 
 
-def _records_from(marks: _Marks, pools: Mapping[str, model.Pool]) -> Iterator[Deployed]:
-    added = [one for one in marks.added if one.deployed]
-    replaced = [one for one in marks.changes if one.replaced]
+def _records_from(saved: _Saved, pools: Mapping[str, model.Pool]) -> Iterator[Deployed]:
+    added = [one for one in saved.added if one.deployed]
+    replaced = [one for one in saved.changes if one.replaced]
     for name in sorted({one.pool for one in added + replaced}):
         former = tuple(one.entry for one in replaced if one.pool == name)
         written = regular(pools[name].backends) if name in pools else former

@@ -168,16 +168,6 @@ class BackendNames:
         errors = {host: "" if known[host].means else known[host].error for host in hosts}
         return Resolution(addresses, services | errors, version, pools=pools)
 
-    async def addresses_of(
-        self, hosts: Iterable[str], *, timeout: float, fetched: Prefetched | None = None
-    ) -> dict[str, Sequence[str]]:
-        """Return all IP addresses of the names among `hosts`, and remember nothing."""
-        names: dict[str, Sequence[str]] = {host: () for host in hosts if is_name(Backend(name=host, host=host))}
-        if not names:
-            return {}
-        known = await self._look_up_all(names, again=False, keep=False, timeout=timeout, fetched=fetched)
-        return {name: known[name].means for name in names}
-
     def use(self, config: Config, resolution: Resolution) -> None:
         """Record that `config` is in use, with the addresses in `resolution`. O(backends)."""
         self.settings = config.dns

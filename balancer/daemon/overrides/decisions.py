@@ -1,0 +1,86 @@
+"""An operator's decision about one subject. A later decision about the same subject replaces it.
+
+Deployments have records of their own, in `deployed`.
+"""
+
+from typing import Annotated, Literal
+
+import msgspec
+
+from balancer.admin.changes import WEIGHT_MAX
+from balancer.admin.status import address_text, time_text
+from balancer.config.model import Backend
+from balancer.config.renames import Address, Place
+
+type Kind = Literal["backend", "drain", "weight", "block", "maintenance"]
+type _Time = Annotated[float, msgspec.Meta(ge=0, le=1e11)]  # Unix time, which `datetime` can show
+type Subject = tuple[Kind, str, str, Address | None]
+
+
+class Decision(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    kind: Kind
+    pool: str = ""  # "" for a block or maintenance
+    name: str  # of a backend, a network or a route
+    is_on: bool = True  # False ends the earlier decision
+    weight: Annotated[int, msgspec.Meta(ge=0, le=WEIGHT_MAX)] = 1
+    keep_sessions: bool = False
+    address: Address | None = None  # a drain of one address of the backend's host name
+    until: _Time | None = None
+
+    entry: Backend | None = None  # the backend at the time of the decision; None if its writer did not say
+    was: Place | None = None  # its former names
+    is_written: bool = False  # it does not come from the `backends_from` of its pool
+    has_moved: bool = False  # the file has given it another address since
+
+    id: str = ""
+    at: _Time = 0.0  # it orders nothing
+    by: str = ""
+    message: str = ""
+    is_shared: bool = False  # the cluster has it
+    left: frozenset[str] = frozenset()  # the balancers whose files have removed its backend
+    signature: str = ""  # of a backend that is added in the cluster
+
+    def __post_init__(self) -> None:
+        if self.entry is not None and not 0 <= self.entry.weight <= WEIGHT_MAX:  # damaged data
+            raise ValueError(f"a weight is not within 0 to {WEIGHT_MAX}")
+
+    @property
+    def place(self) -> Place:
+        return self.pool, self.name
+
+    @property
+    def subject(self) -> Subject:
+        return self.kind, self.pool, self.name, self.address
+
+    @property
+    def stops_work(self) -> bool:
+        is_drain = self.kind == "drain" and self.address is None
+        return self.is_on and (is_drain or (self.kind == "weight" and not self.weight))
+
+    @property
+    def is_inherited_drain(self) -> bool:
+        return self.has_moved and self.stops_work
+
+    def has_expired(self, now: float) -> bool:
+        return self.until is not None and now >= self.until
+
+    @property
+    def title(self) -> str:
+        if self.pool:
+            return f"pool {self.pool}: backend {self.name}"
+        return f"route {self.name}" if self.kind == "maintenance" else self.name
+
+    def __str__(self) -> str:
+        entry = self.entry
+        match self.kind:
+            case "backend" if entry is not None:
+                return f"added, {address_text(entry.host, entry.port, entry.path)}, weight {entry.weight}"
+            case "drain" if self.address is not None:
+                return f"{address_text(*self.address)} drained"
+            case "drain":
+                return "drained, but sessions stay" if self.keep_sessions else "drained"
+            case "weight":
+                words = f"weight {self.weight}" if self.is_shared else f"live weight {self.weight}"
+                return words if entry is None or entry.weight == self.weight else f"{words} instead of {entry.weight}"
+        words = "blocked" if self.kind == "block" else "in maintenance"
+        return words if self.until is None else f"{words} until {time_text(self.until)}"

@@ -1,0 +1,79 @@
+"""How the cluster's decisions change: by a command, and by what a balancer does on its own. No I/O.
+
+An edit gets the decisions that the cluster has at some places, and returns those that it should have there.
+
+Invariant: upkeep never changes what applies at a balancer that has the subject under the present or the former name.
+"""
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from balancer.daemon.overrides.decisions import Decision
+from balancer.daemon.overrides.live_changes import LiveChanges
+
+ENDED_FOR = 86_400.0  # seconds for which the end of a decision stays, for balancers that are off or cut off
+_CLOCKS_DIFFER = 600.0  # seconds; so a balancer whose clock is ahead ends no block at the others
+
+
+class Write(NamedTuple):
+    """`touched` names the keys to read and to write."""
+
+    touched: Sequence[Decision]
+    edit: Callable[[list[Decision]], list[Decision]]
+
+
+def deciding(live: LiveChanges, decisions: Sequence[Decision]) -> Write:
+    """Store an operator's decisions in place of the earlier ones about their subjects."""
+    new = [
+        replace(each, is_shared=True, until=each.until if each.is_on else each.at + ENDED_FOR, left=frozenset())
+        for each in decisions
+    ]
+    touched = [*new, *(old for each in new for old in live.about(each.subject) if old.is_shared)]
+    subjects = {each.subject for each in touched}
+    return Write(touched, lambda stored: [*(each for each in stored if each.subject not in subjects), *new])
+
+
+def copying(decision: Decision) -> Write:
+    """Bring a known decision to another cluster, unless that has one of its own in force."""
+
+    def edit(stored: list[Decision]) -> list[Decision]:
+        if any(each.subject == decision.subject and each.is_on for each in stored):
+            return stored
+        return [*(each for each in stored if each.subject != decision.subject), decision]
+
+    return Write([decision], edit)
+
+
+def upkeep(live: LiveChanges, own_name: str, balancers: Collection[str], now: float) -> Iterator[Write]:
+    """Yield what this balancer should write. Its file must not be on trial."""
+    shared = [each for each in live.decisions if each.is_shared]
+    last = {live.placed.get(each.id, each).subject: each.id for each in shared}
+    for decision in shared:
+        present = live.placed.get(decision.id, decision)
+        if decision.has_expired(now - _CLOCKS_DIFFER) or last[present.subject] != decision.id:
+            yield _replacing(decision, None)
+        elif decision.id in live.removed or (own_name in decision.left and decision.id not in live.placed):
+            left = decision.left | {own_name}
+            if left.issuperset(balancers):
+                yield _replacing(decision, None)
+            elif left != decision.left:
+                yield _replacing(decision, replace(decision, left=left))
+        elif own_name in decision.left:
+            yield _replacing(decision, replace(decision, left=decision.left - {own_name}))
+        elif present.place not in (decision.place, decision.was):
+            yield _replacing(decision, replace(present, has_moved=False, entry=decision.entry or present.entry))
+
+
+def _replacing(old: Decision, new: Decision | None) -> Write:
+    """Nothing is written if the cluster has changed either subject meanwhile."""
+    touched = [old] if new is None else [old, new]
+    subjects = {each.subject for each in touched}
+
+    def edit(stored: list[Decision]) -> list[Decision]:
+        if [each for each in stored if each.subject in subjects] != [old]:
+            return stored
+        return [each for each in stored if each != old] + touched[1:]
+
+    return Write(touched, edit)
