@@ -55,3 +55,4 @@ class Push(msgspec.Struct, kw_only=True):
     result: Result = "running"
     lines: list[str] = []
     summary: str = ""
+    stored: Version | None = None

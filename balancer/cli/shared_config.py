@@ -42,7 +42,11 @@ _NO_CLUSTER = (
 
 _words = click.argument("words", nargs=-1, metavar="[NAME] [VERSION]")
 _dry_run = click.option("--dry-run", is_flag=True, help="Only let each balancer check it, and show what would change.")
-_force = click.option("--force", is_flag=True, help="Continue even if a pool loses its last usable backend.")
+_force = click.option(
+    "--force",
+    is_flag=True,
+    help="Continue even if a pool loses its last usable backend, or a balancer cannot be asked.",
+)
 
 
 @click.group("config", cls=HintingGroup)

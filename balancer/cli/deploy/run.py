@@ -34,7 +34,7 @@ REQUEST_GRACE = 300.0  # for downloads and uploads, which a client cannot simply
 _PAGE_GRACE = 3.0  # a page that was loaded just before the move asks for its next file within this time
 _RELAYED_LOOK_EVERY = 2.0  # each look at another balancer writes to the cluster
 _DAEMON_PATIENCE = 60.0  # enough for a restart or an upgrade
-_CLUSTER_PATIENCE = 10.0  # enough for an election, and for the lease of a dead balancer to end
+_CLUSTER_PATIENCE = 30.0  # enough for an election, and for a dead balancer to no longer count as stalled
 _LAST_CHECK_PATIENCE = 6.0  # one failed probe must not stop a deployment
 _ALLOW_ABSENT = "If that balancer has no clients and the cluster has a majority, --allow-absent goes ahead without it"
 EXIT_STATUS = {
@@ -161,7 +161,8 @@ class Run:
                 "If no client reaches them either, replace --require-all with --allow-absent"
             )
         if self._options.allow_absent:
-            running = self._daemon.decoded(self._daemon.ask(f"{_path(self._targets[0])}?{RUNNING}"), list[str])
+            answer = self._daemon.ask(f"{_path(self._targets[0])}?{RUNNING}", timeout=_DAEMON_PATIENCE)
+            running = self._daemon.decoded(answer, list[str])
             self._absent = [name for name in others if name not in running]
             others = running
         self._targets += [Target(one.pool, one.addresses, one.checks, name) for name in others for one in self._targets]

@@ -158,8 +158,10 @@ class Deployments:
     async def _other_balancers(self, request: Request, pool: str) -> Response:
         """Without the cluster, nobody knows which members are down. So then all count as running."""
         self._live.written(pool)
+        if self._relay is not None and request.query == RUNNING:
+            await self._relay.nodes.wait_for_stalled()
         status = await self._view.coordination()
-        if status is None:
+        if status is None or self._relay is None:
             return json_response([])
         only_running = request.query == RUNNING and status.reached and status.name in status.balancers
         if only_running and (outside := await self._view.running_outside_cluster()):
@@ -168,7 +170,7 @@ class Deployments:
                 "old servers. `balancer status` at that machine shows the cause; or stop its balancer"
             )
         members = [member.name for member in status.members if status.embedded and not only_running]
-        others = sorted({*status.balancers, *members} - {status.name})
+        others = sorted({*self._relay.nodes.running, *members} - {status.name})
         return json_response(others if others or status.reached else ["(unknown: the cluster does not answer)"])
 
     async def _answer(self, request: Request, pool: str) -> Response:

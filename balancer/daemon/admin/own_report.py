@@ -33,13 +33,15 @@ class OwnReport:
         self._shared = shared
         self._traffic = Lately()
         self._measured_at = -inf
+        self._measured_with: dict[str, int] = {}  # the shared versions
         self._measure = Coalesced(self._measure_now)
         self.paths: Paths = {balancers.PATH: reading(self._balancers)}
 
     async def current(self) -> Report:
         view = self._view
-        if monotonic() >= self._measured_at + MEASURE_EVERY:
+        if monotonic() >= self._measured_at + MEASURE_EVERY or self._shared() != self._measured_with:
             await self._measure()
+        shared = self._measured_with  # a report must not pair a new version with the problems of the old one
         fingerprint = await view.fingerprint.of(view.config)
         traffic, problems = self._traffic, view.problem_view.latest
         named = sorted(f"{each.place}: {each.kind}"[:TEXT_MAX] for each in problems)
@@ -50,7 +52,7 @@ class OwnReport:
             reason=(reason or "")[:TEXT_MAX],
             has_listeners=bool(view.config.listeners),
             fingerprint=fingerprint,
-            shared=self._shared(),
+            shared=shared,
             per_second=_rounded(traffic.per_second),
             errors_per_second=_rounded(traffic.errors / traffic.seconds),
             problems=tuple(named[:PROBLEMS_MAX]),
@@ -60,8 +62,10 @@ class OwnReport:
     async def _measure_now(self) -> None:
         self._measured_at = monotonic()
         self._traffic = await self._view.last_minute()
-        if self._view.problem_view.is_due():
+        shared = self._shared()
+        if self._view.problem_view.is_due() or shared != self._measured_with:
             await self._view.survey()
+        self._measured_with = shared
 
     async def _balancers(self, request: Request) -> Response:
         if self._roster is None:

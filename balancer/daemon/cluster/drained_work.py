@@ -101,6 +101,7 @@ class DrainedWork:
         Call this before `run` ends.
         """
         self._replaced = True
+        self._nodes.expect_successor()
         try:
             async with asyncio.timeout(CLOSE_WITHIN), self._writing:
                 lease = await self._link.client.lease(SUCCESSOR_WITHIN).start()

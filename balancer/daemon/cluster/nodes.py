@@ -2,17 +2,18 @@
 
     /balancer/nodes/NAME  {"version": 1, "release": "0.9.0"}
 
-A balancer that stops gives its lease back. This deletes its key, and the other balancers notice the deletion within
-milliseconds. If a balancer dies or loses the cluster, its key is deleted when its lease ends, within TTL. If the
-cluster elects a new leader, the TTL of every lease starts again. In this case, the deletion takes TTL plus the time of
-the election. A balancer that has lost the cluster notices this before its key is deleted: `lease` becomes None.
+A balancer that stops writes `"stops": true` and gives its lease back, which deletes its key. If it dies, stalls or
+loses the cluster, the key ends with the lease: within TTL, plus the time of an election. A balancer that has lost the
+cluster notices this before its key is deleted: `lease` becomes None.
 
-An etcd grants leases of at least 1.5 times its election timeout. This minimum may be longer than TTL.
+Invariant: a lease that ends does not show that a balancer has stopped. Its workers may well serve clients. So commands
+that must reach all balancers use `running`, and not `live`.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Collection
+from contextlib import suppress
 from typing import Annotated
 
 import msgspec
@@ -21,9 +22,10 @@ from balancer import __version__
 from balancer.client.errors import LeaseLostError
 from balancer.client.kv import get, missing, modified_at, put
 from balancer.client.lease import Lease
+from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse, TxnResponse
 from balancer.daemon.cluster.key_mirror import KeyMirror
-from balancer.daemon.cluster.link import NODE_PART, ClusterLink, Reached
+from balancer.daemon.cluster.link import CLOSE_WITHIN, NODE_PART, ClusterLink, Reached
 from balancer.daemon.cluster.report import TEXT_MAX
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.telemetry import events
@@ -37,6 +39,9 @@ TTL = 2.0
 
 The TTL is short, so that other balancers can soon take over the duties of a dead balancer.
 """
+
+STALL_MAX = 15.0
+"""A balancer whose key has ended without notice counts as running for this many seconds."""
 
 NODES_MAX = 256
 """The maximum number of balancers in `live`. Clusters are expected to have far fewer."""
@@ -60,6 +65,7 @@ class _Value(msgspec.Struct, frozen=True, kw_only=True):
 
     version: int = VERSION
     release: Annotated[str, msgspec.Meta(max_length=TEXT_MAX)] = ""
+    stops: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class Nodes:
@@ -73,7 +79,9 @@ class Nodes:
         self._link = link
         self._key = f"{PREFIX}{link.name}"
         self._balancers = KeyMirror(PREFIX, "nodes", str, _value_of, changed=self._report, most=NODES_MAX)
-        self._logged_as_live: set[str] = set()
+        self._last_values: dict[str, _Value] = {}  # of the live balancers
+        self._stalled: dict[str, asyncio.TimerHandle] = {}  # each with the end of its STALL_MAX
+        self._has_successor = False
         # What this balancer knows about its own key:
         self._lease: Lease | None = None
         self._own_leases: deque[int] = deque(maxlen=_OWN_LEASES)
@@ -88,9 +96,24 @@ class Nodes:
         """The names of all balancers that are alive, or the last known names while the cluster does not answer."""
         return self._balancers.values.keys()
 
+    @property
+    def running(self) -> set[str]:
+        """The live balancers, and those that may only be stalled."""
+        return {*self.live, *self._stalled}
+
+    async def wait_for_stalled(self) -> None:
+        """Wait until the balancers that are stalled now have returned, or no longer count as running."""
+        waiting = set(self._stalled.values())
+        while not waiting.isdisjoint(self._stalled.values()):
+            await asyncio.sleep(NAME_LOOK)
+
+    def expect_successor(self) -> None:
+        """In an upgrade, the balancer does not stop, although this process gives up the key."""
+        self._has_successor = True
+
     def release_of(self, name: str) -> str:
         """Return the version of a balancer in `live`."""
-        return self._balancers.values[name]
+        return self._balancers.values[name].release
 
     @property
     def lease(self) -> Lease | None:
@@ -128,10 +151,19 @@ class Nodes:
             # key is never missing.
             raise
         except BaseException:
-            await lease.give_up()
+            await self._leave(lease)
             raise
         finally:
             self._lease = None
+
+    async def _leave(self, lease: Lease) -> None:
+        if self.lease is not None and not self._has_successor:
+            self._lease = None
+            last = put(self._key, msgspec.json.encode(_Value(release=__version__, stops=True)), lease=lease)
+            with suppress(CoordinationError, TimeoutError):  # then the others wait for STALL_MAX
+                async with asyncio.timeout(CLOSE_WITHIN / 2):
+                    await self._link.client.txn([modified_at(self._key, self._written)], then=[last])
+        await lease.give_up()
 
     async def _enter(self, lease: Lease, reached: Reached) -> None:
         """Write the key of this balancer. If another process uses this name, wait until the name is free."""
@@ -191,23 +223,27 @@ class Nodes:
 
     def _report(self, names: Collection[str]) -> None:
         for name in names:
-            if name not in self.live:
-                self._logged_as_live.discard(name)
-                log.info(events.NODE_LEFT, node=name)
-            elif name not in self._logged_as_live:  # otherwise, only its value has changed
-                self._logged_as_live.add(name)
-                log.info(events.NODE_JOINED, node=name)
+            before = self._last_values.pop(name, None)
+            if name in self.live:
+                self._last_values[name] = self._balancers.values[name]
+                if timer := self._stalled.pop(name, None):
+                    timer.cancel()
+                if before is None:
+                    log.info(events.NODE_JOINED, node=name)
+                continue
+            log.info(events.NODE_LEFT, node=name)
+            if before is not None and before.stops is not True and len(self._stalled) < NODES_MAX:
+                self._stalled[name] = asyncio.get_running_loop().call_later(STALL_MAX, self._stalled.pop, name)
 
 
-def _value_of(_name: str, value: bytes) -> str:
-    """Check the value of a balancer's key, and return its release."""
+def _value_of(_name: str, value: bytes) -> _Value:
     try:
         found = msgspec.json.decode(value, type=_Value)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise UnreadableJsonError(str(error)) from None
     if found.version != VERSION:
         raise UnreadableJsonError(f"version {found.version}; this balancer reads version {VERSION}")
-    return found.release
+    return found
 
 
 def _only(answer: TxnResponse) -> KeyValue | None:

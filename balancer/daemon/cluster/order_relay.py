@@ -3,7 +3,7 @@
     /balancer/deploy/orders/NAME/ID  {"version": 1, "pool": "web", "order": "...", "sent": 1.7e9, "signature": "..."}
     /balancer/deploy/answers/ID      {"version": 1, "answer": {"status": 200, "body": "..."}, "signature": "..."}
 
-The sender deletes both keys, and its lease does so if it dies.
+Both keys end with a lease of their own. The lease of the sender's presence would not survive a short stall.
 
 Invariant: a balancer obeys only fresh orders that are signed with its admin token, and none if it has no token. So the
 right to write keys does not become the right to choose its backends. An order's signature covers the one write that
@@ -13,7 +13,6 @@ stores it, so a copy is invalid. Answers are signed too.
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -26,7 +25,7 @@ from balancer.clock import wall
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse
 from balancer.daemon.cluster.link import ClusterLink, Reached
-from balancer.daemon.cluster.nodes import Nodes
+from balancer.daemon.cluster.nodes import STALL_MAX, Nodes
 from balancer.daemon.cluster.signed_keys import matches, sign
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
@@ -37,7 +36,6 @@ VERSION: Final = 1
 ANSWER_WITHIN: Final = 25.0  # seconds; an order may probe servers and read the file
 FRESH: Final = 120.0  # seconds; clocks may differ by almost this much
 _LOOK_EVERY: Final = 0.05
-_CLEAN_UP_WITHIN: Final = 2.0
 _NOT_SIGNED: Final = Relayed(
     409,
     "the order or its answer has no valid signature; all balancers need `admin.token_file` with the same token, "
@@ -68,7 +66,7 @@ class OrderRelay:
 
     def __init__(self, link: ClusterLink, nodes: Nodes) -> None:
         self._link = link
-        self._nodes = nodes
+        self.nodes = nodes
         self._prefix = f"{ORDERS}{link.name}/"
         self._arrived = asyncio.Event()
         self.obey_pushes: Callable[[str], Awaitable[Relayed]] | None = None
@@ -78,10 +76,9 @@ class OrderRelay:
         self._tokens = tokens
 
     async def send(self, balancer: str, pool: str, order: str, *, is_patient: bool = True) -> Relayed:
-        """Raises OutOfReachError. A patient sender still waits when the receiver has left, as it does in an upgrade."""
-        lease = self._nodes.lease
+        """Raises OutOfReachError. A patient sender still waits when the receiver has stopped, as for a restart."""
         not_reached = OutOfReachError(f"balancer {balancer} is not reached through the cluster")
-        if lease is None or balancer not in self._nodes.live:
+        if balancer not in self.nodes.running:
             raise not_reached
         token = (await self._tokens()).full
         if not token:
@@ -90,22 +87,20 @@ class OrderRelay:
         name = secrets.token_hex(8)
         key = f"{ORDERS}{balancer}/{name}".encode()
         try:
-            async with asyncio.timeout(ANSWER_WITHIN):
+            async with client.lease(STALL_MAX) as lease, lease.while_held(), asyncio.timeout(ANSWER_WITHIN):
                 await self._store(key, _Envelope(pool, order, wall()), token, lease.id)
                 while (answer := await client.get(ANSWERS + name, serializable=True)) is None:
-                    if not is_patient and balancer not in self._nodes.live:
+                    if not is_patient and balancer not in self.nodes.running:
                         raise not_reached
                     await asyncio.sleep(_LOOK_EVERY)
             reply = decode(answer.value, _Reply, VERSION)
             return reply.answer if matches(reply.signature, sign(token, key, reply.answer)) else _NOT_SIGNED
-        except (TimeoutError, CoordinationError, UnreadableJsonError) as error:
-            reason = str(error) or "it may need `balancer upgrade`"
-            raise OutOfReachError(f"balancer {balancer} does not answer: {reason}") from None
-        finally:
-            with suppress(TimeoutError, CoordinationError):  # without a cluster, the lease ends and takes the keys
-                async with asyncio.timeout(_CLEAN_UP_WITHIN):
-                    await client.delete(key)
-                    await client.delete(ANSWERS + name)
+        except TimeoutError:
+            raise OutOfReachError(f"balancer {balancer} does not answer within {ANSWER_WITHIN:g} s") from None
+        except CoordinationError as error:
+            raise OutOfReachError(f"{not_reached}: {error}") from None
+        except UnreadableJsonError as error:
+            raise OutOfReachError(f"the answer of balancer {balancer} cannot be read: {error}") from None
 
     async def _store(self, key: bytes, envelope: _Envelope, token: str, lease: int) -> None:
         """The key is created empty, because the signature needs its revision. The order is its version 2."""

@@ -20,7 +20,7 @@ from balancer.transport.probes.probe import Target, Tls, probe
 
 _BACKENDS_MAX: Final = 32  # of one pool; those that are not known to fail come first
 _POOLS_AT_ONCE: Final = 8
-_AGAIN_AFTER: Final = 0.5  # seconds; one failed probe may be an accident
+_AGAIN_AFTER: Final = 0.5  # seconds; one failed probe may be an accident, or a stall of this process
 _CONNECTS: Final = HealthCheck(type="tcp", tls=None)
 
 
@@ -75,11 +75,11 @@ class LostPools:
         for start in range(0, len(changed), _POOLS_AT_ONCE):
             names = changed[start : start + _POOLS_AT_ONCE]
             failures = await asyncio.gather(*(_lasting_failure(after.pools[name].probes) for name in names))
-            for name, failure in zip(names, failures, strict=True):
-                if not failure:
-                    continue
-                text = f"pool {name} has no usable backend: {failure}"
-                if not await _failure(_former_probes(name, before, after.config)):
+            failed = {name: failure for name, failure in zip(names, failures, strict=True) if failure}
+            earlier = (_lasting_failure(_former_probes(name, before, after.config)) for name in failed)
+            for name, was_down in zip(failed, await asyncio.gather(*earlier), strict=True):
+                text = f"pool {name} has no usable backend: {failed[name]}"
+                if not was_down:
                     return [text], unusable  # requests fail, so the rollback must not wait for more probes
                 unusable.append(text)
         return [], unusable
@@ -105,8 +105,9 @@ def _routed(config: Config, routes: tuple[Route, ...] = (), listeners: tuple[Lis
 
 
 async def _lasting_failure(probes: Sequence[_Probe]) -> str:
-    if not await _failure(probes):
-        return ""
+    failure = await _failure(probes)
+    if not failure or not probes:
+        return failure
     await asyncio.sleep(_AGAIN_AFTER)
     return await _failure(probes)
 

@@ -3,7 +3,6 @@
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Final
 from urllib.parse import parse_qsl
 
@@ -38,6 +37,7 @@ log = get_logger()
 _READ_WITHIN: Final = 3.0  # seconds; then the saved version is shown
 _VERDICT_WITHIN: Final = 900.0  # as long as `balancer reload` waits
 _LOOK_EVERY: Final = 0.05
+_SEND_ATTEMPTS: Final = 3  # a stall or an election can spoil one, and a repeated order does no harm
 _PUSHES_KEPT: Final = 8  # finished ones, whose commands may not have read the result yet
 
 
@@ -48,12 +48,19 @@ class SharedConfigRequests:
         self.follower = follower
         self._link = cluster.link
         self._relay = cluster.orders
+        self._nodes = cluster.nodes
         self._reports = cluster.reports
         self._tokens = tokens
         self._stored = StoredVersions(cluster.link.client)
         self._participant = Participant(follower, self._stored, tokens)
         self._relay.obey_pushes = self._participant.obey
-        self._balancers = Balancers(live=cluster.reports.of_live, missing=cluster.roster.missing, ask=self._ask)
+        self._balancers = Balancers(
+            running=lambda: cluster.nodes.running,
+            reports=cluster.reports.of_live,
+            missing=cluster.roster.missing,
+            unreached=cluster.survey.listening_without_balancer,
+            ask=self._ask,
+        )
         self._rollouts: dict[str, Rollout] = {}
         self._task: asyncio.Task[None] | None = None
         self.paths: Paths = {
@@ -131,7 +138,7 @@ class SharedConfigRequests:
             raise RefusedChangeError("versions are signed; set `admin.token_file`, with one token at all balancers")
         if wanted.restores:
             wanted = replace(wanted, text=(await self._version(wanted.name, wanted.restores)).text)
-        if self._link.name not in self._reports.of_live():
+        if self._link.name not in self._nodes.running:
             raise OutOfReachError("this balancer does not reach its cluster; see `balancer cluster status`")
         if self._task is not None and not self._task.done():
             raise RefusedChangeError("another push is running; try again when it has ended")
@@ -158,30 +165,26 @@ class SharedConfigRequests:
         return rollout
 
     async def _ask(self, balancer: str, order: Order) -> Verdict | None:
-        """The relay would wait long for a balancer that has died."""
-        asking = asyncio.create_task(self._final_verdict(balancer, order))
-        try:
-            while not asking.done() and balancer in self._reports.of_live():
-                await asyncio.wait([asking], timeout=_LOOK_EVERY)
-            return asking.result() if asking.done() else None
-        finally:
-            asking.cancel()
+        failures = 0
+        deadline = monotonic() + _VERDICT_WITHIN
+        while balancer in self._nodes.running:
+            try:
+                verdict = await self._ask_once(balancer, order)
+            except OutOfReachError as error:
+                failures += 1
+                verdict = Verdict(is_pending=failures < _SEND_ATTEMPTS, problems=[str(error)])
+            else:
+                failures = 0
+            if not verdict.is_pending:
+                return verdict
+            if monotonic() > deadline:
+                return Verdict(problems=[f"it has not finished within {_VERDICT_WITHIN:g} s"])
+        return None
 
-    async def _final_verdict(self, balancer: str, order: Order) -> Verdict:
-        ask = self._participant.verdict if balancer == self._link.name else partial(self._relayed, balancer)
-        try:
-            async with asyncio.timeout(_VERDICT_WITHIN):
-                while (verdict := await ask(order)).is_pending:
-                    pass  # the balancer has waited before it answered
-        except TimeoutError:
-            return Verdict(problems=[f"it has not finished within {_VERDICT_WITHIN:g} s"])
-        return verdict
-
-    async def _relayed(self, balancer: str, order: Order) -> Verdict:
-        try:
-            answer = await self._relay.send(balancer, SHARED_CONFIG, msgspec.json.encode(order).decode())
-        except OutOfReachError as error:
-            return Verdict(problems=[str(error)])
+    async def _ask_once(self, balancer: str, order: Order) -> Verdict:
+        if balancer == self._link.name:
+            return await self._participant.verdict(order)
+        answer = await self._relay.send(balancer, SHARED_CONFIG, msgspec.json.encode(order).decode(), is_patient=False)
         if answer.status == 200:
             return unseal(answer.body, (await self._tokens()).full or "")
         report = self._reports.of_live().get(balancer)

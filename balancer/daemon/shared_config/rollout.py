@@ -4,10 +4,11 @@ The daemon runs it, so a killed command interrupts nothing. If the daemon dies, 
 balancer rolls back by itself (see `follower`).
 
 Invariant: a text becomes current only after each balancer that includes it has used it, or was named as not running.
+A stalled balancer is waited for. A text that none has checked is stored only if all have said that they do not use it.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -18,6 +19,7 @@ from balancer.client.coordination import Coordination
 from balancer.clock import wall
 from balancer.cluster.store.errors import CoordinationError
 from balancer.config.model.config import SCHEME
+from balancer.daemon.cluster.nodes import STALL_MAX
 from balancer.daemon.cluster.report import Report
 from balancer.daemon.loading.saved_shared import Copy
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
@@ -25,17 +27,20 @@ from balancer.daemon.shared_config.orders import Order, Verdict
 from balancer.daemon.shared_config.stored_versions import NAMES_MAX, StoredVersions, digest_of, history_in
 from balancer.errors import BalancerError
 
-TTL: Final = 10.0  # seconds after the death of this daemon until the others roll back
 _CLUSTER_WITHIN: Final = 10.0
 _SETTLED_WITHIN: Final = 60.0
+_REPORTED_WITHIN: Final = 5.0
+_LOOK_EVERY: Final = 0.1
 
 
 @dataclass(frozen=True, kw_only=True)
 class Balancers:
-    """`ask` returns a final verdict, or None if the balancer has left."""
+    """`unreached` lists those that run outside the cluster. `ask` returns None if the balancer has stopped."""
 
-    live: Callable[[], Mapping[str, Report]]
+    running: Callable[[], Collection[str]]
+    reports: Callable[[], Mapping[str, Report]]
     missing: Callable[[], Awaitable[Sequence[str]]]
+    unreached: Callable[[], Awaitable[Sequence[str]]]
     ask: Callable[[str, Order], Awaitable[Verdict | None]]
 
 
@@ -70,10 +75,11 @@ class Rollout:
         if unsettled:
             self._end("incomplete", f"{outcome}, but it was not seen in use at {', '.join(unsettled)}")
         else:
+            await self._until_reported()
             self._end("done", f"{outcome}, and in use at {', '.join(sorted(self._tried))}" if self._tried else outcome)
 
     async def _under_lease(self, token: str) -> str:
-        lease = await self._client.lease(TTL).start(timeout=_CLUSTER_WITHIN)
+        lease = await self._client.lease(STALL_MAX).start(timeout=_CLUSTER_WITHIN)
         try:
             async with lease.while_held():
                 revision = await self._stored.begin_push(self._request.text, lease.id)
@@ -97,13 +103,12 @@ class Rollout:
 
     async def _check(self, order: Order) -> list[str]:
         """Return the balancers that include the name. The one with the least traffic comes first, such as a standby."""
-        reports, verdicts, absent = await self._ask_all(order)
+        verdicts = await self._ask_all(order)
+        absent = sorted(set(await self._balancers.missing()) - verdicts.keys())
         users, refusing = [], []
         described: Sequence[str] = ()
-        for name, verdict in verdicts.items():
-            if verdict is None:
-                absent.add(name)
-            elif not verdict.includes:
+        for name, verdict in sorted(verdicts.items()):
+            if not verdict.includes:
                 self._say(name, f"does not include {self._title}")
             elif verdict.problems:
                 refusing.append(name)
@@ -114,42 +119,56 @@ class Rollout:
                     described = verdict.changes
                     self._say(name, *verdict.changes)
                 self._say(name, *verdict.warnings, "check passed")
-        for name in sorted(absent):
+        for name in absent:
             self._say(name, "is not running; it takes the current version when it returns")
         if refusing:
             raise _StoppedError(f"refused by {', '.join(refusing)}")
+        reports = self._balancers.reports()
         if not users:
-            self._allow_unused({name for report in reports.values() for name in report.shared})
-        return sorted(users, key=lambda name: (reports[name].per_second, name))
+            self._allow_unused({name for report in reports.values() for name in report.shared}, absent)
+        return sorted(users, key=lambda name: reports[name].per_second if name in reports else 0.0)
 
-    async def _ask_all(self, order: Order) -> tuple[dict[str, Report], dict[str, Verdict | None], set[str]]:
-        """Return the reports, the verdicts, and the missing balancers. One that joins meanwhile is asked too, because
-        it would otherwise be in none of these.
-        """
-        live: dict[str, Report] = {}
-        verdicts: dict[str, Verdict | None] = {}
+    async def _ask_all(self, order: Order) -> dict[str, Verdict]:
+        """Return the verdict of each running balancer, also of one that joins meanwhile."""
+        verdicts: dict[str, Verdict] = {}
+        now = asyncio.get_running_loop().time
+        patient_until = now() + STALL_MAX
         while True:
-            missing = await self._balancers.missing()
-            new = {name: report for name, report in self._balancers.live().items() if name not in live}
-            if not new:
-                return live, verdicts, set(missing)
-            live |= new
-            answers = await asyncio.gather(*(self._balancers.ask(name, order) for name in new))
-            verdicts.update(zip(new, answers, strict=True))
+            self._stop_if_cancelled()
+            unreached = ", ".join(name for name in await self._balancers.unreached() if name not in verdicts)
+            if new := [name for name in self._balancers.running() if name not in verdicts]:
+                answers = await asyncio.gather(*(self._balancers.ask(name, order) for name in new))
+                verdicts |= {name: answer for name, answer in zip(new, answers, strict=True) if answer is not None}
+            elif not unreached or self._request.force:
+                return verdicts
+            elif now() < patient_until:
+                await asyncio.sleep(5 * _LOOK_EVERY)
+            else:
+                raise _StoppedError(
+                    f"running, but not reached through the cluster: {unreached}. `balancer status` at that machine "
+                    "shows the cause; or stop its balancer, or add --force"
+                )
 
-    def _allow_unused(self, others: set[str]) -> None:
-        """A file such as site-new.yaml must not silently become a second name."""
+    def _allow_unused(self, others: set[str], absent: Sequence[str]) -> None:
+        """The first version precedes the `include`. But a file such as site-new.yaml must not become a second name."""
         others.discard(self._request.name)
         if others and not self._request.may_be_unused:
             raise _StoppedError(
                 f"the balancers include {', '.join(sorted(others))}, and none includes {self._request.name}; "
                 "choose the name with --name"
             )
+        if absent and not self._request.force:
+            raise _StoppedError(
+                f"no running balancer includes {self._title}, so none can check it; "
+                f"start {', '.join(absent)}, or add --force"
+            )
         self.push.lines.append(f"no running balancer includes {self._title}, so only its syntax was checked")
 
     async def _try_at(self, balancer: str, order: Order) -> None:
         self._tried.append(balancer)
-        verdict = await self._balancers.ask(balancer, order) or Verdict(problems=["it has left the cluster"])
+        verdict = await self._balancers.ask(balancer, order) or Verdict(
+            problems=["it has stopped, or has lost the cluster"]
+        )
         self._say(balancer, *verdict.problems, *verdict.warnings)
         if verdict.problems:
             raise _StoppedError(f"failed at {balancer}")
@@ -175,6 +194,7 @@ class Rollout:
         if not await self._stored.commit(request.name, history, request.text, token, previous):
             self._is_committing = False
             raise _StoppedError("another client has written its key meanwhile")
+        self.push.stored = history[-1]
         return f"version {history[-1].number} of {request.name} is {'stored' if is_new else 'unchanged'}"
 
     async def _end_without_version(self, reason: str) -> None:
@@ -202,6 +222,17 @@ class Rollout:
                 order = Order("settle", self._request.name, (await self._stored.snapshot()).revision)
                 await asyncio.gather(*(settle(balancer, order) for balancer in self._tried))
         return sorted(unsettled)
+
+    async def _until_reported(self) -> None:
+        """Wait until `balancer status --cluster` shows the new version."""
+        stored = self.push.stored
+        if stored is None:
+            return
+        for _ in range(round(_REPORTED_WITHIN / _LOOK_EVERY)):
+            reports = (report for name, report in self._balancers.reports().items() if name in self._tried)
+            if all(report.shared.get(self._request.name) == stored.number for report in reports):
+                return
+            await asyncio.sleep(_LOOK_EVERY)
 
     def _stop_if_cancelled(self) -> None:
         if self.is_cancelled:

@@ -1,6 +1,5 @@
 """`balancer config` with three real balancers, in an embedded cluster and with an etcd."""
 
-import asyncio
 import json
 import subprocess
 import sys
@@ -15,13 +14,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from balancer.admin.shared_config import Push, PushRequest
 from balancer.cli import shared_config
-from balancer.client import coordination
 from balancer.client.blocking import Coordination
-from balancer.daemon.cluster.report import Report
-from balancer.daemon.shared_config.orders import Verdict
-from balancer.daemon.shared_config.rollout import Balancers, Rollout
 from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, merged
 from tests.support.daemons.daemon import wait_until
@@ -137,6 +131,7 @@ def running(origin, tmp_path_factory) -> Iterator[Sharing]:
         made.until_all_report()
         made.before_first_push = [made.admin("n2", "/readyz"), made.words(), made.kinds("n2")]
         made.must_push("first")
+        made.after_first_push = made.admin("n1", "/api/v1/cluster/balancers")[1]
         assert wait_until(lambda: made.words() == {"first"}, PATIENCE)
         yield made
 
@@ -154,6 +149,7 @@ def test_a_balancer_without_a_version_serves_nothing_and_is_not_ready(three):
     assert (status, words) == (503, {""})
     assert "no version of cluster:site" in text
     assert "shared_config_missing" in kinds
+    assert "shared_config_missing" not in three.after_first_push
     assert [three.admin(name, "/readyz")[0] for name in NAMES] == [200] * 3
     assert not any(kind.startswith("shared_config") for kind in three.kinds("n2"))
 
@@ -371,30 +367,6 @@ def test_a_balancer_that_returns_and_refuses_the_version_is_a_problem_until_it_i
     assert three.command("reload", at="n3").returncode == 0
     assert three.words() == {"later"}
     assert wait_until(lambda: "shared_config_behind" not in three.kinds("n3"), PATIENCE)
-
-
-def test_a_balancer_that_returns_during_the_dry_runs_is_asked_too(three):
-    """An upgrade takes a balancer out of the cluster for a second. Scripted balancers hit that moment."""
-    live = {"steady": Report(release="1.0")}
-
-    async def missing():
-        return [] if "upgraded" in live else ["upgraded"]
-
-    async def ask(name, _order):
-        live["upgraded"] = Report(release="1.0")
-        return Verdict(problems=["a file is missing"] if name == "upgraded" else [])
-
-    async def push():
-        balancers = Balancers(live=live.copy, missing=missing, ask=ask)
-        request = PushRequest(name="other", text="routes: []", dry_run=True)
-        async with coordination.Coordination(
-            f"http://127.0.0.1:{three.clients['n1']}", user="root", password=three.token.read_text()
-        ) as client:
-            rollout = Rollout(Push(id="1"), request, client, balancers, None)
-            await rollout.run(TOKEN)
-        return rollout.push
-
-    assert asyncio.run(push()).summary == "refused by upgraded; nothing was changed"
 
 
 def test_the_version_survives_an_upgrade_and_a_reload_cannot_lose_it(three):

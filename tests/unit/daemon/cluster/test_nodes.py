@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from balancer import __version__
 from balancer.client import Coordination
 from balancer.daemon.cluster.link import START_WITHIN
-from balancer.daemon.cluster.nodes import NAME_PATIENCE, NODES_MAX, PREFIX, TTL, Nodes
+from balancer.daemon.cluster.nodes import NAME_PATIENCE, NODES_MAX, PREFIX, STALL_MAX, TTL, Nodes
 from balancer.telemetry import events
 from tests.support.running.virtual_loop import loop_time
 from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, run, until
@@ -62,6 +62,25 @@ def test_balancers_know_each_other_until_they_stop() -> None:
             began = loop_time()
             await third.end()
             assert await until(lambda: first.sees("n1", "n2") and second.sees("n1", "n2")) - began < 0.1
+            assert first.nodes.running == {"n1", "n2"}
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_a_balancer_that_leaves_without_notice_counts_as_running_for_a_while(is_upgraded: bool) -> None:
+    async def scenario(store: Store) -> None:
+        async with balancers(store, "n1", "n2") as (first, second):
+            if is_upgraded:
+                second.nodes.expect_successor()
+                await second.end()
+            else:
+                second.link.wire.cut()
+            left = await until(lambda: first.sees("n1"))
+            assert first.nodes.running == {"n1", "n2"}
+            await first.nodes.wait_for_stalled()
+            assert loop_time() - left == pytest.approx(STALL_MAX, abs=1)
+            assert first.nodes.running == {"n1"}
 
     run(scenario)
 

@@ -8,13 +8,13 @@ import pytest
 
 from balancer.admin.deployments import Relayed
 from balancer.admin.tokens import Tokens
-from balancer.daemon.cluster.nodes import Nodes
+from balancer.daemon.cluster.nodes import TTL, Nodes
 from balancer.daemon.cluster.order_relay import ANSWERS, ORDERS, OrderRelay
 from tests.unit.daemon.cluster.virtual_store import Store, run, until
 
 
 @asynccontextmanager
-async def two_balancers(store, own="a", other="a", seconds=0):
+async def two_balancers(store, own="a", other="a", seconds=0, links=()):
     """Yields the sender, a client, and the stored orders that the receiver has obeyed, each within `seconds`."""
     obeyed = []
 
@@ -24,7 +24,7 @@ async def two_balancers(store, own="a", other="a", seconds=0):
         await asyncio.sleep(seconds)
         return Relayed(200, "{}")
 
-    links = [store.link(name) for name in ("n1", "n2")]
+    links = links or [store.link(name) for name in ("n1", "n2")]
     nodes = [Nodes(link) for link in links]
     sender, receiver = map(OrderRelay, links, nodes, strict=False)
     sender.connect(obey, lambda: asyncio.sleep(0, Tokens(own)))
@@ -53,6 +53,21 @@ def test_an_order_needs_the_token_and_leaves_no_key(own: str | None, other: str 
             assert (await sender.send("n2", "web", "look")).status == status
             assert not (await client.get_prefix("/balancer/deploy/")).kvs
             assert len(obeyed) == (status == 200)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("stalled", [0, 1], ids=["sender", "receiver"])
+def test_an_order_outlasts_the_presence_of_a_stalled_balancer(stalled: int) -> None:
+    async def scenario(store: Store) -> None:
+        links = [store.link(name) for name in ("n1", "n2")]
+        async with two_balancers(store, seconds=1, links=links) as (sender, _, obeyed):
+            sending = asyncio.create_task(sender.send("n2", "web", "look", is_patient=False))
+            await until(lambda: obeyed)
+            links[stalled].wire.cut()
+            await asyncio.sleep(2 * TTL)
+            links[stalled].wire.mend()
+            assert (await sending).status == 200
 
     run(scenario)
 
