@@ -30,6 +30,7 @@ nav:
       - how-to/single-sign-on.md
       - how-to/rate-limits.md
       - how-to/address-lists.md
+      - how-to/emergencies.md
       - how-to/sessions.md
       - how-to/files.md
       - how-to/php.md

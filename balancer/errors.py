@@ -203,6 +203,16 @@ CLIENT_DENIED = _row(
     remedy="Check these keys, and `trusted_proxies` behind a proxy. The access log has the checked address as "
     "`client`.",
 )
+CLIENT_BLOCKED = _row(
+    "client_blocked", _D, Phase.ROUTE, 403,
+    cause="an operator has blocked the address of the client",
+    remedy="`balancer status` shows the block, and the command that ends it.",
+)
+MAINTENANCE = _row(
+    "maintenance", _I, Phase.ROUTE, 503,
+    cause="an operator has put the route into maintenance",
+    remedy="`balancer status` shows its end, and the command that ends it sooner.",
+)
 LOGIN_REQUIRED = _row(
     "login_required", _D, Phase.LOGIN, 401,
     cause="the password is missing or wrong",

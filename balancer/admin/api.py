@@ -45,7 +45,14 @@ READ = ("GET", "HEAD")
 _BACKENDS = "/api/v1/pools/{pool}/backends"
 _BACKEND = "/api/v1/pools/{pool}/backends/{name}"
 # The starts of the paths that have no answer before the first configuration is in use.
-_AFTER_START = ("/api/v1/config", "/api/v1/explain", "/api/v1/pools/", "/api/v1/reload", "/api/v1/shared-config/")
+_AFTER_START = (
+    "/api/v1/config",
+    "/api/v1/explain",
+    "/api/v1/pools/",
+    "/api/v1/reload",
+    "/api/v1/restrictions",
+    "/api/v1/shared-config/",
+)
 
 _POOLS_PER_TURN = 500  # after this many pools (about 5 ms), the event loop gets time for other work
 

@@ -179,7 +179,8 @@ def _add_requests(
     for place, (labels, cells) in enumerate(counts, start=1):
         listener, route, pool = labels
         codes = cells or _NO_CODES
-        requests, errors = sum(codes), failures_of(codes, failed(labels))
+        requests = sum(codes)
+        errors = failures_of(_NO_CODES if pool == "-" else codes, failed(labels))  # a 503 of maintenance is none
         if requests or errors:
             of_route = durations.get((route,), ())
             measured = sum(of_route[:-1])

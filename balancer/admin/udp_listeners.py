@@ -20,7 +20,9 @@ from balancer.telemetry.dropped_datagrams import Drop
 from balancer.telemetry.last_minute import LastMinute
 
 DROPS = {
-    Drop.DENIED: Cause("`allow` or `deny` refuses the client", "If the client is wanted, add it to `allow`."),
+    Drop.DENIED: Cause(
+        "`allow`, `deny` or a block refuses the client", "If it is wanted, add it to `allow`, or end its block."
+    ),
     Drop.RATE_LIMIT: Cause("the client begins too many sessions", "If the client is wanted, raise the rate limit."),
     Drop.SESSIONS_FULL: Cause(
         "`udp.max_sessions` is reached, and all sessions have had an answer",

@@ -34,6 +34,8 @@ _COMMANDS = {
     "undrain": _Entry("undrain", "Send new work to a backend again."),
     "weight": _Entry("weight", "Set the weight of a backend."),
     "history": _Entry("history", "List who has drained, deployed or pushed what, and why."),
+    "block": _Entry("block", "Refuse a client's address for some time."),
+    "maintenance": _Entry("maintenance", "Answer a route with 503 for some time."),
     "cache": _Entry("cache", "Remove responses from the cache."),
     "notify": _Entry("notify", "Send a test message to the webhook for problems."),
     "token": _Entry("token", "Print the admin token, for the dashboard and for scripts."),

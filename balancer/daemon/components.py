@@ -34,6 +34,7 @@ from balancer.daemon.admin.own_report import OwnReport
 from balancer.daemon.admin.process import process_paths
 from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.admin.request_view import RequestView
+from balancer.daemon.admin.restriction_requests import RestrictionRequests
 from balancer.daemon.admin.servers import port_problems
 from balancer.daemon.admin.token_files import TokenFiles
 from balancer.daemon.admin.traffic_view import TrafficView
@@ -312,7 +313,9 @@ class Components:
         self._rotation = RotationWatch(self._reopen_log)
         self._traffic = TrafficView(self.view, self.workers.pull_counters)
         self._requests = RequestView(self.workers.pull_counters, self.view.kept)
-        explanations = Explanations(self._generation, self.view.pools, self.standings.standing)
+        explanations = Explanations(
+            self._generation, self.view.pools, self.standings.standing, lambda: self.workers.restrictions
+        )
         further = self._traffic.paths | self._requests.paths | explanations.paths | self.view.cache.paths
         relay = None if self.coordination is None else self.coordination.orders
         self._deployments: Deployments = Deployments(
@@ -331,6 +334,7 @@ class Components:
         further |= self._deployments.paths | self._notifier.paths
         further |= process_paths(lambda: self.config, lambda: self.view.draining)
         further |= self._own_report.paths | history_paths(self.history, self.coordination)
+        further |= RestrictionRequests(self._live, self.operator, self.workers, lambda: self._generation().config).paths
         if generated is not None:
             further |= generated.paths
         if self.stored_deployments is not None:

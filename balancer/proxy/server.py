@@ -13,9 +13,9 @@ import msgspec
 
 from balancer.balancing.backend import Address, BackendState, LoadTable
 from balancer.balancing.queue.tables import QueueTables
-from balancer.clock import monotonic
+from balancer.clock import monotonic, wall
 from balancer.config import model
-from balancer.errors import BACKEND_UNHEALTHY, DRAINED, ROLE_LOST_IN_TUNNEL, SHUTDOWN, TUNNEL_CLOSED
+from balancer.errors import BACKEND_UNHEALTHY, CLIENT_BLOCKED, DRAINED, ROLE_LOST_IN_TUNNEL, SHUTDOWN, TUNNEL_CLOSED
 from balancer.health.standing import HealthState, Standing
 from balancer.health.streak import Streak
 from balancer.protocols.http1.host_fields import host_fields
@@ -26,7 +26,7 @@ from balancer.proxy.downstream.connection_server import ConnectionServer
 from balancer.proxy.downstream.http3_ports import Http3Ports
 from balancer.proxy.downstream.listeners import WorkerListeners
 from balancer.proxy.downstream.retired_generations import RetiredGenerations
-from balancer.proxy.exchange.exchange import Exchange
+from balancer.proxy.exchange.exchange import AWAITING_HEAD, RESPONDING, WAITING, Exchange
 from balancer.proxy.exchange.grpc_adapter import is_stream
 from balancer.proxy.exchange.route_entry import route_at
 from balancer.proxy.exchange.tracer import Tracer
@@ -49,6 +49,7 @@ from balancer.proxy.upstream.dispatch import Dispatch
 from balancer.proxy.upstream.hedge import rescue
 from balancer.proxy.upstream.requester import Requester
 from balancer.proxy.upstream.silence_watch import SilenceWatch
+from balancer.routing.restrictions import Restrictions
 from balancer.telemetry import metrics
 from balancer.telemetry.access_log import AccessLog
 from balancer.telemetry.logs import get_logger
@@ -68,6 +69,7 @@ MOVING_PER_TURN: Final = 50
 FLUSH_POLL: Final = 0.05  # seconds; at shutdown, no event says that a backend has received everything
 CALL_SECONDS: Final = 5.0  # a call that lasts longer counts as a stream, which does not end by itself
 IDLE_AFTER: Final = 2.0  # seconds since the last new connection
+CLOCK_CHECK: Final = 60.0  # seconds; restrictions end by the wall clock, which may be set meanwhile
 BACKENDS_PER_PAUSE: Final = 1000  # the number of backends that are processed between two pauses, in about 5 ms
 
 
@@ -112,6 +114,7 @@ class ProxyServer(ConnectionServer):
         self._flushing: dict[Upstream, None] = {}  # see `BackendConnections`
         # The times at which the worker ends all remaining exchanges, and all remaining tunnels.
         self._finish_by = math.inf, math.inf
+        self._expiry: asyncio.TimerHandle | None = None
 
     # Configuration.
 
@@ -238,6 +241,33 @@ class ProxyServer(ConnectionServer):
         udp = [each for each in self.snapshot.config.listeners if each.udp is not None]
         if any(entry in each.allow or entry in each.deny for each in udp for entry in files):
             self.udp.reloaded()
+
+    def restrict(self, blocks: Mapping[str, float], routes: Mapping[str, float]) -> None:
+        """Replace all `Restrictions`, and end what blocked clients have under way. O(clients)."""
+        self._apply_restrictions(blocks, routes)
+        restrictions = self.restrictions
+        if restrictions is None or not blocks:
+            return
+        self.udp.reloaded()
+        for downstream in list(self.downstreams):
+            for exchange in downstream.under_way():
+                if not restrictions.is_blocked(exchange.client_address()):
+                    continue
+                if exchange.tunnel is not None:
+                    exchange.tunnel.end(CLIENT_BLOCKED)
+                elif exchange.state in (WAITING, AWAITING_HEAD, RESPONDING):
+                    exchange.limit_time(0.0, CLIENT_BLOCKED)
+
+    def _apply_restrictions(self, blocks: Mapping[str, float], routes: Mapping[str, float]) -> None:
+        """The worker ends them itself, so that they also end without a supervisor."""
+        if self._expiry is not None:
+            self._expiry.cancel()
+        now = wall()
+        restrictions = Restrictions(blocks, routes, now)
+        self.restrictions = restrictions if restrictions.next_end else None
+        if restrictions.next_end:
+            delay = min(restrictions.next_end - now, CLOCK_CHECK)
+            self._expiry = self.loop.call_later(delay, self._apply_restrictions, blocks, routes)
 
     def rebuild_pools(self) -> None:
         """Rebuild all pools after the number of workers has changed, because some strategies depend on this number.

@@ -19,6 +19,7 @@ from balancer.proxy.gates.password_checks import PasswordChecks
 from balancer.proxy.gates.rate_limits import RateLimits
 from balancer.proxy.logins.providers import Providers
 from balancer.proxy.upstream.context import UpstreamContext
+from balancer.routing.restrictions import Restrictions
 from balancer.telemetry.access_log import AccessLog
 from balancer.telemetry.cells import RouteMark
 from balancer.telemetry.registry import Registry
@@ -64,6 +65,7 @@ class WorkerContext:
         self.refusals = Refusals()
         self.recorder = Recorder(self.next_request_id)
         self.tracer: Tracer | None = None  # None while tracing is off
+        self.restrictions: Restrictions | None = None  # None while there is no block and no maintenance
         self.rate_limits = RateLimits(registry)
         self.encoding_turns = EncodingTurns(self.loop)
         self.files = FileCache(self.loop)

@@ -4,7 +4,7 @@ from enum import StrEnum
 
 
 class Drop(StrEnum):
-    DENIED = "denied"  # by `allow` or `deny`
+    DENIED = "denied"  # by `allow`, `deny` or `balancer block`
     RATE_LIMIT = "rate_limit"  # the client begins too many sessions
     SESSIONS_FULL = "sessions_full"  # `max_sessions` is reached, and no session can be evicted
     NO_SOCKET = "no_socket"  # the machine has no descriptor or local port for another session

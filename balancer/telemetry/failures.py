@@ -1,7 +1,7 @@
 """Defines what counts as a failure in metrics, tables and plots.
 
 - A request has failed if its client got a 5xx status, or if a backend or the balancer broke it off. It counts once,
-  however many attempts it took. A client that gives up is no failure.
+  however many attempts it took. A client that gives up is no failure, and neither is `balancer maintenance`.
 - An attempt has failed if the backend answered with 5xx, or if the backend broke it off. It counts even if a retry, a
   hedged request, a fallback or the cache hides it from the client.
 
@@ -17,7 +17,7 @@ BREAKING = frozenset(
     outcome.reason
     for outcome in errors.OUTCOMES.values()
     if outcome.source is Source.UPSTREAM
-    or (outcome.source is Source.INTERNAL and outcome.status >= 500)
+    or (outcome.source is Source.INTERNAL and outcome.status >= 500 and outcome is not errors.MAINTENANCE)
     or outcome in (errors.ENCODING_FAILED, errors.CACHE_BODY_LOST, errors.BUFFER_LOST)
 )
 """The reasons with which a backend or the balancer breaks off a request."""
@@ -32,7 +32,7 @@ REFUSALS = frozenset(
 
 def request_failed(outcome: Outcome, status: int) -> bool:
     """`status` is what the client got, or 0."""
-    return status >= 500 or outcome.reason in BREAKING
+    return (status >= 500 and outcome is not errors.MAINTENANCE) or outcome.reason in BREAKING
 
 
 def error_reason(outcome: Outcome, status: int, *, attempted: bool) -> str:

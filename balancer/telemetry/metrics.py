@@ -150,7 +150,7 @@ FAILED_REQUESTS = _family(
     "balancer_failed_requests_total",
     Kind.COUNTER,
     "Requests and TCP connections that got a 5xx status, or that a backend or the balancer broke off. These are the "
-    "errors that `status` and the dashboard show.",
+    "errors that `status` and the dashboard show. `balancer maintenance` does not count.",
     "listener",
     "route",
     "pool",

@@ -14,14 +14,16 @@ from typing import Final
 from balancer.admin.api import Paths, json_response
 from balancer.admin.change_requests import BadRequestError, decoded_body
 from balancer.admin.status import PoolStatus
+from balancer.clock import wall
 from balancer.config.model import ResolvedBackend
-from balancer.daemon.workers.messages import Prepare
+from balancer.daemon.workers.messages import Prepare, Restrict
 from balancer.diagnosis.explaining.backends import Running
 from balancer.diagnosis.explaining.explanation import Explanation
 from balancer.diagnosis.explaining.question import Asked, Question, QuestionError, checked
 from balancer.diagnosis.explaining.way import explain
 from balancer.health.standing import Standing, removed_standing
 from balancer.protocols.http1.network_sets import NETWORK_FILES
+from balancer.routing.restrictions import Restrictions
 from balancer.transport.api.http_server import Request, Response
 
 # After the standings of this many backends are read, the event loop gets time for other work.
@@ -39,10 +41,12 @@ class Explanations:
         generation: Callable[[], Prepare],
         pools: Callable[[], Awaitable[list[PoolStatus]]],
         standing: Callable[[int], Standing | None],
+        restrictions: Callable[[], Restrict] = Restrict,
     ) -> None:
         self._generation = generation
         self._pools = pools
         self._standing = standing
+        self._restrictions = restrictions
         self._turn = asyncio.Lock()
         self._thread = ThreadPoolExecutor(1, "explain")  # the thread starts with the first question
         self.paths: Paths = {"/api/v1/explain": {"POST": self._answer}}
@@ -65,10 +69,14 @@ class Explanations:
             if place % _BACKENDS_PER_TURN == 0:
                 await asyncio.sleep(0)
         loop = asyncio.get_running_loop()
-        return await loop.run_in_executor(self._thread, _explain, asked, generation, standings, pools)
+        return await loop.run_in_executor(
+            self._thread, _explain, asked, generation, standings, pools, self._restrictions()
+        )
 
 
-def _explain(asked: Asked, generation: Prepare, standings: Sequence[Standing], pools: list[PoolStatus]) -> Explanation:
+def _explain(
+    asked: Asked, generation: Prepare, standings: Sequence[Standing], pools: list[PoolStatus], restrict: Restrict
+) -> Explanation:
     """Explain a request. `standings` has one entry for each backend of the generation."""
     backends: dict[str, list[tuple[ResolvedBackend, Standing]]] = {pool.name: [] for pool in generation.config.pools}
     for backend, standing in zip(generation.backends, standings, strict=True):
@@ -76,4 +84,5 @@ def _explain(asked: Asked, generation: Prepare, standings: Sequence[Standing], p
     states = {(pool.name, backend.name): backend.state for pool in pools for backend in pool.backends}
     healths = {(pool.name, backend.name): backend.health for pool in pools for backend in pool.backends}
     NETWORK_FILES.use(generation.files)  # in the supervisor, only this thread uses them
-    return explain(generation.config, asked, Running(backends, states, generation.files, healths))
+    restrictions = Restrictions(restrict.blocks, restrict.routes, wall())
+    return explain(generation.config, asked, Running(backends, states, generation.files, healths, restrictions))

@@ -319,6 +319,13 @@ class ChallengeAnswers(Struct, frozen=True, tag=True):
     tls: dict[str, str] = {}
 
 
+class Restrict(Struct, frozen=True, tag=True):
+    """All blocked networks and all routes in maintenance, each with the Unix time of its end."""
+
+    blocks: dict[str, float] = {}
+    routes: dict[str, float] = {}
+
+
 class SessionTickets(Struct, frozen=True, tag=True):
     """The secret from which the worker derives the keys for TLS session tickets. All workers get the same secret."""
 
@@ -380,6 +387,7 @@ Message = (
     | Drain
     | EndTunnels
     | ChallengeAnswers
+    | Restrict
     | SessionTickets
     | UseCache
     | PredecessorLoads

@@ -56,6 +56,7 @@ from balancer.daemon.workers.messages import (
     Refused,
     ReopenLogs,
     ReplaceNetworks,
+    Restrict,
     Results,
     Retiring,
     SessionTickets,
@@ -191,6 +192,9 @@ class Worker:
                 if self._server is not None:
                     self._server.challenges.replace(http, tls)
                 received.reply(Done())
+            case Restrict(blocks, routes):
+                if self._server is not None:  # otherwise the supervisor sends it again after the first Prepare
+                    self._server.restrict(blocks, routes)
             case SessionTickets(secret):
                 # There is no server before the first Prepare. Nothing is lost: the supervisor sends the secret again
                 # after Prepare.

@@ -24,6 +24,7 @@ from balancer.daemon.workers.messages import (
     Ping,
     Prepare,
     PullCounters,
+    Restrict,
     Start,
 )
 from balancer.daemon.workers.restart_backoff import RestartBackoff
@@ -100,6 +101,7 @@ class Workers:
         self._restarts: dict[int, RestartBackoff] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self.tickets = SharedTicketSecret(self.living)
+        self.restrictions = Restrict()
         self.cache = SharedCache(self.living)
         self._may_accept = asyncio.Event()
         if accept:
@@ -288,6 +290,8 @@ class Workers:
             building.cancel()
         child.send(self._standings.welcome(slot))
         child.send(self.tickets.message)
+        if self.restrictions != Restrict():
+            child.send(self.restrictions)
         self.cache.connect(child)
         await child.set_up(Commit(plan.generation), timeout=COMMAND_TIMEOUT)
         child.configured = True

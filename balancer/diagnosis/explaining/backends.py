@@ -23,6 +23,7 @@ from balancer.health.eligibility import Tally, rule, use_of
 from balancer.health.standing import HealthState, Standing
 from balancer.proxy.upstream.affinity import codes_of, key_getter
 from balancer.proxy.upstream.session_codes import SessionCodes, share_sessions
+from balancer.routing.restrictions import Restrictions
 from balancer.routing.values import RequestValues, Text, unescaped
 from balancer.telemetry.registry import Registry
 
@@ -40,6 +41,7 @@ class Running(NamedTuple):
     states: Mapping[tuple[str, str], str]
     files: Mapping[str, bytes]
     healths: Mapping[tuple[str, str], str] = {}
+    restrictions: Restrictions | None = None
 
 
 class PoolBackends:

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from balancer.clock import wall
 from balancer.config import model
 from balancer.config.schema.path_pattern import Groups
 from balancer.diagnosis.explaining.backends import PoolBackends, Running
@@ -10,7 +11,7 @@ from balancer.diagnosis.explaining.field_changes import NEW_ID
 from balancer.diagnosis.explaining.listener_choice import protocol_of
 from balancer.diagnosis.explaining.question import UNIX, Asked
 from balancer.diagnosis.explaining.secrecy import Secrecy
-from balancer.errors import BalancerError, Outcome
+from balancer.errors import CLIENT_BLOCKED, MAINTENANCE, BalancerError, Outcome
 from balancer.protocols.http1.client_view import ClientView
 from balancer.protocols.http1.message import RequestHead
 from balancer.routing.lookup_tables import LookupTables
@@ -57,6 +58,17 @@ class Case:
         groups = Groups(None if route is None else route.match.path_regex)
         capture = groups.capture if groups.names else None
         return RequestValues(head, view, head.request_id or NEW_ID, self, tables=self._tables, capture=capture)
+
+    def check_restrictions(self, client: str, route: str = "") -> None:
+        """Raises RefusalError, where `try_restrict` refuses."""
+        restrictions = None if self.running is None else self.running.restrictions
+        if restrictions is None:
+            return
+        if restrictions.is_blocked(client):
+            raise RefusalError(CLIENT_BLOCKED, f"{client} is blocked; `balancer status` says until when")
+        if restrictions.is_in_maintenance(route):
+            text = f"the route {route} is in maintenance; `balancer status` says until when"
+            raise RefusalError(MAINTENANCE, text, restrictions.maintenance_fields(route, wall()))
 
     def certificate_value(self, name: str) -> bytes:
         """Return the value for a client without a certificate."""

@@ -103,7 +103,9 @@ class HttpWay:
         )
         self._request = self._case.values(head, view)
         try:
-            found.action = follow_reroutes(head, self._choose_route) or self._serve()
+            answer = follow_reroutes(head, self._choose_route)
+            self._case.check_restrictions(view.address, "" if self._is_preflight else found.route or "")
+            found.action = answer or self._serve()
         except ProtocolError as error:
             where = "" if self._route is None else f"route {self._route.name}: "
             if error.outcome is BAD_REQUEST:  # as in `Exchange.refuse`

@@ -84,6 +84,7 @@ def _connect(case: Case, connection: RequestValues, route: model.Route | None) -
     assert isinstance(route.action, model.PoolAction)
     found, pool = case.found, route.action.pool
     found.route = route.name
+    case.check_restrictions(case.peer)
     RouteGates(case, for_tcp(case.listener), route).check(connection)
     backends = case.backends(pool)
     found.pool = backends.shares(connection)

@@ -16,7 +16,7 @@ from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.proxy.exchange import local_replies
 from balancer.proxy.exchange.exchange import AWAITING_HEAD, Exchange
 from balancer.proxy.exchange.local_replies import LocalReply
-from balancer.proxy.exchange.route_entry import try_pass_gates
+from balancer.proxy.exchange.route_entry import try_pass_gates, try_restrict
 from balancer.proxy.exchange.tunnel import TcpTunnel
 from balancer.proxy.upstream.request import tcp_request
 
@@ -62,7 +62,7 @@ class TcpExchange(Exchange):
             self.reply(NO_ROUTE)
             return
         self.route = route
-        if try_pass_gates(self, route):
+        if not try_restrict(self) and try_pass_gates(self, route):
             self.act(monotonic())
 
     def act(self, now: float) -> None:

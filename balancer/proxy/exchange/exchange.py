@@ -41,7 +41,7 @@ from balancer.proxy.exchange.grpc_adapter import adapt_reply, cancel_call, find_
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.refusals import log_refusal
 from balancer.proxy.exchange.report import count_request, report
-from balancer.proxy.exchange.route_entry import find_route, pass_gates_and_act, reroute, try_pass_gates
+from balancer.proxy.exchange.route_entry import find_route, pass_gates_and_act, reroute, try_pass_gates, try_restrict
 from balancer.proxy.exchange.route_plan import SAFE, RoutePlan
 from balancer.proxy.exchange.special_responses import try_replace
 from balancer.proxy.exchange.tunnel import Tunnel
@@ -147,6 +147,8 @@ class Exchange(Requester):
         except RerouteError:
             route = reroute(self)
         self._set_route(route)
+        if self.server.restrictions is not None and try_restrict(self):
+            return
         if view is not None and downstream.trusted and not downstream.may_connect(view.address):
             self.reply_at_once(self.refusal(errors.CLIENT_CONNECTIONS))
             return
@@ -178,6 +180,8 @@ class Exchange(Requester):
         """Go on with a request whose token had to be verified before its route was known."""
         route = reroute(self)
         self._set_route(route)
+        if try_restrict(self):
+            return
         if route is None:
             self.reply_at_once(local_replies.without_route(self))
             return

@@ -11,6 +11,7 @@ from balancer.clock import monotonic
 from balancer.errors import (
     COMPLETED,
     FUNCTION_REFUSED,
+    MAINTENANCE,
     METHOD_NOT_ROUTED,
     METHOD_REFUSED,
     NO_ROUTE,
@@ -74,7 +75,7 @@ def fields_for(reason: Outcome, status: int, retry_after: int = 1) -> bytes:
     fields = b""
     if reason.proxy_status:
         fields += b"Proxy-Status: balancer; error=" + reason.proxy_status.encode("ascii") + b"\r\n"
-    if status == 503:
+    if status == 503 and reason is not MAINTENANCE:  # it brings its own
         fields += b"Retry-After: %d\r\n" % retry_after
     if reason is METHOD_REFUSED:
         fields += b"Allow: " + ALLOW + b"\r\n"

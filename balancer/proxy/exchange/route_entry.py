@@ -7,13 +7,14 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from balancer.clock import monotonic
-from balancer.errors import INTERNAL_ERROR, ProtocolError
+from balancer.clock import monotonic, wall
+from balancer.errors import CLIENT_BLOCKED, INTERNAL_ERROR, MAINTENANCE, ProtocolError
 from balancer.protocols.http1.client_view import ClientView
 from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.proxy_fields import URL_FIELDS
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.route_plan import RoutePlan
+from balancer.routing.cors import requested_method
 from balancer.routing.guards import Guards, follows_reported_host
 from balancer.routing.original_urls import drop_guarded_urls
 from balancer.routing.path_guards import follow_reroutes
@@ -84,6 +85,23 @@ def route_at(exchange: Exchange, listener: ListenerPlan) -> RoutePlan | None:
 def _guards_for(exchange: Exchange, reading: RequestHead) -> Guards | None:
     route = route_for(exchange, reading)
     return None if route is None else route.guards
+
+
+def try_restrict(exchange: Exchange) -> bool:
+    """Refuse the request if its client is blocked, or its route is in maintenance."""
+    restrictions = exchange.server.restrictions
+    if restrictions is None:
+        return False
+    if restrictions.is_blocked(exchange.client_address()):
+        exchange.reply_at_once(exchange.refusal(CLIENT_BLOCKED))
+        return True
+    route = exchange.route
+    if route is None or not restrictions.is_in_maintenance(route.name):
+        return False
+    if route.answer is not None and requested_method(exchange.head):
+        return False  # without its preflight, a page of another origin could not read the 503
+    exchange.reply_at_once(exchange.refusal(MAINTENANCE, restrictions.maintenance_fields(route.name, wall())))
+    return True
 
 
 def try_pass_gates(exchange: Exchange, route: RoutePlan, first: int = 0) -> bool:

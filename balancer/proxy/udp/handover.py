@@ -130,7 +130,7 @@ def _adopt(port: UdpPort, sockets: Sequence[PassedSocket], descriptors: Sequence
         session = port.sessions.get(key_of(passed.client, passed.own)) or _restored(port, passed)
         seen[session] = None
         backend = plan.backend_at(Address(*passed.backend))
-        fits = not plan.has_queries and passed.spreads == plan.spreads and plan.admits(session.client[0])
+        fits = not plan.has_queries and passed.spreads == plan.spreads and port.admits(session.client[0])
         if backend is None or not fits or backend in session.attempts:
             os.close(descriptor)
             continue

@@ -134,9 +134,13 @@ class UdpPort:
 
     # The table.
 
+    def admits(self, client: str) -> bool:
+        restrictions = self.server.restrictions
+        return self.plan.admits(client) and (restrictions is None or not restrictions.is_blocked(client))
+
     def _admit(self, client: Peer, own: bytes, now: float) -> Session | None:
         plan = self.plan
-        if not plan.admits(client[0]):
+        if not self.admits(client[0]):
             plan.count_drop(Drop.DENIED)
         elif plan.listener.connection_limits and not self.server.may_open(plan.listener, client[0], now):
             plan.count_drop(Drop.RATE_LIMIT)

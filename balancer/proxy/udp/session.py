@@ -224,7 +224,7 @@ class Session(Watched):
 
     def follow(self, plan: UdpPlan, now: float) -> None:
         """Use the settings of a reload. An attempt stays if its server is still in the pool."""
-        if plan.has_queries or plan.spreads != self.plan.spreads or not plan.admits(self.client[0]):
+        if plan.has_queries or plan.spreads != self.plan.spreads or not self.port.admits(self.client[0]):
             self.end(SESSION_OUTDATED, now)
             return
         self.plan, self.header = plan, self.port.header_for(self.client, self.own)

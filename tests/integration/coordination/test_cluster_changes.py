@@ -268,6 +268,26 @@ def test_a_local_command_is_refused_if_a_cluster_setting_would_override_it(three
     assert not of_backend(second)["drained"]
 
 
+def test_a_block_reaches_all_balancers_and_one_can_end_it_locally(three: Three) -> None:
+    def refusing() -> list[bool]:
+        found = []
+        for daemon in three.daemons.values():
+            with closing(http.client.HTTPConnection(*daemon.address("web"), timeout=PATIENCE)) as connection:
+                connection.request("GET", "/")
+                found.append(connection.getresponse().status == 403)
+        return found
+
+    first, _, third = three.daemons.values()
+    assert "in the whole cluster" in done(first, "block", "127.0.0.0/8", "--for", "1h")
+    try:
+        assert wait_until(lambda: all(refusing()), PATIENCE)
+        done(third, "block", "127.0.0.0/8", "--end", "--local")
+        assert refusing() == [True, True, False]
+    finally:
+        done(third, "block", "127.0.0.0/8", "--end", "--cluster")
+    assert wait_until(lambda: not any(refusing()), PATIENCE)
+
+
 def test_a_change_of_an_unknown_backend_is_refused_with_the_known_names(three: Three) -> None:
     refused = command(three.daemons["n1"], "drain", "web", "nobody", "--cluster")
     assert refused.returncode == 1

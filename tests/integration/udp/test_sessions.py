@@ -192,6 +192,12 @@ def test_denied_clients_get_no_session(open_site):
     site.scene.logged(reason="session_outdated")
     client.send()
     assert eventually(lambda: site.dropped("denied") == 2)
+    client = site.client("127.0.0.2")
+    client.way()
+    assert CliRunner().invoke(main, ["block", "127.0.0.2", "--for", "1h", "--admin", site.daemon.admin]).exit_code == 0
+    site.scene.logged(reason="session_outdated", client="127.0.0.2")
+    client.send()
+    assert eventually(lambda: site.dropped("denied") == 3)
 
 
 @ci

@@ -1,0 +1,120 @@
+"""Takes orders for blocks and maintenance from the admin API, and brings those in force to the workers."""
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from balancer.admin.api import Paths, json_response, reading
+from balancer.admin.change_requests import BadRequestError, author_of, decoded_body
+from balancer.admin.changes import RefusedChangeError
+from balancer.admin.restrictions import PATH, Decided, Order
+from balancer.admin.status import time_text
+from balancer.clock import wall
+from balancer.config.model import Config
+from balancer.config.schema import addresses
+from balancer.config.schema.scalars import duration, shown
+from balancer.daemon.admin.operator import Operator
+from balancer.daemon.overrides.decisions import Decision
+from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
+from balancer.daemon.workers.messages import Restrict
+from balancer.daemon.workers.worker_slots import Workers
+from balancer.protocols.http1.mapped_addresses import plain_network
+from balancer.transport.api.http_server import Request, Response
+
+IN_FORCE_MAX: Final = 1000  # each worker builds its table of networks on its event loop
+SECONDS_MAX: Final = 365 * 86400
+_ORDER_LIKE: Final = '{"kind": "block", "name": "203.0.113.7", "for": "1h"}'
+_NAMES_MAX: Final = 10
+
+
+class RestrictionRequests:
+    """`config()` returns the configuration in use."""
+
+    def __init__(
+        self, live: AppliedLiveChanges, operator: Operator, workers: Workers, config: Callable[[], Config]
+    ) -> None:
+        self._live = live
+        self._operator = operator
+        self._workers = workers
+        self._config = config
+        self.paths: Paths = {PATH: {**reading(self._list), "POST": self._obey}}
+        live.on_restrictions(self._publish)
+        self._publish()
+
+    def _publish(self) -> None:
+        blocks, routes = {}, {}
+        for each in self._live.changes.restrictions(wall()):
+            end = math.inf if each.until is None else each.until
+            if each.kind == "maintenance":
+                routes[each.name] = end
+                continue
+            with suppress(ValueError):  # a damaged key in the cluster must not end the workers
+                blocks[_network(each.name)] = end
+        message = Restrict(blocks, routes)
+        if message != self._workers.restrictions:
+            self._workers.restrictions = message
+            self._workers.send_all(message)
+
+    async def _list(self, request: Request) -> Response:
+        in_force = self._live.changes.restrictions(wall())
+        return json_response({"restrictions": [_decided(each, each.is_shared, []) for each in in_force]})
+
+    async def _obey(self, request: Request) -> Response:
+        order = decoded_body(request, Order, _ORDER_LIKE)
+        try:
+            name = _network(order.name) if order.kind == "block" else order.name
+            decision = Decision(kind=order.kind, name=name, until=_end_of(order), is_on=not order.end)
+        except ValueError as error:
+            raise BadRequestError(400, "bad_body", str(error)) from None
+        self._check(order, name)
+        outcome = await self._operator.decide(decision, everywhere=order.everywhere, author=author_of(request))
+        self._publish()
+        await self._workers.until_responsive()  # a worker reads its messages in order
+        return json_response(_decided(decision, outcome.everywhere, outcome.notes))
+
+    def _check(self, order: Order, name: str) -> None:
+        in_force = [each.name for each in self._live.changes.restrictions(wall()) if each.kind == order.kind]
+        if name in in_force:
+            return
+        if order.end:
+            if not order.everywhere:  # with --cluster, it may have been ended at this balancer alone
+                raise RefusedChangeError(f"there is no {order.kind} of {shown(name)}; in force: {_listed(in_force)}")
+            return
+        if len(in_force) >= IN_FORCE_MAX:
+            raise RefusedChangeError(f"{IN_FORCE_MAX:,} are in force already; for long lists, give `deny` a file")
+        routes = [route.name for route in self._config().routes]
+        if order.kind == "maintenance" and name not in routes:
+            raise BadRequestError(
+                404, "unknown_route", f"there is no route {shown(name)}; there are: {_listed(routes)}"
+            )
+
+
+def _network(text: str) -> str:
+    """Return the one spelling of an address or network. Raises ValueError."""
+    if "%" in text:
+        raise ValueError(f"{shown(text)} has a zone; write the address without it")
+    network = plain_network(addresses.network(text))
+    return str(network.network_address if network.num_addresses == 1 else network)
+
+
+def _end_of(order: Order) -> float | None:
+    """Raises ValueError."""
+    if order.end == (order.duration is not None):
+        raise ValueError('write either "for" with a duration, or "end": true')
+    if order.duration is None:
+        return None
+    seconds = duration(order.duration)
+    if not 1 <= seconds <= SECONDS_MAX:
+        raise ValueError(f"{shown(order.duration)} is not between 1s and a year; write lasting rules into the file")
+    return wall() + seconds
+
+
+def _decided(decision: Decision, everywhere: bool, notes: list[str]) -> Decided:
+    until = None if decision.until is None else time_text(decision.until)
+    return Decided(decision.kind, decision.name, until, everywhere, notes)
+
+
+def _listed(names: list[str]) -> str:
+    more = len(names) - _NAMES_MAX
+    return (", ".join(names[:_NAMES_MAX]) or "none") + (f" and {more:,} more" if more > 0 else "")
