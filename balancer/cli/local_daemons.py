@@ -107,6 +107,10 @@ class LocalDaemons:
     def choose(self, intent: Intent = "read") -> str:
         """Return the admin address of the daemon of ./balancer.yaml, or else of the only one. Raises NoDaemonError."""
         found = self._in_default_folders()
+        if main := self._environ.get("MAINPID"):  # systemd names the service's process for `ExecReload`
+            for daemon in self._running():
+                if str(daemon.pid) == main:
+                    return daemon.record.url
         if own := self._of_file(DEFAULT_FILE, found):
             return own.record.url
         running = [each for each in found if each.may_run]

@@ -71,6 +71,13 @@ def test_the_file_of_the_system_is_the_last_resort(local: LocalDaemons) -> None:
     assert local.choose() == TRIAL
 
 
+@pytest.mark.parametrize("folder", ["base/balancer-service", "run"])
+def test_a_command_of_a_systemd_unit_goes_to_its_service(local: LocalDaemons, folder: str) -> None:
+    Path("system.yaml").write_text("runtime_dir: run")
+    leave_folder(folder, TRIAL, "system.yaml", pid=os.getppid())
+    assert LocalDaemons({"MAINPID": str(os.getppid())}, os.geteuid(), ["base"]).choose("change") == TRIAL
+
+
 def test_the_best_readable_token_is_taken(local: LocalDaemons) -> None:
     assert local.token_for(SITE).value == "full-token"
     Path("full").unlink()
