@@ -2,7 +2,7 @@
 
 import os
 import pathlib
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from balancer.clock import wall
@@ -30,7 +30,9 @@ _PATH_MAX: Final = 4096  # bytes, the limit of Linux
 _FIRST_ERROR: Final = 400
 
 
-def check_named_files(loaded: Loaded, *, is_start: bool = False, lenient: bool = False) -> list[Problem]:
+def check_named_files(
+    loaded: Loaded, *, is_start: bool = False, lenient: bool = False, folders_in_use: Collection[str] = ()
+) -> list[Problem]:
     """Return one problem for each unusable file or folder. This covers certificates, keys, authorities, error pages,
     password files, tokens and log files. If the library for HTTP/2 is missing, also return a warning for a listener
     that offers HTTP/2, and an error for each pool that needs it.
@@ -42,7 +44,8 @@ def check_named_files(loaded: Loaded, *, is_start: bool = False, lenient: bool =
         (path, message, warning or (lenient and path[0] == "coordination"))
         for path, message, warning in _findings(loaded)
     ]
-    findings += [(path, message, warning or lenient) for path, message, warning in _of_single_parts(loaded)]
+    of_parts = _of_single_parts(loaded, folders_in_use)
+    findings += [(path, message, warning or lenient) for path, message, warning in of_parts]
     findings += [(path, message, warning or is_start) for path, message, warning in check_function_files(loaded)]
     return [loaded.source.problem(path, message, warning=warning) for path, message, warning in findings]
 
@@ -77,9 +80,9 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
     yield from _bodies(loaded)
 
 
-def _of_single_parts(loaded: Loaded) -> Iterator[Finding]:
+def _of_single_parts(loaded: Loaded, folders_in_use: Collection[str]) -> Iterator[Finding]:
     yield from check_pages(loaded)
-    yield from check_folders(loaded)
+    yield from check_folders(loaded, folders_in_use)
     for path, place in log_places(loaded.config).items():
         impossible = "" if path in NO_FILES else probe(path, _no_log_file)
         if impossible:

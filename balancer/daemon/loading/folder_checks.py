@@ -4,7 +4,7 @@ send.
 
 import os
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from itertools import islice
 from typing import Final
 from urllib.parse import unquote
@@ -37,11 +37,14 @@ def internal_folders(loaded: Loaded) -> Iterator[tuple[Path, str]]:
         yield from (((*place, path), folder) for path, folder in route.internal_files.items())
 
 
-def check_folders(loaded: Loaded) -> Iterator[Finding]:
-    """Yield the problems of all folders that routes serve, and of all folders in `internal_files`."""
+def check_folders(loaded: Loaded, in_use: Collection[str] = ()) -> Iterator[Finding]:
+    """Yield the problems of all folders that routes serve, and of all folders in `internal_files`.
+
+    A missing folder that is `in_use` is only a warning, because a refused reload would not bring it back.
+    """
     for key, folder in internal_folders(loaded):
         if not os.path.isdir(folder):
-            yield key, _no_folder(folder), False
+            yield key, _no_folder(folder), folder in in_use
     for route in loaded.config.routes:
         if message := _missing_prefix(route):
             yield (*loaded.routes[route.name], "files"), message, True
@@ -49,7 +52,7 @@ def check_folders(loaded: Loaded) -> Iterator[Finding]:
     searched: set[str] = set()
     left = _ENTRIES_MAX
     for place, files in served_folders(loaded):
-        yield from _folder(place, files)
+        yield from _folder(place, files, in_use)
         root = os.path.realpath(files.root)
         if root in searched:
             continue
@@ -66,12 +69,12 @@ def check_folders(loaded: Loaded) -> Iterator[Finding]:
                 break
 
 
-def _folder(place: Path, files: model.FilesAction) -> Iterator[Finding]:
+def _folder(place: Path, files: model.FilesAction, in_use: Collection[str]) -> Iterator[Finding]:
     """Check that the folder exists. Permissions are not checked, because the daemon may run as another user."""
     if files.fallback_root is not None and not os.path.isdir(files.fallback_root):
-        yield (*place, "fallback_root"), _no_folder(files.fallback_root), False
+        yield (*place, "fallback_root"), _no_folder(files.fallback_root), files.fallback_root in in_use
     if not os.path.isdir(files.root):
-        yield (*place, "root"), _no_folder(files.root), False
+        yield (*place, "root"), _no_folder(files.root), files.root in in_use
     elif files.fallback_file is not None and not files.fallback_file.endswith("/"):
         fallback = files.root + unquote(files.fallback_file)
         if not os.path.isfile(fallback):

@@ -10,6 +10,7 @@ The process ends when its input ends.
 
 import gc
 import os
+from functools import partial
 from typing import BinaryIO
 
 import msgspec
@@ -38,11 +39,12 @@ _ONLY_FILES = Sources()
 
 def read(path: str, sources: Sources = _ONLY_FILES) -> Answer:
     """Return the configuration at `path` with the contents of its files, or a BadConfig with all problems."""
+    check = partial(check_named_files, folders_in_use=sources.folders_in_use)
     try:
         if sources.texts is None:
-            loaded = read_config(path, check_named_files, lambda *_: sources.shared)
+            loaded = read_config(path, check, lambda *_: sources.shared)
         else:
-            loaded = load_texts(sources.texts, path, check_named_files)
+            loaded = load_texts(sources.texts, path, check)
         files = read_files(loaded.config)
     except ConfigError as error:
         # The log and the status show only the first problems, so errors must come before warnings.

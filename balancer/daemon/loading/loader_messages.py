@@ -22,6 +22,7 @@ class Sources(msgspec.Struct, frozen=True):
     shared: dict[str, bytes] = {}
     texts: Texts | None = None
     pushed: str = ""
+    folders_in_use: frozenset[str] = frozenset()  # routes serve these already, so they may be missing
 
 
 class Included(msgspec.Struct, frozen=True):

@@ -3,9 +3,10 @@
 Workers get their contents from the supervisor, because they may lack the permission, and must never wait for a disk.
 """
 
+from collections.abc import Iterator
 from pathlib import Path
 
-from balancer.config.model import Config
+from balancer.config.model import Config, FilesAction
 from balancer.config.model.access import password_files
 from balancer.config.model.errors import UNREAD, page_files
 from balancer.config.model.login_files import login_files
@@ -25,6 +26,14 @@ class FilesError(BalancerError):
 
 def error_pages(config: Config) -> list[str]:
     return page_files((*config.listeners, *config.routes))
+
+
+def served_paths(config: Config) -> Iterator[str]:
+    """Yield the folders from which routes send files."""
+    for route in config.routes:
+        if isinstance(route.action, FilesAction):
+            yield from filter(None, (route.action.root, route.action.fallback_root))
+        yield from route.internal_files.values()
 
 
 def passwords(config: Config) -> list[str]:

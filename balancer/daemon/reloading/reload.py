@@ -11,6 +11,8 @@ A reload waits for the file, DNS, new sources and frozen workers before it becom
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 
+import msgspec
+
 from balancer.admin.changes import STOPPING, ReloadResult, TransientRefusal, UnknownBackendError
 from balancer.clock import monotonic
 from balancer.config.model import Config, Pool
@@ -18,6 +20,7 @@ from balancer.config.model.config import SCHEME
 from balancer.config.reading.files import Texts
 from balancer.config.reading.shared_parts import awaited_in
 from balancer.daemon.loading.loader_messages import GoodConfig, Included, Sources
+from balancer.daemon.loading.worker_files import served_paths
 from balancer.daemon.processes.process_setup import Settling
 from balancer.daemon.reloading import emptied_pools
 from balancer.daemon.reloading.apply import Applier
@@ -158,7 +161,7 @@ class Reloader:
     async def file_on_disk(self) -> Config:
         """Return what a restart would read. If that cannot be used, return the file as it was last loaded."""
         try:
-            return (await self._gatherer.read(Sources(self.shared()))).config
+            return (await self._read(Sources(self.shared()))).config
         except NotUsableError:
             return self._as_read
 
@@ -256,8 +259,12 @@ class Reloader:
                 report_failure("reload", error)
                 return self._refuse(change.cause, NotUsableError("an internal error; see `task.failed` in the log"))
 
+    async def _read(self, sources: Sources) -> GoodConfig:
+        folders = frozenset(served_paths(self._as_read))
+        return await self._gatherer.read(msgspec.structs.replace(sources, folders_in_use=folders))
+
     async def _read_and_change(self, change: Change, sources: Sources) -> ReloadResult:
-        file = await self._gatherer.read(sources)
+        file = await self._read(sources)
         if sources.texts is None and self._as_read.listeners and (awaited := awaited_in(file.texts)):
             raise NotUsableError(*(f"{SCHEME}{name} {NO_VERSION}" for name in awaited))
         if emptied := file.included.emptied_since(self._included):

@@ -16,7 +16,7 @@ from balancer.config.model import Config, FilesAction, Listener
 from balancer.config.model.effective_access_log import NO_FILES, log_places
 from balancer.config.model.errors import UNREAD
 from balancer.daemon.admin.servers import as_listeners
-from balancer.daemon.loading.worker_files import error_pages
+from balancer.daemon.loading.worker_files import error_pages, served_paths
 from balancer.daemon.sources.names.look_up import LookUpThreads
 from balancer.daemon.workers import access_log_file
 from balancer.daemon.workers.messages import Prepare
@@ -107,9 +107,7 @@ def _has_no_files(action: object) -> bool:
 
 
 def _parts_of(config: Config) -> Iterator[_Part]:
-    for route in config.routes:
-        served = _folders_of(route.action) if isinstance(route.action, FilesAction) else []
-        yield from (_Part(_Kind.FOLDER, folder) for folder in (*served, *route.internal_files.values()))
+    yield from (_Part(_Kind.FOLDER, folder) for folder in served_paths(config))
     yield from (_Part(_Kind.PAGE, path) for path in error_pages(config))
     yield from (_Part(_Kind.LOG, path) for path in log_places(config) if path not in NO_FILES)
     for listener in (*config.listeners, *as_listeners(config).listeners):

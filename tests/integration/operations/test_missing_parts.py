@@ -1,4 +1,4 @@
-"""A start serves all that it can, names what is missing, and uses it when it comes. `check` and reloads stay strict."""
+"""A start serves all that it can, names what is missing, and uses it when it comes. `check` stays strict."""
 
 import os
 import subprocess
@@ -39,6 +39,9 @@ def test_missing_files_cost_only_their_parts_and_heal(tmp_path: Path) -> None:
         (tmp_path / "page.html").write_text("back soon")
         assert wait_until(lambda: get(web, "/closed") == (503, b"back soon"), PATIENCE), "also without the log"
         (tmp_path / "logs").mkdir()
+        assert by_request(daemon).ok, "the missing folder is in use already"
+        daemon.write(file | {"routes": [{"name": "typo", "files": "medai"}]})
+        assert not by_request(daemon).ok
         (tmp_path / "media").mkdir()
         (tmp_path / "media" / "a.txt").write_text("a")
         assert wait_until(lambda: not problems_of(daemon, "part_missing", "not_saved"), PATIENCE)
