@@ -62,7 +62,7 @@ class _Search:
         if len(doubtful) == 1 and not (obstacle := self._move(doubtful[0])):
             return ""
         if not os.path.isdir(self._home):
-            doubtful += (folder for folder, site in sites.items() if self._is_gone(site) or _overlap(site, self._site))
+            doubtful += (folder for folder, site in sites.items() if self._may_be_ours(site))
         if not self._is_valuable(self._home):
             doubtful += self._usable(elsewhere)
         valuable = {os.path.realpath(folder): folder for folder in doubtful if self._is_valuable(folder)}
@@ -87,6 +87,11 @@ class _Search:
         # Environment variables can make several sites of one text.
         listens_elsewhere = site.addresses and self._site.addresses and not _overlap(site, self._site)
         return os.path.realpath(site.path) == target or (self._is_gone(site) and not listens_elsewhere)
+
+    def _may_be_ours(self, site: Site) -> bool:
+        # A start does not know the listeners of a shared configuration before it has the state.
+        is_copy = site.digest == self._site.digest and bool(site.addresses) and not self._site.addresses
+        return is_copy or self._is_gone(site) or _overlap(site, self._site)
 
     def _is_gone(self, site: Site) -> bool:
         """Whether the file of `site` had our text, and exists no more."""

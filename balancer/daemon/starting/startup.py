@@ -20,7 +20,6 @@ from balancer.admin.tokens import Tokens
 from balancer.config.load import Loaded
 from balancer.config.model import Config
 from balancer.config.model.config import SCHEME
-from balancer.config.reading.files import Texts
 from balancer.config.reading.shared_parts import awaited_in
 from balancer.daemon.admin.servers import as_listeners
 from balancer.daemon.admin.token_files import token_in
@@ -33,7 +32,6 @@ from balancer.daemon.handover.vacancy_notice import answer_waiting
 from balancer.daemon.loading import saved_shared
 from balancer.daemon.loading.config_file import UnusableFileError, included_in, load_texts, read_config
 from balancer.daemon.loading.file_checks import check_named_files
-from balancer.daemon.loading.loader_messages import Included
 from balancer.daemon.loading.worker_files import FilesError, read_files
 from balancer.daemon.privileges import privileges, runtime_dir
 from balancer.daemon.privileges.descriptor_limit import raise_descriptor_limit
@@ -43,7 +41,7 @@ from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CANNOT_BIND,
 from balancer.daemon.reloading.reload import NO_VERSION
 from balancer.daemon.saved_state import given_path, state_folder
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
-from balancer.daemon.saved_state.site_mark import SiteMark, site_of
+from balancer.daemon.saved_state.site_mark import Site, SiteMark, site_of
 from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.starting.change_user import change_user
 from balancer.daemon.starting.missing_parts import can_serve
@@ -119,14 +117,15 @@ def _supervise(
     if predecessor is not None and (objection := objection_to_predecessor(keeper)):
         raise UnableError(objection, BAD_CONFIGURATION)
     is_lenient = partial(_is_lenient, predecessor, inheritance)
-    config, included, texts = _read(config_path, is_lenient, inheritance.replaced)
-    logs.configure(config.log.level, config.log.format, sys.stderr, process="supervisor")
+    loaded = _read(config_path, is_lenient, inheritance.replaced)
+    logs.configure(loaded.config.log.level, loaded.config.log.format, sys.stderr, process="supervisor")
     default_state = state_folder.default_path(config_path, os.environ, os.geteuid())
-    given = given_path.find(config_path, os.environ)
-    may_adopt = config.runtime_dir is None and predecessor is None and inheritance.replaced is None
-    doubt = adopt_moved_state(site_of(given, texts.main, config), config) if may_adopt else ""
-    if may_adopt and awaited_in(texts) and os.path.exists(default_state / saved_shared.FILE):
-        config, included, texts = _read(config_path, is_lenient, None)  # the adopted state has the shared parts
+    may_adopt = loaded.config.runtime_dir is None and predecessor is None and inheritance.replaced is None
+    doubt = adopt_moved_state(_site(config_path, loaded), loaded.config) if may_adopt else ""
+    if may_adopt and awaited_in(loaded.texts) and os.path.exists(default_state / saved_shared.FILE):
+        loaded = _read(config_path, is_lenient, None)  # the adopted state has the shared parts
+    sys.stderr.writelines(f"{problem}\n" for problem in loaded.warnings)
+    config, included, texts = loaded.config, included_in(loaded), loaded.texts
     lenient = is_lenient(config)
     source = early_member.identify(config_path, texts.main)
     raise_descriptor_limit()
@@ -134,7 +133,7 @@ def _supervise(
         raise UnableError(f"listeners: at most {CONNECTION_COLUMNS - 1} can be counted", BAD_CONFIGURATION)
     default_place = runtime_dir.default_path(config_path, os.environ, os.geteuid())
     place = config.runtime_dir or default_place
-    mark = None if config.runtime_dir else SiteMark(site_of(given, texts.main, config))
+    mark = None if config.runtime_dir else SiteMark(_site(config_path, loaded))
     state = StateFolder(Path(config.runtime_dir or default_state), Path(place), mark)
     if config.runtime_dir is None:
         state_folder.warn_of_hidden_link(config_path, os.environ)
@@ -186,6 +185,10 @@ def _supervise(
         raise UnableError(error, CANNOT_BIND) from error
 
 
+def _site(config_path: str, loaded: Loaded) -> Site:
+    return site_of(given_path.find(config_path, os.environ), loaded.texts.main, loaded.config)
+
+
 def _check_member(config: Config, predecessor: Predecessor, inherited: PredecessorFolders | None) -> None:
     if config.coordination is None or config.coordination.embedded is None:
         return
@@ -217,21 +220,16 @@ async def _serve(new: Callable[[], Supervisor]) -> int:
     return await new().serve()
 
 
-def _read(
-    config_path: str, is_lenient: Callable[[Config], bool], replaced: Replaced | None
-) -> tuple[Config, Included, Texts]:
+def _read(config_path: str, is_lenient: Callable[[Config], bool], replaced: Replaced | None) -> Loaded:
     def check(loaded: Loaded) -> list[Problem]:
         return check_named_files(loaded, is_start=True, lenient=is_lenient(loaded.config))
 
     try:
-        loaded = _load(config_path, check, replaced)
+        return _load(config_path, check, replaced)
     except (UnusableFileError, ConfigError) as error:
         is_shared = isinstance(error, ConfigError) and any(each.file.startswith(SCHEME) for each in error.problems)
         text = f"{error}\n{_WITHOUT_COPY}" if is_shared else str(error)
         raise UnableError(text, BAD_CONFIGURATION, verbatim=True) from error
-    for problem in loaded.warnings:
-        sys.stderr.write(f"{problem}\n")
-    return loaded.config, included_in(loaded), loaded.texts
 
 
 def _load(config_path: str, check: Callable[[Loaded], list[Problem]], replaced: Replaced | None) -> Loaded:

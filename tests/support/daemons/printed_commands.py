@@ -67,6 +67,7 @@ def shell(folder: Path) -> Iterator[Shell]:
     folder.mkdir()
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("BALANCER_", "XDG_"))}
     environment["PATH"] = f"{Path(sys.executable).parent}:{environment['PATH']}:/usr/sbin:/sbin"
+    environment["STATE_DIRECTORY"] = str(folder.parent / "state")  # the state of another page could refuse a start
     command, pipe = [*_OWN_MACHINE, "bash"], subprocess.PIPE
     with subprocess.Popen(command, cwd=folder, env=environment, stdin=pipe, stdout=pipe, text=True) as process:
         try:

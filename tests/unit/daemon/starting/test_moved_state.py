@@ -147,6 +147,11 @@ def test_the_state_of_two_sites_is_never_chosen_or_replaced_unasked(target: str)
     assert start(target) == ""
 
 
+def test_a_copy_that_does_not_know_its_addresses_is_in_doubt() -> None:
+    deploy("a.yml")
+    assert start("b.yml", SITE, "127.0.0.1:0") != ""
+
+
 def test_a_running_daemon_keeps_its_state() -> None:
     deploy("a.yml", keeps_running=True)
     os.rename("a.yml", "b.yml")
