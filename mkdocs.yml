@@ -76,6 +76,7 @@ nav:
       - reference/guards.md
       - reference/sloppy-messages.md
       - reference/reloads.md
+      - reference/scope-and-history.md
       - reference/shared-configuration.md
       - reference/cache.md
       - reference/discovery.md

@@ -10,7 +10,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from balancer.admin.api import AdminApi
-from balancer.admin.changes import NewBackend, OutOfReachError, RefusedChangeError, ReloadResult, UncertainChangeError
+from balancer.admin.changes import (
+    NewBackend,
+    Outcome,
+    OutOfReachError,
+    RefusedChangeError,
+    ReloadResult,
+    UncertainChangeError,
+)
 from balancer.admin.status import BackendStatus
 from balancer.admin.tokens import Tokens
 from balancer.config import model
@@ -329,6 +336,22 @@ def test_the_config_answer_lists_differences_from_the_file() -> None:
     ask(supervisor, "PATCH", A, {"weight": 7})
     differs = ["pool api: backend a: live weight 7 instead of 3"]
     assert ask(supervisor, "GET", CONFIG)[1]["differs"] == differs
+
+
+@pytest.mark.parametrize(("everywhere", "query"), [(None, ""), (True, "?cluster=1"), (False, "?cluster=0")])
+def test_a_backend_is_added_and_deleted_in_the_given_scope(everywhere: bool | None, query: str) -> None:
+    scopes = []
+
+    async def record(*_: object, everywhere: bool | None, **__: object) -> Outcome:
+        scopes.append(everywhere)
+        return Outcome()
+
+    supervisor = Supervisor()
+    vars(supervisor).update(add=record, delete=record)
+    scope = {} if everywhere is None else {"cluster": everywhere}
+    assert ask(supervisor, "POST", "/api/v1/pools/api/backends", {"address": "10.0.0.7:80", **scope})[0] == 201
+    assert ask(supervisor, "DELETE", A + query)[0] == 200
+    assert scopes == [everywhere] * 2
 
 
 def test_a_change_that_is_impossible_now_is_answered_with_409() -> None:
