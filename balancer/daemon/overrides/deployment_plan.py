@@ -11,7 +11,7 @@ from balancer.config.model import Backend, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import address_of
 from balancer.daemon.overrides.backend_change import LiveChange
-from balancer.daemon.overrides.deployed import addresses_of, with_settings_of
+from balancer.daemon.overrides.deployed import addresses_of, shares_address, with_settings_of
 from balancer.daemon.overrides.deployment import Deployment, names_of
 from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.overrides.live_changes import LiveChanges, why_unfit
@@ -29,7 +29,9 @@ def planned(live: LiveChanges, pool: Pool, wanted: Sequence[Backend], owner: str
     serving = {}
     for entry in present:
         weight, drained = Layers(live).in_use(pool.name, entry)
-        if weight and not drained and not entry.backup:
+        # The deployment ends no drain of the cluster, so such a server is kept and not new.
+        stays_drained = ("drain", pool.name, entry.name, None) in live.of_cluster and shares_address([entry], wanted)
+        if weight and (stays_drained or not drained) and not entry.backup:
             serving[entry] = weight
     known = {address_of(entry): entry for entry in (*pool.backends, *present, *serving)}
     taken = set(names_of((*pool.backends, *present)))
