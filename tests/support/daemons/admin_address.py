@@ -8,7 +8,14 @@ from contextlib import contextmanager
 from typing import Any
 
 from balancer.admin.authors import NOBODY, Author
-from balancer.admin.changes import LiveWeight, NewBackend, Outcome, ReloadResult
+from balancer.admin.changes import (
+    LiveWeight,
+    NewBackend,
+    Outcome,
+    RefusedChangeError,
+    ReloadResult,
+    UnknownBackendError,
+)
 from balancer.admin.listener_status import Http3Status, UdpStatus
 from balancer.admin.overrides import Override
 from balancer.admin.pool_statuses import PoolFacts, pool_statuses
@@ -18,6 +25,8 @@ from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.config import model
 from balancer.daemon.overrides import descriptions
+from balancer.daemon.overrides.carrying import carried_to, settled
+from balancer.daemon.overrides.decisions import Decision
 from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.telemetry.aggregate import Aggregate
@@ -32,6 +41,16 @@ def backend(name: str, *, weight: int = 1, host: str = "127.0.0.1", port: int = 
 def file_of(*pools: model.Pool) -> model.Config:
     """A file's configuration of these pools alone."""
     return model.Config(listeners=(), routes=(), pools=pools)
+
+
+def pools_in(file: model.Config) -> dict[str, model.Pool]:
+    return {pool.name: pool for pool in file.pools}
+
+
+def decided(file: model.Config, *decisions: Decision, after: LiveChanges | None = None) -> LiveChanges:
+    """Return the record with these local decisions, as a balancer with `file` has it."""
+    live = (LiveChanges() if after is None else after).with_decisions(decisions)
+    return settled(carried_to(live, pools_in(file))[0])
 
 
 def facts_of(**known: Any) -> PoolFacts:
@@ -123,7 +142,7 @@ class Supervisor:
             )
             for slot, (pool, entry) in enumerate(named)
         ]
-        return await pool_statuses(config, resolved, facts_of(in_flight=self.in_flight, operator=Layers(self.live)))
+        return await pool_statuses(config, resolved, facts_of(in_flight=self.in_flight, operator=self.values))
 
     def generation(self) -> int:
         return 1
@@ -145,9 +164,12 @@ class Supervisor:
         if everywhere or (everywhere is None and pool in self.shared_pools):
             self.everywhere.append((pool, name, weight, drained))
             return Outcome(True, self.notes)
-        self.live = self.live.with_change(
-            self.file, pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions
-        )
+        entry = self._entry(pool, name)
+        if weight is not None:
+            number = entry.weight if weight == "file" else weight
+            self._decide(Decision(kind="weight", pool=pool, name=name, is_on=number != entry.weight, weight=number))
+        if drained is not None:
+            self._decide(Decision(kind="drain", pool=pool, name=name, is_on=drained, keep_sessions=keep_sessions))
         return Outcome()
 
     async def end_tunnels(self, pool: str, name: str) -> None:
@@ -156,12 +178,36 @@ class Supervisor:
     async def add(
         self, pool: str, spec: NewBackend, *, everywhere: bool | None = None, author: Author = NOBODY
     ) -> Outcome:
-        self.live = self.live.with_backend(self.file, pool, spec.entry())
+        entry = spec.entry()
+        self.live.check_new_backend(self._pool(pool), entry)
+        self._decide(Decision(kind="backend", pool=pool, name=entry.name, entry=entry))
         return Outcome()
 
     async def delete(self, pool: str, name: str, *, everywhere: bool | None = None, author: Author = NOBODY) -> Outcome:
-        self.live = self.live.without_backend(self.file, pool, name)
+        self._entry(pool, name)
+        if (pool, name) not in self.live.added:
+            raise RefusedChangeError(f"`{name}` is a backend of the file; drain it, or remove it there and reload")
+        self._decide(Decision(kind="backend", pool=pool, name=name, is_on=False))
         return Outcome()
+
+    def _pool(self, name: str) -> model.Pool:
+        pools = pools_in(self.file)
+        if name not in pools:
+            raise UnknownBackendError(name, None, pools)
+        return pools[name]
+
+    def _entry(self, pool: str, name: str) -> model.Backend:
+        entries = {each.name: each for each in self.live.pool_in_use(self._pool(pool)).backends}
+        if name not in entries:
+            raise UnknownBackendError(pool, name, entries)
+        return entries[name]
+
+    def _decide(self, decision: Decision) -> None:
+        self.live = decided(self.file, decision, after=self.live)
+
+    @property
+    def values(self) -> Layers:
+        return Layers(self.live)
 
     async def reload(self, *, dry_run: bool, discard_live: bool, author: Author = NOBODY) -> ReloadResult:
         self.authors.append(author)

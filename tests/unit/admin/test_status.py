@@ -7,13 +7,14 @@ import pytest
 from balancer.admin.pool_statuses import pool_statuses
 from balancer.admin.status import BackendStatus, Condition, PoolStatus
 from balancer.config import model
+from balancer.daemon.overrides.decisions import Decision
 from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.metrics import BOUNDS
 from balancer.telemetry.registry import Sample
-from tests.support.daemons.admin_address import facts_of
+from tests.support.daemons.admin_address import decided, facts_of
 
 
 def cells_of(seconds: list[float]) -> list[float]:
@@ -126,7 +127,7 @@ def test_a_backend_is_up_only_if_all_its_addresses_are_up(states: tuple[str, ...
 
 
 def test_the_status_has_the_live_weight_and_the_weight_of_the_file() -> None:
-    live = LiveChanges().with_change(config_of(API), "api", "a", weight=9, drained=None)
+    live = decided(config_of(API), Decision(kind="weight", pool="api", name="a", weight=9))
     status = status_of([Condition()], live)
     assert (status.weight, status.file_weight, status.source, status.drained) == (9, 2, "file", False)
     assert status_of([], live).weight == 9
@@ -137,13 +138,13 @@ def test_the_status_has_the_live_weight_and_the_weight_of_the_file() -> None:
     [("up", "draining"), ("unhealthy", "unhealthy"), ("drained", "drained"), ("draining", "draining")],
 )
 def test_the_state_shows_a_drain_unless_the_backend_has_a_problem(state: str, told: str) -> None:
-    live = LiveChanges().with_change(config_of(API), "api", "a", weight=None, drained=True)
+    live = decided(config_of(API), Decision(kind="drain", pool="api", name="a"))
     status = status_of([Condition(state=state)], live)
     assert (status.state, status.drained) == (told, True)
 
 
 def test_an_added_backend_has_no_weight_in_the_file() -> None:
     added = model.Backend(name="c", host="192.0.2.9", port=80, weight=4, backup=True)
-    live = LiveChanges().with_backend(config_of(API), "api", added)
+    live = decided(config_of(API), Decision(kind="backend", pool="api", name="c", entry=added))
     status = status_of([], live, name="c")
     assert (status.source, status.weight, status.file_weight, status.backup) == ("api", 4, None, True)

@@ -56,7 +56,7 @@ def test_a_drain_lasts_until_undrain(here: Here) -> None:
         0,
         "pool api: backend a drains: it gets no new work, and work in flight finishes\n",
     )
-    assert here.supervisor.live.drained("api", "a")
+    assert here.supervisor.values.drained("api", "a")
     result = here.run("undrain", "api", "a")
     assert (result.exit_code, result.stdout) == (0, "pool api: backend a gets new work again\n")
     assert not here.supervisor.live
@@ -66,9 +66,9 @@ def test_a_server_is_drained_in_all_pools(here: Here) -> None:
     """`a` of one pool and 127.0.0.1:9001 of the other are the same server."""
     for server in ("a", "127.0.0.1:9001"):
         assert here.run("drain", "--all-pools", server).exit_code == 0
-        assert here.supervisor.live.drained("api", "a")
-        assert here.supervisor.live.drained("odd/[pool]", "127.0.0.1:9001")
-        assert not here.supervisor.live.drained("api", "b")
+        assert here.supervisor.values.drained("api", "a")
+        assert here.supervisor.values.drained("odd/[pool]", "127.0.0.1:9001")
+        assert not here.supervisor.values.drained("api", "b")
         assert here.run("undrain", "--all-pools", server).exit_code == 0
         assert not here.supervisor.live
 
@@ -81,7 +81,9 @@ def test_a_host_selects_the_backends_at_all_its_ports() -> None:
         assert Here(supervisor, url).run("drain", "--all-pools", "10.0.0.7").exit_code == 0
         assert Here(supervisor, url).run("drain", "--all-pools", "10.0.0").exit_code == 1
     drained = [
-        (pool, name) for pool, name in (("web", "a"), ("web", "b"), ("api", "a")) if supervisor.live.drained(pool, name)
+        (pool, name)
+        for pool, name in (("web", "a"), ("web", "b"), ("api", "a"))
+        if supervisor.values.drained(pool, name)
     ]
     assert drained == [("web", "a"), ("api", "a")]
 
@@ -188,7 +190,7 @@ def test_the_command_sets_a_weight(here: Here) -> None:
     result = here.run("weight", "api", "a", "7")
     assert (result.exit_code, result.stderr) == (0, "")
     assert result.stdout == "pool api: backend a has weight 7\nshares of new traffic: a 87.5 %, b 12.5 %\n"
-    assert here.supervisor.live.weight("api", "a") == 7
+    assert here.supervisor.values.weight("api", "a") == 7
 
 
 def test_a_weight_that_was_set_is_a_success_without_the_shares(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -28,7 +28,6 @@ from balancer.config.model import (
 )
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.reading.files import Texts
-from balancer.config.renames import NO_RENAMES
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.functions.functions import Functions
 from balancer.daemon.health.health_checks import HealthChecks
@@ -195,16 +194,21 @@ class FakeLive:
         pools = tuple(msgspec.structs.replace(pool, backends=(*pool.backends, *extra)) for pool in file.pools)
         ended = tuple(f"{backend.name} ends" for backend in self.extra if discard)
         config = msgspec.structs.replace(file, pools=pools)
-        return LivePlan(file, config, LiveChanges(), LiveChanges(), ended, self.optional, discard, NO_RENAMES)
-
-    def hosts_to_compare(self, file: Config) -> set[str]:
-        return set()
+        return LivePlan(
+            file=file,
+            config=config,
+            before=LiveChanges(),
+            kept=LiveChanges(),
+            ended=ended,
+            refusals=(),
+            registered=self.optional,
+            discard=discard,
+            review=None,
+            edit=edit,
+        )
 
     def slots_with_sessions(self) -> frozenset[int]:
         return frozenset()
-
-    def plan_pools(self, part: Config, edit: Edit | None) -> LivePlan:
-        return self.plan(part, edit=edit)
 
     def overrides(self, plan: LivePlan | None = None) -> list[object]:
         return []
