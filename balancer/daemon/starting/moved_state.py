@@ -15,6 +15,7 @@ from contextlib import suppress
 from itertools import islice, product
 from pathlib import Path
 
+from balancer.clock import wall
 from balancer.config.model import Config
 from balancer.daemon.loading import saved_shared
 from balancer.daemon.privileges import runtime_dir
@@ -126,11 +127,15 @@ class _Search:
             needed += (runtime_dir.EARLIER_MEMBER, runtime_dir.SHARED_CHANGES, saved_shared.FILE)
         if any(os.path.exists(folder / name) for name in needed):
             return True
-        decisions = read_bounded(folder / runtime_dir.LIVE_CHANGES)
+        saved = read_bounded(folder / runtime_dir.LIVE_CHANGES)
+        if not saved:
+            return False
         try:
-            return bool(decisions and old_formats.live_changes(decisions))
+            live = old_formats.live_changes(saved)
         except UnreadableJsonError:
             return True
+        has_decisions = any(each.is_on and not each.has_expired(wall()) for each in live.last.values())
+        return has_decisions or bool(live.deployed or live.deployments)
 
     def _refusal(self, folders: list[Path], obstacle: str) -> Iterator[str]:
         yield (

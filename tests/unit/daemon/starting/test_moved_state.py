@@ -5,8 +5,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from balancer.config.load import load
+from balancer.daemon.overrides.decisions import Decision
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges.runtime_dir import LIVE_CHANGES, SESSION_SECRET
 from balancer.daemon.saved_state.saved_changes import to_bytes
@@ -170,7 +172,11 @@ def test_the_state_of_another_user_is_not_adopted() -> None:
 def test_only_state_that_the_new_file_would_miss_is_a_reason_to_refuse() -> None:
     assert start("a.yml", STICKY) == ""
     (home("a.yml") / SESSION_SECRET).write_text("secret")
-    (home("a.yml") / LIVE_CHANGES).write_bytes(to_bytes(LiveChanges()))
+    drain = Decision(kind="drain", pool="web", name="a:1")
+    ended = (replace(drain, is_on=False), Decision(kind="block", name="192.0.2.1/32", until=1.0))
+    (home("a.yml") / LIVE_CHANGES).write_bytes(to_bytes(LiveChanges().with_decisions([drain])))
+    assert start("b.yml", SITE) != ""
+    (home("a.yml") / LIVE_CHANGES).write_bytes(to_bytes(LiveChanges().with_decisions([drain, *ended])))
     assert start("b.yml", SITE) == ""
     assert start("c.yml", STICKY, "127.0.0.2:80") == ""
     assert start("d.yml", STICKY) != ""
