@@ -1,6 +1,11 @@
-"""What `balancer config` and the daemon tell each other at /api/v1/shared-config."""
+"""What `balancer config` and the daemon tell each other at /api/v1/shared-config.
 
-from typing import Annotated, Final, Literal
+A file names the version that it is based on in a comment, so that copies, git and pipes carry it along. The comment is
+no part of the stored text. It is written last, so that the file and the stored text have the same line numbers.
+"""
+
+import re
+from typing import Annotated, Final, Literal, NamedTuple
 
 import msgspec
 
@@ -8,6 +13,8 @@ PATH: Final = "/api/v1/shared-config"
 PUSH_PATH: Final = f"{PATH}/push"
 TEXT_MAX: Final = 768 * 1024  # bytes, enough for 10,000 backends; a request to the admin API or to etcd has about 1 MiB
 KEPT: Final = 20  # versions of one name
+
+_BASE = re.compile(r"^[ \t]*# balancer base: (\S+) version ([0-9]{1,18}) \(([0-9a-f]{12})\)[ \t\r]*$\n?", re.MULTILINE)
 
 
 class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -18,6 +25,32 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     time: str
     author: str
     restores: int = 0
+    message: str = ""
+
+
+class Base(NamedTuple):
+    """The version that a push is meant to replace. `digest` is the start of its digest, or "" if that is not known."""
+
+    number: int
+    digest: str = ""
+
+
+def base_in(text: str, name: str) -> Base | None:
+    """After a merge, a file may name several versions. It has the edits of the newest."""
+    bases = (Base(int(number), digest) for named, number, digest in _BASE.findall(text) if named == name)
+    return max(bases, default=None)
+
+
+def without_base(text: str) -> str:
+    return _BASE.sub("", text)
+
+
+def with_base(text: str, name: str, version: Version) -> str:
+    newline = "\r\n" if "\r\n" in text else "\n"
+    lines = without_base(text)
+    if not lines.endswith("\n"):
+        lines += newline
+    return f"{lines}# balancer base: {name} version {version.number} ({version.digest[:12]}){newline}"
 
 
 class Shared(msgspec.Struct, frozen=True, kw_only=True):
@@ -28,6 +61,10 @@ class Shared(msgspec.Struct, frozen=True, kw_only=True):
     text: str
     history: list[Version]
     note: str = ""
+
+    @property
+    def version(self) -> Version:
+        return next(each for each in self.history if each.number == self.number)
 
 
 class PushRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -48,6 +85,13 @@ class PushRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 type Result = Literal["running", "done", "refused", "rolled_back", "incomplete"]
 
 
+class Conflict(msgspec.Struct, frozen=True, kw_only=True):
+    """The numbers of a stale base and of the current version. `base` is 0 if the cluster does not have its text."""
+
+    base: int
+    current: int
+
+
 class Push(msgspec.Struct, kw_only=True):
     """The progress of a push. `lines` only grows. `summary` is set together with the final `result`."""
 
@@ -56,3 +100,4 @@ class Push(msgspec.Struct, kw_only=True):
     lines: list[str] = []
     summary: str = ""
     stored: Version | None = None
+    conflict: Conflict | None = None

@@ -1,10 +1,11 @@
 """`balancer config`: push, show, compare and roll back the configurations that the balancers of a cluster share."""
 
 import difflib
-import getpass
 import os
 import re
+import shlex
 import signal
+import stat
 import sys
 import time
 from collections.abc import Iterator
@@ -15,8 +16,21 @@ from urllib.parse import urlencode
 import click
 import msgspec
 
-from balancer.admin.shared_config import PATH, PUSH_PATH, TEXT_MAX, Push, PushRequest, Shared
+from balancer.admin.shared_config import (
+    PATH,
+    PUSH_PATH,
+    TEXT_MAX,
+    Conflict,
+    Push,
+    PushRequest,
+    Shared,
+    Version,
+    base_in,
+    with_base,
+    without_base,
+)
 from balancer.cli.cluster.guesses import HintingGroup
+from balancer.cli.decision_options import message_option
 from balancer.cli.local_daemons import NoDaemonError
 from balancer.cli.running_daemon import (
     REFUSED,
@@ -30,11 +44,13 @@ from balancer.cli.terminal import printable
 from balancer.config.model.config import SCHEME
 from balancer.config.reading.include import form_problems
 from balancer.config.reading.shared_parts import NAME, NAME_RULE
-from balancer.text_encoding import EncodingError, decoded
+from balancer.text_encoding import EncodingError, as_utf8, decoded
 
 _LOOK_EVERY = 0.1  # seconds
 _ANSWER_WITHIN = 60.0  # seconds; the daemon answers slowly while it reloads a large configuration
 _STDIN = "-"
+_ANY = "any"
+_NUMBER = re.compile(r"[1-9][0-9]{0,17}")
 _NO_CLUSTER = (
     "this daemon has no shared configurations, because it has no `coordination`. For its own file, use "
     "`balancer check`, or `balancer reload --dry-run`"
@@ -61,47 +77,75 @@ def command() -> None:
 @command.command("push")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path))
 @click.option("--name", help="The name in `cluster:NAME`. Default: the file's name without its ending.")
+@click.option(
+    "--base",
+    metavar="VERSION|any",
+    help="The version that FILE is meant to replace. Default: the one that a comment in FILE names, or else any.",
+)
+@message_option
 @_dry_run
 @_force
 @with_daemon
-def push(daemon: RunningDaemon, file: Path, name: str | None, dry_run: bool, force: bool) -> None:
+def push(
+    daemon: RunningDaemon, file: Path, name: str | None, base: str | None, message: str, dry_run: bool, force: bool
+) -> None:
     """Store FILE in the cluster, and reload all balancers with it. With --name, FILE can be - for standard input.
 
     First each balancer checks it. Then they reload one at a time. If one fails, all roll back. Ctrl-C rolls back too.
+    The new version is noted in a comment in FILE, so that a later push cannot undo a colleague's by mistake.
     Exit status: 0 done; 1 refused, rolled back, or stored but not seen in use everywhere; 2 no daemon reached.
     """
+    if base is not None and base != _ANY and not _NUMBER.fullmatch(base):
+        raise click.UsageError(f"--base is a number from `balancer config history`, or {_ANY}")
     chosen = _name_for(file, name)
     text = _text_of(file)
     if problems := form_problems(text.encode(), str(file)):
         raise click.ClickException("\n".join(map(str, problems)))
-    request = PushRequest(name=chosen, text=text, dry_run=dry_run, force=force, may_be_unused=name is not None)
-    _push(daemon, request, str(file))
+    sent = text if base is None else without_base(text)
+    request = PushRequest(name=chosen, text=sent, dry_run=dry_run, force=force, may_be_unused=name is not None)
+    ended = _push(daemon, request, str(file), message, base=0 if base is None or base == _ANY else int(base))
+    has_base = base_in(text, chosen) is not None
+    if ended.stored and (has_base or base != _ANY):  # a pipeline's checkout stays clean
+        is_recorded = _record_base(file, chosen, ended.stored)
+        if has_base and not is_recorded:
+            print_notes([f"the file cannot be updated, so its next push needs --base {ended.stored.number}"])
+    if ended.conflict:
+        click.echo(_way_out(ended.conflict, chosen, file), err=True)
+    _exit_unless_done(ended)
 
 
 @command.command("rollback")
 @_words
+@message_option
 @_dry_run
 @_force
 @with_daemon
-def rollback(daemon: RunningDaemon, words: tuple[str, ...], dry_run: bool, force: bool) -> None:
-    """Push an earlier version again, as a new version. The default is the one before the current one.
+def rollback(daemon: RunningDaemon, words: tuple[str, ...], message: str, dry_run: bool, force: bool) -> None:
+    """Push an earlier version again, as a new version. Without VERSION, each rollback goes one version further back.
 
     Exit status: 0 done; 1 refused, rolled back, or stored but not seen in use everywhere; 2 no daemon reached.
     """
     name, (number,) = _parsed(words, 1)
     current = _fetch(daemon, name)
-    number = number or _previous(current)
+    base = 0 if number else current.number  # two colleagues who roll back at once must not go back two versions
+    number = number or rollback_target(current)
     request = PushRequest(name=current.name, restores=number, dry_run=dry_run, force=force, may_be_unused=True)
-    _push(daemon, request, f"version {number}")
+    ended = _push(daemon, request, f"version {number}", message, base=base)
+    if ended.summary.startswith("refused by"):
+        file = f"{current.name}.yaml"
+        show = f"balancer config show {current.name} {number} > {file}"
+        print_notes([f"to edit that version, run `{show}`. Then push {file} with --base {current.number}"])
+    _exit_unless_done(ended)
 
 
 @command.command("show")
 @_words
 @with_daemon_to_read
 def show(daemon: RunningDaemon, words: tuple[str, ...]) -> None:
-    """Print a version as it was pushed. The default is the current one."""
+    """Print a version, with a last comment that names it as the base of a push. The default is the current one."""
     name, (number,) = _parsed(words, 1)
-    sys.stdout.write(_fetch(daemon, name, number).text)
+    shared = _fetch(daemon, name, number)
+    sys.stdout.write(with_base(shared.text, shared.name, shared.version))
 
 
 @command.command("history")
@@ -119,7 +163,7 @@ def history(daemon: RunningDaemon, name: str, as_json: bool) -> None:
         remarks = [f"rollback to {version.restores}"] if version.restores else []
         remarks += ["current"] if version.number == shared.number else []
         cells = (f"{version.number:>{width}}", version.time, version.digest[:12], version.author, ", ".join(remarks))
-        click.echo(printable("  ".join(cells).rstrip()))
+        click.echo(printable("  ".join(filter(None, (*cells, version.message)))))
 
 
 @command.command("diff")
@@ -134,7 +178,7 @@ def diff(daemon: RunningDaemon, words: tuple[str, ...], name: str | None) -> Non
     if words and _is_file(words[0]):
         file = Path(words[0])
         name, (number,) = _parsed((_name_for(file, name), *words[1:]), 1)
-        new_title, new_text = str(file), _text_of(file)
+        new_title, new_text = str(file), without_base(_text_of(file))
         old = _fetch(daemon, name, number) if number else _current_or_empty(daemon, name)
     else:
         name, (first, second) = _parsed((name, *words) if name else words, 2)
@@ -180,7 +224,7 @@ def _valid(name: str) -> str:
 
 def _parsed(words: tuple[str, ...], count: int) -> tuple[str, list[int]]:
     """Return the name or "", and `count` numbers of versions, with 0 for each that is left out."""
-    is_number = [bool(re.fullmatch(r"[1-9][0-9]{0,17}", word)) for word in words]
+    is_number = [bool(_NUMBER.fullmatch(word)) for word in words]
     names = 1 if words and not is_number[0] else 0
     if len(words) - names > count or not all(is_number[names:]):
         raise click.UsageError("a version is a number from `balancer config history`, and follows the name")
@@ -193,6 +237,41 @@ def _previous(shared: Shared) -> int:
     if not earlier:
         raise click.ClickException(f"{shared.name} has no version before {shared.number}")
     return earlier[-1]
+
+
+def rollback_target(shared: Shared) -> int:
+    """A rollback stands for the version that it has restored. So after 1, 2, 3 and a rollback to 2, the target is 1."""
+    origin = shared.number
+    for version in reversed(shared.history):
+        if version.number == origin and version.restores:
+            origin = version.restores
+        elif version.number < origin and version.digest != shared.version.digest:
+            return version.number
+    raise click.ClickException(f"{shared.name} has no version before {origin}; see `balancer config history`")
+
+
+def _record_base(file: Path, name: str, version: Version) -> bool:
+    """Return False for a pipe or a read-only file. The file is edited in place, so its owner and links stay."""
+    try:
+        mode = 0 if str(file) == _STDIN else file.stat().st_mode
+        if not stat.S_ISREG(mode) or not mode & stat.S_IWUSR:  # root could write it anyway
+            return False
+        with file.open("r+b") as opened:
+            text = as_utf8(opened.read()).decode()  # read again, because it may have been edited during the push
+            opened.seek(0)
+            opened.write(with_base(text, name, version).encode())
+            opened.truncate()
+    except OSError, UnicodeDecodeError:
+        return False
+    return True
+
+
+def _way_out(conflict: Conflict, name: str, file: Path) -> str:
+    compared = f"{name} {conflict.base}" if conflict.base else shlex.join([str(file), "--name", name])
+    return printable(
+        f"`balancer config diff {compared}` shows the changes that this push could undo. "
+        f"Add those that should stay to the file, and push it with --base {conflict.current}."
+    )
 
 
 def _text_of(file: Path) -> str:
@@ -208,9 +287,9 @@ def _text_of(file: Path) -> str:
         raise click.ClickException(f"{file}:{error.line}:{error.column}: {error}") from None
 
 
-def _ask(daemon: RunningDaemon, path: str, method: str = "GET", change: object = None) -> bytes:
+def _ask(daemon: RunningDaemon, path: str, method: str = "GET", change: object = None, message: str = "") -> bytes:
     try:
-        return daemon.ask(path, method, change, timeout=_ANSWER_WITHIN).body
+        return daemon.ask(path, method, change, timeout=_ANSWER_WITHIN, message=message).body
     except RefusedError as error:
         if str(error).startswith("unknown path"):
             raise RefusedError(_NO_CLUSTER) from None
@@ -221,13 +300,6 @@ def _fetch(daemon: RunningDaemon, name: str, number: int = 0) -> Shared:
     shared = msgspec.json.decode(_ask(daemon, f"{PATH}?{urlencode({'name': name, 'version': number})}"), type=Shared)
     print_notes([printable(shared.note)] if shared.note else [])
     return shared
-
-
-def _author() -> str:
-    try:
-        return printable(os.environ.get("SUDO_USER") or getpass.getuser())[:100]
-    except KeyError, OSError:  # a container's uid need not have a name
-        return ""
 
 
 @contextmanager
@@ -248,13 +320,12 @@ def _deferred_ctrl_c() -> Iterator[list[int]]:
         signal.signal(signal.SIGINT, before)
 
 
-def _push(daemon: RunningDaemon, request: PushRequest, source: str) -> None:
+def _push(daemon: RunningDaemon, request: PushRequest, source: str, message: str, *, base: int) -> Push:
     """Print the progress until the push has ended. `source` replaces `cluster:NAME` in the places of problems."""
-    request = msgspec.structs.replace(request, author=_author())
     place = re.compile(rf"{SCHEME}{re.escape(request.name)}(?=:\d)")
     printed = 0
     with _deferred_ctrl_c() as interrupts:
-        push = msgspec.json.decode(_ask(daemon, PUSH_PATH, "POST", request), type=Push)
+        push = msgspec.json.decode(_ask(daemon, f"{PUSH_PATH}?base={base}", "POST", request, message), type=Push)
         while push.result == "running":
             time.sleep(_LOOK_EVERY)
             if interrupts:
@@ -266,6 +337,10 @@ def _push(daemon: RunningDaemon, request: PushRequest, source: str) -> None:
                 click.echo(printable(place.sub(lambda _: source, line)))
             printed = len(push.lines)
     click.echo(printable(push.summary), err=push.result != "done")
+    return push
+
+
+def _exit_unless_done(push: Push) -> None:
     if push.result != "done":
         sys.exit(REFUSED)
 

@@ -161,7 +161,8 @@ class Follower:
         shared = {order.name: text.encode()}
         result = await self._reload(lambda: Sources(self.wanted() | shared, pushed=pushed), dry_run=True)
         if not result.ok:
-            return Verdict(problems=shortened(result.problems))
+            # Each problem needs an edit, such as a line with `was:`, so all that fit are listed.
+            return Verdict(problems=shortened(result.problems, len(result.problems)))
         return Verdict(warnings=shortened(result.problems), changes=shortened(result.changes))
 
     async def try_out(self, order: Order, text: str) -> Verdict:

@@ -14,7 +14,7 @@ from typing import Final, Literal
 import msgspec
 
 _LINES_MAX: Final = 20
-_LINE_MAX: Final = 1000
+_TEXT_MAX: Final = 40_000  # characters of one list; a verdict must fit into a key
 _NONCE: Final = 16  # bytes
 
 
@@ -41,9 +41,15 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     changes: Sequence[str] = ()
 
 
-def shortened(lines: Sequence[str]) -> list[str]:
-    first = [line[:_LINE_MAX] for line in lines[:_LINES_MAX]]
-    return first if len(lines) <= _LINES_MAX else [*first, f"and {len(lines) - _LINES_MAX:,} more"]
+def shortened(lines: Sequence[str], lines_max: int = _LINES_MAX) -> list[str]:
+    first: list[str] = []
+    room = _TEXT_MAX
+    for line in lines[:lines_max]:
+        if first and len(line) > room:
+            break
+        first.append(line[:room])
+        room -= len(line)
+    return first if len(first) == len(lines) else [*first, f"and {len(lines) - len(first):,} more"]
 
 
 def seal(verdict: Verdict, token: str) -> str:

@@ -1,7 +1,6 @@
 """The paths of the admin API for `balancer config`. They show versions, and start and follow pushes."""
 
 import asyncio
-import secrets
 from collections.abc import Awaitable, Callable
 from typing import Final
 from urllib.parse import parse_qsl
@@ -10,9 +9,10 @@ import msgspec
 from msgspec.structs import replace
 
 from balancer.admin.api import Paths, json_response, reading
-from balancer.admin.change_requests import BadRequestError, decoded_body
+from balancer.admin.authors import Author
+from balancer.admin.change_requests import BadRequestError, author_of, decoded_body
 from balancer.admin.changes import OutOfReachError, RefusedChangeError
-from balancer.admin.shared_config import PATH, PUSH_PATH, TEXT_MAX, Push, PushRequest, Shared
+from balancer.admin.shared_config import PATH, PUSH_PATH, TEXT_MAX, Base, PushRequest, Shared, base_in, without_base
 from balancer.admin.tokens import Tokens
 from balancer.clock import monotonic
 from balancer.cluster.store.errors import CoordinationError
@@ -80,11 +80,8 @@ class SharedConfigRequests:
     # ---- versions
 
     async def _show(self, request: Request) -> Response:
-        query = dict(parse_qsl(request.query))
-        number = query.get("version", "0")
-        if not (number.isascii() and number.isdigit() and len(number) < 20):
-            raise BadRequestError(400, "bad_query", f"version {shown(number)} is no number")
-        return json_response(await self._version(query.get("name", ""), int(number)))
+        name = dict(parse_qsl(request.query)).get("name", "")
+        return json_response(await self._version(name, _number_in(request, "version")))
 
     async def _version(self, name: str, number: int) -> Shared:
         """The defaults are the only name, and its current version."""
@@ -132,6 +129,9 @@ class SharedConfigRequests:
 
     async def _begin(self, request: Request) -> Response:
         wanted = decoded_body(request, PushRequest, '{"name": "site", "text": "routes: ..."}')
+        number = _number_in(request, "base")  # in the query, because the release before refuses unknown fields
+        base = Base(number) if number else base_in(wanted.text, wanted.name)
+        wanted = replace(wanted, text=without_base(wanted.text))
         _validate(wanted)
         token = (await self._tokens()).full
         if not token:
@@ -142,9 +142,10 @@ class SharedConfigRequests:
             raise OutOfReachError("this balancer does not reach its cluster; see `balancer cluster status`")
         if self._task is not None and not self._task.done():
             raise RefusedChangeError("another push is running; try again when it has ended")
-        wanted = replace(wanted, author=f"{wanted.author}@{self._link.name}".removeprefix("@"))
+        stated = author_of(request)
+        author = Author(stated.by or f"{wanted.author}@{self._link.name}".removeprefix("@"), stated.message)
         known = self.follower.current.copies.get(wanted.name)
-        rollout = Rollout(Push(id=secrets.token_hex(8)), wanted, self._link.client, self._balancers, known)
+        rollout = Rollout(wanted, self._link.client, self._balancers, author=author, base=base, known=known)
         self._rollouts = dict([*self._rollouts.items(), (rollout.push.id, rollout)][-_PUSHES_KEPT:])
         self._task = asyncio.create_task(_run(rollout, wanted, token))
         return json_response(rollout.push)
@@ -191,6 +192,13 @@ class SharedConfigRequests:
         if report is not None and report.reason != NOT_REPORTED and not report.shared:
             return Verdict(includes=False)  # a machine that is only a member needs no token
         return Verdict(problems=[answer.body])
+
+
+def _number_in(request: Request, key: str) -> int:
+    number = dict(parse_qsl(request.query)).get(key, "0")
+    if not (number.isascii() and number.isdigit() and len(number) < 20):
+        raise BadRequestError(400, "bad_query", f"{key} {shown(number)} is no number")
+    return int(number)
 
 
 def _validate(wanted: PushRequest) -> None:

@@ -8,20 +8,25 @@ A stalled balancer is waited for. A text that none has checked is stored only if
 """
 
 import asyncio
+import secrets
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
-from balancer.admin.shared_config import Push, PushRequest, Result, Version
+from balancer.admin.authors import Author
+from balancer.admin.shared_config import Base, Conflict, Push, PushRequest, Result, Version
 from balancer.admin.status import time_text
 from balancer.client.coordination import Coordination
 from balancer.clock import wall
 from balancer.cluster.store.errors import CoordinationError
+from balancer.cluster.store.responses import KeyValue
 from balancer.config.model.config import SCHEME
+from balancer.daemon.cluster.history_keys import with_history
 from balancer.daemon.cluster.nodes import STALL_MAX
 from balancer.daemon.cluster.report import Report
-from balancer.daemon.loading.saved_shared import Copy
+from balancer.daemon.loading.saved_shared import Copy, History
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.daemon.shared_config.orders import Order, Verdict
 from balancer.daemon.shared_config.stored_versions import NAMES_MAX, StoredVersions, digest_of, history_in
@@ -52,14 +57,23 @@ class Rollout:
     """`known` is the last version that this balancer has verified. It continues a history whose signature is lost."""
 
     def __init__(
-        self, push: Push, request: PushRequest, client: Coordination, balancers: Balancers, known: Copy | None
+        self,
+        request: PushRequest,
+        client: Coordination,
+        balancers: Balancers,
+        *,
+        author: Author,
+        base: Base | None,
+        known: Copy | None,
     ) -> None:
-        self.push = push
+        self.push = Push(id=secrets.token_hex(8))
         self.is_cancelled = False
         self._request = request
         self._client = client
         self._stored = StoredVersions(client)
         self._balancers = balancers
+        self._author = author
+        self._base = base
         self._known = known
         self._title = f"{SCHEME}{request.name}"
         self._tried: list[str] = []
@@ -92,6 +106,8 @@ class Rollout:
     async def _roll_out(self, revision: int, token: str) -> str:
         request = self._request
         digest = digest_of(request.text)
+        previous, history = await self._read_history(token)
+        self._refuse_stale_base(history, digest)
         users = await self._check(Order("check", request.name, revision, digest))
         if request.dry_run:
             return "dry run: nothing was changed"
@@ -99,7 +115,32 @@ class Rollout:
             self._stop_if_cancelled()
             await self._try_at(balancer, Order("try", request.name, revision, digest, request.force))
         self._stop_if_cancelled()
-        return await self._commit(digest, token)
+        return await self._commit(digest, token, previous, history)
+
+    async def _read_history(self, token: str) -> tuple[KeyValue | None, History]:
+        """The commit fails if the key has changed since this reading, so what is decided on it still holds then."""
+        histories = (await self._stored.snapshot()).histories
+        previous = histories.get(self._request.name)
+        if previous is None and len(histories) >= NAMES_MAX:
+            raise _StoppedError(f"the cluster has {NAMES_MAX} shared configurations, which is the limit")
+        history = () if self._known is None else self._known.history
+        with suppress(UnreadableJsonError):  # after a new token, this push signs the known history again
+            history = history_in(previous, token) or history
+        return previous, history
+
+    def _refuse_stale_base(self, history: History, digest: str) -> None:
+        """Texts are compared, because a rollback gives a text a new number, and a restored backup reuses numbers."""
+        base = self._base
+        if base is None or not history or history[-1].digest == digest:
+            return
+        current = history[-1]
+        kept = [each.digest for each in history if each.number == base.number and each.digest.startswith(base.digest)]
+        if (base.digest and current.digest.startswith(base.digest)) or current.digest in kept:
+            return
+        self.push.lines += (_described(each) for each in history if each.number > base.number)
+        self.push.conflict = Conflict(base=base.number if kept else 0, current=current.number)
+        based_on = f"version {base.number}" if kept else f"a version {base.number} that this cluster does not have"
+        raise _StoppedError(f"the push is based on {based_on}, but {self._title} is at version {current.number}")
 
     async def _check(self, order: Order) -> list[str]:
         """Return the balancers that include the name. The one with the least traffic comes first, such as a standby."""
@@ -174,24 +215,24 @@ class Rollout:
             raise _StoppedError(f"failed at {balancer}")
         self._say(balancer, "reloaded")
 
-    async def _commit(self, digest: str, token: str) -> str:
-        request = self._request
-        histories = (await self._stored.snapshot()).histories
-        previous = histories.get(request.name)
-        if previous is None and len(histories) >= NAMES_MAX:
-            raise _StoppedError(f"the cluster has {NAMES_MAX} shared configurations, which is the limit")
-        history = () if self._known is None else self._known.history
-        with suppress(UnreadableJsonError):  # after a new token, this push signs the known history again
-            history = history_in(previous, token) or history
+    async def _commit(self, digest: str, token: str, previous: KeyValue | None, history: History) -> str:
+        request, author = self._request, self._author
         is_new = not history or history[-1].digest != digest
         if is_new:
-            number = history[-1].number + 1 if history else 1
-            time = time_text(wall())
-            history += (
-                Version(number=number, digest=digest, time=time, author=request.author, restores=request.restores),
+            version = Version(
+                number=history[-1].number + 1 if history else 1,
+                digest=digest,
+                time=time_text(wall()),
+                author=author.by,
+                restores=request.restores,
+                message=author.message,
             )
+            history += (version,)
+        action = f"rollback {request.name} {request.restores}" if request.restores else f"push {request.name}"
+        what = f"config {action}: version {history[-1].number}"
+        commit = partial(self._stored.commit, request.name, history, request.text, token=token, previous=previous)
         self._is_committing = True
-        if not await self._stored.commit(request.name, history, request.text, token, previous):
+        if not await (with_history(author, what, commit) if is_new else commit(())):
             self._is_committing = False
             raise _StoppedError("another client has written its key meanwhile")
         self.push.stored = history[-1]
@@ -238,8 +279,13 @@ class Rollout:
         if self.is_cancelled:
             raise _StoppedError("interrupted")
 
-    def _say(self, balancer: str, *lines: str) -> None:
-        self.push.lines += (f"{balancer}: {line}" for line in lines)
+    def _say(self, balancer: str, *texts: str) -> None:
+        self.push.lines += (f"{balancer}: {line}" for text in texts for line in text.splitlines())
 
     def _end(self, result: Result, summary: str) -> None:
         self.push.result, self.push.summary = result, summary
+
+
+def _described(version: Version) -> str:
+    action = f"rolled back to {version.restores}" if version.restores else "pushed"
+    return f"version {version.number} was {action} by {version.author} at {version.time}  {version.message}".rstrip()

@@ -8,6 +8,7 @@ Invariant: a text is used only if its digest comes from a signed history or a si
 """
 
 import hashlib
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -79,11 +80,20 @@ class StoredVersions:
         stored = await self._client.get(PUSH)
         return _verified(stored, digest) if stored is not None and stored.create_revision == push else None
 
-    async def commit(self, name: str, history: History, text: str, token: str, previous: KeyValue | None) -> bool:
+    async def commit(
+        self,
+        name: str,
+        history: History,
+        text: str,
+        also: Sequence[Operation],
+        *,
+        token: str,
+        previous: KeyValue | None,
+    ) -> bool:
         """Make the last version of `history` current. Returns False if its key is no longer `previous`."""
         kept = history[-KEPT:]
         dropped = {each.digest for each in history} - {each.digest for each in kept}
-        texts: list[Operation] = [put(_text_key(name, kept[-1].digest), text)]
+        texts: list[Operation] = [put(_text_key(name, kept[-1].digest), text), *also]
         texts += (delete(_text_key(name, each)) for each in dropped)
         written = await write_signed(
             self._client, HISTORIES + name, _Signed(kept), token, previous=previous, also=texts

@@ -161,16 +161,20 @@ def test_versions_are_pushed_shown_compared_and_rolled_back(three):
     assert pushed.stdout.splitlines()[-1] == f"version {number} of site is stored, and in use at n1, n2, n3"
     assert three.words() == {"second"}
     assert f'balancer_shared_config_version{{name="site"}} {number}' in three.admin("n3", "/metrics")[1]
-    assert three.command("config", "show", str(number - 1), at="n3").stdout.count(f"body: {three.word}") == 1
-    (three.folder / "site.yaml").write_text(first)
+    assert f"# balancer base: site version {number} " in (three.folder / "site.yaml").read_text()
+    older = three.command("config", "show", str(number - 1), at="n3").stdout
+    assert older.startswith(first)
+    (three.folder / "site.yaml").write_text(older)
+    stale = three.command("config", "push", "site.yaml")
+    assert (stale.returncode, f"--base {number}" in stale.stderr, three.words()) == (1, True, {"second"})
     changed = [line for line in three.command("config", "diff", "site.yaml").stdout.splitlines() if "body" in line]
     assert [(line[0], line.split()[-1]) for line in changed] == [("-", "second}}"), ("+", three.word + "}}")]
 
-    assert three.command("config", "rollback").returncode == 0
+    assert three.command("config", "rollback", "-m", "too slow").returncode == 0
     assert three.words() == {three.word}
     last = three.command("config", "history", "site").stdout.splitlines()[-1]
     assert last.split()[0] == str(number + 1)
-    assert last.endswith(f"@n1  rollback to {number - 1}, current")
+    assert last.endswith(f"  rollback to {number - 1}, current  too slow")
 
 
 def test_one_refusal_changes_nothing_and_names_machine_file_and_line(three):

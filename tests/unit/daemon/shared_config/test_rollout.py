@@ -4,10 +4,13 @@ import asyncio
 
 import pytest
 
-from balancer.admin.shared_config import Push, PushRequest
+from balancer.admin.authors import Author
+from balancer.admin.shared_config import KEPT, Base, Conflict, Push, PushRequest, base_in, with_base
+from balancer.daemon.cluster import history_keys
 from balancer.daemon.cluster.report import Report
-from balancer.daemon.shared_config.orders import Order, Verdict
+from balancer.daemon.shared_config.orders import Order, Verdict, shortened
 from balancer.daemon.shared_config.rollout import Balancers, Rollout
+from balancer.daemon.shared_config.stored_versions import HISTORIES, PUSH
 from tests.unit.daemon.cluster.virtual_store import Store, run
 
 TOKEN = "0123456789abcdef" * 2
@@ -26,7 +29,7 @@ class Cluster:
         await asyncio.sleep(1)
         return self.verdicts[name] or self.verdicts.pop(name)
 
-    async def push(self, text: str = "routes: []\n", **options) -> Push:
+    async def push(self, text: str = "routes: []\n", base: Base | None = None, **options) -> Push:
         balancers = Balancers(
             running=self.verdicts.keys,
             reports=lambda: dict.fromkeys(self.verdicts, Report(release="1.0")),
@@ -34,7 +37,8 @@ class Cluster:
             unreached=lambda: asyncio.sleep(0, self.unreached),
             ask=self._ask,
         )
-        rollout = Rollout(Push(id="1"), PushRequest(name="site", text=text, **options), self.client, balancers, None)
+        request = PushRequest(name="site", text=text, **options)
+        rollout = Rollout(request, self.client, balancers, author=Author("alice@n1", "a ban"), base=base, known=None)
         await rollout.run(TOKEN)
         return rollout.push
 
@@ -66,5 +70,66 @@ def test_a_push_without_one_balancer_needs_the_check_of_another(includes: bool, 
         push = await Cluster(store, n1=Verdict(includes=includes), n2=None).push()
         assert (push.result, push.stored is None) == (result, not includes)
         assert any(line.startswith("n2: is not running") for line in push.lines)
+
+    run(scenario)
+
+
+def base_of(push: Push) -> Base | None:
+    return base_in(with_base("", "site", push.stored), "site")
+
+
+def test_a_stale_base_is_refused_unless_nothing_would_be_undone() -> None:
+    async def scenario(store: Store) -> None:
+        cluster = Cluster(store, n1=Verdict())
+        first = base_of(await cluster.push("one", Base(7)))  # an empty cluster has nothing to lose
+        await cluster.push("two", first)
+        for base in (first, Base(1)):
+            stale = await cluster.push("three", base, force=True)
+            assert (stale.result, stale.conflict) == ("refused", Conflict(base=1, current=2))
+            assert stale.lines[0].startswith("version 2 was pushed by alice@n1")
+        assert (await cluster.push("three", Base(2, "0" * 12))).conflict == Conflict(base=0, current=2)
+        assert "is unchanged" in (await cluster.push("two", first)).summary
+        await cluster.push("one", Base(2), restores=1)
+        assert (await cluster.push("four", first)).stored.number == 4
+        for number in range(KEPT):
+            await cluster.push(str(number))
+        assert (await cluster.push("late", first)).conflict == Conflict(base=0, current=4 + KEPT)
+
+    run(scenario)
+
+
+def test_a_push_that_was_overtaken_stores_nothing() -> None:
+    async def scenario(store: Store) -> None:
+        cluster = Cluster(store, n1=Verdict())
+        first = base_of(await cluster.push("one"))
+        slow = Cluster(store, n1=Verdict(), n2=Verdict(), n3=Verdict())
+        overtaken = asyncio.create_task(slow.push("slow", first))
+        await asyncio.sleep(0.5)
+        await cluster.client.delete(PUSH)
+        assert (await cluster.push("quick", first)).stored.number == 2
+        assert ((await overtaken).result, overtaken.result().stored) == ("rolled_back", None)
+
+    run(scenario)
+
+
+def test_a_new_version_and_its_entry_in_the_history_have_one_revision() -> None:
+    async def scenario(store: Store) -> None:
+        cluster = Cluster(store, n1=Verdict())
+        await cluster.push()
+        version = await cluster.client.get(HISTORIES + "site")
+        await cluster.push()
+        (entry,) = (await cluster.client.get_prefix(history_keys.PREFIX)).kvs
+        assert entry.mod_revision == version.mod_revision
+        assert b"config push site: version 1" in entry.value
+
+    run(scenario)
+
+
+def test_a_long_refusal_arrives_whole() -> None:
+    async def scenario(store: Store) -> None:
+        problems = [f"{'x' * 1200}\n  was: old{number}" for number in range(30)]
+        push = await Cluster(store, n1=Verdict(problems=shortened(problems, len(problems)))).push()
+        assert push.lines[-2:] == ["n1: " + "x" * 1200, "n1:   was: old29"]
+        assert shortened(["x" * 10**6, "y"]) == ["x" * 40_000, "and 1 more"]
 
     run(scenario)
