@@ -152,3 +152,11 @@ def test_a_site_has_its_own_conditions_and_lookup_tables() -> None:
     assert list(config.listeners[0].maps) == ["kind"]
     (problem, *_) = problems(MAIN, one=own.encode(), two=b"maps: {kind: {of: '{path}', values: {/a: b}}}")
     assert "there is a lookup table `kind` in line 2 of sites/one" in problem.message
+
+
+def test_only_the_pools_of_a_shared_configuration_are_marked_as_shared() -> None:
+    main = MAIN.replace("include: sites/*", "include: [sites/one, cluster:site]")
+    main += "admin: {token_file: /token}\ncoordination: {etcd: {endpoints: ['http://127.0.0.1:2379']}}\n"
+    files = {"sites/one": site("one"), "cluster:site": site("two")}
+    config = load(main.encode(), "main.yaml", {}, included=lambda pattern: [(pattern, files[pattern])]).config
+    assert config.shared_pools == {"two"}
