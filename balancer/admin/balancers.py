@@ -23,14 +23,16 @@ class BalancerStatus(msgspec.Struct, frozen=True, kw_only=True):
     errors_per_second: float | None = None
     problems: tuple[str, ...] = ()
     problems_total: int | None = None
+    causes: tuple[str, ...] = ()  # its problems in words
 
 
 class Balancers(msgspec.Struct, frozen=True, kw_only=True):
     """`name` is that of the balancer that answers. If it does not reach its cluster, `error` has the reason, and the
-    other balancers are shown as they were last known.
+    other balancers are shown as they were last known. `differences` has a line for each problem `releases_differ`.
     """
 
     enabled: bool = True
     name: str = ""
     error: str = ""
     balancers: tuple[BalancerStatus, ...] = ()
+    differences: tuple[str, ...] = ()

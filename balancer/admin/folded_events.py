@@ -33,7 +33,7 @@ _TROUBLES = (
     _Trouble(events.CONTAINERS_LOST, events.CONTAINERS_REACHED),
     _Trouble(events.TRACE_EXPORT_FAILED, events.TRACE_EXPORT_RECOVERED),
     _Trouble(events.ACCESS_LOG_WRITE_FAILED, events.ACCESS_LOG_WRITE_RECOVERED, ("path",)),
-    _Trouble(events.CLUSTER_CUT_OFF, events.CLUSTER_REACHED, ("part",)),
+    _Trouble(events.CLUSTER_CUT_OFF, events.CLUSTER_REACHED),
     _Trouble(events.NODE_LEFT, events.NODE_JOINED, ("node",)),
     _Trouble(events.DUTY_ENDED, events.DUTY_BEGAN, ("duty",)),
 )

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Literal, NamedTuple
 
-from balancer.admin.status import DRAINING, MIXED, PARTLY, UNCHECKED, UP, BackendStatus, PoolStatus
+from balancer.admin.status import CHECKING, DRAINING, MIXED, PARTLY, UNCHECKED, UP, BackendStatus, PoolStatus
 
 type Tone = Literal["good", "unknown", "plain", "warning", "bad"]
 
@@ -21,7 +21,7 @@ PROBLEM = Health("problem", "bad")  # for a part that works, but that a problem 
 _TONES: dict[str, Tone] = {
     UP: "good",
     UNCHECKED: "unknown",
-    "checking": "unknown",
+    CHECKING: "unknown",
     **dict.fromkeys((DRAINING, "drained", "disabled"), "plain"),
     PARTLY: "warning",
 }
@@ -39,7 +39,7 @@ def of_backend(in_pools: Collection[Health], *, troubled: bool) -> Health:
     """Return the health of a backend in all of its pools."""
     worst = min(in_pools, key=lambda each: _WORST_FIRST.index(each.tone))
     words = {each.word for each in in_pools}
-    if len(words - {UNCHECKED}) > 1 and UP in words:
+    if (len(words - {UNCHECKED}) > 1 and UP in words) or (worst.word == UNCHECKED and len(words) > 1):
         worst = Health(PARTLY, "warning")
     elif len(words - {UNCHECKED}) > 1:
         worst = Health(MIXED, worst.tone)

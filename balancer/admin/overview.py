@@ -15,7 +15,7 @@ from balancer.admin.cache import CacheStatus
 from balancer.admin.health_words import PROBLEM, Health, Tone
 from balancer.admin.listener_status import Http3Status, UdpStatus
 from balancer.admin.problems.kinds import Problem
-from balancer.admin.status import MIXED, PARTLY, UP, BackendStatus, Lately, PoolStatus
+from balancer.admin.status import CHECKING, MIXED, PARTLY, UNCHECKED, UP, BackendStatus, Lately, PoolStatus
 from balancer.admin.traffic import Part, Tallies, Tally
 from balancer.config.model import Config, Route
 
@@ -31,10 +31,15 @@ _PER_TURN = 200  # after this many rows (at most 3 ms), other tasks can run
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """A backend in one of its pools. A request to change the backend must give `pool` and `backend.name`."""
+    """A backend in one of its pools. A request to change the backend must give `pool` and `backend.name`.
+
+    `cluster` is the scope of a change that names none. `is_last` is true if no other backend of the pool works.
+    """
 
     pool: str
     backend: BackendStatus
+    cluster: bool = False
+    is_last: bool = False
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
@@ -76,6 +81,7 @@ class Overview(msgspec.Struct, frozen=True, kw_only=True):
     refresh_s: float
     problems: list[Problem]
     problems_total: int
+    checking: int = 0  # the backends that wait for their first health check
     last_minute: Lately = Lately()  # all requests, also those without a route or pool
     listeners: Rows
     routes: Rows
@@ -134,7 +140,8 @@ class Tables:
         rows = (_pool_row(pool, troubled=pool.name in troubled) for pool in pools if self._matches(pool.name))
         return await self._rows("pool", rows)
 
-    async def backends(self, pools: Sequence[PoolStatus]) -> Rows:
+    async def backends(self, pools: Sequence[PoolStatus], is_cluster_wide: Callable[[str, str], bool]) -> Rows:
+        """`is_cluster_wide` gets a pool and the name of a backend."""
         troubled = {(part.pool, part.backend) for part in self._affected}
         by_address: dict[str, list[tuple[PoolStatus, BackendStatus]]] = {}
         for pool in pools:
@@ -145,7 +152,17 @@ class Tables:
             for address, uses in by_address.items()
             if self._matches(address) or any(self._matches(pool.name, each.name) for pool, each in uses)
         )
-        return await self._rows("backend", rows)
+        chosen, shown = await self._rows("backend", rows), []
+        working = {pool.name: sum(map(_works, pool.backends)) for pool in pools}
+        for place, row in enumerate(chosen.rows, start=1):
+            entries = tuple(
+                Entry(pool, each, is_cluster_wide(pool, each.name), is_last=working[pool] == 1 and _works(each))
+                for pool, each in ((entry.pool, entry.backend) for entry in row.entries)
+            )
+            shown.append(msgspec.structs.replace(row, entries=entries))
+            if place % _PER_TURN == 0:
+                await asyncio.sleep(0)
+        return Rows(chosen.total, shown)
 
     def _matches(self, *names: str) -> bool:
         return not self._match or any(self._match in name.casefold() for name in names)
@@ -209,6 +226,10 @@ def _backend_row(address: str, uses: Sequence[tuple[PoolStatus, BackendStatus]],
         in_flight=sum(each.backend.in_flight for each in entries),
         entries=entries,
     )
+
+
+def _works(backend: BackendStatus) -> bool:
+    return backend.health in (UP, UNCHECKED, CHECKING, PARTLY) and backend.weight > 0 and not backend.drained
 
 
 def _common_state(entries: Sequence[Entry]) -> str:

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 UP = "up"
 UNCHECKED = "unchecked"  # the backend is in use, but no health check and no request has ended there yet
 FAILING = "failing"  # the backend is in use, but its last attempts failed, and nothing has succeeded since
+CHECKING = "checking"  # the backend waits for its first health check
 DRAINING = "draining"
 REMOVED = "removed"  # the source of a backend that the configuration no longer has, but that still has work
 UNRESOLVED = "unresolved"  # the host name of the backend has no address

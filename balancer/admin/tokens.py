@@ -84,6 +84,8 @@ def problems_without_values(problems: Iterable[Problem]) -> list[Problem]:
 
 
 def _problem_without_values(problem: Problem) -> Problem:
+    if problem.balancers:  # it comes from their reports, which have no values
+        return problem
     match problem.kind:
         case kinds.FILE_REFUSED.name:
             return replace(problem, details=tuple(_places_of(problem.details)))

@@ -33,7 +33,7 @@ def show_balancers(daemon: RunningDaemon, *, as_json: bool, only_problems: bool)
 
 def _show_table(daemon: RunningDaemon, cluster: Balancers, troubles: list[str]) -> None:
     click.echo(f"{styled('balancers', bold=True)} as {printable(cluster.name)} at {daemon.url} knows them\n")
-    rows = [_cells(each) for each in cluster.balancers]
+    rows = [_cells(each, is_old=bool(cluster.error) and each.name != cluster.name) for each in cluster.balancers]
     headings = [name for name in rows[0] if name != "shared" or any(each.shared for each in cluster.balancers)]
     print_plain_table(headings, [[row[name] for name in headings] for row in rows])
     click.echo("\n" + styled("req/s and errors/s are rough figures of the last minute", dim=True))
@@ -50,12 +50,12 @@ def _show_table(daemon: RunningDaemon, cluster: Balancers, troubles: list[str]) 
         click.echo("  -> `balancer status` at a balancer has the causes and remedies of its problems")
 
 
-def _cells(row: BalancerStatus) -> dict[str, str]:
+def _cells(row: BalancerStatus, *, is_old: bool) -> dict[str, str]:
     no_fingerprint = "no listeners" if row.has_listeners is False else _NONE
     return {
         "balancer": row.name,
         "version": row.version or _NONE,
-        "state": row.state.replace("_", " "),
+        "state": row.state.replace("_", " ") + (" (last known)" if is_old else ""),
         "fingerprint": row.fingerprint or no_fingerprint,
         "shared": ", ".join(f"{name} v{n}" if n else f"{name} none" for name, n in row.shared.items()) or _NONE,
         "req/s": _number(row.per_second),
@@ -70,13 +70,12 @@ def _number(value: float | None) -> str:
 
 def _troubles(cluster: Balancers) -> Iterator[str]:
     if cluster.error:
-        yield f"{cluster.name} does not reach the cluster, so the other rows may be out of date: {cluster.error}"
+        yield f"{cluster.name} does not reach the cluster, so the other rows are only last known: {cluster.error}"
+    yield from cluster.differences
     for each in cluster.balancers:
         if each.state in ("missing", "not_ready"):
             yield f"{each.name} is {each.state.replace('_', ' ')}: {each.reason}"
-        yield from (f"{each.name}: {problem}" for problem in each.problems)
-        if (more := (each.problems_total or 0) - len(each.problems)) > 0:
-            yield f"{each.name}: and {more:,} more"
+        yield from (f"{each.name}: {cause}" for cause in each.causes or each.problems)
 
 
 def missing_balancers(daemon: RunningDaemon) -> list[str]:

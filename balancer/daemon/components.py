@@ -305,10 +305,13 @@ class Components:
             parts=self.coordination,
             member_pid=lambda: None if self.member is None else self.member.pid,
         )
-        self._notifier: Notifier = Notifier(self.view.survey, self.view.problem_view.onsets)
-        roster = None if self.coordination is None else self.coordination.roster
-        self._own_report = OwnReport(self.view, roster, dict if self._shared is None else self._shared.follower.numbers)
+        self.standings.is_restoring = lambda: not self.view.ready
+        self._notifier: Notifier = Notifier(self.view.survey, self.view.problem_view.onsets, self.coordination)
+        follower = None if self._shared is None else self._shared.follower
+        self._own_report = OwnReport(self.view, self.coordination, follower)
         if self.coordination is not None:
+            self.coordination.problems.connect(lambda: self.view.config)
+            self.view.problem_view.of_others = self.coordination.problems.of_others
             self.coordination.reports.connect(self._own_report.current)
         self._rotation = RotationWatch(self._reopen_log)
         self._traffic = TrafficView(self.view, self.workers.pull_counters)

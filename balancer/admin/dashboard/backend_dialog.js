@@ -1,7 +1,7 @@
 // The dialog for a backend: drain it, end its drain, or set its weight. An action affects one pool or all its pools.
 //
 // Invariant: a refresh changes only the list of states. An action affects only the pools that the dialog offered
-// when it opened.
+// when it opened, and its scope is always the one that the checkbox shows.
 
 import { change, outcomeOf } from "./api.js";
 import { byId, element, show } from "./elements.js";
@@ -12,6 +12,7 @@ const ALL = "all";
 export class BackendDialog {
   #address = "";
   #entries = [];
+  #opening = 0; // counts the openings, so that a late answer is not taken for one about the present backend
   #busy = false;
   #changed;
 
@@ -19,13 +20,14 @@ export class BackendDialog {
   constructor(changed) {
     this.#changed = changed;
     byId("backend-pool").onchange = () => this.#fill();
-    byId("drain").onclick = () => this.#apply({ state: "drain" }, "is drained");
+    byId("drain").onclick = () => this.#applyIfWanted({ state: "drain" }, "is drained");
     byId("undrain").onclick = () => this.#apply({ state: "active" }, "was undrained");
     byId("file-weight").onclick = () => this.#apply({ weight: "file" }, "has the weight in the file");
     byId("weight-form").onsubmit = (event) => {
       event.preventDefault();
       const weight = byId("weight").valueAsNumber;
-      this.#apply({ weight }, `has the weight ${weight}`);
+      if (weight === 0) this.#applyIfWanted({ weight }, "has the weight 0");
+      else this.#apply({ weight }, `has the weight ${weight}`);
     };
   }
 
@@ -35,8 +37,11 @@ export class BackendDialog {
     const all = options.length > 1 && element("option", { value: ALL }, `all ${number(options.length)} pools`);
     show(byId("backend-title"), `Backend ${row.name}`);
     show(byId("backend-pool"), options, all);
-    if (!this.#busy) show(byId("backend-result"));
-    byId("backend-pool").selectedIndex = 0;
+    this.#opening++;
+    this.#busy = false;
+    const drained = row.entries.findIndex(({ backend }) => backend.drained);
+    const weighted = row.entries.findIndex(({ backend }) => backend.weight_by);
+    byId("backend-pool").selectedIndex = drained >= 0 ? drained : Math.max(weighted, 0);
     byId("pool-label").hidden = !all;
     byId("everywhere-label").hidden = !hasCluster;
     this.#fill();
@@ -58,10 +63,11 @@ export class BackendDialog {
   }
 
   #fill() {
-    const { backend } = this.#chosen()[0];
-    byId("weight").value = backend.weight;
-    // Only another cluster-wide change can undo a cluster-wide change.
-    byId("everywhere").checked = backend.drained_by.includes("cluster") || backend.weight_by === "cluster";
+    const isWide = ({ backend, cluster }) =>
+      cluster || backend.drained_by.includes("cluster") || backend.weight_by === "cluster";
+    byId("weight").value = this.#chosen()[0].backend.weight;
+    byId("everywhere").checked = this.#chosen().every(isWide);
+    if (!this.#busy) show(byId("backend-result"));
     this.#showStates();
   }
 
@@ -70,27 +76,60 @@ export class BackendDialog {
     show(byId("backend-states"), this.#chosen().map(item));
   }
 
+  /** Ask first if the change leaves a pool without a working backend. */
+  #applyIfWanted(fields, done) {
+    const pools = this.#chosen().filter((entry) => entry.is_last).map((entry) => entry.pool);
+    if (this.#busy || !pools.length) return this.#apply(fields, done);
+    const text = `This is the last working backend of pool ${pools.join(", ")}. Without it, requests to the pool fail.`;
+    const button = (id, label) => element("button", { key: id, id, type: "button" }, label);
+    show(byId("backend-result"), warning(text), button("keep", "Keep it"), button("go-on", "Take it out of use"));
+    byId("keep").onclick = () => {
+      show(byId("backend-result"));
+      byId("drain").focus();
+    };
+    byId("go-on").onclick = () => {
+      byId("undrain").focus();
+      this.#apply(fields, done);
+    };
+    byId("keep").focus();
+  }
+
   async #apply(fields, done) {
     if (this.#busy) return;
     this.#busy = true;
-    const body = byId("everywhere").checked ? { ...fields, cluster: true } : fields;
+    const [opening, chosen] = [this.#opening, this.#chosen()];
+    const body = { ...fields, cluster: byId("everywhere").checked };
     const lines = [];
+    let failed = null;
     show(byId("backend-result"), element("p", {}, "Waiting for the daemon…"));
-    for (const { pool, backend } of this.#chosen()) {
+    for (const { pool, backend } of chosen) {
       const path = `pools/${encodeURIComponent(pool)}/backends/${encodeURIComponent(backend.name)}`;
       const { answer, error } = await outcomeOf(change("PATCH", path, body));
       if (error) {
-        lines.push(failure(`Pool ${pool}: ${error.message}.${error.code ? "" : " The result is unknown."}`));
+        const unknown = error.code ? "" : " The result is unknown.";
+        failed = failure(withCode(`${backend.name} in pool ${pool}: ${forDialog(error.message)}.${unknown}`));
         break;
       }
       const sentence = `${backend.name} ${done} in pool ${pool}${body.cluster ? ", at all balancers" : ""}.`;
-      lines.push([sentence, ...(answer.notes ?? [])].map((text) => element("p", {}, withCode(text))));
+      lines.push(element("p", {}, sentence), (answer.notes ?? []).map((note) => warning(forDialog(note))));
     }
-    show(byId("backend-result"), lines);
-    this.#busy = false;
+    if (opening === this.#opening) {
+      show(byId("backend-result"), lines, failed);
+      if (fields.weight === "file" && !failed) byId("weight").value = chosen[0].backend.file_weight ?? "";
+      this.#busy = false;
+    } else if (failed) show(byId("backend-result"), failed);
     this.#changed();
   }
 }
+
+const warning = (text) => element("p", { class: "warning" }, withCode(text));
+
+/** The daemon words its advice for the command line, where options take the place of the checkbox. */
+const forDialog = (text) =>
+  text.replace(/\b(with)(out)? --(cluster|local)\b/gi, (_, word, out, option) => {
+    const isChecked = (option === "cluster") !== Boolean(out);
+    return `${word}${isChecked ? "" : "out"} "At all balancers"`;
+  });
 
 function stateOf({ backend, isUnknown }) {
   if (isUnknown) return "no longer among the rows of the page";

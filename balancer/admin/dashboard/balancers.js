@@ -10,22 +10,28 @@ const figure = (value) => (value === null ? NONE : number(value));
 const lines = (texts) => texts.map((text) => element("small", {}, text));
 const sharedOf = (row) => Object.entries(row.shared).map(([name, n]) => (n ? `${name} v${n}` : `${name} none`));
 
+function stateOf({ state, isLastKnown }) {
+  const word = state.replace("_", " ");
+  return isLastKnown ? badge(`last known: ${word}`, "unknown") : badge(word, TONES[state]);
+}
+
 const COLUMNS = {
   Version: (row) => row.version && shortVersion(row.version),
-  State: (row) => [badge(row.state.replace("_", " "), TONES[row.state]), row.reason && lines([row.reason])],
+  State: (row) => [stateOf(row), row.reason && lines([row.reason])],
   Fingerprint: (row) => (row.has_listeners === false ? "no listeners" : row.fingerprint),
   Shared: (row) => sharedOf(row).join(", "),
   "Requests/s": (row) => figure(row.per_second),
   "Errors/s": (row) => figure(row.errors_per_second),
-  Problems: (row) => [figure(row.problems_total), lines(row.problems)],
+  Problems: (row) => [figure(row.problems_total), lines(row.causes)],
 };
 
-/** `name` and `balancers` are from the last answer of /api/v1/cluster/balancers. */
-export function balancersTable({ name, balancers = [] }) {
+/** The first argument is the last answer of /api/v1/cluster/balancers. It `isOld` if a later request has failed. */
+export function balancersTable({ name, error, balancers = [] }, isOld) {
   const hasShared = balancers.some((row) => sharedOf(row).length > 0);
   const titles = Object.keys(COLUMNS).filter((title) => title !== "Shared" || hasShared);
   const headings = ["Name", ...titles].map((title) => element("th", { scope: "col", role: "columnheader" }, title));
-  const rows = balancers.map((row) => tableRow(row, titles, row.name === name));
+  const isLastKnown = (row) => isOld || (Boolean(error) && row.name !== name);
+  const rows = balancers.map((row) => tableRow({ ...row, isLastKnown: isLastKnown(row) }, titles, row.name === name));
   const differ = new Set(balancers.map((row) => row.fingerprint).filter(Boolean)).size > 1;
   return element(
     "div",

@@ -17,8 +17,8 @@ export function showCluster(cluster, balancers, error) {
     element("div", { class: "heading" }, title, cluster.enabled && state(cluster)),
     error && failure(`The state of the cluster is not up to date: ${error.message}.`),
     cluster.error && failure(cluster.error),
-    cluster.enabled && balancersTable(balancers),
-    cluster.enabled && element("div", { class: "parts" }, members(cluster), locks(cluster)),
+    cluster.enabled && balancersTable(balancers, Boolean(error)),
+    cluster.enabled && element("div", { class: "parts" }, members(cluster, balancers), locks(cluster)),
   );
 }
 
@@ -32,13 +32,15 @@ function part(id, title, items, none) {
   return element("div", { id }, element("h3", {}, title), content);
 }
 
-function named(name, remark) {
-  return element("li", { key: name }, name, remark && element("span", { class: "quiet" }, remark));
-}
-
-function members(cluster) {
-  const items = cluster.members.map((each) => named(each.name, each.leader ? " leader" : each.learner && " learner"));
-  return part("members", "Members", items, "unknown");
+/** The members of an etcd are no balancers, so only a problem names a missing one. */
+function members(cluster, { balancers = [] }) {
+  const missing = balancers.filter((row) => row.state === "missing").map((row) => row.name);
+  const items = cluster.members.map(({ name, leader, learner }) => {
+    const role = leader ? " leader" : learner && " learner";
+    const mark = cluster.embedded && cluster.reached && missing.includes(name) && [" ", badge("missing", "bad")];
+    return element("li", { key: name }, name, role && element("span", { class: "quiet" }, role), mark);
+  });
+  return part("members", cluster.reached ? "Members" : "Members, as last known", items, "unknown");
 }
 
 function locks({ locks: listed, locks_total: total, locks_note: note, reached }) {

@@ -19,8 +19,8 @@ const CAUSES = /^(config\.|daemon\.upgrade|backend\.(drain|weight))/;
 const PLACES = ["listener", "route", "pool", "backend"];
 const TONES = { warning: "warning", error: "bad", critical: "bad" };
 
-/** Convert an answer of /api/v1/events?fold=1 for the page. The newest event comes first. */
-export const eventsOf = (answer) => answer.events.map(described).reverse();
+/** Convert an answer of /api/v1/events?fold=1 for the page. The newest event or repeat comes first. */
+export const eventsOf = (answer) => answer.events.map(described).reverse().sort((one, other) => other.last - one.last);
 
 function described({ time, first_time, count, level, event, meaning, fields }) {
   const [subject, verb] = event.replaceAll("_", " ").split(".");
@@ -64,11 +64,11 @@ export function showEvents(events, total, error) {
 }
 
 function item(event) {
-  const repeats = `${number(event.count)} times, the last at ${clock(event.last)}`;
+  const repeats = `${number(event.count)} times since ${clock(event.time)}`;
   return element(
     "li",
-    { key: event.key, class: event.tone, "data-time": event.time },
-    element("time", {}, clock(event.time)),
+    { key: event.key, class: event.tone, "data-time": event.last },
+    element("time", {}, clock(event.last)),
     element(
       "div",
       {},

@@ -73,15 +73,25 @@ async function fetchAll() {
   const { answer, error } = await outcomeOf(read("overview", selection));
   errors.overview = error;
   if (answer) {
-    overview = answer;
+    overview = { ...answer, isFiltered: selection.match !== "" };
     firstVersion ??= answer.version;
   }
+  if (needsToken()) forgetData();
   showState();
   if (error) return;
   showTraffic();
   fetchCluster();
   await Promise.all([fetchEvents(), fetchHistory()]);
   showTraffic();
+}
+
+/** What a token has opened must not come back on screen without it. */
+function forgetData() {
+  [overview, events, eventsTotal, cluster, balancers] = [null, [], 0, { enabled: false }, {}];
+  showEvents(events, eventsTotal);
+  showCluster(cluster, balancers);
+  show(byId("daemon"));
+  show(byId("updated"));
 }
 
 async function fetchEvents() {
@@ -113,7 +123,7 @@ async function fetchCluster() {
 
 const needsToken = () => errors.overview?.code === "token_required";
 const changes = () => events.filter((event) => event.isChange);
-const axis = () => new Axis(Math.min(history.start, changes().at(-1)?.time ?? Infinity), Date.parse(overview.time));
+const axis = () => new Axis(Math.min(history.start, ...changes().map(({ time }) => time)), Date.parse(overview.time));
 
 function showState() {
   const isStale = Boolean(errors.overview);
@@ -121,7 +131,8 @@ function showState() {
   show(byId("notice"), notice());
   byId("data").hidden = !overview || needsToken();
   byId("data").classList.toggle("stale", isStale);
-  const state = needsToken() ? "Token required" : isStale ? "No answer" : headline(overview.problems_total);
+  const present = isStale || !overview ? "No answer" : headline(overview);
+  const state = needsToken() ? "Token required" : present;
   document.title = `${state} · balancer ${location.host}`;
   if (!overview) return;
   const version = element("span", { title: overview.version }, shortVersion(overview.version));
@@ -179,6 +190,7 @@ async function tryToken() {
 }
 
 function showTraffic() {
+  if (!overview) return;
   showLargePlots();
   showTables(overview, history, axis(), changes(), largeRow);
 }
@@ -189,6 +201,12 @@ function showLargePlots() {
 }
 
 // ---- controls
+
+function choose(row) {
+  largeRow = row;
+  showTraffic();
+  if (overview && !history.of(row.kind, row.name)) refresh();
+}
 
 function pointAt(time) {
   if (time === cursor) return;
@@ -208,6 +226,8 @@ refusals.addEventListener("token_required", askForToken);
 addEventListener("hashchange", () => takeTokenFromAddress() && tryToken());
 byId("forget-token").onclick = () => {
   forgetToken();
+  forgetData();
+  byId("data").hidden = true;
   refresh();
 };
 byId("pause").onclick = () => {
@@ -224,15 +244,18 @@ byId("selection").oninput = () => {
   typing = setTimeout(refresh, TYPING_MS);
 };
 byId("all-events").onchange = () => showEvents(events, eventsTotal, errors.events);
-byId("data").onclick = ({ target }) => {
-  const { kind, name, backend } = target.closest("[data-kind], [data-backend]")?.dataset ?? {};
+byId("data").onclick = (event) => {
+  const { kind, name, backend } = event.target.closest("[data-kind], [data-backend]")?.dataset ?? {};
   if (backend) backendDialog.open(overview.backends.rows.find((row) => row.name === backend), cluster.enabled);
   if (kind) {
-    largeRow = { kind, name };
-    showTraffic();
-    if (!history.of(kind, name)) refresh();
+    event.preventDefault();
+    window.history.pushState({ kind, name }, "");
+    choose({ kind, name });
+    byId("timeline").scrollIntoView();
+    byId("timeline").focus();
   }
 };
+addEventListener("popstate", ({ state }) => choose(state ?? ALL_TRAFFIC));
 
 byId("timeline").onpointermove = (event) => pointAt(timeAt(event, axis()));
 byId("events").onpointermove = ({ target }) => pointAt(Number(target.closest("li")?.dataset.time) || null);

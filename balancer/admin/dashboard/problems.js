@@ -8,7 +8,17 @@ import { counted, moment, number, withCode } from "./texts.js";
 // Further problems are folded, so that the plots stay in sight. On a phone, the backends stay in sight.
 const openMax = () => (matchMedia("(max-width: 700px)").matches ? 2 : 4);
 
-export const headline = (total) => (total ? counted(total, "problem") : "All is well");
+const NAMES_MAX = 3;
+
+/** Sum up an overview in a few words, with the other balancers that its problems are about. */
+export function headline({ problems, problems_total: total, checking }) {
+  if (!total) return checking ? `Checking ${counted(checking, "backend")}` : "All is well";
+  const others = [...new Set(problems.flatMap((problem) => problem.balancers))];
+  if (!others.length) return counted(total, "problem");
+  const more = others.length > NAMES_MAX ? ` and ${number(others.length - NAMES_MAX)} more` : "";
+  const also = problems.every((problem) => problem.balancers.length) ? "" : ", also";
+  return `${counted(total, "problem")}${also} at ${others.slice(0, NAMES_MAX).join(", ")}${more}`;
+}
 
 /** Return the names of the affected parts, as `Problem.place` does in the daemon. */
 export function placeOf(problem) {
@@ -19,17 +29,18 @@ export function placeOf(problem) {
 }
 
 /** `isStale` is true if the overview is old. The page must then not claim that all is well. */
-export function showProblems({ problems, problems_total: total, time, last_minute: minute }, isStale) {
+export function showProblems(overview, isStale) {
+  const { problems, problems_total: total, time, last_minute: minute } = overview;
   const items = problems.map((problem) => item(problem, Date.parse(time)));
   const [section, open] = [byId("problems"), openMax()];
   const totals = `Last minute: ${counted(minute.requests, "request")}, ${number(minute.errors)} failed`;
-  section.className = `card ${total ? "bad" : isStale ? "plain" : "good"}`;
+  section.className = `card ${total ? "bad" : isStale || overview.checking ? "plain" : "good"}`;
   show(
     section,
     element(
       "div",
       { class: "heading" },
-      element("h2", { id: "problems-title" }, isStale && !total ? "The present state is unknown" : headline(total)),
+      element("h2", { id: "problems-title" }, isStale && !total ? "The present state is unknown" : headline(overview)),
       !total && element("p", {}, `The balancer ${isStale ? "last reported" : "reports"} no problem.`),
       !isStale && element("p", { id: "totals" }, totals),
     ),
@@ -53,7 +64,7 @@ function item(problem, now) {
   const link = kind && { href: "#timeline", "data-kind": kind, "data-name": problem[kind] };
   return element(
     "li",
-    { key: `${problem.kind} ${place}`, class: "problem" },
+    { key: `${problem.kind} ${place} ${problem.balancers}`, class: "problem" },
     element(
       "div",
       {},

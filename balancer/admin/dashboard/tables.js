@@ -30,11 +30,11 @@ export function showTables(overview, history, axis, changes, chosen) {
   show(byId("explanation"), `Numbers: last minute. Plots: ${axis.text}, each with its own scale.`);
   show(
     byId("tables"),
-    KINDS.map((kind) => table(kind, overview[`${kind}s`], (each) => row(kind, each))),
+    KINDS.map((kind) => table(kind, overview[`${kind}s`], (each) => row(kind, each), overview.isFiltered)),
   );
 }
 
-function table(kind, { total, rows }, described) {
+function table(kind, { total, rows }, described, isFiltered) {
   const column = (style, title, isShown = true) =>
     element("th", { class: style, scope: "col", role: "columnheader" }, isShown ? title : spoken(title));
   const gap = rows.some((row) => row.http3) ? "Protocol" : rows.some((row) => row.udp) && "Sessions";
@@ -49,7 +49,8 @@ function table(kind, { total, rows }, described) {
     column("bytes", "Bytes", rows.some((row) => row.last_minute.bytes_out !== null)),
     column("action", "Actions", false),
   ];
-  const count = rows.length < total ? `${number(rows.length)} of ${number(total)}` : total ? number(total) : "none";
+  const none = isFiltered ? "no match" : "none";
+  const count = rows.length < total ? `${number(rows.length)} of ${number(total)}` : total ? number(total) : none;
   return element(
     "section",
     { key: kind, id: `${kind}s`, class: "card" },

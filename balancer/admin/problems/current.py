@@ -124,7 +124,11 @@ def find(
         if work >= _PER_TURN:
             work = 0
             yield
-    into.sort(key=lambda problem: _RANKS.get(problem.kind, _RANKS[STOPPING.name]))  # other versions have other kinds
+    into.sort(key=rank_of)
+
+
+def rank_of(problem: Problem) -> int:
+    return _RANKS.get(problem.kind, _RANKS[STOPPING.name])  # other versions have other kinds
 
 
 def _is_wanted(name: str | None, pool: PoolStatus | None) -> bool:

@@ -27,6 +27,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     affected part of the balancer. `since` is the time when the problem began (RFC 3339, UTC). `details` has further
     lines of text. If there are many lines, only the first few are included. `reason` is the cause as a word of logs and
     metrics, or "". `effects` has all problems that this problem explains. They are not listed separately.
+    `balancers` has the other balancers of the cluster that the problem is about.
     """
 
     kind: str
@@ -41,6 +42,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     backend: str | None = None
     reason: str = ""
     effects: tuple[Effect, ...] = ()
+    balancers: tuple[str, ...] = ()
 
     @property
     def parts(self) -> tuple[Problem | Effect, ...]:
@@ -83,6 +85,7 @@ class Kind(msgspec.Struct, frozen=True):
         pool: str | None = None,
         backend: str | None = None,
         reason: str = "",
+        balancers: tuple[str, ...] = (),
     ) -> Problem:
         return Problem(
             kind=self.name,
@@ -96,6 +99,7 @@ class Kind(msgspec.Struct, frozen=True):
             pool=pool,
             backend=backend,
             reason=reason,
+            balancers=balancers,
         )
 
 
@@ -500,7 +504,8 @@ MEMBER_ON_LOOPBACK = _kind(
 NO_MAJORITY = _kind(
     "no_majority",
     "cluster",
-    "The cluster has had no leader for 3 s, or a new cluster has waited 10 s for its members.",
+    "The cluster has had no leader for 3 s, or for so long that this balancer has lost its lease. Or a new cluster has "
+    "waited 10 s for its members.",
     "Start the missing members, or repair the network to them. Traffic continues, but locks and shared changes do not "
     "work. If the members are lost for ever, see docs/how-to/running-a-cluster.md.",
 )
@@ -516,6 +521,34 @@ CUT_OFF = _kind(
     "This balancer cannot use its cluster for another reason, or another process uses its name.",
     "`balancer cluster status` shows which members answer. Start them, or correct `coordination`. Traffic continues.",
 )
+BALANCER_FAILING = _kind(
+    "balancer_failing",
+    "cluster",
+    "Another balancer of the cluster reports a problem that this one does not have.",
+    "`balancer status` at that balancer has the details and remedies.",
+)
+BALANCER_NOT_READY = _kind(
+    "balancer_not_ready",
+    "cluster",
+    "`/readyz` fails at another balancer of the cluster.",
+    "Wait if it is starting or stopping. Otherwise, run `balancer status` there.",
+)
+BALANCER_MISSING = _kind(
+    "balancer_missing",
+    "cluster",
+    "A balancer without an embedded member is stopped or cut off. With a member, the problem is `member_lost`.",
+    "Start it, or repair its network. If it is retired, run `balancer cluster kv del /balancer/known/NAME`.",
+)
+RELEASES_DIFFER = _kind(
+    "releases_differ",
+    "cluster",
+    "For some seconds, balancers have used different servers for a pool, and no deployment or push is under way. "
+    "Drains, backups, discovered backends, and backends on loopback or Unix sockets do not count.",
+    "Deploy one release with `balancer deploy POOL ADDRESS... --cluster`, or make the files alike. If the servers are "
+    "meant to differ, give the pools different names.",
+)
+OF_OTHERS = frozenset(kind.name for kind in (BALANCER_FAILING, BALANCER_NOT_READY, BALANCER_MISSING, RELEASES_DIFFER))
+"""These kinds follow from what other balancers report."""
 FILE_REFUSED = _kind(
     "file_refused",
     "configuration",
@@ -636,8 +669,7 @@ FILE_NOT_SENT = _kind(
 MEMBER_LOST = _kind(
     "member_lost",
     "cluster",
-    "A member has been missing for 10 s, but the cluster still has a majority. For an etcd, only the `endpoints` "
-    "count.",
+    "A member is missing, but the cluster still has a majority. For an etcd, only the `endpoints` count, after 10 s.",
     "Start it, repair the network to it, or replace it as docs/how-to/running-a-cluster.md describes.",
 )
 TOLERANCE_LOW = _kind(

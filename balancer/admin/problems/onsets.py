@@ -6,13 +6,13 @@ Only current problems are remembered, so a problem that returns has a new `since
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
 from balancer.admin.problems.causes import Symptom, symptom_of
 from balancer.admin.problems.effects import BACKEND_FAILS, POOL_FAILS, REQUESTS_FAIL
-from balancer.admin.problems.kinds import Problem
+from balancer.admin.problems.kinds import CUT_OFF, NO_MAJORITY, OF_OTHERS, Problem
 from balancer.admin.status import time_text
 
 # After an upgrade, the counts of the last minute begin at 0. So a problem may need this many seconds to be found again.
@@ -22,10 +22,13 @@ _FIGURE = re.compile(r"\d[\d,.]*")
 
 
 class Onsets:
-    """`current` has the `since` of each problem, by a key that identifies the problem."""
+    """`current` has the `since` of each problem, by a key that identifies the problem. `problems` has them all,
+    also those that others explain.
+    """
 
     def __init__(self) -> None:
         self.current: dict[str, str] = {}
+        self.problems: Sequence[Problem] = ()
         self._inherited: Mapping[str, str] = {}
         self._inherited_until = 0.0
 
@@ -45,6 +48,7 @@ class Onsets:
             if (place + 1) % _PER_TURN == 0:
                 yield
         self.current = found
+        self.problems = problems
         self._inherited = {key: since for key, since in self._inherited.items() if key not in found}
 
 
@@ -71,6 +75,10 @@ def _key(problem: Problem) -> str:
         )
     if pool:
         return f"{kind}\n{pool}\n{problem.backend if kind.startswith('backend_') else ''}"
+    if kind in OF_OTHERS:
+        return "\n".join((kind, *problem.balancers))
+    if kind == CUT_OFF.name:  # a balancer often loses its lease before it knows the reason
+        return NO_MAJORITY.name
     if problem.subject in ("cluster", "configuration", "workers"):
         return kind
     return f"{kind}\n{problem.listener}\n{problem.route}\n{problem.reason or _FIGURE.sub('', problem.text)}"

@@ -405,6 +405,9 @@ class AdminView:
     async def running_outside_cluster(self) -> list[str]:
         return [] if self._parts is None else await self._parts.survey.listening_without_balancer()
 
+    def is_cluster_wide(self, pool: str, name: str) -> bool:
+        return self._parts is not None and self._operator.is_backend_cluster_wide(pool, name)
+
     def generation(self) -> int:
         return self._generation
 

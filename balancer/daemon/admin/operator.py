@@ -123,6 +123,13 @@ class Operator:
             return False  # at another balancer, this address is another server
         return self._reloader.is_shared(pool) or self.has_cluster_deployment(pool)
 
+    def is_backend_cluster_wide(self, pool: str, name: str, absent: Backend | None = None) -> bool:
+        """The same for one backend. `absent` is its entry if the pool does not have it now."""
+        if added := self._live.changes.in_force("backend", pool, name):
+            return added.is_shared
+        entry = self._live.backends().get(pool, {}).get(name, absent)
+        return entry is not None and self.is_cluster_wide(pool, [entry])
+
     # ---- commands of the admin API
 
     async def change(
@@ -209,10 +216,7 @@ class Operator:
         if everywhere is not None:
             return everywhere
         live, (pool, name) = self._live.changes, wishes[0].place
-        if added := live.in_force("backend", pool, name):
-            if added.is_shared:
-                return True
-        elif entry is not None and self.is_cluster_wide(pool, [entry]):
+        if self.is_backend_cluster_wide(pool, name, entry):
             return True
         for wish in wishes:
             shared = live.of_cluster.get(wish.subject)

@@ -1,10 +1,6 @@
-"""Makes the report that this balancer publishes in its cluster, and serves the table of all balancers.
+"""Makes the report that this balancer publishes in its cluster, and serves the table of all balancers."""
 
-Invariant: a problem appears only with its place and kind. Its text can quote the configuration, and has numbers that
-change all the time.
-"""
-
-from collections.abc import Callable
+from collections.abc import Sequence
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -12,39 +8,50 @@ from balancer import __version__
 from balancer.admin import balancers
 from balancer.admin.api import Paths, json_response, reading
 from balancer.admin.coalescing import Coalesced
+from balancer.admin.problems.kinds import OF_OTHERS, Problem
 from balancer.admin.status import Lately
 from balancer.clock import monotonic
 from balancer.daemon.admin.admin_view import AdminView
-from balancer.daemon.cluster.report import PROBLEMS_MAX, TEXT_MAX, Report
+from balancer.daemon.cluster.report import PROBLEMS_MAX, TEXT_MAX, Report, name_of
 from balancer.transport.api.http_server import Request, Response
 
-if TYPE_CHECKING:  # a balancer without a cluster does not import this module
-    from balancer.daemon.cluster.roster import Roster
+if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
+    from balancer.daemon.cluster.incidents import Incidents
+    from balancer.daemon.cluster.parts import ClusterParts
+    from balancer.daemon.shared_config.follower import Follower
 
 MEASURE_EVERY: Final = 5.0  # seconds; traffic and problems cost more than the rest of a report
 
 
 class OwnReport:
-    """`shared()` returns the version in use of each shared configuration. `paths` are those of the admin API."""
+    """`paths` are those of the admin API."""
 
-    def __init__(self, view: AdminView, roster: Roster | None, shared: Callable[[], dict[str, int]] = dict) -> None:
+    def __init__(self, view: AdminView, cluster: ClusterParts | None, shared: Follower | None) -> None:
         self._view = view
-        self._roster = roster
+        self._cluster = cluster
         self._shared = shared
         self._traffic = Lately()
         self._measured_at = -inf
         self._measured_with: dict[str, int] = {}  # the shared versions
+        self._reported: Sequence[Problem] | None = None  # the problems from which `_incidents` were made
+        self._incidents: tuple[Incidents, tuple[str, ...]] = ({}, ())
         self._measure = Coalesced(self._measure_now)
         self.paths: Paths = {balancers.PATH: reading(self._balancers)}
 
     async def current(self) -> Report:
-        view = self._view
-        if monotonic() >= self._measured_at + MEASURE_EVERY or self._shared() != self._measured_with:
+        view, cluster = self._view, self._cluster
+        assert cluster is not None, "only a balancer in a cluster has a report"
+        if monotonic() >= self._measured_at + MEASURE_EVERY or self._versions() != self._measured_with:
             await self._measure()
         shared = self._measured_with  # a report must not pair a new version with the problems of the old one
         fingerprint = await view.fingerprint.of(view.config)
-        traffic, problems = self._traffic, view.problem_view.latest
-        named = sorted(f"{each.place}: {each.kind}"[:TEXT_MAX] for each in problems)
+        servers = await cluster.releases.digest_of(view.config)
+        traffic, listed = self._traffic, view.problem_view.latest
+        if listed is not self._reported:
+            self._reported = listed
+            self._incidents = cluster.problems.to_report(listed, view.problem_view.onsets.problems)
+        incidents, covered = self._incidents
+        named = sorted(name_of(each) for each in listed if each.kind not in OF_OTHERS)
         reason = view.why_not_ready()
         return Report(
             release=__version__,
@@ -56,22 +63,28 @@ class OwnReport:
             per_second=_rounded(traffic.per_second),
             errors_per_second=_rounded(traffic.errors / traffic.seconds),
             problems=tuple(named[:PROBLEMS_MAX]),
-            problems_total=len(problems),
+            problems_total=len(named),
+            incidents=incidents,
+            covered=covered,
+            servers="" if self._shared is not None and self._shared.is_on_trial() else servers,
         )
+
+    def _versions(self) -> dict[str, int]:
+        return {} if self._shared is None else self._shared.numbers()
 
     async def _measure_now(self) -> None:
         self._measured_at = monotonic()
         self._traffic = await self._view.last_minute()
-        shared = self._shared()
+        shared = self._versions()
         if self._view.problem_view.is_due() or shared != self._measured_with:
             await self._view.survey()
         self._measured_with = shared
 
     async def _balancers(self, request: Request) -> Response:
-        if self._roster is None:
+        if self._cluster is None:
             return json_response({"enabled": False})
         await self._measure()
-        return json_response(await self._roster.status(await self.current()))
+        return json_response(await self._cluster.roster.status(await self.current()))
 
 
 def _rounded(rate: float) -> float:

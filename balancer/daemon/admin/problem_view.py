@@ -5,7 +5,7 @@ Invariant: the status, the overview and the metrics all get their problems from 
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 
 from balancer.admin.kept_requests import KeptRequests
@@ -33,6 +33,8 @@ class ProblemView:
     def __init__(self, counted: Aggregate, kept: KeptRequests) -> None:
         self.onsets = Onsets()
         self.latest: Sequence[Problem] = ()  # the last result of `listed`
+        # Gets the problems of this balancer, and returns those of the other balancers.
+        self.of_others: Callable[[Sequence[Problem]], Iterable[Problem]] = lambda _found: ()
         self._counted = counted
         self._kept = kept
         self._aftermath = Aftermath(kept)
@@ -62,6 +64,7 @@ class ProblemView:
         steps = (
             problems.find(own, pools, found, links.addresses),
             self._add_evidence(found),
+            self._add_others(found),
             self.onsets.stamp(found, wall()),
             fold(found, links, folded),
             self._aftermath.drop(found, folded, wall()),
@@ -73,6 +76,12 @@ class ProblemView:
             return folded
         self.latest = found or own  # unfolded problems are better than none
         return [*self.latest]
+
+    def _add_others(self, found: list[Problem]) -> Iterator[None]:
+        if others := [*self.of_others(found)]:
+            found += others
+            found.sort(key=problems.rank_of)
+            yield
 
     def _add_evidence(self, found: list[Problem]) -> Iterator[None]:
         """Add the exact error of the latest failed attempt to each problem that has the same place and reason."""

@@ -14,7 +14,7 @@ from balancer.admin.folded_events import folded
 from balancer.admin.history import HOUR, History, Piece
 from balancer.admin.overview import ORDERS, PROBLEMS_MAX, Overview, Selection, Tables, refresh_seconds
 from balancer.admin.query import Query, bad_query
-from balancer.admin.status import time_text
+from balancer.admin.status import CHECKING, time_text
 from balancer.admin.tokens import TrustedRequest, problems_without_values, without_values
 from balancer.admin.traffic import PARTS, Traffic, no_tallies, total
 from balancer.clock import monotonic, wall
@@ -122,11 +122,12 @@ class TrafficView:
             refresh_s=refresh_seconds(config),
             problems=problems[:PROBLEMS_MAX],
             problems_total=len(problems),
+            checking=sum(each.state == CHECKING for pool in pools for each in pool.backends),
             last_minute=total(tallies["listener"].values()).lately(seconds),
             listeners=await tables.listeners(config, view.udp_listeners(), view.http3_listeners()),
             routes=await tables.routes(config, partial(_summary, values=values)),
             pools=await tables.pools(pools),
-            backends=await tables.backends(pools),
+            backends=await tables.backends(pools, view.is_cluster_wide),
             cache=view.cache_status(),
         )
         return json_response(overview)

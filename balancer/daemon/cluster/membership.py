@@ -65,7 +65,11 @@ class Membership:
         self._start_grace = RESTART  # the seconds that remain for the first election after our start
 
     def problems(self) -> list[Problem]:
-        return self._problems
+        """A balancer that has lost its lease knows nothing about the others, so the reason is listed at once."""
+        blocker = self._blocker()
+        if blocker is None or not self._nodes.has_joined or any(each.kind not in _WARNINGS for each in self._problems):
+            return self._problems
+        return [blocker, *self._problems]
 
     def balancers(self) -> set[str]:
         """Return the running balancers and all members. While they are not known, the result has the name ""."""
@@ -83,9 +87,13 @@ class Membership:
 
     @property
     def obstacle(self) -> str:
+        blocker = self._blocker()
+        return "" if blocker is None else blocker.text
+
+    def _blocker(self) -> Problem | None:
         if self._nodes.lease is not None:
-            return ""
-        return next((each.text for each, _ in self._found() if each.kind not in _WARNINGS), "")
+            return None
+        return next((each for each, _ in self._found() if each.kind not in _WARNINGS), None)
 
     async def run(self) -> None:
         """Look for problems until cancelled."""
@@ -184,9 +192,13 @@ class Membership:
             yield _full(report.sizes), 0.0
         # If a member hangs, its connection stays open, but the lease of its balancer ends. So the leases show which
         # members hang.
-        silent = [] if self._nodes.lease is None else [name for name in report.members if name not in self._nodes.live]
+        live = self._nodes.live
+        knows_leases = self._nodes.lease is not None and self._link.name in live
+        silent = [name for name in report.members if name not in live] if knows_leases else []
         lost = {name: reasons.get(name, "it does not answer") for name in silent}
-        yield from _lost(lost, len(report.members), f"Start it, or repair the network to it. {REPLACE}")
+        if lost:
+            problem = _lost(lost, len(report.members), f"Start it, or repair the network to it. {REPLACE}")
+            yield msgspec.structs.replace(problem, balancers=tuple(lost)), 0.0
         if report.tolerance is not None:
             yield from _low_tolerance(report.tolerance, silent)
 
@@ -204,7 +216,8 @@ class Membership:
         else:
             if any("NOSPACE" in error for each in answers for error in each.errors):
                 yield problem_kinds.STORE_FULL.problem("the etcd is full, so it refuses new keys and locks"), 0.0
-            yield from _lost(reasons, len(self._servers))
+            if reasons:
+                yield _lost(reasons, len(self._servers)), RESTART
 
 
 def _no_majority(report: MemberReport, reasons: dict[str, str]) -> Problem:
@@ -276,10 +289,9 @@ def _without_report(member: MemberConnections) -> Problem:
     return problem_kinds.CUT_OFF.problem(f"the member of this balancer does not serve: {why}", remedy=remedy)
 
 
-def _lost(reasons: dict[str, str], total: int, remedy: str = "") -> _Found:
-    if reasons:
-        text = f"it has lost {', '.join(reasons)} ({len(reasons)} of {total} members), but still has a majority"
-        yield problem_kinds.MEMBER_LOST.problem(text, remedy=remedy, details=_lines(reasons)), RESTART
+def _lost(reasons: dict[str, str], total: int, remedy: str = "") -> Problem:
+    text = f"it has lost {', '.join(reasons)} ({len(reasons)} of {total} members), but still has a majority"
+    return problem_kinds.MEMBER_LOST.problem(text, remedy=remedy, details=_lines(reasons))
 
 
 def _lines(reasons: dict[str, str]) -> tuple[str, ...]:

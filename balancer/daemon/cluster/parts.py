@@ -7,6 +7,7 @@ from pathlib import Path
 from balancer.admin.changes import ReloadResult
 from balancer.config.model import Config
 from balancer.daemon.cluster.cluster_live_changes import ClusterLiveChanges
+from balancer.daemon.cluster.cluster_problems import ClusterProblems
 from balancer.daemon.cluster.cluster_purges import ClusterPurges
 from balancer.daemon.cluster.compaction import Compaction
 from balancer.daemon.cluster.deployment_keys import DeploymentKeys
@@ -17,11 +18,13 @@ from balancer.daemon.cluster.link import ClusterLink, warn_of_faults
 from balancer.daemon.cluster.membership import Membership
 from balancer.daemon.cluster.nodes import Nodes
 from balancer.daemon.cluster.order_relay import OrderRelay
+from balancer.daemon.cluster.releases import Releases
 from balancer.daemon.cluster.reports import Reports
 from balancer.daemon.cluster.roster import Roster
 from balancer.daemon.cluster.shared_limits import SharedLimits
 from balancer.daemon.cluster.shared_session_secret import SharedSessionSecret
 from balancer.daemon.cluster.survey import Survey
+from balancer.daemon.cluster.told_incidents import ToldIncidents
 from balancer.daemon.saved_state.history import History
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.found_backends import FoundBackends
@@ -50,7 +53,10 @@ class ClusterParts:
         self.nodes = Nodes(link)
         self.reports = Reports(link, self.nodes)
         self.membership = Membership(link, self.nodes)
-        self.roster = Roster(link, self.reports, self.membership)
+        self.releases = Releases(link, self.nodes, self.reports)
+        self.roster = Roster(link, self.nodes, self.reports, self.membership, self.releases)
+        self.problems = ClusterProblems(link, self.nodes, self.reports, self.roster, self.releases)
+        self.told = ToldIncidents(link, self.nodes)
         self.survey = Survey(link, self.nodes, self.membership)
         self.duties = Duties(link, counted)
         self.changes = ClusterLiveChanges(link, self.membership.balancers)
@@ -81,6 +87,9 @@ class ClusterParts:
             "cluster nodes": self.nodes.run,
             "cluster reports": self.reports.run,
             "cluster problems": self.membership.run,
+            "cluster releases": self.releases.run,
+            "missing balancers": self.roster.run,
+            "cluster messages": self.told.run,
             "cluster duties": self.duties.run,
             "cluster changes": self.changes.run,
             "cluster history": self.history.run,

@@ -7,12 +7,16 @@ from typing import Annotated, Final
 
 import msgspec
 
+from balancer.admin.problems.kinds import CUT_OFF, NO_MAJORITY, STOPPING, Problem
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
 VERSION: Final = 1
 BYTES_MAX: Final = 16 * 1024  # a real report has a few hundred bytes
 TEXT_MAX: Final = 200
 PROBLEMS_MAX: Final = 5
+INCIDENTS_MAX, COVERED_MAX, SUMMARY_BYTES = 150, 200, 4000  # together less than 11 KB
+# A report that arrives disproves the first two, and its field `ready` has the last.
+NO_INCIDENTS: Final = (NO_MAJORITY.name, CUT_OFF.name, STOPPING.name)
 
 _Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
 _Count = Annotated[int, msgspec.Meta(ge=0, le=2**53)]
@@ -29,6 +33,9 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     - `shared`: for each shared configuration that it includes, the version in use, or 0 for none.
     - `per_second`, `errors_per_second`: all requests of the last minute, and the failed ones.
     - `problems`: the place and kind of its first problems. `problems_total` counts all of them.
+    - `incidents`: its problems by their ids (`incidents`). None in reports of release 0.9.0.
+    - `covered`: the ids of its further problems, such as those that another one explains.
+    - `servers`: a digest of the servers that its pools use (`releases`), or "" if they cannot be compared now.
     """
 
     version: int = VERSION
@@ -42,6 +49,27 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     errors_per_second: _Rate = 0.0
     problems: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=PROBLEMS_MAX)] = ()
     problems_total: _Count = 0
+    incidents: dict[_Text, Problem | None] | None = None
+    covered: tuple[_Text, ...] = ()
+    servers: _Text = ""
+
+
+def name_of(problem: Problem) -> str:
+    return f"{problem.place}: {problem.kind}"[:TEXT_MAX]
+
+
+def causes_of(report: Report) -> tuple[str, ...]:
+    """Return the problems of a report as a few lines for people."""
+    if report.incidents is None:
+        causes = [name.replace("_", " ") for name in report.problems]
+        total = max(report.problems_total, len(causes))
+    else:
+        causes = [f"{each.place}: {each.text}" for each in report.incidents.values() if each][:PROBLEMS_MAX]
+        named = [name.replace("_", " ") for name in report.problems if name.endswith(NO_INCIDENTS)]
+        causes += named
+        total = len(report.incidents) + len(named)
+    more = total - len(causes)
+    return (*causes, f"{more:,} more problem{'s' * (more > 1)}") if more else tuple(causes)
 
 
 def read_report(_name: str, value: bytes) -> Report:

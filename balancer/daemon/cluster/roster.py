@@ -9,6 +9,7 @@ Invariant: the key has a lease of KNOWN_FOR seconds, so the row of a retired mac
 """
 
 import asyncio
+import shlex
 from contextlib import suppress
 from typing import Final
 
@@ -16,20 +17,27 @@ from balancer.admin.balancers import Balancers, BalancerStatus
 from balancer.cluster.store.errors import CoordinationError
 from balancer.daemon.cluster.link import ClusterLink, Reached
 from balancer.daemon.cluster.membership import Membership
-from balancer.daemon.cluster.nodes import NODES_MAX
-from balancer.daemon.cluster.report import TEXT_MAX, Report
+from balancer.daemon.cluster.nodes import NODES_MAX, Nodes
+from balancer.daemon.cluster.releases import Releases
+from balancer.daemon.cluster.report import TEXT_MAX, Report, causes_of
 from balancer.daemon.cluster.reports import NOT_REPORTED, Reports
+from balancer.transport.scheduling.ticks import sleep_about
 
 PREFIX: Final = "/balancer/known/"
 KNOWN_FOR: Final = 24 * 3600.0
 READ_WITHIN: Final = 1.0  # seconds; after that, the names of the last read are used
 _VALUE: Final = b'{"version":1}'
-_MISSING: Final = "it is stopped, or cut off from the cluster"
+LOOK_EVERY: Final = 1.0
+MISSING: Final = "it is stopped, or cut off from the cluster"
 
 
 class Roster:
-    def __init__(self, link: ClusterLink, reports: Reports, membership: Membership) -> None:
+    def __init__(
+        self, link: ClusterLink, nodes: Nodes, reports: Reports, membership: Membership, releases: Releases
+    ) -> None:
         self._link = link
+        self._nodes = nodes
+        self._releases = releases
         self._reports = reports
         self._membership = membership
         self._known: list[str] = []
@@ -39,29 +47,56 @@ class Roster:
         await self._read_known()
         link = self._link
         live = self._reports.of_live() | {link.name: own}
-        rows = {name: BalancerStatus(name=name[:TEXT_MAX], state="missing", reason=_MISSING) for name in self._names()}
+        rows = {name: BalancerStatus(name=name[:TEXT_MAX], state="missing", reason=MISSING) for name in self._names()}
         rows |= {name: _row_of(name[:TEXT_MAX], report) for name, report in live.items()}
         listed = tuple(rows[name] for name in sorted(rows))
-        return Balancers(name=link.name, error=self._membership.obstacle, balancers=listed)
+        differences = tuple(f"{each.place}: {each.text}" for each in self._releases.problems)
+        return Balancers(name=link.name, error=self._membership.obstacle, balancers=listed, differences=differences)
 
     async def missing(self) -> list[str]:
         await self._read_known()
         live = self._reports.of_live()
         return [name[:TEXT_MAX] for name in self._names() if name not in live]
 
+    def missing_without_member(self) -> list[str]:
+        """Return the missing balancers that `Membership` does not report. It never waits for the cluster."""
+        live = self._nodes.live
+        if self._link.name not in live:  # the names have not been read yet
+            return []
+        members = self._members()
+        return [name[:TEXT_MAX] for name in self._known if name not in live and name not in members]
+
+    def removal_of(self, name: str) -> str:
+        """Return the command that ends the row of a balancer without a member."""
+        return f"balancer cluster kv del {shlex.quote(PREFIX + name)}"
+
+    async def run(self) -> None:
+        """Read the known names when a balancer comes or goes, and while one is missing."""
+        read_for: set[str] = set()
+        while True:
+            await sleep_about(LOOK_EVERY)
+            live = set(self._nodes.live)
+            if (live != read_for or self.missing_without_member()) and await self._read_known():
+                read_for = live
+
     def _names(self) -> list[str]:
+        return [*self._members(), *self._known]
+
+    def _members(self) -> list[str]:
         member, settings = self._link.member, self._link.member_settings
         if member is not None and member.report is not None:
-            return [*member.report.members, *self._known]
-        return [*(() if settings is None else settings.members), *self._known]
+            return [*member.report.members]
+        return [] if settings is None else [*settings.members]
 
-    async def _read_known(self) -> None:
+    async def _read_known(self) -> bool:
         if self._membership.obstacle:
-            return
+            return False
         with suppress(CoordinationError, TimeoutError):  # `Membership` reports a cluster that does not answer
             async with asyncio.timeout(READ_WITHIN):
                 answer = await self._link.client.get_prefix(PREFIX, limit=NODES_MAX, serializable=True, keys_only=True)
             self._known = [kv.key.decode(errors="replace").removeprefix(PREFIX) for kv in answer.kvs]
+            return True
+        return False
 
     async def stay_known(self) -> None:
         """Keep the key of this balancer until cancelled, and then leave it in the cluster."""
@@ -99,4 +134,5 @@ def _row_of(name: str, report: Report) -> BalancerStatus:
         errors_per_second=report.errors_per_second,
         problems=report.problems,
         problems_total=report.problems_total,
+        causes=causes_of(report),
     )

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from balancer.admin.problems.kinds import Problem
+from balancer.admin.problems.kinds import MEMBER_LOST, OF_OTHERS, Problem
 from balancer.admin.tokens import problems_without_values
 from balancer.config.model.config import NotifyFormat
 
@@ -99,7 +99,9 @@ def _count(problems: int) -> str:
 
 
 def _cause(problem: Problem, form: NotifyFormat) -> str:
-    return _code("; ".join((f"{problem.place}: {problem.text}", *problem.details)), form)
+    names_them = problem.kind in OF_OTHERS or problem.kind == MEMBER_LOST.name
+    seen_at = "" if names_them or not problem.balancers else f"at {', '.join(problem.balancers)}, "
+    return _code("; ".join((f"{seen_at}{problem.place}: {problem.text}", *problem.details)), form)
 
 
 def _code(text: str, form: NotifyFormat) -> str:

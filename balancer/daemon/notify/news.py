@@ -34,6 +34,7 @@ class Episode(msgspec.Struct, kw_only=True):
     is_told: bool = False
     is_over: bool = False  # it is only kept for `earlier`
     earlier: int = 0  # the number of recent episodes before this one
+    is_own: bool = True  # False if this balancer needs the cluster to know whether it lasts
 
 
 class News(NamedTuple):
@@ -54,6 +55,25 @@ class Episodes:
         """A new supervisor needs up to a minute to find a problem again, and must not call it ended meanwhile."""
         self.by_key.update(episodes)
         self._inherited.update(dict.fromkeys(episodes, now + INHERITED_FOR))
+
+    def adopt(self, told: Mapping[str, Problem], now: float) -> None:
+        """Note the beginnings that any balancer has told. This one may have just started, and find them only later."""
+        for key, problem in told.items():
+            episode = self.by_key.get(key)
+            if episode is None or episode.is_over:
+                earlier = 0 if episode is None else episode.earlier
+                unseen = Episode(problem=problem, seen_at=now, is_listed=False, is_own=False, earlier=earlier)
+                self.inherit({key: unseen}, now)
+            self.by_key[key].is_told = True
+
+    def close(self, told: Collection[str]) -> None:
+        """Note the ends that any balancer has told."""
+        for key in told:
+            episode = self.by_key.get(key)
+            if episode is not None and not episode.is_over:
+                episode.is_over = True
+                episode.is_listed = False
+                episode.earlier += 1
 
     def observe(self, listed: Iterable[tuple[str, Problem]], present: Collection[str], now: float) -> None:
         """`present` also has the keys of the problems that others explain."""
@@ -120,6 +140,4 @@ class Episodes:
         self._due_since = None
         for key in news.began.keys() & self.by_key.keys():
             self.by_key[key].is_told = True
-        for key in news.ended.keys() & self.by_key.keys():
-            self.by_key[key].is_over = True
-            self.by_key[key].earlier += 1
+        self.close(news.ended)

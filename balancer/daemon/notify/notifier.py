@@ -1,19 +1,22 @@
 """Looks for problems while `notify` is on, and posts what has changed. While it is off, its task only waits.
 
+In a cluster, each balancer with `notify` follows the incidents of all balancers, and `told_incidents` lets only the
+first one tell each of them.
+
 Invariant: only the supervisor in charge posts news, and one message at a time.
 """
 
 import asyncio
 import contextlib
 import socket
-from collections.abc import Awaitable, Callable, Iterator
-from typing import Final
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from balancer.admin.api import Paths, json_response
 from balancer.admin.changes import OutOfReachError, RefusedChangeError
-from balancer.admin.problems.kinds import NOTIFY_FAILS, STOPPING, Problem
+from balancer.admin.problems.kinds import BALANCER_NOT_READY, NOTIFY_FAILS, STOPPING, Problem
 from balancer.admin.problems.onsets import Onsets, keyed
 from balancer.backoff import exponential
 from balancer.clock import monotonic
@@ -26,6 +29,9 @@ from balancer.daemon.notify.webhook import WebhookError, post
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import Request, Response
+
+if TYPE_CHECKING:  # a balancer without a cluster does not import this module
+    from balancer.daemon.cluster.parts import ClusterParts
 
 log = get_logger()
 
@@ -44,9 +50,12 @@ _UNTOLD: Final = (NOTIFY_FAILS.name, STOPPING.name)
 class Notifier:
     """`survey()` returns the problems as the status lists them, and updates `onsets`. `paths` are for the admin API."""
 
-    def __init__(self, survey: Callable[[], Awaitable[list[Problem]]], onsets: Onsets) -> None:
+    def __init__(
+        self, survey: Callable[[], Awaitable[list[Problem]]], onsets: Onsets, cluster: ClusterParts | None
+    ) -> None:
         self._survey = survey
         self._onsets = onsets
+        self._cluster = cluster
         self._settings: Notify | None = None
         self._changed = asyncio.Event()
         self._episodes = Episodes()
@@ -68,7 +77,12 @@ class Notifier:
             self._episodes = Episodes()
         else:
             self._episodes.after = settings.after
+            if self._cluster is not None:
+                self._cluster.told.follow(self._close)
         self._changed.set()
+
+    def _close(self, told: Collection[str]) -> None:
+        self._episodes.close(told)
 
     def problems(self) -> list[Problem]:
         return [NOTIFY_FAILS.problem(self._error)] if self._error else []
@@ -84,15 +98,37 @@ class Notifier:
     async def _look(self, settings: Notify) -> float:
         """Return the seconds until the next look."""
         began = monotonic()
-        listed = [problem for problem in await self._survey() if problem.kind not in _UNTOLD]
+        listed = await self._survey()
         now = monotonic()
         if settings is self._settings and not self._has_successor:
-            self._episodes.observe(keyed(listed), self._onsets.current, now)
-            news = self._episodes.news(now)
-            if news is not None and now >= max(self._retry_at, self._spent_until - (BURST - 1) * SPACING):
-                await self._tell(settings, news)
+            may_post = now >= max(self._retry_at, self._spent_until - (BURST - 1) * SPACING)
+            if self._cluster is not None:
+                await self._look_in_cluster(self._cluster, settings, listed, now, may_post=may_post)
+            else:
+                self._episodes.observe(keyed(filter(_is_news, listed)), self._onsets.current, now)
+                if (news := self._episodes.news(now)) is not None and may_post:
+                    await self._tell(settings, news)
         usual = min(max(settings.after / 10, LOOK_MIN), LOOK_MAX)
         return max(usual, min(IDLE_FACTOR * (now - began), 2 * LOOK_MAX))
+
+    async def _look_in_cluster(
+        self, cluster: ClusterParts, settings: Notify, listed: list[Problem], now: float, *, may_post: bool
+    ) -> None:
+        episodes, told = self._episodes, cluster.told
+        sight = cluster.problems.sight(listed, self._onsets.problems)
+        unknown = [key for key, each in episodes.by_key.items() if sight.is_partial and not each.is_own]
+        incidents = {key: problem for key, problem in sight.listed.items() if _is_news(problem)}
+        episodes.observe(incidents.items(), {*sight.present, *unknown}, now)
+        for key in incidents:
+            episodes.by_key[key].is_own = key in sight.own
+        episodes.adopt(told.open(), now)
+        if not ((episodes.news(now) is not None and may_post) or told.needs_turn):
+            return
+        async with told.turn():
+            if settings is self._settings and not self._has_successor and may_post:
+                episodes.adopt(told.open(), now)
+                if (news := episodes.news(now)) is not None:
+                    await self._tell(settings, news)
 
     async def _tell(self, settings: Notify, news: News) -> None:
         self._sending = news
@@ -107,6 +143,8 @@ class Notifier:
             self._sending = None
         log.info(events.NOTIFY_SENT, began=len(news.began), ended=len(news.ended))
         self._episodes.settle(news)
+        if self._cluster is not None:
+            self._cluster.told.note(news.began, news.ended)
         self._spent_until = max(self._spent_until, monotonic()) + SPACING
         self._note_success()
 
@@ -167,4 +205,13 @@ class Notifier:
 
     def inherit(self, past: Past) -> None:
         if past.episodes and self._settings is not None:
-            self._episodes.inherit(msgspec.msgpack.decode(past.episodes, type=dict[str, Episode]), monotonic())
+            episodes = msgspec.msgpack.decode(past.episodes, type=dict[str, Episode])
+            if self._cluster is not None:  # release 0.9.0 passes the keys of `keyed`, which have several lines
+                id_of = self._cluster.problems.id_of
+                episodes = {id_of(key, each.problem) if "\n" in key else key: each for key, each in episodes.items()}
+            self._episodes.inherit(episodes, monotonic())
+
+
+def _is_news(problem: Problem) -> bool:
+    is_stopping = problem.kind == BALANCER_NOT_READY.name and problem.reason == "draining"
+    return problem.kind not in _UNTOLD and not is_stopping

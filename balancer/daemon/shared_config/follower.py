@@ -120,6 +120,9 @@ class Follower:
             texts[self._trial.order.name] = self._trial.text
         return texts
 
+    def is_on_trial(self) -> bool:
+        return self._trial is not None
+
     def numbers(self) -> dict[str, int]:
         """Return the version of each included name. During a trial, that is still the last good one."""
         good = {name: copy.number for name, copy in self._good.items()}

@@ -205,6 +205,8 @@ def test_names_and_paths_with_html_are_shown_as_text(page: Page, daemon: Daemon)
     page.wait_for("#timeline h2", HTML)
     page.click("#timeline .heading a")
     page.wait_for("#timeline h2", "All traffic")
+    page.run("history.back()")
+    page.wait_for("#timeline h2", HTML)
     page.click("#backends button[data-backend^=unix]")
     page.wait_for("#backend-title", HTML)
     page.click("#drain")
@@ -234,7 +236,7 @@ def test_a_backend_is_changed_with_the_keyboard_alone(page: Page, daemon: Daemon
     tab_to(page, "#file-weight")
     page.press("Enter")
     page.wait_for("#backend-result", "the weight in the file")
-    assert backend(daemon, "shop", "a")["weight"] == 1
+    assert (backend(daemon, "shop", "a")["weight"], page.run("document.getElementById('weight').value")) == (1, "1")
     page.press("Escape")
     assert page.run(f"document.activeElement.matches({json.dumps(button)})")
 
@@ -246,8 +248,34 @@ def test_a_drain_can_apply_to_all_pools_and_to_all_balancers(page: Page, daemon:
     page.click("#everywhere-label")
     for button, said, drained_by in (("#drain", "is drained", ["cluster"]), ("#undrain", "was undrained", [])):
         page.click(button)
+        if drained_by:
+            page.wait_for("#backend-result .warning", "the last working backend of pool")
+            assert not backend(daemon, "api", "a")["drained"]
+            page.click("#go-on")
         page.wait_for("#backend-result", f"a {said} in pool api, at all balancers.")
         assert [backend(daemon, pool, "a")["drained_by"] for pool in ("shop", "api")] == [drained_by] * 2
+
+
+def test_the_dialog_opens_on_the_drained_pool_and_does_not_wait_for_another_backend(page: Page, daemon: Daemon) -> None:
+    for path in ("api/backends/a", "shop/backends/b"):
+        api(daemon, f"pools/{path}", "PATCH", {"state": "drain"})
+    page.wait_for(row_of(daemon, "b"), "drained")
+    page.run("""{
+        const send = fetch;
+        const held = new Promise((done) => (window.letGo = done));
+        window.fetch = async (path, options) => {
+            if (path.endsWith("/a")) await held;
+            return send(path, options);
+        };
+    }""")
+    for name in "ab":
+        page.click(f"{row_of(daemon, name)} button")
+        page.click("#undrain")
+        page.wait_for("#backend-result", "Waiting" if name == "a" else "b was undrained")
+        page.press("Escape")
+    page.run("letGo()")
+    assert wait_until(lambda: not backend(daemon, "api", "a")["drained"], PATIENCE)
+    assert not backend(daemon, "shop", "b")["drained"]
 
 
 def test_an_error_of_the_api_is_shown_in_the_dialog(page: Page, daemon: Daemon) -> None:
@@ -297,6 +325,9 @@ def test_an_event_is_listed_whatever_the_types_of_its_fields(page: Page) -> None
         return document.querySelector("#events").textContent;
     }})""")
     assert "name site · version 7" in shown
+    repeated = event | {"count": 2, "first_time": "2027-01-03T11:00:00Z", "time": "2027-01-03T13:00:00Z"}
+    answer = json.dumps({"events": [repeated, *json.loads(answer)["events"]]})
+    assert page.run(f'import("./dashboard/events.js").then((module) => module.eventsOf({answer})[0].count)') == 2
 
 
 def test_the_rows_can_be_filtered_sorted_and_limited(page: Page, daemon: Daemon) -> None:
@@ -312,7 +343,7 @@ def test_the_rows_can_be_filtered_sorted_and_limited(page: Page, daemon: Daemon)
     page.run("document.getElementById('match').focus()")
     page.enter("Z2")
     page.wait_for("#routes h2", "Routes 11")
-    assert page.text("#pools h2") == "Pools none"
+    assert page.text("#pools h2") == "Pools no match"
 
 
 def test_the_members_the_leader_and_the_locks_are_shown(page: Page, daemon: Daemon) -> None:
@@ -335,6 +366,27 @@ def test_the_members_the_leader_and_the_locks_are_shown(page: Page, daemon: Daem
         three_balancers.ask(port, "/v3/lease/revoke", {"ID": 1}, PATIENCE)
     assert f"{lock['name']} is held by {lock['holder']} token {lock['token']}" in shown
     assert f"Waiting: {lock['waiting'][0]}" in shown
+
+
+def test_the_headline_counts_other_balancers_and_a_lost_majority(browser: Page, tmp_path: Path) -> None:
+    with three_balancers.Three(tmp_path, extra=lambda _: {"workers": 1}) as three:
+        first, second, third = three.daemons.values()
+        browser.resize(1280, 900)
+        open_dashboard(browser, first.admin)
+        browser.wait_for("#problems h2", "All is well")
+        refuse_a_file(second)
+        api(second, "status")  # or it finds its problem only some seconds later
+        browser.wait_for("#problems h2", "1 problem at n2")
+        assert browser.run("document.title").startswith("1 problem at n2")
+        browser.wait_for("#balancers", "configuration: the file was refused")
+        third.kill()
+        browser.wait_for("#problems h2", "2 problems at n2, n3")
+        browser.wait_for("#members", "missing")
+        second.kill()
+        browser.wait_for("#problems", "no majority")
+        browser.wait_for("#balancers", "last known: ready")
+        assert browser.run("document.querySelectorAll('#balancers .badge.good').length") <= 1
+        browser.leave()
 
 
 def test_the_numbers_agree_with_the_api_under_load(page: Page, daemon: Daemon) -> None:
@@ -390,7 +442,7 @@ def test_states_need_evidence_and_the_trials_of_a_dead_backend_are_one_row(brows
                 browser.resize(1400, 900)
                 open_dashboard(browser, daemon.admin)
                 browser.wait_for("#events", "Backend ejected")
-                browser.wait_for("#events", " times, the last at ")
+                browser.wait_for("#events", " times since ")
             titles = browser.run("[...document.querySelectorAll('#events li b')].map((each) => each.textContent)")
             assert (titles.count("Backend ejected"), titles.count("Backend half opened")) == (1, 0)
             for kind, name in (("pool", "idle"), ("backend", unused)):
@@ -540,6 +592,7 @@ def test_the_page_asks_for_the_token_and_keeps_it_only_in_the_tab(browser: Page,
         browser.enter("right-token-of-the-test")
         browser.press("Enter")
         browser.wait_for("#notice", "The daemon does not answer: the connection failed.")
+        assert browser.text("#data") == ""
         browser.leave()
 
 

@@ -37,6 +37,7 @@ def test_a_backend_without_the_role_is_not_down() -> None:
 def test_a_backend_in_several_pools_uses_the_evidence_of_all() -> None:
     shown = [of_backend(healths(words), troubled=False).word for words in ("up unchecked", "unchecked failing")]
     assert (shown, of_backend(healths("up ejected"), troubled=True).word) == (["up", "failing"], "partly")
+    assert of_backend(healths("unchecked drained"), troubled=False).word == "partly"
 
 
 def test_a_part_with_a_problem_is_not_green_and_up_is_not_red() -> None:
