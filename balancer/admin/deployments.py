@@ -10,22 +10,28 @@ from balancer.admin.status import BackendStatus
 
 PATH = "/api/v1/pools/{pool}/deployment"
 RUNNING = "running=true"  # GET leaves out the balancers that do not run, and POST does not wait for their return
-IN_CLUSTER = "cluster=true"  # for POST: the command has --cluster
+IN_CLUSTER = "cluster=true"  # the command acts on the cluster
+SCOPE = "scope=true"  # GET returns a Scope for the command with the further keys `address`, `back` and IN_CLUSTER
 
 type Action = Literal[
     "plan", "begin", "adopt", "look", "check", "shift", "commit", "stop_lending", "end_tunnels", "finish", "undo"
 ]
 
 
+class Scope(msgspec.Struct, frozen=True):
+    everywhere: bool = False
+    former: tuple[str, ...] = ()  # the addresses for a cluster-wide `--back`
+
+
 class Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """`owner` identifies the caller. After `begin` or `adopt`, the daemon refuses the orders of all other owners."""
 
-    action: Action
+    action: Action | Literal["find_users"]  # the latter returns the pools that use one of `addresses`
     owner: Annotated[str, msgspec.Meta(min_length=1, max_length=100)]
     addresses: tuple[str, ...] = ()  # for plan and begin
     percent: Annotated[int, msgspec.Meta(ge=0, le=100)] = 0  # for shift
     move_sessions: bool = False  # for shift and commit
-    back: bool = False  # in place of `addresses`
+    back: bool = False  # without `addresses`, to those before the last deployment
     checks: Annotated[tuple[str, ...], msgspec.Meta(max_length=100)] = ()  # URLs, for check
     balancer: str = ""  # another one of the cluster, to which the daemon passes the order
 
@@ -61,6 +67,11 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     notes: list[str]
     sharing_pools: list[str] = []  # those of `other_pools` that share this pool's sticky sessions
     is_stored: bool = False  # after `finish`: the cluster has the result
+    goes_back_to_addresses: bool = False  # the release before ignores `addresses` in an order with `back`
+
+
+def scope_words(everywhere: bool | None) -> list[str]:
+    return {True: ["--cluster"], False: ["--local"], None: []}[everywhere]
 
 
 def ways_to_end(pool: str, options: Sequence[str] = ()) -> str:

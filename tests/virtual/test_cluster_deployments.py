@@ -1,5 +1,8 @@
 """What the cluster stores of a deployment, and what balancers make of it."""
 
+import json
+import re
+import shlex
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -7,15 +10,18 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
+from balancer.admin.deployments import Relayed
 from balancer.cli.deploy.run import Run
 from balancer.cli.deploy.target import Target
 from balancer.cluster.store.errors import Code, CoordinationError
+from balancer.daemon.admin import cluster_deployments
 from balancer.daemon.cluster.deployment_keys import PREFIX, key_of
+from balancer.daemon.cluster.history_keys import PREFIX as HISTORY
 from balancer.daemon.cluster.nodes import PREFIX as NODES
-from balancer.daemon.cluster.order_relay import ANSWER_WITHIN
+from balancer.daemon.cluster.order_relay import ANSWER_WITHIN, OrderRelay
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.deploying import BLUE, GREEN, RED, SPARE, file
-from tests.support.virtual.fleet import Fleet, Machine
+from tests.support.virtual.fleet import TOKEN, Fleet, Machine
 
 KEY = key_of("app")
 NOT_STORED = ["deployment_not_stored"]
@@ -39,6 +45,21 @@ def at_new_machine(fleet: Fleet, backends: str = BLUE, name: str = "new", **opti
 
 def discard(machine: Machine) -> None:
     assert machine.virtual.run(machine.virtual.components.reloader.reload(discard_live=True)).ok
+
+
+def renamed(backends: str = BLUE) -> str:
+    return file(backends, "was: app").replace("app:", "www:") + "\nroutes: [{name: all, pool: www}]"
+
+
+def keys(machine: Machine, prefix: str) -> list[str]:
+    machine.virtual.advance(3)
+    return [each.key.decode() for each in machine.virtual.run(machine.client.get_prefix(prefix)).kvs]
+
+
+def paste(machine: Machine, text: str) -> int:
+    """Run the first `balancer deploy` that `text` prints."""
+    pools, *words = shlex.split(re.findall("`balancer deploy (.*?)`", text)[0])
+    return machine.deploy(*words, pools=pools)
 
 
 def test_a_new_machine_never_asks_the_old_release_and_can_go_back(fleet: Fleet) -> None:
@@ -93,10 +114,19 @@ def test_a_rollback_and_a_killed_command_store_nothing(fleet: Fleet) -> None:
 
 
 @pytest.mark.parametrize("is_cut_off", [False, True])
-def test_a_later_local_deployment_lasts_until_the_next_one_of_the_cluster(fleet: Fleet, is_cut_off: bool) -> None:
+def test_a_later_local_deployment_lasts_until_the_next_one_of_the_cluster(fleet, monkeypatch, is_cut_off) -> None:
+    monkeypatch.setattr(cluster_deployments, "wall", lambda: 1.0)  # no clock orders them
+    assert at_new_machine(fleet, name="n2") == [GREEN]
     with fleet.machine("n2", is_cut_off=is_cut_off) as second:
-        assert second.deploy(RED) == 0
-        assert is_cut_off or second.said(f"the cluster's deployment of pool app is still {GREEN}")
+        if is_cut_off:
+            second.virtual.advance(10)
+            began = second.virtual.now
+            assert second.deploy(RED, "--cluster", "--start-timeout", "1m", "-m", "it's urgent") == 1
+            assert second.virtual.now - began < 3
+            assert paste(second, second.events[-1]["text"]) == 0
+        else:
+            assert second.deploy(RED, "--local") == 0
+            assert second.said(f"the cluster's deployment of pool app is still {GREEN}")
         second.wire.snap()
         second.wire.mend()
         second.virtual.advance(10)
@@ -157,6 +187,17 @@ def test_a_deployment_ends_when_all_balancers_are_back_at_their_files(fleet: Fle
     assert at_new_machine(fleet, name="n1") == [BLUE]
 
 
+def test_a_deployment_ends_when_all_balancers_have_removed_its_pool(fleet: Fleet) -> None:
+    without = "routes: [{respond: {status: 200}}]"
+    with fleet.machine("n2", without):
+        pass
+    with fleet.machine("n1") as first:
+        first.virtual.reload(first.whole(without))
+    with fleet.machine("n2", without) as second:
+        second.reload(BLUE)
+        assert second.addresses() == [BLUE]
+
+
 def test_one_balancer_that_returns_to_its_file_does_not_decide_for_the_others(fleet: Fleet) -> None:
     with fleet.machine("n1") as first:
         first.virtual.run(first.client.put(NODES + "n2", '{"version": 1}'))
@@ -175,7 +216,7 @@ def test_traffic_does_not_move_to_stopped_servers(fleet: Fleet) -> None:
         assert (new.problems(), new.addresses()) == ([], [GREEN])
 
 
-@pytest.mark.parametrize("damage", ["replayed", "forged", "deleted", "not JSON", "rotated"])
+@pytest.mark.parametrize("damage", ["replayed", "forged", "not JSON", "rotated"])
 def test_an_invalid_result_is_a_problem_until_the_command_is_repeated(fleet: Fleet, damage: str) -> None:
     token = {"token": "fedcba9876543210" * 2} if damage == "rotated" else {}
     with fleet.machine("n1") as first:
@@ -186,7 +227,7 @@ def test_an_invalid_result_is_a_problem_until_the_command_is_repeated(fleet: Fle
         if token:
             first.use_token(**token)
         else:
-            run(client.put(KEY, values[damage]) if damage in values else client.delete(KEY))
+            run(client.put(KEY, values[damage]))
         assert (first.problems(), first.addresses()) == (NOT_STORED, [RED])
     assert at_new_machine(fleet, **token) == [BLUE]
     with fleet.machine("n1", **token) as first:
@@ -198,43 +239,77 @@ def test_an_invalid_result_is_a_problem_until_the_command_is_repeated(fleet: Fle
 
 def test_a_restored_backup_does_not_bring_an_older_deployment_back(fleet: Fleet) -> None:
     with fleet.machine("n1") as first:
-        backup = first.virtual.run(first.client.get_prefix(PREFIX))
-        assert first.deploy(RED, "--cluster") == 0
-        first.virtual.components.coordination.deployments._read(backup)
-        assert (first.problems(), first.addresses()) == (NOT_STORED, [RED])
-
-
-def test_a_deployment_without_its_mark_stays_and_must_be_stored(fleet: Fleet) -> None:
-    marks = fleet.folder / "n1/state/cluster-deployments.json"
-    before = marks.read_bytes()
-    with fleet.machine("n1") as first:
+        run, store = first.virtual.run, first.virtual.components.coordination.deployments
+        backup = store.verified(TOKEN)[0]["app"]
         assert first.deploy(RED) == 0
-    marks.write_bytes(before)  # as if the daemon was killed between its two saves
+        run(store.update("app", TOKEN, lambda _: backup))
+        assert (first.problems(), first.addresses()) == ([], [RED])
+    assert at_new_machine(fleet) == [RED]
+
+
+def test_a_balancer_fills_an_empty_cluster_with_the_deployment_and_not_with_its_own(fleet: Fleet) -> None:
     with fleet.machine("n1") as first:
-        assert (first.problems(), first.addresses()) == (NOT_STORED, [RED])
+        assert first.deploy(RED, "--local") == 0
+        first.virtual.run(first.client.delete(KEY))
+        assert (first.problems(), first.addresses()) == ([], [RED])
+    assert at_new_machine(fleet) == [GREEN]
 
 
-def deploy_as_old_release(fleet: Fleet, name: str, address: str) -> None:
-    with fleet.machine(name, is_cut_off=True) as machine:
-        assert machine.deploy(address) == 0
-    (fleet.folder / name / "state/cluster-deployments.json").unlink()  # 0.8.0 does not write this file
-
-
-@pytest.mark.parametrize(("address", "problems"), [(RED, NOT_STORED), (GREEN, [])])
-def test_an_upgrade_does_not_return_to_a_deployment_that_was_stored_before(fleet: Fleet, address, problems) -> None:
-    deploy_as_old_release(fleet, "n2", address)
-    for _ in range(2):
-        with fleet.machine("n2") as second:
-            assert (second.problems(), second.addresses()) == (problems, [address])
-
-
-def test_an_upgraded_machine_takes_the_deployments_after_its_upgrade(fleet: Fleet) -> None:
-    deploy_as_old_release(fleet, "n2", RED)
-    assert at_new_machine(fleet, name="n2") == [RED]
+@pytest.mark.parametrize(
+    ("mark", "serving", "stored", "scope"),
+    [
+        ({"id": "", "at": 1e10}, RED, GREEN, "--local"),
+        ({"id": "unstored", "at": 1e10}, RED, RED, "--cluster"),
+        ({"id": "", "at": 1.0}, GREEN, GREEN, "--cluster"),
+    ],
+)
+def test_the_marks_of_the_release_before_still_count(fleet: Fleet, mark, serving, stored, scope) -> None:
     with fleet.machine("n1") as first:
-        assert first.deploy(SPARE, "--cluster") == 0
-    with fleet.machine("n2") as second:
-        assert (second.problems(), second.addresses()) == ([], [SPARE])
+        assert first.deploy(RED, "--local") == 0
+    changes = fleet.folder / "n1/state/live-changes.json"
+    changes.write_text(changes.read_text().replace(',"everywhere":false', ""))
+    changes.with_name("cluster-deployments.json").write_text(json.dumps({"version": 1, "marks": {"app": mark}}))
+    with fleet.machine("n1") as first:
+        assert (first.problems(), first.addresses()) == ([], [serving])
+        assert scope in first.virtual.components.operator.overrides()[0].remedy
+    assert at_new_machine(fleet) == [stored]
+
+
+def test_the_printed_way_back_has_the_scope_of_the_deployment(fleet: Fleet) -> None:
+    with fleet.machine("n1") as first:
+        overrides = first.virtual.components.operator.overrides
+        assert first.deploy("127.0.0.1:81") == 0
+        assert paste(first, overrides()[0].remedy) == 0
+        assert first.said(f"is still {GREEN}")
+        assert first.deploy("127.0.0.1:82", "--cluster") == 0
+        assert paste(first, overrides()[0].remedy) == 0
+        assert len(keys(first, HISTORY)) == 3
+    assert at_new_machine(fleet) == [BLUE]
+
+
+def test_back_has_one_target_whatever_a_balancer_has_done_alone(fleet: Fleet) -> None:
+    with fleet.machine("n1") as first:
+        assert first.deploy("--back", "--local") == first.deploy("--back") == 0
+        assert first.addresses() == [BLUE]
+        assert first.deploy(RED, "--local") == first.deploy(SPARE) == 0
+    with fleet.machine("new") as new:
+        assert (new.deploy("--back"), new.addresses()) == (0, [BLUE])
+        new.reload(GREEN)
+        new.virtual.advance(3)
+        assert (new.deploy("--back", "--cluster"), new.addresses()) == (0, [BLUE])
+
+
+@pytest.mark.parametrize(("pools", "status"), [("[]", 0), ('["api"]', 3)])
+def test_a_balancer_without_the_pool_may_still_use_the_old_server(fleet: Fleet, monkeypatch, pools, status) -> None:
+    async def answer(_relay: OrderRelay, _balancer: str, _pool: str, order: str, **_: bool) -> Relayed:
+        return Relayed(200, pools) if GREEN in order else Relayed(409, "there is no pool app", "unknown_pool")
+
+    monkeypatch.setattr(OrderRelay, "send", answer)
+    with fleet.machine("n1") as first:
+        first.virtual.run(first.client.put(NODES + "n2", '{"version": 1}'))
+        first.virtual.advance(1)
+        assert first.deploy(RED) == status
+        assert first.said("pool api at n2" if status else f"you can stop {GREEN}")
 
 
 def test_a_result_is_stored_again_while_a_drained_server_is_off(fleet: Fleet) -> None:
@@ -242,19 +317,23 @@ def test_a_result_is_stored_again_while_a_drained_server_is_off(fleet: Fleet) ->
         assert first.deploy(GREEN, RED, "--cluster") == 0
         first.virtual.admin(f"/api/v1/pools/app/backends/{RED}", "PATCH", {"state": "drain", "cluster": True})
         first.virtual.backend(RED).crash()
-        first.virtual.run(first.client.delete(KEY))
+        first.virtual.run(first.client.put(KEY, "damaged"))
         assert first.problems() == NOT_STORED
         assert first.deploy(GREEN, RED, "--cluster") == 0
         assert first.said("the cluster has stored them")
         assert first.problems() == []
 
 
-def test_a_renamed_pool_must_be_stored_again(fleet: Fleet) -> None:
+def test_a_deployment_follows_was_to_new_machines_and_back_to_old_files(fleet: Fleet) -> None:
+    with fleet.machine("n2", renamed()) as second:
+        assert (second.addresses(), keys(second, PREFIX), len(keys(second, HISTORY))) == ([GREEN], [key_of("www")], 1)
+        assert second.deploy(RED, pools="www") == 0
     with fleet.machine("n1") as first:
-        first.virtual.reload(first.whole(file().replace("app:", "www:") + "\nroutes: [{name: all, pool: www}]"))
-        assert (first.problems(), first.addresses()) == (NOT_STORED, [GREEN])
-        assert first.deploy(GREEN, "--cluster", pools="www") == 0
-        assert first.problems() == []
+        assert (first.problems(), first.addresses()) == ([], [RED])
+        assert first.deploy(SPARE, "--local") == 0
+        first.virtual.reload(first.whole(renamed()))
+        assert (first.problems(), first.addresses()) == ([], [SPARE])
+    assert at_new_machine(fleet) == [RED]
 
 
 def test_without_a_token_nothing_is_applied_or_stored(fleet: Fleet) -> None:
@@ -278,14 +357,18 @@ def test_a_role_without_the_prefix_does_not_fail_the_deployment(fleet: Fleet, mo
         assert first.deploy(RED, "--cluster") == 0
         assert first.said("permission denied")
         assert (first.problems(), first.addresses()) == (NOT_STORED, [RED])
+        monkeypatch.setattr(first.store.service, "apply", apply)
+        first.virtual.advance(10)
+        assert first.problems() == []
+    assert at_new_machine(fleet) == [RED]
 
 
 @pytest.mark.parametrize("option", ["--allow-absent", "--require-all"])
 def test_an_option_for_absent_balancers_needs_the_cluster_and_excludes_the_other(fleet: Fleet, option: str) -> None:
     with fleet.machine("n1") as first:
-        assert first.deploy(RED, option) == 2
+        assert first.deploy(RED, "--local", option) == 2
         assert first.deploy(RED, "--cluster", "--allow-absent", "--require-all") == 2
-        assert first.deploy(RED, "--cluster", option) == 0
+        assert first.deploy(RED, option) == 0
         assert first.addresses() == [RED]
 
 

@@ -332,9 +332,12 @@ def test_a_server_of_another_pool_cannot_be_stopped(virtual: VirtualDaemon, term
 def test_overlaps_names_and_sockets(virtual: VirtualDaemon, terminal: Terminal) -> None:
     virtual.names.update({"blue.test": ["10.0.0.1"], "green.test": ["10.0.0.2", "10.0.0.3"]})
     virtual.start(file())
-    for address, reason in (("blue.test:80", "it is the old server"), ("typo.test:80", "has no address")):
-        assert terminal.deploy(address, "--start-timeout", "1") == 1
-        assert terminal.said(reason)
+    began = virtual.now
+    assert terminal.deploy("blue.test:80", GREEN) == 1
+    assert terminal.said(f"it is the old server {BLUE}; to keep")
+    assert virtual.now - began < 1
+    assert terminal.deploy("typo.test:80", "--start-timeout", "1") == 1
+    assert terminal.said("has no address")
     for addresses in ([BLUE], [BLUE, "green.test:80"], ["green.test:80"], ["unix:/run/app.sock"]):
         assert terminal.deploy(*addresses, *addresses, *SHORT_STEPS) == 0
         assert terminal.addresses() == addresses

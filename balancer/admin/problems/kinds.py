@@ -588,8 +588,8 @@ DEPLOYMENT_NOT_APPLIED = _kind(
 DEPLOYMENT_NOT_STORED = _kind(
     "deployment_not_stored",
     "configuration",
-    "The cluster's copy of a `deploy --cluster` is missing, outdated, or not signed with this balancer's admin token.",
-    "Give all balancers the same admin token. Then run `balancer deploy POOL ADDRESS... --cluster`.",
+    "The cluster's copy of a `deploy --cluster` cannot be written, or is not signed with this balancer's admin token.",
+    "Allow the write. Or give all balancers the same admin token, and run `balancer deploy POOL ADDRESS... --cluster`.",
 )
 DRAIN_INHERITED = _kind(
     "drain_inherited",

@@ -9,12 +9,15 @@ from typing import Any
 
 import click
 
+from balancer.cli.decision_options import local_form, message_option, scope_options
 from balancer.cli.deploy.output import Output
 from balancer.cli.deploy.run import EXIT_STATUS, Options, Run
 from balancer.cli.deploy.target import Target
 from balancer.cli.running_daemon import RunningDaemon, with_daemon
 from balancer.config.schema.scalars import duration
 from balancer.health.canary import STEP_TIME, STEP_TIMEOUT
+
+_LIKE_CLUSTER = ("--allow-absent", "--require-all")
 
 
 def _seconds(_context: click.Context, _option: click.Parameter, text: str | None) -> float | None:
@@ -75,14 +78,15 @@ def _percentages(_context: click.Context, _option: click.Parameter, text: str | 
 @click.option("--keep-sessions", is_flag=True, help="With --back: wait for sticky sessions, as other deployments do.")
 @click.option("--end-tunnels", is_flag=True, help="Close WebSockets and streams at the end. Implies --move-sessions.")
 @click.option("--check", "urls", metavar="URL", multiple=True, help="A page that each new backend must serve first.")
-@click.option("--cluster", "everywhere", is_flag=True, help="Deploy at all balancers of the cluster.")
-@click.option("--allow-absent", is_flag=True, help="With --cluster: go ahead without members that are off or cut off.")
-@click.option("--require-all", is_flag=True, help="With --cluster at an etcd: refuse if a balancer is off or cut off.")
+@click.option("--allow-absent", is_flag=True, help="Like --cluster, but go ahead without members that are absent.")
+@click.option("--require-all", is_flag=True, help="Like --cluster, but at an etcd, refuse if a balancer is absent.")
 @click.option("--back", is_flag=True, help="Return to the addresses before the last deployment. Sticky sessions move.")
 @click.option("--finish", is_flag=True, help="Take over the deployment that is under way, and complete it.")
 @click.option("--undo", is_flag=True, help="Take over the deployment that is under way, and roll back.")
 @click.option("--dry-run", is_flag=True, help="Print the plan, and change nothing.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line. The last has the result.")
+@scope_options
+@message_option
 @with_daemon
 def command(
     daemon: RunningDaemon,
@@ -101,7 +105,8 @@ def command(
 
     POOL can be a list, such as web,api. An ADDRESS or URL for only one of them has the form api=ADDRESS.
 
-    --cluster needs all members. With --allow-absent, absent ones use the old servers until they return.
+    A pool from a shared configuration, or with a cluster-wide deployment, is deployed at all balancers, unless an
+    address is on loopback or a Unix socket. This needs all members, or --allow-absent.
 
     Exit status: 0 the old servers can be stopped (or --undo or --dry-run worked), 1 refused or rolled back, 2 no daemon
     reached, 3 the traffic has moved but the old servers are still in use, 4 taken over or left unfinished.
@@ -110,15 +115,16 @@ def command(
         raise click.UsageError("--move-sessions and --end-tunnels move the sessions; leave them or --keep-sessions out")
     if settings["back"] and not keep_sessions:  # users must not stay at a bad release
         settings["move_sessions"] = True
-    options = Options(**settings)
+    typed = click.get_current_context().meta["arguments"]
+    options = Options(**settings, local_form=local_form([word for word in typed if word not in _LIKE_CLUSTER]))
     if bool(addresses) + options.back + options.finish + options.undo != 1:
         raise click.UsageError("give either the new addresses, or --back, or --finish, or --undo")
     if options.dry_run and (options.finish or options.undo):
         raise click.UsageError("--dry-run needs addresses; `balancer status` shows a deployment that is under way")
     if options.require_verdict and not options.steps:
         raise click.UsageError("--require-verdict needs --steps")
-    if (options.allow_absent or options.require_all) and not options.everywhere:
-        raise click.UsageError("--allow-absent and --require-all need --cluster")
+    if (options.allow_absent or options.require_all) and options.everywhere is False:
+        raise click.UsageError("--allow-absent and --require-all act on the cluster; leave them or --local out")
     if options.allow_absent and options.require_all:
         raise click.UsageError("give either --allow-absent or --require-all")
     pools = pool.split(",")

@@ -11,12 +11,23 @@ import traceback
 from collections.abc import Iterable, Iterator, Sequence
 from time import sleep
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 import msgspec
 
 from balancer.admin.changes import STOPPING, UPGRADING
-from balancer.admin.deployments import IN_CLUSTER, PATH, RUNNING, Action, Order, Progress, ways_to_end
+from balancer.admin.deployments import (
+    IN_CLUSTER,
+    PATH,
+    RUNNING,
+    SCOPE,
+    Action,
+    Order,
+    Progress,
+    Scope,
+    scope_words,
+    ways_to_end,
+)
 from balancer.cli.deploy.evidence import VERDICTS, Evidence
 from balancer.cli.deploy.output import Output
 from balancer.cli.deploy.target import Target
@@ -55,7 +66,9 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     drain_timeout: float | None
     move_sessions: bool
     end_tunnels: bool
-    everywhere: bool
+    everywhere: bool | None  # None lets the daemon decide
+    local_form: str
+    message: str
     allow_absent: bool
     require_all: bool
     back: bool
@@ -75,14 +88,20 @@ class Run:
         self._options = options
         self._output = output
         self._owner = secrets.token_hex(8)
-        scope = ["--cluster"] if options.everywhere else []
-        if options.allow_absent:
-            scope.append("--allow-absent")
-        self._ways_to_end = ways_to_end(",".join(each.pool for each in targets), [*scope, *daemon_options()])
+        self._everywhere = options.everywhere or options.allow_absent or options.require_all
+        self._pools = ",".join(each.pool for each in targets)
+        self._others: list[str] = []  # the other balancers that may run
         self._not_covered: list[str] = []
         self._absent: list[str] = []  # the members that --allow-absent leaves out
         self._has_begun = False
         self._signals = 0
+
+    @property
+    def _ways_to_end(self) -> str:
+        scope = scope_words(self._everywhere or self._options.everywhere)
+        if self._options.allow_absent:
+            scope.append("--allow-absent")
+        return ways_to_end(self._pools, [*scope, *daemon_options()])
 
     def interrupt(self) -> None:
         self._signals += 1
@@ -93,7 +112,7 @@ class Run:
         try:
             self._reach_targets("adopt" if options.finish or options.undo else "plan")
             if options.undo:
-                if self._not_covered and not options.everywhere:
+                if self._not_covered and not self._everywhere:
                     self._note(f"a deployment at {_joined(self._not_covered)} would stay as it is (see --cluster)")
                 return self._undo("undone", "undone")
             self._show_plan()
@@ -113,6 +132,7 @@ class Run:
         if self._options.allow_absent:
             self._reach_running_targets(action)
             return
+        self._find_scope()
         self._find_balancers()
         try:
             self._ask_targets(action)
@@ -127,6 +147,7 @@ class Run:
         deadline = monotonic() + _CLUSTER_PATIENCE
         while True:
             try:
+                self._find_scope()
                 self._find_balancers()
                 self._ask_targets(action)
                 break
@@ -148,11 +169,38 @@ class Run:
         may_move = self._options.move_sessions or self._options.end_tunnels
         return not may_move and any(target.seen.session_wait and target.seen.new for target in self._targets)
 
+    def _find_scope(self) -> None:
+        """Decide where the command acts. In the cluster, `--back` gets one target for all balancers."""
+        if self._options.everywhere is False:
+            return
+        scopes = {target: self._scope_of(target) for target in self._targets}
+        wide = [target.pool for target, scope in scopes.items() if scope.everywhere]
+        if wide and len(wide) < len(scopes):
+            raise RefusedError(f"only {_joined(wide)} would be deployed at all balancers; add --cluster or --local")
+        self._everywhere |= bool(wide)
+        for target, scope in scopes.items():
+            if scope.everywhere and self._options.back:
+                target.addresses = scope.former
+
+    def _scope_of(self, target: Target) -> Scope:
+        facts = [("back", "true")] if self._options.back else [("address", each) for each in target.addresses]
+        query = [SCOPE, urlencode(facts, errors="surrogateescape"), IN_CLUSTER if self._everywhere else ""]
+        try:
+            answer = self._daemon.ask(f"{_path(target)}?{'&'.join(filter(None, query))}")
+        except RefusedError as error:
+            if error.code != "out_of_reach":
+                raise
+            raise RefusedError(
+                f"{error}. To change only this balancer: `{self._options.local_form}`", error.code
+            ) from None
+        # The release before ignores the query, and lists the other balancers.
+        return Scope() if answer.body.startswith(b"[") else self._daemon.decoded(answer, Scope)
+
     def _find_balancers(self) -> None:
         answer = self._daemon.ask(_path(self._targets[0]))
         others = self._daemon.decoded(answer, list[str])
-        if not self._options.everywhere:
-            self._not_covered = others
+        if not self._everywhere:
+            self._others = self._not_covered = others
             return
         # A cluster forgets a stopped balancer that is no member, as at an etcd. So ask who has run lately.
         if self._options.require_all and (missing := missing_balancers(self._daemon)):
@@ -165,13 +213,15 @@ class Run:
             running = self._daemon.decoded(answer, list[str])
             self._absent = [name for name in others if name not in running]
             others = running
+        self._others = others
         self._targets += [Target(one.pool, one.addresses, one.checks, name) for name in others for one in self._targets]
 
     def _ask_targets(self, action: Action) -> None:
         """Leave out other balancers without the pool, and the targets that an interrupted run has not left open."""
         for target in list(self._targets):
             try:
-                self._order(target, action, addresses=target.addresses, back=self._options.back, checks=target.checks)
+                back = self._options.back and not target.addresses
+                self._order(target, action, addresses=target.addresses, back=back, checks=target.checks)
             except RefusedError as error:
                 is_idle = error.code == "not_owner" or (error.code == "unknown_pool" and target.balancer)
                 self._targets.remove(target)
@@ -219,7 +269,8 @@ class Run:
         try:
             for target in self._targets:
                 if not target.is_open:
-                    self._order(target, "begin", addresses=target.addresses, back=self._options.back)
+                    back = self._options.back and (target.seen.goes_back_to_addresses or not target.addresses)
+                    self._order(target, "begin", addresses=target.addresses, back=back)
             if self._targets:
                 self._try_version()
         except NoDaemonError:
@@ -339,6 +390,8 @@ class Run:
     # ---- the end
 
     def _finish(self) -> str:
+        leaving = [each for target in self._targets for each in target.old]
+        addresses = tuple({address: None for each in leaving for address in (each.address, *each.addresses)})
         self._order_all("finish")
         for line in dict.fromkeys(line for target in self._targets for line in target.seen.differs):
             self._output.event("differs", f"differs from the file: {line}")
@@ -347,21 +400,43 @@ class Run:
         result = "deployed" if has_changed else "unchanged"
         text = "deployed" if has_changed else "nothing to do: exactly these backends serve already"
         old = _joined(name for target in self._targets for name in target.seen.old)
-        if self._options.everywhere and not self._is_stored():
-            self._note("the cluster has not stored the result, so repeat the command after you add a balancer")
-        elif self._options.everywhere and not has_changed:
+        if self._everywhere and not self._is_stored():
+            self._note("the cluster has not stored the result, so see `balancer status` before you add a balancer")
+        elif self._everywhere and not has_changed:
             text += ", and the cluster has stored them"
         if pools := self._other_pools():
             return self._end("old_in_use", f"{text}, but other pools still use the old servers: {pools}")
+        if self._absent and not self._is_stored():
+            absent = _joined(self._absent)
+            return self._end("unfinished", f"{text}, but not at {absent}; repeat the command when all members run")
         if absent := _joined(self._absent):
-            if not self._is_stored():
-                return self._end("unfinished", f"{text}, but not at {absent}; repeat the command when all members run")
             self._note(f"{absent} will apply it on return")
             text += f", but not yet at {absent}"
-            old = old and f"{old}, unless clients still reach {absent}"
         if others := _joined(self._not_covered):
             return self._end(result, f"{text}; before you stop a server, also deploy at {others} (see --cluster)")
-        return self._end(result, f"{text}; you can stop {old}" if old else text)
+        if not old:
+            return self._end(result, text)
+        if users := _joined(self._users_of(addresses)):
+            return self._end("old_in_use", f"{text}, but the old servers may still be in use: {users}")
+        if self._everywhere and (missing := _joined([*self._absent, *missing_balancers(self._daemon)])):
+            old += f", unless clients still reach {missing}"
+        return self._end(result, f"{text}; you can stop {old}")
+
+    def _users_of(self, addresses: tuple[str, ...]) -> Iterator[str]:
+        """Ask all balancers about all old servers, because they may have had different ones, and other pools."""
+        for balancer in ("", *self._others) if self._others else ():
+            order = Order("find_users", self._owner, addresses=addresses, balancer=balancer)
+            try:
+                answer = self._daemon.ask(_path(self._targets[0]), "POST", order, timeout=_DAEMON_PATIENCE)
+                pools = self._daemon.decoded(answer, list[str])
+            except (NoDaemonError, RefusedError) as error:
+                if _may_pass(error):
+                    yield str(error)
+                    continue
+                # The release before does not know this order, so only its answers about the pools count.
+                own = (target for target in self._targets if target.balancer == balancer)
+                pools = [target.pool for target in own if not set(addresses).isdisjoint(target.serving)]
+            yield from (str(Target(pool, (), balancer=balancer)) for pool in pools)
 
     def _is_stored(self) -> bool:
         """One balancer is enough for each pool."""
@@ -419,7 +494,7 @@ class Run:
             if self._signals:
                 raise _StopError("interrupted")
             yield monotonic() - began
-            sleep(_RELAYED_LOOK_EVERY if self._options.everywhere else LOOK_EVERY)
+            sleep(_RELAYED_LOOK_EVERY if self._everywhere else LOOK_EVERY)
 
     def _order_all(self, action: Action, **details: Any) -> None:
         for target in self._targets:
@@ -431,12 +506,12 @@ class Run:
         path = _path(target)
         if self._options.allow_absent and action == "plan":
             path += f"?{RUNNING}"
-        elif self._options.everywhere:
+        elif self._everywhere:
             path += f"?{IN_CLUSTER}"
         deadline = monotonic() + _DAEMON_PATIENCE
         while True:
             try:
-                answer = self._daemon.ask(path, "POST", order, timeout=_DAEMON_PATIENCE)
+                answer = self._daemon.ask(path, "POST", order, timeout=_DAEMON_PATIENCE, message=self._options.message)
                 break
             except (NoDaemonError, RefusedError) as error:
                 if not (_may_pass(error) and self._has_begun) or self._signals > 1 or monotonic() >= deadline:

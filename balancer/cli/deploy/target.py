@@ -26,15 +26,24 @@ class Target:
         return self._named(self.seen.new)
 
     @property
+    def old(self) -> list[BackendStatus]:
+        return self._named(self.seen.old)
+
+    @property
     def others(self) -> list[BackendStatus]:
         return self._named(self.seen.old + self.seen.kept)
+
+    @property
+    def serving(self) -> list[str]:
+        """The addresses that stay."""
+        return [each.address for each in self._named(self.seen.new + self.seen.kept)]
 
     def _named(self, names: Sequence[str]) -> list[BackendStatus]:
         return [self.seen.backends[name] for name in names if name in self.seen.backends]
 
     @property
     def keeps_sessions(self) -> bool:
-        return any(each.keeps_sessions for each in self._named(self.seen.old))
+        return any(each.keeps_sessions for each in self.old)
 
     @property
     def looks_dead(self) -> bool:

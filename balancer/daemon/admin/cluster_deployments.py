@@ -1,7 +1,8 @@
 """Stores the results of `deploy --cluster`, and applies those that this balancer has missed.
 
-A `Mark` for each pool says which deployment this balancer has dealt with. So a later local deployment, an edit of the
-file or `--discard-live` lasts. The marks have a file of their own.
+A balancer saves the last stored deployment of each pool that it has dealt with, and takes only later ones. So a local
+deployment, an edit of the file or `--discard-live` lasts until the next cluster-wide deployment. If the cluster has
+lost the known deployment, as after a restore, the balancer stores it again.
 
 Invariant: a stored deployment never moves traffic from servers that answer to servers that do not.
 """
@@ -14,22 +15,22 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
+from balancer.admin.authors import Author
 from balancer.admin.changes import OutOfReachError, RefusedChangeError
 from balancer.admin.overrides import command
 from balancer.admin.problems.kinds import DEPLOYMENT_NOT_APPLIED, DEPLOYMENT_NOT_STORED, Problem
 from balancer.admin.tokens import Tokens
 from balancer.clock import monotonic, wall
-from balancer.config.model import Config, Pool
+from balancer.config.model import Backend, Config, Pool
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.overrides.carrying import carried_to
 from balancer.daemon.overrides.deployed import Deployed, addresses_of, listed, regular
 from balancer.daemon.overrides.deployment_plan import why_not_deployable
 from balancer.daemon.overrides.live_changes import LiveChanges
-from balancer.daemon.overrides.stored_deployment import Mark, StoredDeployment, with_record, with_result
+from balancer.daemon.overrides.stored_deployment import StoredDeployment, by_pool, with_record, with_result
 from balancer.daemon.reloading.deployed_pools import DeployedPools
 from balancer.daemon.reloading.reload import Reloader
-from balancer.daemon.saved_state import old_formats
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 from balancer.daemon.saved_state.state_folder import StateFolder
@@ -48,12 +49,21 @@ JOINED_WITHIN = 30.0  # the same for a member that still has to be added; a scri
 FIRST_READ_WITHIN = 3.0  # for so long, a new machine leaves its clients in the backlog
 CAUGHT_UP_WITHIN = 30.0  # the cluster has answered already, so this is only a bound for a fault
 _LOOK_EVERY = 1.0
+_STORE_AGAIN_AFTER = 10.0  # after a failure; an etcd logs each denial
 VERSION = 1
 
 
+class _Mark(msgspec.Struct, frozen=True):
+    """What the release before has saved of a pool's last deployment. `id` is "" for a local one."""
+
+    id: str = ""
+    at: float = 0.0
+
+
 class _Saved(msgspec.Struct, frozen=True):
-    version: int
-    marks: dict[str, Mark]
+    version: int = VERSION
+    marks: dict[str, _Mark] = {}  # until the cluster is read for the first time
+    known: dict[str, StoredDeployment] = {}
 
 
 class ClusterDeployments:
@@ -71,6 +81,7 @@ class ClusterDeployments:
     ) -> None:
         self._cluster = cluster
         self._keys = cluster.deployments
+        self.require_majority = self._keys.require_majority
         self._live = live
         self._operator = operator
         self._reloader = reloader
@@ -78,10 +89,14 @@ class ClusterDeployments:
         self._health = health
         self._state = state
         self._tokens = tokens
-        self._marks = self._load()
-        self._valid: dict[str, StoredDeployment] = {}
+        saved = self._load()
+        self._marks = saved.marks
+        self._known = saved.known  # by pool
+        self._valid: dict[str, StoredDeployment] = {}  # by the name in the key
         self._invalid: dict[str, str] = {}
         self._obstacles: dict[str, str] = {}  # why a stored deployment is not applied, by pool
+        self._failures: dict[str, str] = {}  # why a known deployment is not stored, by pool
+        self._store_again_at = 0.0
         self._kept_for_absent: dict[str, str] = {}  # the id of the deployment, by the pool that the file lacks
         self._caught_up = asyncio.Event()
         self._ready_at = 0.0
@@ -112,35 +127,71 @@ class ClusterDeployments:
 
     # ---- deployments in which this balancer takes part
 
-    async def finished(self, pool: str, deployment_id: str) -> str:
-        """Mark a deployment, and store it if it has an id. Returns why it is not stored, or ""."""
-        record = self._live.changes.deployed[pool]
-        known = (each.at for each in (self._marks.get(pool), self._valid.get(pool)) if each is not None)
-        mark = Mark(deployment_id, max([wall(), *known]))  # another balancer's clock may be ahead
-        self._mark(pool, replace(mark, id=""))  # at once, so that no older deployment is taken meanwhile
+    async def finished(self, pool: Pool, deployment_id: str, author: Author) -> str:
+        """Store a deployment if it has an id. Returns why it is not stored, or ""."""
+        name, record = pool.name, self._live.changes.deployed[pool.name]
+        present = self._stored().get(name)
+        self._follow_renames()
+        if present is not None and present.is_missed_by(self._known.get(name)):
+            self._remember(name, present)  # at once, so that it is not taken meanwhile
+            self._save()
         if not deployment_id:
             return ""
         token = (await self._tokens()).full
         if not token:
             return "this needs `admin.token_file`"
+        known = self._known.get(name)
+        own = StoredDeployment(id=deployment_id, at=wall(), record=record, author=author).after(known)
+        result = with_result(known, own, pool)
         try:
-            stored = await self._keys.update(pool, token, lambda earlier: with_result(earlier, mark, record))
-        except OutOfReachError as error:
-            self._mark(pool, mark)
-            return str(error)
-        assert stored is not None, "`with_result` returns a deployment"
-        self._valid[pool] = stored  # `status` may ask before the watch has reported it
-        self._invalid.pop(pool, None)
-        self._mark(pool, stored.mark)
+            result = await self._store(pool, token, lambda earlier: with_result(earlier or known, own, pool)) or result
+        except OutOfReachError:
+            return self._failures[name]
+        finally:
+            if result.id == deployment_id:  # otherwise a later one is stored already, and this balancer takes it
+                self._remember(name, result)
+                self._save()
         return ""
+
+    async def _store(
+        self, pool: Pool, token: str, edit: Callable[[StoredDeployment | None], StoredDeployment | None]
+    ) -> StoredDeployment | None:
+        """Write under the pool's present name. Raises OutOfReachError."""
+        present = self._stored().get(pool.name)
+        former_name = "" if present is None or present.record.pool == pool.name else present.record.pool
+
+        def named(before: StoredDeployment | None) -> StoredDeployment | None:
+            after = edit(before)
+            return None if after is None else after.named_after(pool)
+
+        try:
+            stored = await self._keys.update(pool.name, token, named, moved_from=former_name)
+        except OutOfReachError as error:
+            self._failures[pool.name] = str(error)
+            raise
+        self._failures.pop(pool.name, None)
+        if stored is not None:  # a command may ask before the watch has reported it
+            self._valid.pop(former_name, None)
+            self._valid[pool.name] = stored
+            self._invalid.pop(pool.name, None)
+        return stored
+
+    def _stored(self) -> dict[str, StoredDeployment]:
+        return by_pool(self._valid.values(), self._live.written_pools) if self._valid else {}
 
     def stored_addresses(self, pool: str) -> str:
         """Return what a new balancer would apply, or ""."""
-        stored = self._valid.get(pool)
+        stored = self._stored().get(pool)
         return "" if stored is None or stored.has_ended else listed(addresses_of(stored.record.backends))
 
-    def _is_missed(self, pool: str) -> bool:
-        return pool in self._valid and self._valid[pool].is_newer_than(self._marks.get(pool, Mark()))
+    def former_backends(self, pool: Pool) -> tuple[Backend, ...]:
+        """Return the target of a cluster-wide `--back`, or () if the cluster knows none."""
+        stored, own = self._stored().get(pool.name), self._live.changes.deployed.get(pool.name)
+        if stored is None:
+            return ()
+        record = stored.record.following(pool)
+        was_ended_by_file = own is not None and own.everywhere and not own.in_use and own.former == own.backends
+        return record.backends if stored.has_ended or was_ended_by_file else record.former
 
     # ---- following the cluster
 
@@ -165,35 +216,49 @@ class ClusterDeployments:
                 if not await self._follow_all(token, is_driven):
                     settled = None
             self._caught_up.set()
-            is_idle = not self._valid and not self._invalid
+            is_idle = not self._valid and not self._invalid and not self._known
             with suppress(TimeoutError):
                 await asyncio.wait_for(keys.changed.wait(), None if is_idle else _LOOK_EVERY)
 
     async def _follow_all(self, token: str, is_driven: Callable[[str, str], bool]) -> bool:
         """Return whether nothing has to be tried again."""
-        newer = {pool: each for pool, each in self._valid.items() if self._is_missed(pool)}
-        due = {pool: each for pool, each in newer.items() if not is_driven(pool, each.record.version)}
+        stored = self._stored()
+        if self._marks and not await self._convert_marks(stored):
+            return False
+        self._follow_renames()
+        missed = {pool: each for pool, each in stored.items() if each.is_missed_by(self._known.get(pool))}
+        due = {pool: each for pool, each in missed.items() if not is_driven(pool, each.record.version)}
+        for pool, known in self._known.items():
+            if pool in stored and stored[pool].id == known.id:
+                self._known[pool] = stored[pool].after(known)
+                self._failures.pop(pool, None)
         self._obstacles = await self._take(due)
-        self._save()  # even without marks, the file shows that this machine is not new
+        self._save()  # even if it is empty, the file shows that this machine is not new
         self._caught_up.set()
-        if self._live.is_on_trial:  # a rollback may return to the deployments that this balancer has left
+        if self._live.is_on_trial:  # a rollback may return to the names and deployments that this balancer has left
+            return False
+        if monotonic() < self._store_again_at:
             return False
         try:
-            for pool in self._valid.keys() - newer.keys():
-                await self._report_leaving(pool, token)
-        except OutOfReachError:  # the cluster's own problems show this
+            for name in self._known.keys() - missed.keys() - self._invalid.keys():
+                await self._update_key(name, stored.get(name), token)
+        except OutOfReachError:
+            self._store_again_at = monotonic() + _STORE_AGAIN_AFTER
             return False
-        return len(due) == len(newer) and not self._obstacles
+        return len(due) == len(missed) and not self._obstacles
 
     async def _take(self, due: dict[str, StoredDeployment]) -> dict[str, str]:
         """Apply all that can be applied in one edit. Returns the obstacles of the others, by pool."""
-        marks = dict(self._marks)
+        known = dict(self._known)
         pools = {name: self._live.written_pools.get(name) for name in due}
         wanted = {}
         for name, stored in due.items():
             pool = pools[name]
-            if stored.has_ended or (pool is not None and why_not_deployable(pool)):
-                self._marks[name] = stored.mark
+            own = self._live.changes.deployed.get(name)
+            if stored.has_ended and own is not None and own.is_absent and own.in_use:
+                wanted[name] = stored  # the record must not wait for its pool any longer
+            elif stored.has_ended or (pool is not None and why_not_deployable(pool)):
+                self._remember(name, stored)
             elif pool is not None or self._kept_for_absent.get(name) != stored.id:
                 wanted[name] = stored
         reviewed = await asyncio.gather(*(self._reviewed(stored, pools[name]) for name, stored in wanted.items()))
@@ -202,7 +267,7 @@ class ClusterDeployments:
 
         def edit(live: LiveChanges, _file: Config) -> LiveChanges:
             for name, record in records.items():
-                if self._marks.get(name) != marks.get(name) or self._live.written_pools.get(name) != pools[name]:
+                if self._known.get(name) != known.get(name) or self._live.written_pools.get(name) != pools[name]:
                     raise RefusedChangeError("a pool has changed meanwhile")
                 live = with_record(live, record)
             return live
@@ -217,7 +282,7 @@ class ClusterDeployments:
             if record.is_absent:  # the reload that brings the pool finds the record, and so never uses the old servers
                 self._kept_for_absent[name] = due[name].id
             else:
-                self._marks[name] = due[name].mark
+                self._remember(name, due[name])
                 addresses = listed(addresses_of(record.backends))
                 log.info(events.DEPLOYMENT_TAKEN, pool=name, backends=addresses, in_use=record.in_use)
         return obstacles
@@ -247,13 +312,20 @@ class ClusterDeployments:
         servers, config = self._servers(), self._reloader.in_use.table.config
         return not await servers.any_runs(pool, coming, config) and await servers.any_runs(pool, present, config)
 
-    async def _report_leaving(self, name: str, token: str) -> None:
+    async def _update_key(self, name: str, stored: StoredDeployment | None, token: str) -> None:
+        """Store a deployment again that the cluster has lost, or has under the pool's former name."""
+        known, pool = self._known.get(name), self._live.written_pools.get(name)
+        if pool is not None and known is not None and (stored is None or stored.id != known.id):
+            await self._store(pool, token, lambda now: known if now is None or now.is_older_than(known) else None)
+        elif pool is not None and stored is not None and stored.is_under_former_name_of(pool):
+            await self._store(pool, token, lambda now: now)
+        elif stored is not None and not stored.has_ended and name not in self._live.changes.deployments:
+            await self._report_leaving(name, stored, token)
+
+    async def _report_leaving(self, name: str, stored: StoredDeployment, token: str) -> None:
         """A new balancer must not take a deployment that all others have left for the backends of their files."""
-        stored, pool = self._valid[name], self._live.written_pools.get(name)
-        if pool is None or stored.has_ended or name in self._live.changes.deployments:
-            return
         nodes = self._cluster.nodes
-        has_left = stored.is_left_by(self._live.changes, pool)
+        has_left = stored.is_left_by(self._live.changes.deployed.get(name), self._live.written_pools.get(name))
         if has_left == (nodes.name in stored.left):
             return
         if nodes.name not in nodes.live:
@@ -264,7 +336,7 @@ class ClusterDeployments:
                 return None
             return present.with_balancer(nodes.name, nodes.live, has_left=has_left)
 
-        await self._keys.update(name, token, edit)
+        await self._keys.update(stored.record.pool, token, edit)
 
     # ---- problems
 
@@ -274,52 +346,65 @@ class ClusterDeployments:
         problems = [
             DEPLOYMENT_NOT_APPLIED.problem(f"the cluster has deployed {addresses}, but {obstacle}", pool=pool)
             for pool, obstacle in self._obstacles.items()
-            if self._is_missed(pool) and (addresses := self.stored_addresses(pool))
+            if (addresses := self.stored_addresses(pool))
         ]
-        # A renamed pool has its record, but the key and the mark have the former name.
-        pools = self._live.written_pools
-        renamed = {each.record.version for name, each in self._valid.items() if name not in pools}
-        for pool in sorted(pools.keys() & {*self._invalid, *self._live.changes.deployed}):
-            if text := self._why_not_stored(pool, renamed):
+        for pool in sorted(self._live.written_pools.keys() & {*self._invalid, *self._failures}):
+            if pool in self._invalid:
+                text = f"the deployment that the cluster has stored is ignored: {self._invalid[pool]}"
                 deploy = command("deploy", pool, "ADDRESS...", "--cluster")
-                remedy = f"Run {deploy} with the right addresses."
-                if pool in self._invalid:
-                    remedy = f"Give all balancers the same admin token. Then run {deploy} with the right addresses."
-                problems.append(DEPLOYMENT_NOT_STORED.problem(text, pool=pool, remedy=remedy))
+                remedy = f"Give all balancers the same admin token. Then run {deploy} with the right addresses."
+            else:
+                text = f"its deployment is not stored, so a new balancer would miss it: {self._failures[pool]}"
+                remedy = "Remove that cause. The balancer then stores the deployment by itself."
+            problems.append(DEPLOYMENT_NOT_STORED.problem(text, pool=pool, remedy=remedy))
         return problems
 
-    def _why_not_stored(self, pool: str, renamed: set[str]) -> str:
-        if pool in self._invalid:
-            return f"the deployment that the cluster has stored is ignored: {self._invalid[pool]}"
-        mark, stored = self._marks.get(pool, Mark()), self._valid.get(pool)
-        record = self._live.changes.deployed[pool]
-        if stored is None and record.in_use and (mark.id or record.version in renamed):
-            return "its deployment is not stored in the cluster, so a new balancer would use the file's backends"
-        if stored is None or not stored.is_outdated_by(mark, record):
-            return ""
-        if mark.is_inherited:
-            return "the cluster has stored another deployment than the one that this balancer had before its upgrade"
-        return "the cluster has stored an older deployment than the last one, so a new balancer would miss that"
+    # ---- the known deployments
 
-    # ---- the marks
+    def _remember(self, pool: str, stored: StoredDeployment) -> None:
+        self._known[pool] = stored.after(self._known.get(pool))
+        self._obstacles.pop(pool, None)
 
-    def _mark(self, pool: str, mark: Mark) -> None:
-        self._marks[pool] = mark
-        self._save()
+    def _follow_renames(self) -> None:
+        """Also forget the pools of which nothing is left."""
+        pools = self._live.written_pools
+        present = {*pools, *self._valid, *self._live.changes.deployed}
+        self._known = {name: each for name, each in by_pool(self._known.values(), pools).items() if name in present}
+
+    async def _convert_marks(self, stored: dict[str, StoredDeployment]) -> bool:
+        """Decide once more by the times of the release before. Returns False if this has to be repeated."""
+
+        def with_scopes(live: LiveChanges, _file: Config) -> LiveChanges:
+            unscoped = (each for each in live.deployed.values() if each.everywhere is None and each.pool in self._marks)
+            scoped = {each.pool: replace(each, everywhere=bool(self._marks[each.pool].id)) for each in unscoped}
+            return replace(live, deployed={**live.deployed, **scoped})
+
+        try:
+            await self._operator.edit(next(iter(self._marks)), with_scopes)
+        except RefusedChangeError:
+            return False
+        for pool, mark in self._marks.items():
+            present, own = stored.get(pool), self._live.changes.deployed.get(pool)
+            if pool in self._known or (present is not None and present.id != mark.id and present.at > mark.at):
+                continue
+            if present is not None:
+                self._remember(pool, present)
+            if own is not None and mark.id and (present is None or present.id != mark.id):
+                self._remember(pool, StoredDeployment(id=mark.id, at=mark.at, record=own))
+        self._marks = {}
+        return True
 
     def _save(self) -> None:
-        self._state.deployment_marks.save(msgspec.json.encode(_Saved(VERSION, self._marks)) + b"\n")
+        self._state.deployment_marks.save(msgspec.json.encode(_Saved(VERSION, self._marks, self._known)) + b"\n")
 
-    def _load(self) -> dict[str, Mark]:
+    def _load(self) -> _Saved:
         """A balancer that has lost its deployments takes the stored ones again."""
         file, changes = self._state.deployment_marks, self._state.live_changes
-        if changes.content is None or changes.was_damaged:
-            return {}
-        if file.content is None:
-            return old_formats.marks_of(self._live.changes.deployed, wall())
+        if file.content is None or changes.content is None or changes.was_damaged:
+            return _Saved()
         try:
-            return decode(file.content, _Saved, VERSION).marks
+            return decode(file.content, _Saved, VERSION)
         except UnreadableJsonError as error:
             kept_as = str(file.set_aside())
             log.warning(events.LIVE_CHANGES_UNREADABLE, path=str(file.path), error=str(error), kept_as=kept_as)
-            return {}
+            return _Saved()

@@ -4,23 +4,27 @@ Invariant: an order makes at most one edit of the live changes, which checks the
 """
 
 import asyncio
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING
+from urllib.parse import parse_qs
 
 import msgspec
 from msgspec.structs import replace
 
 from balancer.admin.api import Paths, json_response
-from balancer.admin.change_requests import BadRequestError, decoded_body
+from balancer.admin.authors import NOBODY, Author
+from balancer.admin.change_requests import BadRequestError, author_of, decoded_body
 from balancer.admin.changes import NewBackend, OutOfReachError, RefusedChangeError, UnknownBackendError
-from balancer.admin.deployments import IN_CLUSTER, PATH, RUNNING, Order, Progress, Relayed, ways_to_end
+from balancer.admin.deployments import IN_CLUSTER, PATH, RUNNING, SCOPE, Order, Progress, Relayed, Scope
 from balancer.admin.problems.kinds import DEPLOYMENT_ABANDONED, DEPLOYMENT_KEPT, NOT_SAVED, Problem
-from balancer.admin.status import BackendStatus
+from balancer.admin.status import BackendStatus, address_text
 from balancer.clock import monotonic
 from balancer.config.checks.role_advice import pools_of_tcp
-from balancer.config.model import Config, HealthCheck, Pool, ResolvedBackend
+from balancer.config.model import Backend, Config, HealthCheck, Pool, ResolvedBackend
+from balancer.config.renames import address_of
 from balancer.daemon.admin.admin_view import AdminView
 from balancer.daemon.admin.cluster_deployments import ClusterDeployments
 from balancer.daemon.admin.operator import ON_ITS_OWN, Operator
@@ -33,7 +37,7 @@ from balancer.daemon.overrides import descriptions
 from balancer.daemon.overrides.carrying import carried_to
 from balancer.daemon.overrides.deployed import addresses_of
 from balancer.daemon.overrides.deployment import Deployment, names_of
-from balancer.daemon.overrides.deployment_plan import former_backends, planned, with_former_changes
+from balancer.daemon.overrides.deployment_plan import former_backends, planned, with_former_changes, without_drained
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.reloading.deployed_pools import DeployedPools
 from balancer.daemon.reloading.lost_sessions import share_sessions
@@ -41,6 +45,7 @@ from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
 from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.sources.names.backend_names import BackendNames
+from balancer.daemon.workers.backend_slots import is_name
 from balancer.health.checks import Health
 from balancer.health.known_backend import State
 from balancer.telemetry import events, metrics
@@ -129,7 +134,7 @@ class Deployments:
         records = (each for each in self._live.changes.deployed.values() if self._reloader.pool(each.pool))
         kept = [DEPLOYMENT_KEPT.problem(each.warning(), pool=each.pool) for each in records if each.holds_back_file]
         abandoned = [
-            DEPLOYMENT_ABANDONED.problem(f"{each}, and no command drives it", pool=pool, remedy=ways_to_end(pool))
+            DEPLOYMENT_ABANDONED.problem(f"{each}, and no command drives it", pool=pool, remedy=each.ways_to_end())
             for pool, each in deployments.items()
             if now > self._ordered_at[pool] + ABANDONED_AFTER
         ]
@@ -157,7 +162,9 @@ class Deployments:
 
     async def _other_balancers(self, request: Request, pool: str) -> Response:
         """Without the cluster, nobody knows which members are down. So then all count as running."""
-        self._live.written(pool)
+        written = self._live.written(pool)
+        if request.query.startswith(SCOPE):
+            return json_response(await self._scope(written, parse_qs(request.query)))
         if self._relay is not None and request.query == RUNNING:
             await self._relay.nodes.wait_for_stalled()
         status = await self._view.coordination()
@@ -173,10 +180,33 @@ class Deployments:
         others = sorted({*self._relay.nodes.running, *members} - {status.name})
         return json_response(others if others or status.reached else ["(unknown: the cluster does not answer)"])
 
+    async def _scope(self, pool: Pool, query: dict[str, list[str]]) -> Scope:
+        """A deployment under way ends where it began. Raises OutOfReachError for a cluster without a majority."""
+        if self._stored is None:
+            return Scope()
+        under_way = self._live.changes.deployments.get(pool.name)
+        wanted = self._former_in_cluster(pool) if "back" in query else _entries(query.get("address", ()))
+        if "cluster" in query:
+            everywhere = True
+        elif under_way is not None:
+            everywhere = bool(under_way.everywhere)
+        else:
+            everywhere = self._operator.is_cluster_wide(pool.name, wanted or self._live.backends()[pool.name].values())
+        if everywhere:
+            await self._stored.require_majority()
+        return Scope(everywhere, tuple(address_text(*address) for address in addresses_of(wanted) if "back" in query))
+
+    def _former_in_cluster(self, pool: Pool) -> list[Backend]:
+        """Without a stored deployment, all go back to what this balancer has had."""
+        own = self._live.changes.deployed.get(pool.name)
+        stored = () if self._stored is None else self._stored.former_backends(pool)
+        return list(stored or (() if own is None else own.former))
+
     async def _answer(self, request: Request, pool: str) -> Response:
         order = decoded_body(request, Order, _ORDER_LIKE)
         if not order.balancer:
-            return json_response(await self._carry_out(order, pool, in_cluster=request.query == IN_CLUSTER))
+            in_cluster = request.query == IN_CLUSTER
+            return json_response(await self._carry_out(order, pool, author_of(request), in_cluster=in_cluster))
         if self._relay is None:
             raise RefusedChangeError(ON_ITS_OWN)
         text = msgspec.json.encode(order).decode()
@@ -188,19 +218,22 @@ class Deployments:
     async def obey(self, pool: str, order: str) -> Relayed:
         """Carry out an order that another balancer has passed on."""
         try:
-            progress = await self._carry_out(msgspec.json.decode(order, type=Order), pool, in_cluster=True)
+            progress = await self._carry_out(msgspec.json.decode(order, type=Order), pool, NOBODY, in_cluster=True)
         except (BadRequestError, UnknownBackendError) as error:
             return Relayed(409, str(error), error.code)
         except (RefusedChangeError, msgspec.DecodeError) as error:
             return Relayed(409, str(error), "refused")
         return Relayed(200, msgspec.json.encode(progress).decode())
 
-    async def _carry_out(self, order: Order, pool: str, *, in_cluster: bool) -> Progress:
+    async def _carry_out(self, order: Order, pool: str, author: Author, *, in_cluster: bool) -> Progress | list[str]:
+        if order.action == "find_users":
+            return self._pools_using(order.addresses)
+        everywhere = None if self._stored is None else in_cluster
         finished = self._finished.get(pool)
         if finished is not None and finished[0] == order and pool not in self._live.changes.deployments:
             return finished[1]
         on_disk = await self._reloader.file_on_disk() if order.action == "finish" else None
-        deployment = self._after(order, self._live.changes, self._live.written(pool))
+        deployment = self._after(order, everywhere, self._live.changes, self._live.written(pool))
         if order.action != "plan":
             self._ordered_at[pool] = monotonic()
             self._driven.add(pool)
@@ -212,45 +245,51 @@ class Deployments:
             for entry in leaving:
                 await self._operator.end_tunnels(pool, entry.name)
         elif order.action not in ("plan", "look", "check"):
-            await self._operator.edit(pool, partial(self._edited, order, pool, on_disk))
+            await self._operator.edit(pool, partial(self._edited, order, everywhere, pool, on_disk))
             backends = names_of(deployment.new + deployment.kept)
             log.info(events.DEPLOYMENT, pool=pool, action=order.action, percent=deployment.percent, backends=backends)
         if order.action != "finish":
             return await self._progress(order, deployment, other_pools, on_disk)
-        is_stored, notes = await self._share(deployment, in_cluster=in_cluster)
+        is_stored, notes = await self._share(deployment, author)
         progress = await self._progress(order, deployment, other_pools, on_disk)
         progress = replace(progress, is_stored=is_stored, notes=progress.notes + notes)
         self._finished = {pool: (order, progress)}
         return progress
 
-    async def _share(self, deployment: Deployment, *, in_cluster: bool) -> tuple[bool, list[str]]:
+    async def _share(self, deployment: Deployment, author: Author) -> tuple[bool, list[str]]:
         """Return whether the cluster has the finished deployment, and notes for the operator."""
-        if self._stored is None:
-            return False, []
-        pool = deployment.pool
-        if not in_cluster:
-            await self._stored.finished(pool, "")
-            addresses = self._stored.stored_addresses(pool)
-            return False, [f"the cluster's deployment of pool {pool} is still {addresses}"] if addresses else []
-        # All balancers of one command get the same id.
-        facts = msgspec.json.encode((deployment.owner, deployment.version))
-        if failure := await self._stored.finished(pool, sha256(facts).hexdigest()[:16]):
-            return False, [f"the deployment could not be stored in the cluster: {failure}"]
-        return True, []
+        pool = self._live.written(deployment.pool)
+        is_stored, notes = False, []
+        if self._stored is not None and deployment.everywhere:
+            # All balancers of one command get the same id.
+            facts = msgspec.json.encode((deployment.owner, deployment.version))
+            failure = await self._stored.finished(pool, sha256(facts).hexdigest()[:16], author)
+            is_stored = not failure
+            notes = [f"the deployment could not be stored in the cluster: {failure}"] if failure else []
+        elif self._stored is not None:
+            await self._stored.finished(pool, "", author)
+            if addresses := self._stored.stored_addresses(pool.name):
+                notes = [f"the cluster's deployment of pool {pool.name} is still {addresses}"]
+        if not is_stored:
+            self._operator.history.record(author, self._live.changes.deployed[pool.name].in_words())
+        return is_stored, notes
 
-    def _edited(self, order: Order, pool: str, on_disk: Config | None, live: LiveChanges, _file: Config) -> LiveChanges:
-        deployment = self._after(order, live, self._live.written(pool))  # again, because the edit has waited for a lock
+    def _edited(
+        self, order: Order, everywhere: bool | None, pool: str, on_disk: Config | None, live: LiveChanges, _: Config
+    ) -> LiveChanges:
+        deployment = self._after(order, everywhere, live, self._live.written(pool))  # again, after a wait for a lock
         if on_disk is not None:
             return live.with_result_of(deployment, on_disk.pools)
         return live.with_deployment(pool, None if order.action == "undo" else deployment)
 
-    def _after(self, order: Order, live: LiveChanges, pool: Pool) -> Deployment:
+    def _after(self, order: Order, everywhere: bool | None, live: LiveChanges, pool: Pool) -> Deployment:
         """Return the deployment as `order` leaves it, or raise the reason against the order."""
         if order.action in ("plan", "begin"):
-            return self._planned(order, live, pool)
+            return replace(self._planned(order, everywhere, live, pool), everywhere=everywhere)
         deployment = live.deployments.get(pool.name)
         if deployment is None:
             raise BadRequestError(409, "not_owner", f"pool {pool.name} has no deployment under way")
+        deployment = replace(deployment, everywhere=everywhere)
         if order.action == "adopt":
             return replace(deployment, owner=order.owner)
         if order.owner != deployment.owner:
@@ -284,13 +323,12 @@ class Deployments:
         was_used = any(self._view.traffic.attempts.of(pool.name, name) for name in old)
         return was_used or any(map(self._standings.has_work, slots))
 
-    def _planned(self, order: Order, live: LiveChanges, pool: Pool) -> Deployment:
-        try:
-            wanted = [NewBackend(address=address).entry() for address in order.addresses]
-        except ValueError as error:
-            raise BadRequestError(400, "bad_body", str(error)) from None
+    def _planned(self, order: Order, everywhere: bool | None, live: LiveChanges, pool: Pool) -> Deployment:
+        wanted = _entries(order.addresses)
         if order.back:
-            wanted = list(former_backends(live, pool))
+            live.refuse_during_deployment(pool.name)  # with two versions, the former backends are its new ones
+            wanted = wanted or (self._former_in_cluster(pool) if everywhere else [])
+            wanted = without_drained(wanted, live, pool) or list(former_backends(live, pool))
         if not wanted:
             raise BadRequestError(400, "bad_body", f"addresses are missing; a body looks like {_ORDER_LIKE}")
         if pool.health_check is None and self._is_udp(pool):
@@ -364,6 +402,7 @@ class Deployments:
             sharing_pools=[name for name in other_pools if share_sessions(pool, self._reloader.pool(name))],
             differs=[] if on_disk is None else self._differences(pool, on_disk),
             notes=self._notes(pool, is_finished=order.action == "finish"),
+            goes_back_to_addresses=True,
         )
 
     def _differences(self, pool: Pool, on_disk: Config) -> list[str]:
@@ -405,26 +444,32 @@ class Deployments:
         pool = deployment.pool
         former = deployment.result(self._live.changes.deployed.get(pool)).former
         addresses = set(addresses_of(deployment.old + former)) - set(addresses_of(deployment.new + deployment.kept))
-        every = self._view.backends()
         old = names_of(deployment.old)
-        addresses |= {one.address for one in every if one.pool == pool and one.name in old}
-        shared = (one for one in every if one.pool != pool and {one.address, (one.host, *one.address[1:])} & addresses)
+        addresses |= {one.address for one in self._reloader.in_use.part([pool]).backends if one.name in old}
+        return [name for name in self._pools_using({address_text(*each) for each in addresses}) if name != pool]
+
+    def _pools_using(self, addresses: Collection[str]) -> list[str]:
         standings = self._standings
-        return sorted({one.pool for one in shared if standings.serves(one.slot) or standings.has_work(one.slot)})
+        sought = set(addresses)
+        sharing = (
+            one
+            for one in self._view.backends()
+            if address_text(*one.address) in sought or address_text(one.host, *one.address[1:]) in sought
+        )
+        return sorted({one.pool for one in sharing if standings.serves(one.slot) or standings.has_work(one.slot)})
 
     async def _unready(self, pool: Pool, deployment: Deployment, pages: dict[str, HealthCheck]) -> dict[str, str]:
         resolved = self._reloader.in_use.part([pool.name]).backends
-        old_names = names_of(deployment.old)
         # A server that the cluster drains gets no traffic, and may be off for maintenance.
         drained_by = self._live.values.drained_by
         kept = (name for name in names_of(deployment.kept) if "cluster" not in drained_by(pool.name, name))
         names = [*names_of(deployment.new), *kept]
-        old = {one.address: one.name for one in resolved if one.name in old_names}
         targets = [one for one in resolved if one.name in names]
+        misspelled = _misspelled(deployment, targets, resolved)
         reasons = await asyncio.gather(*(self._why_unfit(pool, one, pages) for one in targets))
         unready = dict.fromkeys(set(names) - {one.name for one in targets}, "its host name has no address")
         unready |= {one.name: reason for one, reason in zip(targets, reasons, strict=True) if reason}
-        return unready | {one.name: f"it is the old server {old[one.address]}" for one in targets if one.address in old}
+        return unready | misspelled
 
     async def _why_unfit(self, pool: Pool, backend: ResolvedBackend, pages: dict[str, HealthCheck]) -> str:
         if reason := await self._why_unready(pool, backend):
@@ -467,3 +512,30 @@ class Deployments:
 
     def _is_http(self, pool: Pool) -> bool:
         return not self._is_udp(pool) and pool.name not in pools_of_tcp(self._view.config.listeners)
+
+
+def _entries(addresses: Iterable[str]) -> list[Backend]:
+    try:
+        return [NewBackend(address=address).entry() for address in addresses]
+    except ValueError as error:
+        raise BadRequestError(400, "bad_body", str(error)) from None
+
+
+def _misspelled(
+    deployment: Deployment, targets: Iterable[ResolvedBackend], resolved: Iterable[ResolvedBackend]
+) -> dict[str, str]:
+    """Return the targets that are old servers under another spelling, or raise RefusedChangeError.
+
+    Only between two host names can waiting help: a new container may have got the address of a stopped one.
+    """
+    entries = {entry.name: entry for entry in deployment.old + deployment.new + deployment.kept}
+    old_names = names_of(deployment.old)
+    old = {one.address: entries[one.name] for one in resolved if one.name in old_names}
+    reasons = {}
+    for target in targets:
+        if entry := old.get(target.address):
+            spelling = address_text(*address_of(entry))
+            reasons[target.name] = f"it is the old server {spelling}; to keep that server, write it so"
+            if not deployment.percent and not (is_name(entry) and is_name(entries[target.name])):
+                raise RefusedChangeError(f"{target.name}: {reasons[target.name]}")
+    return reasons

@@ -6,14 +6,16 @@ Invariant: only a value with a valid signature leaves this module. All are verif
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 from urllib.parse import quote, unquote
 
 from balancer.admin.changes import OutOfReachError
-from balancer.client.errors import OutcomeUnknownError
+from balancer.client.errors import OutcomeUnknownError, RefusedError
+from balancer.client.kv import Operation, delete
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse
+from balancer.daemon.cluster.history_keys import with_history
 from balancer.daemon.cluster.link import ClusterLink, Reached
 from balancer.daemon.cluster.signed_keys import read_signed, write_signed
 from balancer.daemon.overrides.stored_deployment import StoredDeployment
@@ -73,26 +75,65 @@ class DeploymentKeys:
                 invalid[pool] = str(error)
         return valid, invalid
 
+    async def require_majority(self) -> None:
+        """Raises OutOfReachError."""
+        try:
+            async with asyncio.timeout(WRITE_WITHIN):
+                await self._link.read_promptly(self._link.client.get(PREFIX))
+        except RefusedError:
+            return  # a narrow role does not stop a deployment
+        except (TimeoutError, CoordinationError) as error:
+            reason = str(error) or f"no answer within {WRITE_WITHIN:g} s"
+            raise OutOfReachError(f"the cluster does not answer, so nothing was changed ({reason})") from None
+
     async def update(
-        self, pool: str, token: str, edit: Callable[[StoredDeployment | None], StoredDeployment | None]
+        self,
+        pool: str,
+        token: str,
+        edit: Callable[[StoredDeployment | None], StoredDeployment | None],
+        *,
+        moved_from: str = "",
     ) -> StoredDeployment | None:
-        """Store and return what `edit` makes of the present value, or of None. Raises OutOfReachError."""
+        """Store and return what `edit` makes of the present value, or of None. Raises OutOfReachError.
+
+        `moved_from` is a former name of the pool. Its value is then the present one, and its key is deleted.
+        """
         client, key = self._link.client, key_of(pool)
+        also = [delete(key_of(moved_from))] if moved_from else []
         try:
             async with asyncio.timeout(WRITE_WITHIN):
                 while True:
                     previous = await client.get(key)
-                    before = _valid(previous, token)
+                    moved = await client.get(key_of(moved_from)) if moved_from else None
+                    before = _valid(moved or previous, token)
                     after = edit(before)
                     if after is None or after == before:
                         return after
+                    is_new = before is None or before.id != after.id
                     try:
-                        if await write_signed(client, key, after, token, previous=previous):
+                        if await self._write(after, token, previous, also, is_new=is_new):
                             return after
                     except OutcomeUnknownError:  # the next read shows the outcome
                         continue
         except (TimeoutError, CoordinationError) as error:
             raise OutOfReachError(f"{key}: {str(error) or f'no answer within {WRITE_WITHIN:g} s'}") from None
+
+    async def _write(
+        self,
+        deployment: StoredDeployment,
+        token: str,
+        previous: KeyValue | None,
+        also: Sequence[Operation],
+        *,
+        is_new: bool,
+    ) -> KeyValue | None:
+        """Only the first write of a deployment adds an entry to the history."""
+        key = key_of(deployment.record.pool)
+
+        def write(entry: Sequence[Operation]) -> Awaitable[KeyValue | None]:
+            return write_signed(self._link.client, key, deployment, token, previous=previous, also=[*also, *entry])
+
+        return await (with_history(deployment.author, deployment.record.in_words(), write) if is_new else write([]))
 
 
 def _valid(kv: KeyValue | None, token: str) -> StoredDeployment | None:

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 import msgspec
 from msgspec.structs import replace
 
+from balancer.admin.deployments import scope_words
 from balancer.admin.overrides import DISCARD_ALL, Override, command
 from balancer.admin.status import address_text
 from balancer.config.model import Backend, Pool
@@ -32,6 +33,7 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     former_changes: tuple[LiveChange, ...] = ()  # the weights and drains of the backends that it has taken out
     was: str = ""  # the former name of its pool, under which an older file finds it
     version: str = ""
+    everywhere: bool | None = None  # whether it is the cluster's; None if the balancer had no cluster
     in_use: bool = True
     is_absent: bool = False  # its pool has left the file, and so was not renamed
     silent: tuple[Address, ...] = ()  # the servers of a newer file that did not answer
@@ -99,7 +101,8 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if self.in_use:
             return f"{silent}, so the pool keeps the deployed {deployed}"
         if self.former == self.backends:
-            return f"{silent}; {command('deploy', self.pool, '--back')} returns to {deployed}"
+            back = command("deploy", self.pool, "--back", *scope_words(self.everywhere))
+            return f"{silent}; {back} returns to {deployed}"
         return silent
 
     def endings(self, pool: Pool) -> list[str]:
@@ -164,9 +167,13 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if ignored := sorted(self._serving_in(pool).intersection(addresses_of(pool.backends)).difference(named)):
             text += f"; weight 0 or `backup` has no effect for {listed(ignored)}"
         if not named:
-            return Override(pool.name, text, DISCARD_ALL)
-        deploy = command("deploy", pool.name, *(address_text(*address) for address in named))
-        return Override(pool.name, text, f"{deploy}, or {DISCARD_ALL}")
+            return Override(pool.name, text, f"{DISCARD_ALL}, at each balancer" if self.everywhere else DISCARD_ALL)
+        addresses = (address_text(*address) for address in named)
+        deploy = command("deploy", pool.name, *addresses, *scope_words(self.everywhere))
+        return Override(pool.name, text, deploy if self.everywhere else f"{deploy}, or {DISCARD_ALL}")
+
+    def in_words(self) -> str:
+        return " ".join(["deploy", self.pool, *(address_text(*address) for address in addresses_of(self.backends))])
 
     def _missing_in(self, pool: Pool) -> Iterator[Backend]:
         """Yield the deployed backends that the file lacks."""

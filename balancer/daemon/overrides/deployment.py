@@ -10,6 +10,7 @@ from math import gcd
 import msgspec
 
 from balancer.admin.changes import WEIGHT_MAX
+from balancer.admin.deployments import scope_words, ways_to_end
 from balancer.config.model import Backend, Pool, StrategyName
 from balancer.config.model.pools import Rollout
 from balancer.config.renames import Address, address_of
@@ -43,6 +44,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     version: str = ""
     is_final: bool = False  # the last verdict has passed
     lends: bool = True
+    everywhere: bool | None = None  # as in `Deployed`
     joined: tuple[Address, ...] = ()  # the file has got them since the beginning, so they are not replaced
     restored: tuple[LiveChange, ...] = ()  # by `--back`; a drained backend is not in `new`, and returns at the end
 
@@ -52,6 +54,9 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
 
     def __str__(self) -> str:
         return f"a deployment of {', '.join(names_of(self.new + self.kept))} is at {self.percent} %"
+
+    def ways_to_end(self) -> str:
+        return ways_to_end(self.pool, scope_words(self.everywhere))
 
     def applied_to(self, pool: Pool) -> Pool:
         present = set(names_of(pool.backends))
@@ -125,7 +130,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
         written = self._covered(on_disk, earlier)
         result = Deployed(pool=self.pool, was=on_disk.was, backends=backends, file=named, written=written)
         is_needed = any(result.applied_to(pool).backends != pool.backends for pool in (loaded, on_disk))
-        result = msgspec.structs.replace(result, in_use=is_needed)
+        result = msgspec.structs.replace(result, in_use=is_needed, everywhere=self.everywhere)
         replaced = tuple(entry for entry in self.old if self.weights[entry.name])
         if replaced or self.new:
             former = tuple(map(without_settings, replaced + self.kept))

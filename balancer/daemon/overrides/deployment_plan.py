@@ -67,8 +67,6 @@ def planned(live: LiveChanges, pool: Pool, wanted: Sequence[Backend], owner: str
 
 def former_backends(live: LiveChanges, pool: Pool) -> tuple[Backend, ...]:
     """Return the backends for `--back`. Raises RefusedChangeError."""
-    # With two alternating versions, the former backends are the new ones of a deployment under way.
-    live.refuse_during_deployment(pool.name)
     record = live.deployed.get(pool.name)
     if record is None or not record.former:
         raise RefusedChangeError(f"pool {pool.name} has had no deployment to go back from; name the addresses")
@@ -79,8 +77,20 @@ def former_backends(live: LiveChanges, pool: Pool) -> tuple[Backend, ...]:
     )
 
 
+def without_drained(wanted: Sequence[Backend], live: LiveChanges, pool: Pool) -> list[Backend]:
+    """Leave out the cluster's former backends that `with_former_changes` brings back drained at this balancer."""
+    record = live.deployed.get(pool.name)
+    if record is None:
+        return list(wanted)
+    drained = set(addresses_of(change.entry for change in record.former_changes if change.stops_work))
+    returning = drained.intersection(addresses_of(record.replaced_in(pool))).difference(addresses_of(record.former))
+    return [entry for entry in wanted if address_of(entry) not in returning] or list(wanted)
+
+
 def with_former_changes(deployment: Deployment, live: LiveChanges, pool: Pool) -> Deployment:
     """Let `--back` restore the weights and drains that the last deployment has ended."""
+    if pool.name not in live.deployed:
+        return deployment
     restored = tuple(_former_changes(deployment, live, pool))
     weights = dict(deployment.weights)
     for change in restored:

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping
 from urllib.parse import quote
 
+from balancer.admin.deployments import scope_words
 from balancer.admin.overrides import DISCARD_ALL, Override, command
 from balancer.admin.status import address_text, time_text
 from balancer.config import model
@@ -41,7 +42,7 @@ def replaced_pools(live: LiveChanges, file: Mapping[str, model.Pool]) -> list[st
 def overrides(live: LiveChanges, file: Mapping[str, model.Pool], now: float) -> Iterator[Override]:
     """Yield each difference with its way back."""
     for pool, deployment in live.deployments.items():
-        yield Override(pool, str(deployment), command("deploy", pool, "--undo"))
+        yield Override(pool, str(deployment), command("deploy", pool, "--undo", *scope_words(deployment.everywhere)))
     for pool in replaced_pools(live, file):
         yield live.deployed[pool].override_of(file[pool])
     for decision in _listed(live, now):

@@ -13,7 +13,6 @@ import msgspec
 from msgspec.structs import replace
 
 from balancer.admin.changes import RefusedChangeError
-from balancer.admin.deployments import ways_to_end
 from balancer.config import model
 from balancer.config.renames import Address, Place, address_of
 from balancer.config.schema.scalars import shown
@@ -157,7 +156,7 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def refuse_during_deployment(self, pool: str) -> None:
         if pool in self.deployments:
-            raise RefusedChangeError(f"pool {pool}: {self.deployments[pool]}. {ways_to_end(pool)}")
+            raise RefusedChangeError(f"pool {pool}: {self.deployments[pool]}. {self.deployments[pool].ways_to_end()}")
 
     def with_deployment(self, pool: str, deployment: Deployment | None) -> LiveChanges:
         deployments = {**self.deployments, pool: deployment}

@@ -3,59 +3,70 @@
 A balancer that has missed the command takes over its record. From then on, the rules of `deployed` decide between the
 record and the file, as at the balancers that took part.
 
-Invariant: a balancer takes a stored deployment at most once, and never one that is older than its own last deployment.
+Invariant: no clock orders deployments. Each lists the ids of the earlier ones, which unlike revisions stay valid after
+a restore or a move to another cluster.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Mapping
 
 import msgspec
 from msgspec.structs import replace
 
+from balancer.admin.authors import NOBODY, Author
 from balancer.config.model import Pool
 from balancer.config.renames import Address, address_of
-from balancer.daemon.overrides.deployed import Deployed, addresses_of, named_by, regular, without_settings
+from balancer.daemon.overrides.deployed import (
+    Deployed,
+    addresses_of,
+    named_by,
+    regular,
+    shares_address,
+    without_settings,
+)
 from balancer.daemon.overrides.live_changes import LiveChanges
 
 REPLACED_MAX = 1000  # addresses; enough for a file that is many deployments behind
-
-
-class Mark(msgspec.Struct, frozen=True):
-    """The last deployment of a pool that a balancer has dealt with. `id` is "" for one without `--cluster`."""
-
-    id: str = ""
-    at: float = 0.0
-    is_inherited: bool = False  # from `old_formats`: the deployment was made at an unknown time before `at`
+EARLIER_MAX = 1000  # ids; enough for an old backup
 
 
 class StoredDeployment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     id: str
-    at: float  # Unix time; unlike a revision, it can be compared after a restore or a move to another cluster
-    record: Deployed
+    at: float  # Unix time, rising with each deployment of the pool; only the release before orders by it
+    record: Deployed  # its `pool` is the name in the key
+    author: Author = NOBODY
+    earlier: tuple[str, ...] = ()  # the oldest id comes first
     replaced: tuple[Address, ...] = ()  # by this deployment or earlier ones, at any balancer; the oldest come first
     left: frozenset[str] = frozenset()  # the balancers that have since gone over to other backends of their files
     has_ended: bool = False  # all running balancers have left, so no further one takes it
 
-    @property
-    def mark(self) -> Mark:
-        return Mark(self.id, self.at)
+    def is_older_than(self, other: StoredDeployment) -> bool:
+        return self.id in other.earlier and other.id not in self.earlier
 
-    def is_newer_than(self, mark: Mark) -> bool:
-        return self.id != mark.id and self.at > mark.at
+    def is_missed_by(self, known: StoredDeployment | None) -> bool:
+        """`known` is the last one that a balancer has dealt with."""
+        return known is None or (self.id != known.id and not self.is_older_than(known))
 
-    def is_outdated_by(self, mark: Mark, own: Deployed) -> bool:
-        """Whether a later `deploy --cluster` is missing here. An inherited one has left no mark of its own."""
-        if mark.is_inherited:
-            is_other = addresses_of(own.backends) != addresses_of(self.record.backends)
-            return is_other and not self.has_ended and not self.is_newer_than(mark)
-        if mark.id != self.id:
-            return bool(mark.id) and self.at <= mark.at
-        is_other_version = own.version not in (self.record.version, self.id)
-        return own.in_use and is_other_version and addresses_of(own.backends) != addresses_of(self.record.backends)
+    def after(self, other: StoredDeployment | None) -> StoredDeployment:
+        """Add `other` and its predecessors to the earlier deployments."""
+        if other is None:
+            return self
+        ids = dict.fromkeys((*other.earlier, other.id, *self.earlier))
+        return replace(self, earlier=tuple(each for each in ids if each != self.id)[-EARLIER_MAX:])
+
+    def is_under_former_name_of(self, pool: Pool) -> bool:
+        """After a rename and its reversal, the key stays. Otherwise balancers with both files would keep moving it."""
+        return self.record.pool == pool.was and self.record.was != pool.name
+
+    def named_after(self, pool: Pool) -> StoredDeployment:
+        return replace(self, record=replace(self.record, pool=pool.name, was=pool.was))
 
     def record_for(self, pool: Pool | None, live: LiveChanges) -> Deployed:
-        """Return the record for a balancer whose file has `pool`. Call `carried_to` and `reviewed` next."""
-        record = replace(self.record, in_use=True, is_absent=pool is None, version=self.record.version or self.id)
-        if pool is None or not record.is_contested(pool):
+        """Return the record for a balancer whose file has `pool`. Call `reviewed` next."""
+        record = replace(self.record, in_use=True, everywhere=True, version=self.record.version or self.id)
+        if pool is None:
+            return replace(record, is_absent=True, in_use=not self.has_ended)
+        record = record.following(pool)
+        if not record.is_contested(pool):
             return record
         # A file with servers that were replaced earlier is older than the deployment, and so does not end it.
         own = live.deployed.get(pool.name)
@@ -65,28 +76,54 @@ class StoredDeployment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
             return record
         return replace(record, written=tuple(map(without_settings, older)), file=named_by(pool))
 
-    def is_left_by(self, live: LiveChanges, pool: Pool) -> bool:
-        """Whether a balancer serves the backends of its file, and these are others."""
-        own = live.deployed.get(pool.name)
+    def is_left_by(self, own: Deployed | None, pool: Pool | None) -> bool:
+        """Whether a balancer has removed the pool, or serves other backends from its file."""
         if own is not None and own.in_use:
             return False
-        return not set(addresses_of(self.record.backends)).issubset(addresses_of(regular(pool.backends)))
+        if pool is None:
+            return True
+        deployed = addresses_of(self.record.following(pool).backends)
+        return not set(deployed).issubset(addresses_of(regular(pool.backends)))
 
     def with_balancer(self, name: str, running: Collection[str], *, has_left: bool) -> StoredDeployment:
         left = self.left | {name} if has_left else self.left - {name}
         return replace(self, left=left, has_ended=has_left and left.issuperset(running))
 
 
-def with_result(earlier: StoredDeployment | None, mark: Mark, record: Deployed) -> StoredDeployment:
+def by_pool(deployments: Iterable[StoredDeployment], file: Mapping[str, Pool]) -> dict[str, StoredDeployment]:
+    """Return each deployment under the name that its pool has in `file`, which may be older or newer. O(pools)."""
+    names = {name: name for name in file} | {pool.was: name for name, pool in file.items() if pool.was}
+    chosen: dict[str, StoredDeployment] = {}
+    for each in deployments:
+        name = names.get(each.record.pool) or names.get(each.record.was) or each.record.pool
+        rival = chosen.setdefault(name, each)
+        if _rank(each, rival, name) > _rank(rival, each, name):
+            chosen[name] = each
+    return chosen
+
+
+def _rank(one: StoredDeployment, rival: StoredDeployment, name: str) -> tuple[bool, ...]:
+    """If neither continues the other, the one under the pool's present name is from a removed pool."""
+    return rival.is_older_than(one), one.record.was == rival.record.pool, one.record.pool != name
+
+
+def with_result(earlier: StoredDeployment | None, own: StoredDeployment, pool: Pool) -> StoredDeployment:
     """Return what to store when a balancer has finished. The first one stores its record, and all add their files."""
-    record = replace(record, former_changes=(), silent=())
+    record = replace(own.record, former_changes=(), silent=())
     before = () if earlier is None else earlier.replaced
-    own = addresses_of(entry for entry in record.written + record.former if entry.weight)
-    replaced = (*(address for address in before if address not in own), *own)[-REPLACED_MAX:]
-    if earlier is not None and earlier.id == mark.id:
-        return earlier if set(own).issubset(before) else replace(earlier, replaced=replaced)
-    at = max(mark.at, 0.0 if earlier is None else earlier.at) + 0.001  # later than both, whatever the clocks say
-    return StoredDeployment(id=mark.id, at=at, record=record, replaced=replaced)
+    addresses = addresses_of(entry for entry in record.written + record.former if entry.weight)
+    replaced = (*(address for address in before if address not in addresses), *addresses)[-REPLACED_MAX:]
+    if earlier is None:
+        return replace(own, record=record, replaced=replaced)
+    if earlier.id == own.id or own.id in earlier.earlier:
+        return earlier if set(addresses).issubset(before) else replace(earlier, replaced=replaced)
+    # `--back` returns to what the cluster has served, also if this balancer had gone its own way.
+    last = earlier.record.following(pool)
+    if not earlier.has_ended and addresses_of(last.backends) == addresses_of(record.backends):
+        record = replace(record, former=last.former)
+    elif not earlier.has_ended and not shares_address(record.former, last.backends):
+        record = replace(record, former=last.backends)
+    return replace(own.after(earlier), at=max(own.at, earlier.at + 0.001), record=record, replaced=replaced)
 
 
 def with_record(live: LiveChanges, record: Deployed) -> LiveChanges:

@@ -6,7 +6,6 @@
 | 0.6.0 | A second directory, with the uid in its name, has copies. An empty file marks a deletion. |
 | up to 0.6.0 | A finished deployment is a set of marked changes and added backends. |
 | up to 0.7.0 | The record of a deployment lacks the entries of the file. |
-| up to 0.8.0 | The deployments of a cluster have no marks. |
 | 0.9.0 | The record of a deployment also lists the entries of the file that serve beside it. |
 | up to 0.9.0 | Drains and weights have no order, and those of the cluster have a file of their own. |
 
@@ -15,7 +14,7 @@ Invariant: this module converts in memory and writes nothing. The first save of 
 
 import glob
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -30,7 +29,6 @@ from balancer.daemon.overrides.deployed import Deployed, addresses_of, named_by,
 from balancer.daemon.overrides.deployment import Deployment
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.overrides.shared_values import Change, decisions_in, key_of
-from balancer.daemon.overrides.stored_deployment import Mark
 from balancer.daemon.saved_state import saved_changes
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode, version_of
 
@@ -79,11 +77,6 @@ def copies_beside(default: Path) -> list[Path]:
     names = {f"balancer-{uid}-{digest}" for uid in (0, os.geteuid())}
     names.update(glob.glob(f"balancer-*-{digest}", root_dir=default.parent))
     return [default.with_name(name) for name in sorted(names)]
-
-
-def marks_of(deployed_pools: Iterable[str], now: float) -> dict[str, Mark]:
-    """Stand in for a missing file of marks. A deployment that the cluster has stored may be the older one."""
-    return dict.fromkeys(deployed_pools, Mark(at=now, is_inherited=True))
 
 
 def live_changes(data: bytes, file: Sequence[model.Pool] = ()) -> LiveChanges:

@@ -181,8 +181,9 @@ def test_a_deployment_changes_one_balancer_or_all(three: Three, origins: Origins
     assert (set(served(first)), set(served(second))) == ({"b"}, {"a", "b"})
     assert "you can stop a" in done(first, "deploy", "web", b, "--cluster", "--drain-timeout", "0")
     assert [set(served(each)) for each in three.daemons.values()] == [{"b"}] * 3
-    done(first, "deploy", "web", "--back", "--cluster")
-    assert set(served(second)) == {"a", "b"}
+    assert "you can stop" not in done(first, "deploy", "web", "--back")
+    assert "you can stop" not in done(first, "deploy", "web", "--back", "--cluster")
+    assert [set(served(each)) for each in three.daemons.values()] == [{"a", "b"}] * 3
     change(second, "a", weight=3, cluster=True)
     assert everywhere(three, weight=3), three.said()
     assert "in the whole cluster; end that first" in command(first, "deploy", "web", b).stdout

@@ -130,7 +130,7 @@ def test_a_new_machine_at_an_etcd_never_uses_the_old_release(tmp_path: Path) -> 
         assert releases(site.restart("n3")) == "c", "a later local deployment stays"
 
         port = site.three.clients["n1"]
-        assert ask(port, "/v3/kv/deleterange", {"key": KEY})
+        assert ask(port, "/v3/kv/put", {"key": KEY, "value": KEY})
         assert wait_until(lambda: is_not_stored(site.daemons["n2"]), PATIENCE)
         assert "--cluster" in command(site.daemons["n2"], "status", "--problems").stdout
         site.deploy("b")

@@ -8,8 +8,8 @@ import pytest
 from click.testing import CliRunner
 
 from balancer.cli import running_daemon
-from balancer.cli.deploy import command as deploy
 from balancer.cli.deploy import run as deploy_run
+from balancer.cli.main import main
 from balancer.transport.api.http_message import Request
 from tests.support.virtual.daemon import Call, VirtualDaemon
 
@@ -43,8 +43,8 @@ class Terminal:
         self.meanwhile()
 
     def deploy(self, *words: str, pools: str = "app") -> int:
-        arguments = [pools, *words, "--json", "--admin", "unix:/virtual"]
-        result = CliRunner().invoke(deploy.command, arguments, catch_exceptions=False)
+        arguments = ["deploy", pools, *words, "--json", "--admin", "unix:/virtual"]
+        result = CliRunner().invoke(main, arguments, catch_exceptions=False)
         self.events = [json.loads(line) for line in result.stdout.splitlines()]
         return result.exit_code
 
