@@ -240,7 +240,8 @@ def test_one_address_of_a_name_drains(virtual: VirtualDaemon, monkeypatch: pytes
     virtual.backend(source.name).crash()
     virtual.advance(6.0)
     assert virtual.admin("/api/v1/status")["problems"] == []
-    assert virtual.components._live._read(()).drained_addresses("app", "app.test:80") == {(OURS, 80, "")}
+    [saved] = virtual.components._live._read(()).decisions
+    assert saved.subject == ("drain", "app", "app.test:80", (OURS, 80, ""))
 
 
 def test_work_at_an_address_counts_after_it_has_left_its_name(virtual, monkeypatch):

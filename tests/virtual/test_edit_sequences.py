@@ -59,30 +59,35 @@ class Operator:
         self.pool = "app"
         self.entries = {}
         self.check = {}
+        self._names, self._loaded_pool = {}, ""
         self._sticky = rng.choice(["cookie", {"cookie": "SRV"}, {"application_cookie": "sid"}, {"header": "X-Session"}])
         self._folder, self._stack, self._rng = folder, stack, rng
 
-    def respell(self):
+    def respell(self, *, may_swap):
+        """A name cannot go to another server while there are decisions."""
         rng = self._rng
-        for server, name in zip(self.entries, rng.sample("abcdefghi", 9), strict=False):
+        free = [name for name in "abcdefghijklmnopqr" if may_swap or name not in self._names.values()]
+        for server, name in zip(self.entries, rng.sample(free, 9), strict=False):
             settings = rng.choice([{}, {"weight": 2}, {"max_connections": 50}])
-            address, before = rng.choice([ip, host])(server), self.entries[server]
-            was = before if isinstance(before, str) else before["address"]
-            self.entries[server] = {
-                "address": address,
-                **({} if was == address else {"was": was}),
-                **rng.choice([{}, {"name": name}]),
-                **settings,
-            }
+            address = rng.choice([ip, host])(server)
+            self.entries[server] = {"address": address, **rng.choice([{}, {"name": name}]), **settings}
+
+    def _told(self):
+        """Return the pool with the `was` of each rename since the last load."""
+        names = {server: each.get("name", each["address"]) for server, each in self.entries.items()}
+        gone = {server: name for server, name in self._names.items() if name not in names.values()}
+        backends = [each | ({"was": gone[server]} if server in gone else {}) for server, each in self.entries.items()]
+        was = {} if self._loaded_pool in ("", self.pool) else {"was": self._loaded_pool}
+        self._names, self._loaded_pool = names, self.pool
+        return {"backends": backends, **was}
 
     def move(self, old, new):
         self.entries[new] = self.entries.pop(old) | {"address": self._rng.choice([ip, host])(new)}
-        self.entries[new].pop("was", None)
 
     def load(self, file, *, restarts):
         """Return whether a reload has warned of lost sessions."""
-        self.entries = {server: self.entries.get(server, ip(server)) for server in sorted(file)}
-        text = site(**{self.pool: {"sticky": self._sticky, "backends": list(self.entries.values()), **self.check}})
+        self.entries = {server: self.entries.get(server, {"address": ip(server)}) for server in sorted(file)}
+        text = site(**{self.pool: {"sticky": self._sticky, **self._told(), **self.check}})
         print(restarts, text)
         if not restarts:
             self.virtual.write(text)
@@ -196,5 +201,5 @@ def edited(event, model, operator, rng):
     if event in ("move", "check"):
         operator.check = rng.choice(CHECKS)
     if event != "move":  # the name is all that a moved backend keeps
-        operator.respell()
+        operator.respell(may_swap=not (model.drained or model.deployed))
     return model.file

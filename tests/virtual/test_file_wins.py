@@ -101,7 +101,7 @@ def test_the_guard_waits_for_the_health_check(virtual: VirtualDaemon, deployed: 
 
 
 def test_a_later_pool_at_the_old_address_inherits_nothing(virtual: VirtualDaemon, deployed: Terminal) -> None:
-    for pool, written, serving in (("other", RED, RED), ("blog", BLUE, BLUE), ("app", BLUE, GREEN)):
+    for pool, written, serving in (("other", RED, RED), ("blog", BLUE, BLUE), ("app", BLUE, BLUE)):
         virtual.reload(file(written).replace("app", pool) + f"\nroutes: [{{name: {pool}, pool: {pool}}}]")
         assert deployed.addresses() == [serving]
 

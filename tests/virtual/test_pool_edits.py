@@ -10,6 +10,7 @@ import pytest
 
 from balancer.admin.changes import NewBackend
 from balancer.config.session_labels import RESERVED_FOR
+from balancer.daemon.overrides.decisions import Decision
 from tests.released.interfaces import FOLDER
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.daemon import virtual_daemon
@@ -52,17 +53,73 @@ def change(virtual, name, **keys):
 
 
 @pytest.mark.parametrize("sticky", ["cookie", *SHARED], ids=str)
-def test_sessions_and_drains_outlast_each_spelling(virtual, sticky):
+def test_sessions_outlast_each_spelling(virtual, sticky):
     start(virtual, app=pool(IPS, sticky))
-    drain(virtual, ip(3))
     idle, active = log_in(virtual), log_in(virtual)
     edits = [HOSTS, named("abc"), named("bca"), named("bca", HOSTS, max_connections=9), ["all.test:80"], IPS]
     virtual.names["all.test"] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
     for name, backends in zip(["app", "app", "app", "shop", "shop", "blog"], edits, strict=True):
         assert reload(virtual, **{name: pool(backends, sticky)}) == ""
-        assert (logouts(virtual, active), serving(virtual, 4)) == (0, {1, 2}), backends
+        assert (logouts(virtual, active), serving(virtual, 6)) == (0, {1, 2, 3}), backends
         active.append(User(virtual))
     assert logouts(virtual, idle) == 0
+
+
+def refusal(virtual, **pools):
+    """Return the problems of a refused reload, which a dry run must have too."""
+    virtual.write(site(**pools))
+    dry, real = (virtual.run(virtual.components.reloader.reload(dry_run=is_dry)) for is_dry in (True, False))
+    assert (real.ok, real.problems) == (False, dry.problems), real
+    return "\n".join(real.problems)
+
+
+@pytest.mark.parametrize(
+    ("name", "entry", "lines"),
+    [
+        ("app", {"name": "c", "address": ip(3)}, f'`was: "{ip(3)}"` to backend c.'),
+        ("app", {"address": host(3)}, f'`was: "{ip(3)}"` to backend {host(3)}.'),
+        ("shop", {"address": ip(3)}, '`was: "app"` to pool shop.'),
+        ("shop", {"name": "c", "address": ip(3)}, f'`was: "app"` to pool shop and `was: "{ip(3)}"` to backend c.'),
+    ],
+)
+def test_a_rename_under_a_drain_needs_the_line_that_the_reload_prints(virtual, name, entry, lines):
+    start(virtual, app=pool())
+    drain(virtual, ip(3))
+    assert lines in refusal(virtual, **{name: pool([*IPS[:2], entry])})
+    told = entry | ({"was": ip(3)} if "to backend" in lines else {})
+    was = {"was": "app"} if "to pool" in lines else {}
+    for pools in ({name: pool([*IPS[:2], told], **was)}, {name: pool([*IPS[:2], entry])}):
+        assert (reload(virtual, **pools), serving(virtual)) == ("", {1, 2})
+
+
+@pytest.mark.parametrize(
+    ("pools", "advice"),
+    [
+        ({"app": pool(named("bac"))}, 'add `was: "a"` to backend b'),
+        ({"app": pool(named("ac", IPS[1:]))}, "its name would go to another server"),
+        ({"app": pool(named("bc", IPS[1:])), "api": pool(named("a"))}, "First run `balancer undrain app a`"),
+        ({"app": pool(["all.test:80"])}, "First run `balancer undrain app a`"),
+    ],
+)
+def test_a_drain_goes_to_no_other_server(virtual, pools, advice):
+    virtual.names["all.test"] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
+    start(virtual, app=pool(named("abc")))
+    drain(virtual, "a")
+    assert advice in refusal(virtual, **pools)
+    change(virtual, "a", state="active")
+    reload(virtual, **pools)
+
+
+def test_a_start_keeps_and_reports_a_drain_whose_server_has_another_name(tmp_path):
+    with virtual_daemon(tmp_path) as virtual:
+        start(virtual, app=pool(named("abc")))
+        drain(virtual, "a")
+    with virtual_daemon(tmp_path) as virtual:
+        start(virtual, app=pool(named("xbc")))
+        [problem] = virtual.admin("/api/v1/status")["problems"]
+        assert (problem["kind"], 'add `was: "a"` to backend x' in problem["text"]) == ("decision_orphaned", True)
+        reload(virtual, app=pool(named("x", was="a") + named("bc", IPS[1:])))
+        assert (serving(virtual), virtual.admin("/api/v1/status")["problems"]) == ({2, 3}, [])
 
 
 @pytest.mark.parametrize("sticky", ["cookie", *SHARED[1:]], ids=str)
@@ -230,7 +287,8 @@ def test_an_added_server_that_is_written_with_a_name_exists_once(virtual):
     virtual.admin("/api/v1/pools/app/backends", "POST", {"address": ip(3)})
     users = log_in(virtual)
     drain(virtual, ip(3), sessions="keep")
-    reload(virtual, app=pool(named("abc")))
+    assert f'add `was: "{ip(3)}"` to backend c' in refusal(virtual, app=pool(named("abc")))
+    reload(virtual, app=pool(named("ab") + named("c", IPS[2:], was=ip(3))))
     assert (len(virtual.backends()), serving(virtual), logouts(virtual, users)) == (3, {1, 2}, 0)
 
 
@@ -387,7 +445,7 @@ def test_servers_are_replaced_in_turn_without_undrain(virtual, order, sorry):
 def test_all_servers_are_replaced_at_once_without_undrain(virtual):
     start(virtual, app=pool(named("abc")))
     assert ["no working backend" in drain(virtual, name) for name in "abc"] == [False, False, True]
-    assert reload(virtual, app=pool(named("abc", [ip(4), ip(5), host(3)]))) == ""
+    assert reload(virtual, app=pool(named("abc", [ip(4), ip(5), ip(3)]))) == ""
     assert serving(virtual) == {4, 5}
 
 
@@ -505,10 +563,11 @@ def test_a_backend_is_added_while_an_inherited_drain_ends(virtual):
     reload(virtual, app=pool(named("ab", [ip(3), ip(2)]), health_check="/"))
     live = virtual.components._live
     entry = NewBackend(name="c", address=ip(4)).entry()
+    added = Decision(kind="backend", pool="app", name="c", entry=entry)
     config = virtual.components.reloader.generation.config
-    plan = live.plan(config, edit=lambda changes, file: changes.with_backend(file, "app", entry))
+    plan = live.plan(config, edit=lambda changes, _: changes.with_decisions([added]))
     virtual.backend(ip(2)).connects = "refuse"
-    virtual.until(lambda: not live.changes.drained("app", "a"), 30)
+    virtual.until(lambda: not live.values.drained("app", "a"), 30)
     live.use(plan)
     assert (live.changes.added, live.changes.changes) == ({("app", "c"): entry}, {})
 

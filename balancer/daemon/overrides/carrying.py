@@ -56,6 +56,7 @@ class _Carrier:
         self._written = Names(pools, lambda pool: pool.backends)
         self._placed: dict[str, Decision] = {}
         self._removed: set[str] = set()
+        self._has_applied = {*live.placed, *live.removed}
 
     def carry_deployments(self) -> None:
         for name, deployment in self.live.deployments.items():
@@ -143,7 +144,7 @@ class _Carrier:
         return decision
 
     def _lose(self, decision: Decision, reason: str) -> None:
-        if decision.id in self.live.placed or decision.id in self.live.removed:
+        if decision.id in self._has_applied:
             self._end(decision, reason)
 
     def _end(self, decision: Decision, reason: str) -> None:

@@ -78,7 +78,8 @@ def placed_at(decision: Decision, pool: Pool, entry: Backend) -> Decision:
         pool.was or (former_pool if decision.pool == pool.name else decision.pool),
         entry.was or (former_name if decision.name == entry.name else decision.name),
     )
-    has_moved = decision.entry is not None and address_of(decision.entry) != address_of(entry)
+    is_told = entry.was == decision.name  # then a new address is another spelling of the same server
+    has_moved = decision.entry is not None and address_of(decision.entry) != address_of(entry) and not is_told
     return replace(
         decision,
         pool=pool.name,

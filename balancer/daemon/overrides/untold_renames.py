@@ -1,7 +1,7 @@
 """Finds the edits that would part a decision from its server, and says which `was` line is missing. No I/O."""
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 
 from balancer.admin.problems.kinds import DECISION_ORPHANED, Problem
@@ -13,6 +13,8 @@ from balancer.daemon.overrides.deployed import Deployed, addresses_of
 from balancer.daemon.overrides.descriptions import way_back
 from balancer.daemon.overrides.identity import is_discovered
 from balancer.daemon.overrides.live_changes import LiveChanges
+
+type Resolved = Mapping[Place, Sequence[Address]]
 
 
 class Site:
@@ -52,6 +54,21 @@ def untold_renames(before: Site, after: Site) -> dict[str, str]:
     return {key: reason for key, reason in reasons.items() if reason}
 
 
+def untold_spellings(before: LiveChanges, after: Site, old: Resolved, new: Resolved) -> Iterator[str]:
+    """Like `untold_renames`, for a server that is now written by its host name in place of its address, or back."""
+    for decision in before.last.values():
+        is_lost = decision.id in before.placed and decision.id not in after.live.placed
+        if not is_lost or not decision.is_on or decision.kind == "backend":
+            continue
+        addresses = {decision.address} if decision.address else set(old.get(decision.place, ()))
+        for place, own in new.items():
+            is_heir = place not in old and decision.pool in (place[0], after.pools[place[0]].was)
+            if is_heir and not addresses.isdisjoint(own) and not is_discovered(decision, after.pools[place[0]]):
+                is_whole = decision.address is None and addresses.issuperset(own)
+                yield _about_rename(decision, place, after, can_follow=is_whole)
+                break
+
+
 def _against_deployment(record: Deployed, before: Site, after: Site) -> str:
     is_followed = any(each.was == record.pool for each in after.pools.values())
     pool = after.pools.get(record.pool)
@@ -78,7 +95,8 @@ def _against_decision(decision: Decision, before: Site, after: Site) -> str:
     heir = after.live.placed.get(decision.id)
     if heir is not None and heir.entry is not None:
         if address_of(heir.entry) == address:
-            return ""
+            twin = after.new_place(address, before) if decision.kind == "backend" else None
+            return _about_rename(decision, twin, after) if twin is not None and twin[0] == heir.pool else ""
         owners = (decision.pool, after.pools[heir.pool].was)
         if any(pool in owners for pool, _ in before.places.get(address_of(heir.entry), ())):
             return _about_other_server(decision, after)
@@ -105,17 +123,17 @@ def _about_other_server(decision: Decision, site: Site) -> str:
     )
 
 
-def _about_rename(decision: Decision, place: Place, site: Site) -> str:
+def _about_rename(decision: Decision, place: Place, site: Site, *, can_follow: bool = True) -> str:
     assert decision.entry is not None
     pool, name = place
     text = (
         f"{decision.title} is {_state(decision)}, and its address {address_text(*address_of(decision.entry))} "
         f"is now backend {name} of pool {pool}"
     )
+    if not can_follow or (decision.pool != pool and decision.pool in site.pools):
+        return f"{text}. First run {way_back(decision, site.live)}, and repeat your command after the edit"
     lines = []
     if decision.pool not in (pool, site.pools[pool].was):
-        if decision.pool in site.pools:
-            return f"{text}. First run {way_back(decision, site.live)}, and repeat your command after the edit"
         lines.append(f"`was: {json.dumps(decision.pool)}` to pool {pool}")
     if decision.name != name:
         lines.append(f"`was: {json.dumps(decision.name)}` to backend {name}")

@@ -8,9 +8,10 @@ from typing import NamedTuple
 
 from balancer.config.model import Config
 from balancer.config.model.containers import SUFFIX
-from balancer.config.renames import NO_RENAMES
+from balancer.config.renames import NO_RENAMES, Address, Place
 from balancer.daemon.overrides import inherited_drains
 from balancer.daemon.overrides.descriptions import revived_servers, silent_servers
+from balancer.daemon.overrides.untold_renames import Site, untold_spellings
 from balancer.daemon.reloading import emptied_pools, lost_sessions
 from balancer.daemon.reloading.inputs import Inputs
 from balancer.daemon.reloading.plan import (
@@ -37,8 +38,8 @@ class Room(NamedTuple):
 
 def decide(in_use: Prepare, inputs: Inputs, room: Room) -> ReloadPlan:
     """Raises NotUsableError."""
-    if inputs.cause.reads_file and inputs.live.refusals:
-        raise NotUsableError(*inputs.live.refusals)
+    if inputs.cause.reads_file and inputs.live.may_refuse and (refusals := _untold_renames(in_use, inputs)):
+        raise NotUsableError(*refusals)
     target = target_of(inputs, room)
     renames = renames_of(in_use, target) if inputs.cause.reads_file else NO_RENAMES
     changes = changes_in_words(in_use, target, inputs.file, renames)
@@ -63,6 +64,17 @@ def decide(in_use: Prepare, inputs: Inputs, room: Room) -> ReloadPlan:
 def target_of(inputs: Inputs, room: Room) -> Target:
     config, resolution = room.fitting(inputs.wanted, inputs.resolution, _optional(inputs.live))
     return Target(inputs.file.config, inputs.extended, inputs.live, config, resolution)
+
+
+def _untold_renames(in_use: Prepare, inputs: Inputs) -> list[str]:
+    live = inputs.live
+    if live.refusals or live.before.placed.keys() <= live.kept.placed.keys() or live.discard:
+        return list(live.refusals)
+    old: dict[Place, list[Address]] = {}
+    for each in in_use.backends:
+        old.setdefault((each.pool, each.name), []).append(each.address)
+    after = Site(live.kept, {pool.name: pool for pool in live.file.pools})
+    return list(untold_spellings(live.before, after, old, inputs.resolution.addresses))
 
 
 def _refuse_emptied_pools(in_use: Prepare, target: Target, listings: Mapping[str, Listing]) -> None:

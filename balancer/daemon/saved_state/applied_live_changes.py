@@ -61,6 +61,7 @@ class LivePlan(msgspec.Struct, frozen=True, kw_only=True):
     kept: LiveChanges
     ended: tuple[str, ...]  # a text for each decision that ends
     refusals: tuple[str, ...]  # the missing `was` lines
+    may_refuse: bool
     registered: frozenset[Place]
     discard: bool
     review: Review | None
@@ -144,9 +145,9 @@ class AppliedLiveChanges:
         refusals: dict[str, str] = {}
         if self._file is not None and not is_part and live:
             refusals = untold_renames.untold_renames(Site(live, self._file.pools), Site(kept, pools))
-        if edit == self.without_trial:  # the cluster has decided on this file, so such decisions wait, as at a start
+        may_refuse = edit != self.without_trial
+        if not may_refuse:  # the cluster has decided on this file, so such decisions wait, as at a start
             kept = replace(kept, removed=kept.removed.difference(refusals))
-            refusals = {}
         return LivePlan(
             file=file,
             config=kept.apply(file),
@@ -154,6 +155,7 @@ class AppliedLiveChanges:
             kept=kept,
             ended=tuple(ended),
             refusals=tuple(refusals.values()),
+            may_refuse=may_refuse,
             registered=registered,
             discard=discard,
             review=review,
