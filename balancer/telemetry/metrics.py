@@ -466,7 +466,8 @@ PANIC = _family(
 POOL_IN_USE = _family(
     "balancer_pool_in_use",
     Kind.GAUGE,
-    "1 if a route, listener or login uses a pool, else 0. Use only as a mirror or fallback does not count.",
+    "1 if a route, listener or login uses a pool, else 0. Use only as a mirror or fallback, or by a route in "
+    "maintenance, does not count.",
     "pool",
 )
 POOL_HAS_ROLE = _family(

@@ -122,6 +122,25 @@ def test_maintenance_shows_the_page_and_pages_nobody(site):
     assert site.ask("/shop").status == 200
 
 
+def test_stopped_backends_are_no_problem_while_all_their_routes_are_in_maintenance(virtual):
+    def pages():
+        virtual.advance(30)
+        kinds = [each["kind"] for each in virtual.admin("/api/v1/status")["problems"]]
+        return kinds, virtual.metric("balancer_pool_in_use")
+
+    virtual.start(f"""
+        routes: [{{name: api, match: {{path_prefix: /api}}, pool: app}}, {{name: shop, pool: app}}]
+        pools: {{app: {{backends: ["{APP}"], health_check: /}}}}
+    """)
+    order(virtual, "maintenance", "shop", "2m")
+    virtual.backend(APP).crash()
+    assert pages() == (["pool_down"], 1)
+    order(virtual, "maintenance", "api", "1h")
+    assert pages() == ([], 0)
+    virtual.advance(60)
+    assert pages() == (["pool_down"], 1)
+
+
 def test_they_outlast_a_restart_and_end_while_the_daemon_is_down(tmp_path):
     with virtual_daemon(tmp_path) as virtual:
         order(start(virtual, tmp_path), "block", BAD, "1h")

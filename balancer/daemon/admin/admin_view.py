@@ -58,7 +58,7 @@ from balancer.config.model import Config, Pool, ResolvedBackend
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.acme.certificate_orders import UNUSABLE
 from balancer.daemon.admin import buffering_reasons
-from balancer.daemon.admin.alert_series import AlertSeries
+from balancer.daemon.admin.alert_series import AlertSeries, resting_pools
 from balancer.daemon.admin.cache_view import CacheView
 from balancer.daemon.admin.fingerprint_view import FingerprintView
 from balancer.daemon.admin.operator import Operator
@@ -312,6 +312,9 @@ class AdminView:
         return self._operator.removed.statuses()
 
     async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
+        if resting := self._resting_pools():
+            own = [problem for problem in own if problem.pool not in resting]
+            pools = [pool for pool in pools if pool.name not in resting]
         listed = await self.problem_view.listed(own, pools)
         with contained("problems"):
             return [self._kubernetes.reworded(problem) for problem in self._udp.reworded(listed)]
@@ -429,7 +432,7 @@ class AdminView:
         with contained("statistics"):
             await self._set_backends()
         with contained("statistics"):
-            for _ in self._alert_series.update(self.config):
+            for _ in self._alert_series.update(self.config, self._resting_pools()):
                 await asyncio.sleep(0)
         with contained("problems"):
             await self.problem_view.set_metrics(await self.survey())
@@ -592,6 +595,10 @@ class AdminView:
                     metrics.BACKEND_IN_FLIGHT, (pool, name), float(count + at_former_addresses[pool, name])
                 )
                 yield
+
+    def _resting_pools(self) -> Collection[str | None]:
+        ends = self._workers.restrictions.routes
+        return resting_pools(self.config, {route for route, end in ends.items() if end > wall()})
 
     def _weight(self, backend: ResolvedBackend) -> int:
         """Return the weight in use, or the configured weight if the backend is not in the standings yet."""

@@ -4,7 +4,9 @@
 the first burst after each start. Only a scrape creates these series, so they cost the workers nothing.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+
+from msgspec.structs import replace
 
 from balancer.admin.problems.failing_requests import NO_POOL
 from balancer.admin.status import needed_pools
@@ -21,8 +23,9 @@ class AlertSeries:
         self._counted = counted
         self._changed: set[tuple[str, ...]] | None = None
         self._config: Config | None = None
+        self._resting: Collection[str | None] = ()
 
-    def update(self, config: Config) -> Iterator[None]:
+    def update(self, config: Config, resting: Collection[str | None] = ()) -> Iterator[None]:
         """Yields often, so that the event loop can run. O(what has changed)."""
         if self._changed is None:
             self._changed = self._counted.follow(metrics.REQUESTS)
@@ -30,9 +33,9 @@ class AlertSeries:
             self._begin_counters(self._changed.pop())
             if place % _PER_TURN == 0:
                 yield
-        if config is self._config:
+        if config is self._config and resting == self._resting:
             return
-        used = _used_pools(config)
+        used = _used_pools(config).difference(resting)
         for place, pool in enumerate(config.pools, start=1):
             self._counted.set(metrics.POOL_IN_USE, (pool.name,), float(pool.name in used))
             if place % _PER_TURN == 0:
@@ -40,7 +43,7 @@ class AlertSeries:
         if self._config is not None:
             for name in {pool.name for pool in self._config.pools} - {pool.name for pool in config.pools}:
                 self._counted.remove(metrics.POOL_IN_USE, (name,))
-        self._config = config
+        self._config, self._resting = config, resting
 
     def _begin_counters(self, labels: tuple[str, ...]) -> None:
         counted = self._counted
@@ -50,6 +53,14 @@ class AlertSeries:
             counted.begin(metrics.FAILED_REQUESTS, labels)
             for cause in (metrics.ERROR, metrics.GAVE_UP):
                 counted.begin(metrics.UNSERVED_REQUESTS, (route, pool, cause))
+
+
+def resting_pools(config: Config, in_maintenance: Collection[str]) -> Collection[str | None]:
+    """Return the pools that only these routes use. Their backends may be stopped on purpose."""
+    if not in_maintenance:
+        return ()
+    others = tuple(route for route in config.routes if route.name not in in_maintenance)
+    return _used_pools(config) - _used_pools(replace(config, routes=others)) - {None}
 
 
 def _used_pools(config: Config) -> set[str | None]:

@@ -18,7 +18,7 @@ from balancer.daemon.health.standings import Standings
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
-from balancer.daemon.workers.messages import BackendStates
+from balancer.daemon.workers.messages import BackendStates, Restrict
 from balancer.daemon.workers.shared_memory import SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import metrics
@@ -26,6 +26,7 @@ from balancer.telemetry.aggregate import Aggregate
 
 
 class NoWorkers:
+    restrictions = Restrict()
     slots: tuple[int, ...] = ()
     restarts_total = 0
     cache = SharedCache(list)
