@@ -52,6 +52,7 @@ nav:
   - Concepts:
       - concepts/failing-backends.md
       - concepts/balancing.md
+      - concepts/what-is-live.md
       - concepts/cluster.md
       - concepts/security.md
   - Reference:

@@ -204,6 +204,7 @@ class ClusterDeployments:
         while not keys.is_read:
             keys.changed.clear()
             await keys.changed.wait()
+        await self._cluster.changes.is_read.wait()  # a new machine must not serve without drains and blocks either
         keys.changed.set()  # also if this task was restarted
         while True:
             token = (await self._tokens()).full

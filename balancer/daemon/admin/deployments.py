@@ -19,6 +19,7 @@ from balancer.admin.authors import NOBODY, Author
 from balancer.admin.change_requests import BadRequestError, author_of, decoded_body
 from balancer.admin.changes import NewBackend, OutOfReachError, RefusedChangeError, UnknownBackendError
 from balancer.admin.deployments import IN_CLUSTER, PATH, RUNNING, SCOPE, Order, Progress, Relayed, Scope
+from balancer.admin.overrides import command
 from balancer.admin.problems.kinds import DEPLOYMENT_ABANDONED, DEPLOYMENT_KEPT, NOT_SAVED, Problem
 from balancer.admin.status import BackendStatus, address_text
 from balancer.clock import monotonic
@@ -240,6 +241,7 @@ class Deployments:
         if order.action == "shift" and not order.percent and self._live.changes.deployments[pool].percent:
             await self._refuse_outage(deployment)
         other_pools = self._other_pools(deployment) if order.action in ("plan", "check", "finish") else []
+        consequences = self._live.changes.consequences_of(deployment) if order.action == "finish" else []
         if order.action == "end_tunnels":
             leaving = deployment.old if deployment.percent else deployment.new
             for entry in leaving:
@@ -251,6 +253,8 @@ class Deployments:
         if order.action != "finish":
             return await self._progress(order, deployment, other_pools, on_disk)
         is_stored, notes = await self._share(deployment, author)
+        if is_stored:
+            notes += await self._operator.share(consequences, author)
         progress = await self._progress(order, deployment, other_pools, on_disk)
         progress = replace(progress, is_stored=is_stored, notes=progress.notes + notes)
         self._finished = {pool: (order, progress)}
@@ -342,11 +346,11 @@ class Deployments:
     def _refuse_overruled(self, deployment: Deployment) -> None:
         if not deployment.new and not deployment.old:  # it moves no traffic, and only stores the result again
             return
-        values, pool = self._live.values, deployment.pool
+        pool = deployment.pool
         for entry, _, _ in deployment.settings():
-            stays_drained = "cluster" in values.drained_by(pool, entry.name) and entry not in deployment.old
-            if stays_drained or values.weight_by(pool, entry.name) == "cluster":
-                raise RefusedChangeError(f"{entry.name} has a weight or drain in the whole cluster; end that first")
+            if entry not in deployment.old and ("drain", pool, entry.name, None) in self._live.changes.of_cluster:
+                undrain = command("undrain", pool, entry.name, "--cluster")
+                raise RefusedChangeError(f"{entry.name} is drained in the whole cluster; first run {undrain}")
 
     async def _refuse_outage(self, deployment: Deployment) -> None:
         """Refuse to go back from running servers to stopped ones. Health checks would notice a stop too late."""

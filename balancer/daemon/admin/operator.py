@@ -17,8 +17,10 @@ from balancer.admin.changes import (
     LiveWeight,
     NewBackend,
     Outcome,
+    OutOfReachError,
     RefusedChangeError,
     ReloadResult,
+    UncertainChangeError,
     UnknownBackendError,
 )
 from balancer.admin.decisions import change_in_words
@@ -210,6 +212,18 @@ class Operator:
         is_shared = self.cluster is not None if everywhere is None else everywhere
         what = what or f"{decision.title}: {decision if decision.is_on else f'{decision.kind} ended'}"
         return Outcome(is_shared, await self._store([decision], author, what, is_shared=is_shared))
+
+    async def share(self, decisions: Iterable[Decision], author: Author) -> list[str]:
+        """Give the cluster what a cluster-wide deployment has decided here. Returns notes for the operator."""
+        assert self.cluster is not None, "the cluster has stored the deployment"
+        try:
+            for decision in decisions:
+                is_local = not decision.is_on and decision.subject not in self._live.changes.of_cluster
+                if not is_local and decision.address is None:
+                    await self.cluster.decide(_authored([decision], author), author)
+        except (OutOfReachError, RefusedChangeError, UncertainChangeError) as error:
+            return [f"a new balancer will miss what the deployment has done to drains and added backends: {error}"]
+        return []
 
     def _scope(self, wishes: Sequence[Decision], entry: Backend | None, everywhere: bool | None) -> bool:
         """Return whether the command acts on the cluster. Only --local overrides a decision of the cluster."""

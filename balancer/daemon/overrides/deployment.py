@@ -60,7 +60,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
 
     def applied_to(self, pool: Pool) -> Pool:
         present = set(names_of(pool.backends))
-        further = tuple(entry for entry in self.new if entry.name not in present)
+        further = tuple(entry for entry in self.new + self.kept if entry.name not in present)
         strategy = _WEIGHTED.get(pool.strategy, pool.strategy)
         return msgspec.structs.replace(
             pool, strategy=strategy, backends=pool.backends + further, rollout=self._rollout()
