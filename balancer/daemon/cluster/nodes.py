@@ -40,8 +40,11 @@ TTL = 2.0
 The TTL is short, so that other balancers can soon take over the duties of a dead balancer.
 """
 
-STALL_MAX = 15.0
-"""A balancer whose key has ended without notice counts as running for this many seconds."""
+STALL_MAX = 30.0
+"""A balancer whose key has ended without notice counts as running for this many seconds.
+
+With a tenth of a core, the reload of 4,000 pools keeps a balancer from renewing its lease for about half as long.
+"""
 
 NODES_MAX = 256
 """The maximum number of balancers in `live`. Clusters are expected to have far fewer."""

@@ -168,7 +168,7 @@ class SharedConfigRequests:
     async def _ask(self, balancer: str, order: Order) -> Verdict | None:
         failures = 0
         deadline = monotonic() + _VERDICT_WITHIN
-        while balancer in self._nodes.running:
+        while balancer == self._link.name or balancer in self._nodes.running:
             try:
                 verdict = await self._ask_once(balancer, order)
             except OutOfReachError as error:
