@@ -40,6 +40,7 @@ from balancer.daemon.admin.token_files import TokenFiles
 from balancer.daemon.admin.traffic_view import TrafficView
 from balancer.daemon.cluster.joining import join
 from balancer.daemon.cluster.member_process import member_of
+from balancer.daemon.cluster.token_watch import TokenWatch
 from balancer.daemon.functions.functions import Functions
 from balancer.daemon.handover import successor_member
 from balancer.daemon.handover.metrics_relay import TOTALS, MetricsRelay
@@ -124,6 +125,7 @@ class Components:
         self._counted, self.metrics = counted, MetricsRelay(counted)
         self.failures = TaskFailures(lambda task: counted.increment(TASK_FAILURES, (task,)), callbacks=True)
         self._make_workers(opened, config_path, rng, accept=not has_predecessor)
+        self.cluster_token = TokenWatch(None if config.coordination is None else config.coordination.token_file)
         self.member = member_of(config, counted, opened, bind=not has_predecessor)
         self.member_upgrade = None
         if self.member is not None:
@@ -403,6 +405,8 @@ class Components:
             "slots": partial(self._slots.tidy, self._current, self.workers.oldest_in_use),
             "found backends": partial(self._found.run, reloader.update_pools),
         }
+        if self.cluster_token.path is not None:
+            always["cluster token"] = self.cluster_token.run
         async with asyncio.TaskGroup() as tasks:
             self._in_charge = tasks.create_task(self._run_in_charge(is_sole_daemon))
             tasks.create_task(keep_all_running(always))

@@ -10,6 +10,7 @@ from balancer.cli.cluster.guesses import HintingGroup
 
 _COMMANDS: Final = {
     "dev": "balancer.cli.cluster.dev",
+    "token": "balancer.cli.cluster.token",
     "status": "balancer.cli.cluster.status",
     "members": "balancer.cli.cluster.members",
     "locks": "balancer.cli.cluster.locks",

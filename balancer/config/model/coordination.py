@@ -37,6 +37,7 @@ class EmbeddedCluster(Struct, frozen=True, kw_only=True):
     client: Bind
     peer: Bind
     data_dir: str
+    token_file: str | None = None
     peer_secret_file: str | None = None
     tls: ClusterTls | None = None
     insecure: bool = False  # the operator accepts that other machines reach the API without encryption
@@ -66,6 +67,7 @@ class Etcd(Struct, frozen=True, kw_only=True):
     name: str | None = None
     user: str | None = None
     password_file: str | None = None
+    token_file: str | None = None
     tls: PoolTls | None = None
 
 
@@ -74,3 +76,8 @@ class Coordination(Struct, frozen=True, kw_only=True):
 
     embedded: EmbeddedCluster | None = None
     etcd: Etcd | None = None
+
+    @property
+    def token_file(self) -> str | None:
+        section = self.embedded or self.etcd
+        return None if section is None else section.token_file

@@ -43,8 +43,8 @@ def private_files(config: Config) -> Iterator[str]:
         if (source := pool.backends_from) is not None and source.kubernetes is not None:
             found += [source.kubernetes.kubeconfig, *source.secret_files]
     if embedded is not None:
-        found += [embedded.data_dir, embedded.peer_secret_file]
+        found += [embedded.data_dir, embedded.token_file, embedded.peer_secret_file]
         found += [] if embedded.tls is None else [embedded.tls.key]
     if etcd is not None:
-        found += [etcd.password_file, None if etcd.tls is None else etcd.tls.key]
+        found += [etcd.password_file, etcd.token_file, None if etcd.tls is None else etcd.tls.key]
     yield from (path for path in dict.fromkeys(found) if path is not None)

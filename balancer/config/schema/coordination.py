@@ -134,6 +134,13 @@ class Embedded(Base):
         "backup, and never use the directory of another member.",
         example="/var/lib/balancer",
     )
+    token_file: FilePath | None = key(
+        None,
+        description="File with the cluster token, which `balancer cluster token` makes. All members need the same. "
+        "TLS between members, the admin token, and the keys for what balancers store are derived from it. Unset: "
+        "each of these has its own setting.",
+        example="cluster.token",
+    )
     peer_secret_file: FilePath | None = key(
         None,
         description="File with a secret of at least 16 bytes that all members share. They use it to prove their "
@@ -221,6 +228,13 @@ class Etcd(Base):
     password_file: FilePath | None = key(
         None,
         description="File with the password of `user`. It is read at each log-in. Unset: only possible without `user`.",
+    )
+    token_file: FilePath | None = key(
+        None,
+        description="File with the cluster token, which `balancer cluster token` makes. All balancers need the same. "
+        "The admin token, and the keys for what balancers store are derived from it. Unset: each of these has its "
+        "own setting.",
+        example="cluster.token",
     )
     tls: EtcdTls | None = key(
         None, description="Settings for addresses with `https://`. Unset: the system's CAs are trusted."

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from balancer.clock import wall
+from balancer.cluster_token import TokenError, read_token
 from balancer.config import model
 from balancer.config.hints.file_names import is_file_name
 from balancer.config.load import Loaded
@@ -65,6 +66,7 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
     yield from check_login_files(loaded)
     yield from check_acme_files(config, wall())
     yield from _tokens(config.admin)
+    yield from _cluster_token(config.coordination)
     yield from _kubeconfigs(config)
     for pool in config.pools:
         if pool.sticky is not None and pool.sticky.secret_file is not None:
@@ -151,6 +153,15 @@ def _tokens(admin: model.Admin) -> Iterator[Finding]:
     if not findings and len({decoded(_first_bytes(path)).strip() for path in files.values()}) < len(files):
         same = f"{admin.read_token_file} has the token of token_file, which allows changes; write another one into it"
         yield ("admin", "read_token_file"), same, False
+
+
+def _cluster_token(coordination: model.Coordination | None) -> Iterator[Finding]:
+    if coordination is None or coordination.token_file is None:
+        return
+    try:
+        read_token(coordination.token_file)
+    except TokenError as error:
+        yield ("coordination", "embedded" if coordination.embedded else "etcd", "token_file"), str(error), False
 
 
 def _word(place: Path, path: str, what: str) -> Iterator[Finding]:

@@ -1,0 +1,71 @@
+"""The cluster token: its file, the derived keys, and sealed values."""
+
+import hmac
+import stat
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from balancer.cli.cluster.command import command
+from balancer.cluster_token import ClusterToken, Purpose, SealError, TokenError, parse_token, read_token
+
+OLD, NEW = "0123456789abcdef" * 4, "fedcba9876543210" * 4
+
+
+def test_the_command_writes_a_private_token_and_replaces_none(tmp_path: Path) -> None:
+    path = tmp_path / "cluster.token"
+    assert CliRunner().invoke(command, ["token", str(path)]).exit_code == 0
+    first = read_token(str(path))
+    assert stat.S_IMODE(path.stat().st_mode) == 0o600
+    again = CliRunner().invoke(command, ["token", str(path)])
+    assert again.exit_code == 1
+    assert "exists" in again.output
+    assert read_token(str(path)) == first
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        ("", "has no token"),
+        ("hunter2\n", "file:1: the token has 7 characters, but needs at least 32"),
+        (f"{OLD}\n{'ab' * 20}\n", "file:2: the token is not random"),
+        (f"{OLD} {NEW}", "has spaces"),
+        (f"{OLD}\n{NEW}\n{OLD}x", "has 3 tokens"),
+        ("x" * 5000, "too large"),
+    ],
+)
+def test_an_unusable_file_is_refused_without_showing_it(content: str, message: str) -> None:
+    with pytest.raises(TokenError, match=message) as refused:
+        parse_token(content.encode(), "file")
+    assert "hunter2" not in str(refused.value)
+    assert OLD not in str(refused.value)
+
+
+def test_comments_and_line_ends_are_ignored() -> None:
+    assert parse_token(f"# new\r\n{NEW}\r\n\r\n {OLD} \r\n".encode(), "file").tokens == (NEW, OLD)
+
+
+def test_keys_are_those_of_rfc_5869_and_differ_by_purpose() -> None:
+    token = ClusterToken((OLD,))
+    extracted = hmac.digest(bytes(32), OLD.encode(), "sha256")
+    assert token.keys(Purpose.SIGNING) == (hmac.digest(extracted, b"balancer cluster 1 signing\x01", "sha256"),)
+    assert len({token.keys(purpose) for purpose in Purpose}) == len(Purpose)
+    assert OLD not in repr(token)
+
+
+def test_a_sealed_value_opens_only_with_its_token_purpose_and_name() -> None:
+    token = ClusterToken((OLD,))
+    sealed = token.seal(Purpose.SECRETS, "site.key", b"private")
+    assert b"private" not in sealed
+    assert token.unseal(Purpose.SECRETS, "site.key", sealed) == (b"private", False)
+    assert ClusterToken((NEW, OLD)).unseal(Purpose.SECRETS, "site.key", sealed) == (b"private", True)
+    for opener, purpose, name, value in (
+        (ClusterToken((NEW,)), Purpose.SECRETS, "site.key", sealed),
+        (token, Purpose.SESSIONS, "site.key", sealed),
+        (token, Purpose.SECRETS, "other.key", sealed),
+        (token, Purpose.SECRETS, "site.key", sealed[:-1]),
+        (token, Purpose.SECRETS, "site.key", b""),
+    ):
+        with pytest.raises(SealError):
+            opener.unseal(purpose, name, value)
