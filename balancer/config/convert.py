@@ -281,7 +281,8 @@ def _coordination(section: Coordination | None, base: str) -> model.Coordination
         from_file = section.embedded
         client = addresses.bind_address(from_file.client)
         # If `members` has no entry for this member, another check reports it.
-        own = from_file.members.get(from_file.name)
+        members = from_file.by_name
+        own = members.get(from_file.name or "")
         peer = client if own is None else addresses.backend_address(own)
         if from_file.bind is not None:
             peer = addresses.bind_address(from_file.bind)
@@ -289,6 +290,9 @@ def _coordination(section: Coordination | None, base: str) -> model.Coordination
             from_file,
             model.EmbeddedCluster,
             base,
+            members=members,
+            automatic=bool(from_file.seeds),
+            seeds=tuple(from_file.seeds),
             client=model.Bind(host=client[0], port=client[1]),
             peer=model.Bind(host=peer[0], port=peer[1]),
             zookeeper=_zookeeper(from_file.zookeeper),

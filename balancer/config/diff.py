@@ -47,7 +47,7 @@ _BEYOND_UPGRADE = {
     "coordination.embedded.engine": "a restart, and a backup and its restore if the cluster has begun",
 }
 """Settings that even an upgrade cannot change, each with what a change needs."""
-_FIRST_START = frozenset(("coordination.embedded.members", "coordination.embedded.join"))
+_FIRST_START = frozenset(f"coordination.embedded.{name}" for name in ("members", "seeds", "join"))
 """A member that has begun ignores these settings, apart from its own address. So they do not prevent a reload."""
 
 _SHARES = frozenset(("panic_threshold", "max_ejected", "budget", "sample"))

@@ -19,6 +19,7 @@ from balancer.config.hints.file_names import is_file_name
 from balancer.config.hints.look_alikes import in_value
 from balancer.config.hints.nginx_haproxy_hints import LOCAL_CERTIFICATE, key_here, key_in_section
 from balancer.config.model.config import SCHEME
+from balancer.config.own_member import ANY_MACHINE, Machine, complete_member
 from balancer.config.reading.files import Reader, Texts, nothing_found
 from balancer.config.reading.include import include
 from balancer.config.reading.listener_routes import assign_routes, collect_routes
@@ -66,6 +67,7 @@ def load(
     base: str = "",
     included: Reader = nothing_found,
     further: Callable[[Loaded], list[Problem]] = nothing_further,
+    machine: Machine = ANY_MACHINE,
 ) -> Loaded:
     """Load the configuration in `text`. `name` is the name of the file in messages.
 
@@ -75,6 +77,7 @@ def load(
     - `included`: a function that reads the included files.
     - `further`: a function that gets the valid parts of the configuration and returns further problems, such as missing
       files.
+    - `machine`: what a member of a cluster finds out about itself.
 
     Raises ConfigError with all problems and warnings, in the order of the file.
     """
@@ -91,6 +94,8 @@ def load(
     if file is None:
         raise ConfigError(_bounded(_ordered(problems, source)))
     file = assign_routes(file, own_routes)
+    file, unknown = complete_member(file, source, base, machine)
+    problems += unknown
     problems += check_lost_guards(file, source, check(file, source, base))
     good = _is_good(problems)
     try:

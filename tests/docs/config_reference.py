@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 from itertools import groupby
-from typing import Any, get_args
+from typing import Any, get_args, get_origin
 
 from pydantic.fields import FieldInfo
 from pydantic_core import PydanticUndefined
@@ -115,6 +115,9 @@ def _label(annotation: Any, metadata: list[Any]) -> str:
             return marker.label
     if hasattr(annotation, "__metadata__"):
         return _label(annotation.__origin__, list(annotation.__metadata__))
+    forms = get_args(annotation)
+    if {get_origin(form) for form in forms} == {dict, list}:
+        return ", or ".join(_label(form, []) for form in reversed(forms))
     kind, inner = element(annotation)
     if kind == "list":
         return f"list of {_plural(inner)}"

@@ -1,11 +1,11 @@
 """Checks of the section `coordination`."""
 
 import ipaddress
-from collections.abc import Iterator
+from collections.abc import Iterator, Sized
 
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema import addresses
-from balancer.config.schema.coordination import Coordination, Embedded, Etcd
+from balancer.config.schema.coordination import Coordination, Embedded, Etcd, name_at
 from balancer.config.schema.file import File
 from balancer.config.schema.scalars import shown
 from balancer.config.schema.suggestions import did_you_mean
@@ -43,8 +43,9 @@ def member_binds(section: Coordination | None) -> Iterator[tuple[str, str, Path]
         yield embedded.zookeeper.bind, "the port for ZooKeeper's clients", (*place, "zookeeper")
     if embedded.bind is not None:
         yield embedded.bind, "the cluster member", (*place, "bind")
-    elif (own := embedded.members.get(embedded.name)) is not None and _is_address(own):
-        yield own, "the cluster member", (*place, "members", embedded.name)
+    elif (own := embedded.by_name.get(embedded.name or "")) is not None and _is_address(own):
+        entry = () if embedded.seeds else (embedded.name or "",)
+        yield own, "the cluster member", (*place, "members", *entry)
 
 
 def check_registered(file: File, source: Source) -> Iterator[Problem]:
@@ -91,19 +92,13 @@ def _etcd(etcd: Etcd, place: Path, source: Source) -> Iterator[Problem]:
 
 
 def _embedded(embedded: Embedded, place: Path, source: Source) -> Iterator[Problem]:
-    members = embedded.members
-    if embedded.name not in members and not source.damaged((*place, "members")):
-        hint = did_you_mean(embedded.name, list(members))
-        yield source.problem((*place, "name"), f"there is no member {embedded.name} in members; {hint}")
-    first: dict[str, str] = {}
-    for name, address in members.items():
-        other = first.setdefault(address, name)
-        if other != name:
-            yield source.problem(
-                (*place, "members", name), f"{other} has the address {address}, too; give each its own"
-            )
+    members = embedded.by_name
+    if isinstance(embedded.members, list):
+        yield from _listed(embedded, place, source)
+    else:
+        yield from _named(embedded, place, source)
     if not source.damaged((*place, "members")):
-        yield from _number(members, (*place, "members"), source)
+        yield from _number(embedded.members, (*place, "members"), source)
     far = sorted(name for name, address in members.items() if not _is_loopback(address))
     if far and not source.given((*place, "tls")) and not source.given((*place, "peer_secret_file")):
         yield source.problem(
@@ -118,6 +113,37 @@ def _embedded(embedded: Embedded, place: Path, source: Source) -> Iterator[Probl
         )
     yield from _protection(embedded, far, place, source)
     yield from _zookeeper(embedded, place, source)
+
+
+def _listed(embedded: Embedded, place: Path, source: Source) -> Iterator[Problem]:
+    first: dict[str, int] = {}
+    for index, address in enumerate(embedded.seeds):
+        if first.setdefault(address, index) != index:
+            yield source.problem((*place, "members", index), f"{address} is listed twice; remove one")
+        if address != embedded.address and name_at(address) == embedded.name:
+            yield source.problem((*place, "name"), f"is the name of the member at {address}; write another one")
+
+
+def _named(embedded: Embedded, place: Path, source: Source) -> Iterator[Problem]:
+    members = embedded.by_name
+    for name, (value, meaning, example) in {
+        "name": (embedded.name, "name of this member", "n1"),
+        "data_dir": (embedded.data_dir, "directory for the log and the snapshots", "/var/lib/balancer"),
+    }.items():
+        if value is None and not source.given((*place, name)):
+            yield source.problem(place, f"is missing: {meaning}; write, for example, {name}: {example}", missing=name)
+    if embedded.address is not None:
+        yield source.problem((*place, "address"), "has no effect, because `members` has the address; remove it")
+    if embedded.name is not None and embedded.name not in members and not source.damaged((*place, "members")):
+        hint = did_you_mean(embedded.name, list(members))
+        yield source.problem((*place, "name"), f"there is no member {embedded.name} in members; {hint}")
+    first: dict[str, str] = {}
+    for name, address in members.items():
+        other = first.setdefault(address, name)
+        if other != name:
+            yield source.problem(
+                (*place, "members", name), f"{other} has the address {address}, too; give each its own"
+            )
 
 
 def _zookeeper(embedded: Embedded, place: Path, source: Source) -> Iterator[Problem]:
@@ -168,9 +194,10 @@ def _protection(embedded: Embedded, far: list[str], place: Path, source: Source)
         )
 
 
-def _number(members: dict[str, str], place: Path, source: Source) -> Iterator[Problem]:
+def _number(members: Sized, place: Path, source: Source) -> Iterator[Problem]:
     if not members:
-        yield source.problem(place, 'is empty; write at least one, such as n1: "10.0.0.1:7001"')
+        example = "10.0.0.1" if isinstance(members, list) else 'n1: "10.0.0.1:7001"'
+        yield source.problem(place, f"is empty; write at least one, such as {example}")
     elif len(members) == 2:
         yield source.problem(
             place, "the cluster stops as soon as one of two members fails; use three members, or one", warning=True

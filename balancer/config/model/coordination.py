@@ -30,7 +30,12 @@ class ZooKeeper(Struct, frozen=True, kw_only=True):
 
 
 class EmbeddedCluster(Struct, frozen=True, kw_only=True):
-    """A member of an embedded cluster. `members` maps names to host:port. The member listens on `client` and `peer`."""
+    """A member of an embedded cluster. `members` maps names to host:port. The member listens on `client` and `peer`.
+
+    `automatic` means that the file has a list of addresses, the `seeds`. Then `members` has these and this member, but
+    the names of the others are only their defaults: another machine's file may have `name`. A machine that is not
+    among the seeds has `join`.
+    """
 
     name: str
     members: dict[str, str]
@@ -48,6 +53,8 @@ class EmbeddedCluster(Struct, frozen=True, kw_only=True):
     progress_interval: float | None = None
     engine: Literal["raft", "paxos"] = "raft"
     zookeeper: ZooKeeper | None = None
+    automatic: bool = False
+    seeds: tuple[str, ...] = ()
 
     @property
     def addresses(self) -> dict[str, Bind]:

@@ -1,12 +1,41 @@
 """The schema of the section `coordination`."""
 
+import ipaddress
 import re
+from contextlib import suppress
 from typing import Annotated, ClassVar
+
+from pydantic import TypeAdapter, field_validator
 
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, key
 from balancer.config.schema.fields import Boolean, FilePath, Kind, Name, Text, choice, duration, of
 from balancer.config.schema.scalars import shown
+
+MEMBER_PORT = 7001
+
+
+def host_and_port(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def name_at(address: str) -> str:
+    """Return the default name of the member at `address`, such as 10.0.0.1 for 10.0.0.1:7001."""
+    return address.removesuffix(f":{MEMBER_PORT}")
+
+
+def _listed_address(text: str) -> str:
+    """Return the normal form of an address whose port is optional."""
+    if text.startswith("unix:"):
+        raise ValueError(f"{shown(text)} cannot be reached from other machines; write an IP address or a host name")
+    host, port = addresses.server_with_port(text, MEMBER_PORT)
+    with suppress(ValueError):
+        host = str(ipaddress.ip_address(host))
+    if host in ("0.0.0.0", "::"):
+        raise ValueError(f"{shown(text)} is no address of a machine; write one that other machines reach")
+    address = host_and_port(host, port)
+    addresses.name(name_at(address))
+    return address
 
 
 def _member_address(text: str) -> str:
@@ -51,7 +80,10 @@ def _engine(text: str) -> object:
 EngineName = Annotated[str, Kind(_ENGINES.label, _engine, _ENGINES.schema)]
 EtcdAddress = Annotated[str, of("http://host:port or https://host:port", _etcd_address)]
 MemberAddress = Annotated[str, of("host:port", _member_address)]
+ListedAddress = Annotated[str, of("host or host:port", _listed_address)]
 BindAddress = Annotated[str, of("host:port", _bind)]
+_NAMED = TypeAdapter(dict[Name, MemberAddress])
+_LISTED = TypeAdapter(list[ListedAddress])
 
 
 class EmbeddedTls(Base):
@@ -113,12 +145,23 @@ class ZooKeeper(Base):
 class Embedded(Base):
     """A member of a small cluster of balancers. It runs in its own process."""
 
-    name: Name = key(description="Name of this member. It must be one of `members`.", example="n1")
-    members: dict[Name, MemberAddress] = key(
-        description="Names and addresses of all members. The list must be the same in all files. It is used only at "
-        "the first start, during which each member must run at least once. Later the list in the "
+    members: dict[Name, MemberAddress] | list[ListedAddress] = key(
+        description="Addresses or host names of the machines that found the cluster. The list must be the same in all "
+        "files, and the port is 7001 unless it is written. With a mapping of names to host:port instead, you add and "
+        "remove members by commands. Each member must run at least once during the first start. Later the list in the "
         "cluster counts.",
-        example='{n1: "10.0.0.1:7001", n2: "10.0.0.2:7001", n3: "10.0.0.3:7001"}',
+        example="[10.0.0.1, 10.0.0.2, 10.0.0.3]",
+    )
+    address: ListedAddress | None = key(
+        None,
+        description="Address at which the others reach this member, if `members` is a list. Unset: the entry of "
+        "`members` that leads to this machine, or else the address from which this machine reaches them.",
+    )
+    name: Name | None = key(
+        None,
+        description="Name of this member. If `members` is a mapping, it must be one of its names. Unset: the address, "
+        "without the port 7001.",
+        example="n1",
     )
     client: BindAddress = key(
         "127.0.0.1:2379",
@@ -127,11 +170,16 @@ class Embedded(Base):
         "users of the cluster prevent this.",
     )
     bind: BindAddress | None = key(
-        None, description="Address to listen on for other members. Unset: the address of `name` in `members`."
+        None,
+        description="Address to listen on for other members. Unset: the address of this member. If that is a host name "
+        "and `members` is a list, all addresses of the machine.",
     )
-    data_dir: FilePath = key(
+    data_dir: FilePath | None = key(
+        None,
         description="Directory for the log and the snapshots. It is created if necessary. Never restore it from a "
-        "backup, and never use the directory of another member.",
+        "backup, and never use the directory of another member. A mapping in `members` needs this key. Unset: "
+        "`member` in $STATE_DIRECTORY, in /var/lib/balancer-state (for root, or with `user`) or in "
+        "~/.local/state/balancer.",
         example="/var/lib/balancer",
     )
     token_file: FilePath | None = key(
@@ -191,6 +239,28 @@ class Embedded(Base):
         description="Time between two progress reports to a quiet watch that asked for them. Unset: 5s while other "
         "keys change, and 10m if none does.",
     )
+
+    @field_validator("members", mode="wrap")
+    @classmethod
+    def _one_form(cls, value: object, _handler: object) -> dict[str, str] | list[str]:
+        """A union would report each mistake once for each form."""
+        if isinstance(value, dict):
+            return _NAMED.validate_python(value)
+        return _LISTED.validate_python(value)
+
+    @property
+    def seeds(self) -> list[str]:
+        return self.members if isinstance(self.members, list) else []
+
+    @property
+    def by_name(self) -> dict[str, str]:
+        """The addresses of the members in the file. With a list, this member is among them even if it is not listed."""
+        if isinstance(self.members, dict):
+            return self.members
+        named = {name_at(address): address for address in self.members if address != self.address}
+        if self.name is not None and self.address is not None:
+            named[self.name] = self.address
+        return dict(sorted(named.items()))
 
 
 class EtcdTls(Base):

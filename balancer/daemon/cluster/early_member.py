@@ -5,7 +5,7 @@ for the first write. So a daemon saves the start parameters of its member (the "
 daemon uses these orders at once, if the configuration file and the code have not changed.
 
 Invariant: the saved orders depend only on the configuration file, which was checked when they were made. Orders are not
-saved if they also depend on other files, on the environment, or on a change of the user.
+saved if they also depend on other files, on the environment or network, or on a change of the user.
 """
 
 import hashlib
@@ -108,7 +108,13 @@ def save(config: Config, source: str, orders: MemberStart) -> None:
     """
     path = os.path.join(orders.cluster.data_dir, FILE)
     with suppress(OSError):  # if this fails, the next start only takes longer
-        if not source or config.include or config.user not in (None, "root") or config.group:
+        if (
+            not source
+            or orders.cluster.automatic
+            or config.include
+            or config.user not in (None, "root")
+            or config.group
+        ):
             os.unlink(path)
             return
         saved = msgspec.json.encode(SavedOrders(source, not config.listeners, orders.without_descriptors()))

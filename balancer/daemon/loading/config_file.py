@@ -13,6 +13,7 @@ from balancer.config.model import Config, Pool
 from balancer.config.reading.files import BYTES_MAX, Found, Reader, Texts, nothing_found
 from balancer.daemon.loading.included_files import IncludedFiles
 from balancer.daemon.loading.loader_messages import Included
+from balancer.daemon.loading.this_machine import ThisMachine
 from balancer.daemon.sources.kubernetes.credentials import secret_files
 from balancer.daemon.workers.usable_cores import usable_cores
 from balancer.errors import BalancerError, ConfigError, Problem
@@ -75,7 +76,10 @@ def read_main(path: str) -> bytes:
 
 def _load(text: bytes, path: str, included: Reader, further: Callable[[Loaded], list[Problem]]) -> Loaded:
     base = os.path.dirname(os.path.abspath(path))
-    loaded = load(text, path, os.environ, cores=usable_cores(), base=base, included=included, further=further)
+    machine = ThisMachine(os.environ)
+    loaded = load(
+        text, path, os.environ, cores=usable_cores(), base=base, included=included, further=further, machine=machine
+    )
     return replace(loaded, config=_with_secret_files(loaded.config))
 
 

@@ -32,12 +32,12 @@ _UNREAD_REMEDY = "give it to the daemon's user alone, or delete it; then run `ba
 
 
 def default_path(config_path: str, environ: Mapping[str, str], uid: int) -> Path:
-    return _base(environ, uid) / f"balancer-{runtime_dir.digest_of(given_path.find(config_path, environ))}"
+    return base_folder(environ, uid) / f"balancer-{runtime_dir.digest_of(given_path.find(config_path, environ))}"
 
 
 def likely_places(default: Path, environ: Mapping[str, str], uid: int) -> Iterator[Path]:
     """Yield the folders that the same file has without STATE_DIRECTORY, or with one next to the present one."""
-    yield _base({**environ, "STATE_DIRECTORY": ""}, uid) / default.name
+    yield base_folder({**environ, "STATE_DIRECTORY": ""}, uid) / default.name
     yield SYSTEM / default.name
     with suppress(OSError), os.scandir(default.parent.parent) as entries:  # the account need not be able to list it
         yield from (Path(entry.path, default.name) for entry in islice(entries, NEIGHBOURS_MAX))
@@ -57,7 +57,7 @@ def warn_of_hidden_link(config_path: str, environ: Mapping[str, str]) -> None:
         )
 
 
-def _base(environ: Mapping[str, str], uid: int) -> Path:
+def base_folder(environ: Mapping[str, str], uid: int) -> Path:
     of_systemd = [Path(each) for each in environ.get("STATE_DIRECTORY", "").split(":") if os.path.isabs(each)]
     if of_systemd:
         return next((each for each in of_systemd if each.name == SYSTEM.name), of_systemd[0])

@@ -1,0 +1,146 @@
+"""With a list in `members`, a machine finds its own address, name and data directory."""
+
+import os
+import socket
+from collections.abc import Mapping
+
+import pytest
+
+from balancer.config.diff import difference
+from balancer.config.load import load
+from balancer.config.model import Bind, Config, EmbeddedCluster
+from balancer.config.own_member import Machine, Route
+from balancer.daemon.loading.this_machine import ThisMachine
+from balancer.errors import ConfigError
+
+THREE = "members: [10.0.0.1, 10.0.0.2, 10.0.0.3]"
+NAMES = "members: [lb1.example, lb2.example, lb3.example]"
+DNS = {"lb1.example": "10.0.0.1", "lb2.example": "10.0.0.2", "lb3.example": "10.0.0.3"}
+
+
+class FakeMachine:
+    """A machine at `ip`. Without one, its network is down."""
+
+    def __init__(self, ip: str, dns: Mapping[str, str] = DNS, *, called: str = "", saved: str | None = None) -> None:
+        self._ip = ip
+        self._dns = dns
+        self._called = called
+        self._saved = saved
+
+    def data_dir(self, *, changes_user: bool) -> str:
+        return "/var/lib/balancer"
+
+    def is_called(self, host: str) -> bool:
+        return host == self._called
+
+    def route_to(self, host: str) -> Route | None:
+        ip = self._dns.get(host) if host.endswith(".example") else host
+        return Route(self._ip, is_local=ip == self._ip) if ip and self._ip else None
+
+    def saved_address(self, data_dir: str) -> str | None:
+        return self._saved
+
+
+def config_of(keys: str, machine: Machine) -> Config:
+    text = f"coordination: {{embedded: {{{keys}, peer_secret_file: secret}}}}\n"
+    return load(text.encode(), "f.yaml", {}, base="/etc/balancer", machine=machine).config
+
+
+def member_of(keys: str, machine: Machine) -> EmbeddedCluster:
+    coordination = config_of(keys, machine).coordination
+    assert coordination is not None
+    assert coordination.embedded is not None
+    return coordination.embedded
+
+
+def test_a_listed_machine_finds_its_entry() -> None:
+    member = member_of(THREE, FakeMachine("10.0.0.2"))
+    assert (member.name, member.peer) == ("10.0.0.2", Bind(host="10.0.0.2", port=7001))
+    assert (member.data_dir, member.automatic, member.join) == ("/var/lib/balancer", True, False)
+    assert member.members == {f"10.0.0.{n}": f"10.0.0.{n}:7001" for n in (1, 2, 3)}
+
+
+def test_an_unlisted_machine_joins_from_its_own_address_with_the_port_of_the_others() -> None:
+    member = member_of('members: ["10.0.0.1:7100"]', FakeMachine("10.0.0.4"))
+    assert (member.name, member.members[member.name], member.join) == ("10.0.0.4:7100", "10.0.0.4:7100", True)
+    assert member.seeds == ("10.0.0.1:7100",)
+
+
+def test_each_key_can_be_written() -> None:
+    member = member_of(f'{THREE}, name: b, address: 10.0.0.2, bind: "0.0.0.0:7", data_dir: d', FakeMachine(""))
+    assert member.members == {"10.0.0.1": "10.0.0.1:7001", "b": "10.0.0.2:7001", "10.0.0.3": "10.0.0.3:7001"}
+    assert (member.name, member.peer.port, member.data_dir, member.join) == ("b", 7, "/etc/balancer/d", False)
+
+
+def test_ipv6_addresses_need_no_brackets() -> None:
+    member = member_of('members: ["fd00:0::1"]', FakeMachine("fd00::1"))
+    assert (member.name, member.peer) == ("[fd00::1]", Bind(host="fd00::1", port=7001))
+
+
+@pytest.mark.parametrize(
+    "machine",
+    [
+        FakeMachine("10.0.0.2"),
+        FakeMachine("10.0.0.2", {}, called="lb2.example"),
+        FakeMachine("10.0.0.2", {"lb1.example": "10.0.0.1"}, saved="lb2.example:7001"),
+        FakeMachine("", saved="lb2.example:7001"),
+    ],
+    ids=["by DNS", "by its host name", "while DNS fails", "while the network is down"],
+)
+def test_a_machine_with_a_listed_name_listens_on_all_addresses(machine: Machine) -> None:
+    member = member_of(NAMES, machine)
+    assert (member.name, member.peer, member.join) == ("lb2.example", Bind(host="0.0.0.0", port=7001), False)
+
+
+def test_the_copy_of_a_disk_does_not_give_a_machine_the_address_of_the_original() -> None:
+    assert member_of(THREE, FakeMachine("10.0.0.4", saved="10.0.0.1:7001")).name == "10.0.0.4"
+
+
+def test_a_longer_list_does_not_prevent_a_reload() -> None:
+    machine = FakeMachine("10.0.0.3")
+    assert difference(config_of("members: [10.0.0.1]", machine), config_of(THREE, machine)).needs_restart == ()
+
+
+@pytest.mark.parametrize(
+    ("keys", "ip", "message"),
+    [
+        (THREE, "", "no route to any of them"),
+        ('members: [10.0.0.1, "10.0.0.1:7002", 10.0.0.3]', "10.0.0.1", 'as in `address: "10.0.0.1:7001"`'),
+        ('members: [10.0.0.1, 10.0.0.2, "10.0.0.2:7001"]', "10.0.0.1", "members[2]: 10.0.0.2:7001 is listed twice"),
+        ("members: [10.0.0.1, 10.0.0.300]", "10.0.0.1", "neither an IP address nor a host name"),
+        ("members: [0.0.0.0]", "10.0.0.1", "is no address of a machine"),
+        ("members: []", "10.0.0.1", "is empty; write at least one, such as 10.0.0.1"),
+        ("members: 10.0.0.1", "10.0.0.1", "write [10.0.0.1]"),
+        (f"{THREE}, name: 10.0.0.2", "10.0.0.1", "is the name of the member at 10.0.0.2:7001"),
+        ('members: {a: "10.0.0.1:1"}, data_dir: d', "10.0.0.1", "is missing: name of this member"),
+        ('members: {a: "10.0.0.1:1"}, name: a', "10.0.0.1", "is missing: directory for the log"),
+    ],
+)
+def test_a_mistake_gets_one_error(keys: str, ip: str, message: str) -> None:
+    with pytest.raises(ConfigError) as raised:
+        config_of(keys, FakeMachine(ip))
+    (error,) = (str(problem) for problem in raised.value.problems if not problem.warning)
+    assert message in error
+
+
+def test_this_machine_knows_its_addresses_and_its_name() -> None:
+    machine = ThisMachine({})
+    assert machine.route_to("127.0.0.2") == Route("127.0.0.2", is_local=True)
+    assert machine.is_called(socket.gethostname().lower())
+    assert not machine.is_called(socket.gethostname().lower() + "x")
+
+
+@pytest.mark.parametrize(
+    ("environ", "uid", "changes_user", "expected"),
+    [
+        ({"HOME": "/root"}, 0, False, "/var/lib/balancer-state/member"),
+        ({"HOME": "/root"}, 1000, True, "/var/lib/balancer-state/member"),
+        ({"HOME": "/home/ann"}, 1000, False, "/home/ann/.local/state/balancer/member"),
+        ({"STATE_DIRECTORY": "/var/lib/balancer-state"}, 1000, False, "/var/lib/balancer-state/member"),
+    ],
+)
+def test_the_default_data_directory(
+    monkeypatch: pytest.MonkeyPatch, environ: dict[str, str], uid: int, changes_user: bool, expected: str
+) -> None:
+    monkeypatch.setattr(os, "geteuid", lambda: uid)
+    assert ThisMachine(environ).data_dir(changes_user=changes_user) == expected
