@@ -19,13 +19,13 @@ from balancer.config.hints.file_names import is_file_name
 from balancer.config.hints.look_alikes import in_value
 from balancer.config.hints.nginx_haproxy_hints import LOCAL_CERTIFICATE, key_here, key_in_section
 from balancer.config.model.config import SCHEME
-from balancer.config.own_member import ANY_MACHINE, Machine, complete_member
 from balancer.config.reading.files import Reader, Texts, nothing_found
 from balancer.config.reading.include import include
 from balancer.config.reading.listener_routes import assign_routes, collect_routes
 from balancer.config.reading.misindented_sections import correct_indentation
 from balancer.config.reading.misplaced_keys import right_place, section_of
 from balancer.config.reading.name_forms import unify_names
+from balancer.config.reading.own_member import ANY_MACHINE, Machine, complete_member
 from balancer.config.reading.shorthands import drop_extensions
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.reading.spellings import respell

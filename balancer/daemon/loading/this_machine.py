@@ -1,4 +1,4 @@
-"""Answers the questions of config/own_member.py about this machine. It may block for DNS, and sends nothing else."""
+"""Answers the questions of config/reading/own_member.py about this machine. It may block for DNS, and sends nothing else."""
 
 import os
 import socket
@@ -7,9 +7,9 @@ from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
-from balancer.config.own_member import Route
-lazy from balancer.cluster.member.bootstrap import origin_in
-lazy from balancer.daemon.saved_state import state_folder
+from balancer.cluster.member.bootstrap import origin_in
+from balancer.config.reading.own_member import Route
+from balancer.daemon.saved_state import state_folder
 
 _ANY_PORT = 9  # a UDP socket needs one to choose a route
 

@@ -170,7 +170,7 @@ def test_an_empty_section_is_refused_too() -> None:
         ("coordination", '{etcd: {endpoints: ["10.0.0.9:2379"]}}', "write, for example, http://10.0.0.9:2379"),
         ("coordination", '{etcd: {endpoints: ["http://10.0.0.9"]}}', "has no port"),
         ("coordination", "{embedded: {name: n1, members: {n1: x}, data_dir: d}}", "port"),
-        ("coordination", '{embedded: {name: n1, members: ["a:1"], data_dir: d}}', "write, for example, members: {n1: "),
+        ("coordination", '{embedded: {name: n1, members: "a:1", data_dir: d}}', "write [a:1]"),
         ("coordination", "{}", "is empty; write embedded"),
         ("watch", "enabled", "write true"),
     ],

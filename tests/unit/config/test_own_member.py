@@ -9,7 +9,7 @@ import pytest
 from balancer.config.diff import difference
 from balancer.config.load import load
 from balancer.config.model import Bind, Config, EmbeddedCluster
-from balancer.config.own_member import Machine, Route
+from balancer.config.reading.own_member import Machine, Route
 from balancer.daemon.loading.this_machine import ThisMachine
 from balancer.errors import ConfigError
 
