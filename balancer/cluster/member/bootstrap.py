@@ -40,8 +40,8 @@ BACKUP = "backup"
 """If a member founds a cluster from a backup, this file is its copy of the backup (restored_start.py)."""
 _TEMPORARY = "origin.new"
 # A data directory with only these entries counts as empty. A crash can leave `origin.new` or a backup without an
-# origin. The file system creates `lost+found`.
-_NO_DATA = {_TEMPORARY, BACKUP, "lost+found"}
+# origin. The file system creates `lost+found`, and the supervisor `address`.
+_NO_DATA = {_TEMPORARY, BACKUP, "lost+found", "address"}
 _MAGIC = b"BLNCRORG1\n"
 _DIGEST = 16
 _PAUSE_FIRST, _PAUSE_MAX = 0.1, 1.0  # seconds between two rounds of questions

@@ -33,7 +33,7 @@ class Machine(Protocol):
         """Return None if the host has no address, or the network is down."""
 
     def saved_address(self, data_dir: str) -> str | None:
-        """Return the address with which the member in `data_dir` has begun."""
+        """Return the address with which the member in `data_dir` has last served."""
 
 
 class _AnyMachine:

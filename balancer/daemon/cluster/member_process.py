@@ -13,7 +13,7 @@ from balancer.cluster.api.admin_token import digest_of
 from balancer.cluster.storage.errors import EXIT_REMOVED, EXIT_SUSPECT
 from balancer.config.model import Config, EmbeddedCluster, Log
 from balancer.config.schema.addresses import backend_address
-from balancer.daemon.cluster import early_member
+from balancer.daemon.cluster import early_member, own_address
 from balancer.daemon.cluster.early_member import EarlyMember, spawn
 from balancer.daemon.cluster.member_connections import MemberConnections
 from balancer.daemon.cluster.member_messages import (
@@ -344,4 +344,5 @@ def member_of(config: Config, counted: Aggregate, opened: Opened, *, bind: bool 
 
 def _save_for_next_start(config: Config, opened: Opened, orders: MemberStart) -> None:
     early_member.save(config, opened.source, orders)
+    own_address.save(orders.cluster)
     opened.state.member_data_dir.save(f"{orders.cluster.data_dir}\n".encode())

@@ -1,4 +1,4 @@
-"""Answers the questions of config/reading/own_member.py about this machine. It may block for DNS, and sends nothing else."""
+"""Answers the questions of own_member.py about this machine. It may block for DNS, and sends nothing else."""
 
 import os
 import socket
@@ -7,9 +7,9 @@ from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
-from balancer.cluster.member.bootstrap import origin_in
 from balancer.config.reading.own_member import Route
-from balancer.daemon.saved_state import state_folder
+from balancer.daemon.cluster import own_address
+from balancer.daemon.saved_state.state_base import base_folder
 
 _ANY_PORT = 9  # a UDP socket needs one to choose a route
 
@@ -20,7 +20,7 @@ class ThisMachine:
 
     def data_dir(self, *, changes_user: bool) -> str:
         """A daemon that root has started gets the same answer after it has changed its user."""
-        state = state_folder.base_folder(self._environ, 0 if changes_user else os.geteuid())
+        state = base_folder(self._environ, 0 if changes_user else os.geteuid())
         return str(state / "member")
 
     def is_called(self, host: str) -> bool:
@@ -49,10 +49,7 @@ class ThisMachine:
         return max(routes, key=lambda route: route.is_local, default=None)
 
     def saved_address(self, data_dir: str) -> str | None:
-        origin = origin_in(data_dir)
-        if origin is None:
-            return None
-        return next((member.address for member in origin.members if member.uuid == origin.uuid), None)
+        return own_address.load(data_dir)
 
 
 def _route(family: socket.AddressFamily, ip: str) -> Route:

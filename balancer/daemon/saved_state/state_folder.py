@@ -19,13 +19,13 @@ from balancer.daemon.saved_state import earlier_files, given_path, old_formats, 
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
 from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.saved_state.site_mark import SiteMark, site_of
+from balancer.daemon.saved_state.state_base import SYSTEM, base_folder
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.ticks import sleep_about
 
 log = get_logger()
 
-SYSTEM = Path("/var/lib/balancer-state")  # /var/lib/balancer is the usual `data_dir` of a member
 _SAVE_AGAIN_AFTER = 5.0  # seconds; whoever repairs a disk often reboots next
 NEIGHBOURS_MAX = 1000  # a huge folder must not delay the start
 _UNREAD_REMEDY = "give it to the daemon's user alone, or delete it; then run `balancer upgrade`"
@@ -55,18 +55,6 @@ def warn_of_hidden_link(config_path: str, environ: Mapping[str, str]) -> None:
             problem=f"deployments, drains and sessions are saved for {path}; a start in another release is refused",
             remedy=f"use `{command}`; to keep the present state, restart so before the link changes",
         )
-
-
-def base_folder(environ: Mapping[str, str], uid: int) -> Path:
-    of_systemd = [Path(each) for each in environ.get("STATE_DIRECTORY", "").split(":") if os.path.isabs(each)]
-    if of_systemd:
-        return next((each for each in of_systemd if each.name == SYSTEM.name), of_systemd[0])
-    if uid == 0:
-        return SYSTEM
-    if os.path.isabs(environ.get("XDG_STATE_HOME", "")):
-        return Path(environ["XDG_STATE_HOME"], "balancer")
-    home = environ.get("HOME") or os.path.expanduser("~")
-    return Path(home, ".local/state/balancer") if os.path.isabs(home) else SYSTEM
 
 
 class StateFolder:

@@ -3,6 +3,7 @@
 import os
 import socket
 from collections.abc import Mapping
+from pathlib import Path
 
 import pytest
 
@@ -10,6 +11,7 @@ from balancer.config.diff import difference
 from balancer.config.load import load
 from balancer.config.model import Bind, Config, EmbeddedCluster
 from balancer.config.reading.own_member import Machine, Route
+from balancer.daemon.cluster import own_address
 from balancer.daemon.loading.this_machine import ThisMachine
 from balancer.errors import ConfigError
 
@@ -144,3 +146,10 @@ def test_the_default_data_directory(
 ) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: uid)
     assert ThisMachine(environ).data_dir(changes_user=changes_user) == expected
+
+
+def test_the_saved_address_is_found_again_unless_it_is_damaged(tmp_path: Path) -> None:
+    own_address.save(member_of(f"{NAMES}, data_dir: {tmp_path}", FakeMachine("10.0.0.2")))
+    assert ThisMachine({}).saved_address(str(tmp_path)) == "lb2.example:7001"
+    (tmp_path / "address").write_bytes(b"\0\0")
+    assert ThisMachine({}).saved_address(str(tmp_path)) is None
