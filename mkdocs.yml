@@ -41,6 +41,8 @@ nav:
       - how-to/containers.md
       - how-to/kubernetes.md
       - how-to/running-a-cluster.md
+      - how-to/manual-cluster.md
+      - how-to/sharing-an-etcd.md
       - how-to/python-locks.md
       - how-to/etcd-and-zookeeper-programs.md
       - how-to/patroni.md

@@ -107,7 +107,7 @@ class Moving(Three):
 @pytest.mark.full
 @pytest.mark.timeout(900)
 def test_daemons_become_an_encrypted_cluster_under_load(tmp_path: Path) -> None:
-    """The two rounds of docs/how-to/running-a-cluster.md: first both forms of connections, then only encrypted ones."""
+    """The two rounds of docs/how-to/manual-cluster.md: first both forms of connections, then only encrypted ones."""
     with Moving(tmp_path) as three:
         assert three.serving(), three.said()
         ports, tls = three.clients.values(), Tls(**certificates())

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.real_part("curl")
 
 def commands(project: Path) -> list[str]:
     """Return the shell commands in the section of the documentation about TLS."""
-    page = (project / "docs/how-to/running-a-cluster.md").read_text(encoding="utf-8")
+    page = (project / "docs/how-to/manual-cluster.md").read_text(encoding="utf-8")
     section = page.partition("\n## Encrypting a cluster\n")[2].partition("\n## ")[0]
     return re.findall(r"^```sh\n(.*?)^```", section, re.DOTALL | re.MULTILINE)
 

@@ -83,7 +83,7 @@ def test_calls_without_permission_or_with_a_wrong_password_are_refused(etcd: Etc
 
 def add_user(etcd: Etcd, project: Path, secret: Path) -> None:
     """Add a user with the documented commands."""
-    text = (project / "docs/how-to/running-a-cluster.md").read_text(encoding="utf-8")
+    text = (project / "docs/how-to/sharing-an-etcd.md").read_text(encoding="utf-8")
     commands = text.partition("user with the rights that the balancer needs")[2].partition("```sh\n")[2]
     script = commands.partition("```")[0].replace("/etc/balancer/etcd.secret", str(secret))
     access = {

@@ -108,7 +108,7 @@ def test_the_balancer_needs_no_extra_settings_for_a_cluster_with_users_and_tls(
 def test_a_balancer_without_a_member_can_log_in_to_the_cluster_as_to_an_etcd(
     cluster: Guarded, origins: dict[str, str], tmp_path: Path
 ) -> None:
-    """Its user has the rights that docs/how-to/running-a-cluster.md recommends."""
+    """Its user has the rights that docs/how-to/sharing-an-etcd.md recommends."""
     key, end = (b64encode(text).decode() for text in prefix_range("/services/"))
     role = {"name": "lb", "perm": {"permType": "READ", "key": key, "range_end": end}}
     assert "error" not in cluster.ask("/v3/auth/role/grant", role, token=cluster.token())

@@ -1,4 +1,4 @@
-"""The steps of docs/how-to/running-a-cluster.md from the embedded cluster to a real etcd, and back."""
+"""The steps of docs/how-to/sharing-an-etcd.md from the embedded cluster to a real etcd, and back."""
 
 import subprocess
 import sys
@@ -16,12 +16,12 @@ from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.ports import free_ports
 
-MANUAL = Path(__file__).parents[3] / "docs/how-to/running-a-cluster.md"
+MANUAL = Path(__file__).parents[3] / "docs/how-to/sharing-an-etcd.md"
 LEASED = "bGVhc2Vk"
 
 
 def copy_keys(source: int, target: int) -> None:
-    section = MANUAL.read_text().partition("### Moving to an etcd")[2]
+    section = MANUAL.read_text().partition("## Moving to an etcd")[2]
     program = textwrap.dedent(section.partition("```python\n")[2].partition("```")[0])
     urls = [f"http://127.0.0.1:{port}" for port in (source, target)]
     subprocess.run([sys.executable, "-c", program, *urls], check=True)

@@ -1,4 +1,4 @@
-"""All members of a cluster are replaced by the steps of docs/how-to/running-a-cluster.md, while clients write and
+"""All members of a cluster are replaced by the steps of docs/how-to/manual-cluster.md, while clients write and
 lock.
 """
 

@@ -1,4 +1,4 @@
-"""The steps of the operator, as docs/how-to/running-a-cluster.md describes them, and what the manual promises about
+"""The steps of the operator, as docs/how-to/manual-cluster.md describes them, and what the manual promises about
 them.
 
 The operator goes on only after the answers that the manual names. Each wait names what it waits for, and the history
