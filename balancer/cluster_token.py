@@ -1,7 +1,7 @@
 """The cluster token: reads its file, derives one key for each purpose, and encrypts stored values.
 
 Keys come from HKDF-SHA256 (RFC 5869), so no key reveals the token or another key. During a rotation, the file has two
-tokens. The first one signs and encrypts, and both are accepted.
+tokens. Both are accepted, and the first one of a `ClusterToken` signs and encrypts.
 
 `cryptography` is imported at the first use, because it takes 18 MB in a daemon that may have no token.
 """
@@ -18,6 +18,8 @@ from balancer.text_encoding import EncodingError, decoded_lines
 
 LENGTH_MIN: Final = 32
 """Characters. Whoever reaches a member can test guesses offline, so a token must be random, not a password."""
+PREFIX: Final = "balancer-cluster-"
+"""Commands recognize a generated token by this, so that they never send it in place of an admin token."""
 _DISTINCT_MIN: Final = 8
 _FILE_MAX: Final = 4096
 _NONCE_SIZE: Final = 12
@@ -53,6 +55,16 @@ class Unsealed(NamedTuple):
     is_stale: bool
 
 
+class CaKey(msgspec.Struct, frozen=True):
+    """All that a member process gets of a token."""
+
+    fingerprint: str
+    seed: bytes
+
+    def __repr__(self) -> str:
+        return f"<CaKey of {self.fingerprint}>"
+
+
 class ClusterToken(msgspec.Struct, frozen=True):
     tokens: tuple[str, ...]
 
@@ -71,6 +83,14 @@ class ClusterToken(msgspec.Struct, frozen=True):
     def fingerprints(self) -> tuple[str, ...]:
         """Public names of the tokens, for messages and comparisons."""
         return tuple(key[:4].hex() for key in self.keys(Purpose.FINGERPRINT))
+
+    @property
+    def admin_tokens(self) -> tuple[str, ...]:
+        return tuple(key.hex() for key in self.keys(Purpose.ADMIN))
+
+    @property
+    def ca_keys(self) -> tuple[CaKey, ...]:
+        return tuple(map(CaKey, self.fingerprints, self.keys(Purpose.CA), strict=True))
 
     def seal(self, purpose: Purpose, name: str, value: bytes) -> bytes:
         """Encrypt `value` with AES-256-GCM. The result opens only under the same `name`, such as its key in a store."""
@@ -96,7 +116,7 @@ class ClusterToken(msgspec.Struct, frozen=True):
 
 
 def new_token() -> str:
-    return secrets.token_hex(32)
+    return PREFIX + secrets.token_hex(32)
 
 
 def read_token(path: str) -> ClusterToken:
@@ -135,6 +155,7 @@ def parse_token(content: bytes, path: str) -> ClusterToken:
 def _fault_of(token: str) -> str:
     if not re.fullmatch(r"[!-~]+", token):
         return "has spaces, or characters outside ASCII"
+    token = token.removeprefix(PREFIX)
     if len(token) < LENGTH_MIN:
         return f"has {len(token)} characters, but needs at least {LENGTH_MIN}"
     if len(set(token)) < _DISTINCT_MIN:

@@ -51,16 +51,23 @@ class TrustedRequest(Request, frozen=True):
 class Tokens(NamedTuple):
     """`full` and `read` are written in files. Without `full`, every caller may read, and `generated` allows the rest.
 
-    Only `full` signs for the cluster, because each balancer generates another token.
+    Only `full` signs for the cluster, because each balancer generates another token. `others` are accepted like
+    `full`: they come from the cluster token.
     """
 
     full: str | None = None
     read: str | None = None
     generated: str | None = None
+    others: tuple[str, ...] = ()
+
+    @property
+    def accepted(self) -> tuple[str, ...]:
+        return (self.full, *self.others) if self.full else self.others
 
     def access(self, authorization: str) -> Access:
         scheme, _, given = authorization.partition(" ")
-        for token, access in ((self.full or self.generated, Access.FULL), (self.read, Access.READ)):
+        controlling = [(token, Access.FULL) for token in (self.full or self.generated, *self.others)]
+        for token, access in (*controlling, (self.read, Access.READ)):
             if token and hmac.compare_digest(given.strip().encode(), token.encode()) and scheme.lower() == "bearer":
                 return access
         return Access.READ if self.full is None else Access.NONE

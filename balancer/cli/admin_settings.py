@@ -22,6 +22,7 @@ class AdminSettings(NamedTuple):
     runtime_dir: str = ""
     url: str = ""
     token_files: tuple[str, ...] = ()
+    cluster_token: str = ""
 
 
 def admin_settings(content: bytes, path: str, environ: Mapping[str, str]) -> AdminSettings:
@@ -36,7 +37,14 @@ def admin_settings(content: bytes, path: str, environ: Mapping[str, str]) -> Adm
     values = _Values(os.path.dirname(os.path.abspath(path)), environ)
     admin = child(document.root, "admin")
     token_files = (values.path(admin, key) for key in ("token_file", "read_token_file"))
-    return AdminSettings(values.path(document.root, "runtime_dir"), values.url(admin), (*filter(None, token_files),))
+    coordination = child(document.root, "coordination")
+    cluster = child(coordination, "embedded") or child(coordination, "etcd")
+    return AdminSettings(
+        values.path(document.root, "runtime_dir"),
+        values.url(admin),
+        (*filter(None, token_files),),
+        "" if child(admin, "token_file") is not None else values.path(cluster, "token_file"),
+    )
 
 
 class _Values(NamedTuple):

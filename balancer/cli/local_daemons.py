@@ -22,6 +22,7 @@ import msgspec
 from balancer.cli.config_argument import DEFAULT_FILE
 from balancer.cli.daemon_processes import started_in
 from balancer.cli.socket_owners import files_of_owners, listening_accounts
+from balancer.cluster_token import parse_token
 from balancer.config.reading.files import BYTES_MAX
 from balancer.daemon.privileges.daemon_record import DaemonRecord
 from balancer.daemon.privileges.runtime_dir import (
@@ -58,6 +59,7 @@ class Directories(NamedTuple):
 class WrittenToken(NamedTuple):
     value: str
     accounts: frozenset[int]  # those that may have opened the daemon's admin address
+    newer: str = ""  # during a rotation of the cluster token; the daemon may need a moment to accept it
 
     def may_go_to(self, connection: Connection) -> bool:
         """Another account may listen at the address while the daemon is down, or at [::1] for `localhost`."""
@@ -167,6 +169,12 @@ class LocalDaemons:
         for daemon in chain(self._running(), self._listening_at(urls)):
             if by_loopback(daemon.record.url) not in urls or not is_local(daemon.record.url):
                 continue
+            if daemon.record.cluster_token:
+                with suppress(OSError, ValueError):
+                    content, owner = read_regular_file(os.path.realpath(daemon.record.cluster_token))
+                    if daemon.author in (0, self._uid, owner):
+                        derived = parse_token(content, "").admin_tokens
+                        return WrittenToken(derived[-1], self._accounts_of(daemon), newer=derived[0])
             for path in daemon.record.token_files:
                 with suppress(OSError, ValueError, EncodingError):  # the command then asks for --token-file
                     content, owner = read_regular_file(os.path.realpath(path))
@@ -251,7 +259,11 @@ class LocalDaemons:
         with suppress(OSError):
             settings, author = self._settings_in(path)
             if settings.url:
-                yield _Daemon(folder, DaemonRecord(settings.url, path, settings.token_files), author)
+                yield _Daemon(
+                    folder,
+                    DaemonRecord(settings.url, path, settings.token_files, cluster_token=settings.cluster_token),
+                    author,
+                )
 
     def _settings_in(self, path: str) -> tuple[AdminSettings, int]:
         content, author = read_regular_file(os.path.realpath(path), BYTES_MAX)

@@ -18,9 +18,10 @@ from balancer.admin.authors import Author
 from balancer.cli.generated_token import Lookup, look_up
 from balancer.cli.local_daemons import Intent, LocalDaemons, NoDaemonError, WrittenToken
 from balancer.errors import BalancerError
+from balancer.text_encoding import EncodingError, decoded
 from balancer.transport.api.blocking_client import Connection
 from balancer.transport.api.http_client import ExchangeError, HttpClientError, Response
-lazy from balancer.text_encoding import EncodingError, decoded
+lazy from balancer.cluster_token import PREFIX, TokenError, parse_token
 
 REFUSED = click.ClickException.exit_code
 NOT_REACHED = 2
@@ -113,8 +114,9 @@ class RunningDaemon:
         answer = self.ask("/api/v1/status", good=(200, 401))  # only a daemon with a written token refuses this
         if answer.status == 401 and not self._obstacle:
             raise RefusedError(f"{self.url} has its token in `admin.token_file`. {_WHEN_FOUND}")
+        self._find_token()  # that of a cluster token works at all balancers
         if self._written is not None:
-            return self._written.value
+            return self._written.newer or self._written.value
         try:
             with closing(Connection(self.url, _TIMEOUT)) as connection:
                 lookup = look_up(connection)
@@ -283,8 +285,10 @@ def _token_of(file: Path | None) -> str | None:
     if file is None:
         return None
     try:
-        return decoded(file.read_bytes()).strip()
-    except (OSError, EncodingError) as error:
+        content = file.read_bytes()
+        text = decoded(content).strip()
+        return parse_token(content, str(file)).admin_tokens[-1] if PREFIX in text else text
+    except (OSError, EncodingError, TokenError) as error:
         raise NoDaemonError(f"cannot read the token file {file}: {error}") from None
 
 

@@ -22,6 +22,7 @@ class Program(msgspec.Struct, frozen=True):
     etcdserver: str = ""
     balancer: str = ""
     engine: str = "raft"  # an etcd names no engine
+    trust: str = ""  # "token" if the member has a cluster token
 
 
 class Outdated(NamedTuple):

@@ -132,6 +132,7 @@ class Components:
             from balancer.daemon.cluster.member_upgrade import MemberUpgrade  # now, before its file can be replaced
 
             self.member_upgrade = MemberUpgrade(self.member)
+            self.member.follow_token(self.cluster_token)
         self._found = FoundBackends(counted)
         self.history = History(self._state.history)
         coordination = self.coordination = join(
@@ -141,6 +142,7 @@ class Components:
             folder,
             self._found,
             history=self.history,
+            token=self.cluster_token,
         )
         self._live = AppliedLiveChanges(
             self._state.live_changes,
@@ -220,7 +222,8 @@ class Components:
     def _connect_coordination(self, session_secret: SessionSecret) -> None:
         if self.coordination is not None:
             self.coordination.connect(self.reloader.reapply, session_secret)
-            self.coordination.changes.connect(self._live, self.reloader.update_pools, lambda: self.tokens.current())
+            self.coordination.changes.connect(self._live, self.reloader.update_pools, lambda: self.tokens.signers())
+            self.coordination.rotation.connect(lambda: self.tokens.signers())
             self.coordination.limits.connect(self.memory, self.workers)
             self.coordination.purges.connect(self.workers.cache)
 
@@ -275,7 +278,7 @@ class Components:
     def _make_admin(self, opened: Opened) -> None:
         self._missing = MissingParts(self.config, opened.files)
         generated = None if self.config.admin.token_file else GeneratedToken(opened.state.generated_token)
-        self.tokens = TokenFiles(self.config.admin, opened.tokens, generated)
+        self.tokens = TokenFiles(self.config.admin, opened.tokens, generated, self.cluster_token)
         self.stored_deployments = self._make_stored_deployments()
         if (stored := self.stored_deployments) is not None:
             self.operator.has_cluster_deployment = lambda pool: bool(stored.stored_addresses(pool))
@@ -291,6 +294,8 @@ class Components:
             further_problems=(
                 self._live.problems,
                 self._missing.problems,
+                self.cluster_token.problems,
+                list if self.coordination is None else self.coordination.rotation.problems,
                 list if self._shared is None else self._shared.follower.problems,
                 partial(port_problems, self.config, opened.admin),
                 self.providers.problems,
@@ -335,7 +340,7 @@ class Components:
             stored=self.stored_deployments,
         )
         if relay is not None:
-            relay.connect(self._deployments.obey, self.tokens.current)
+            relay.connect(self._deployments.obey, self.tokens.signers)
         further |= self._deployments.paths | self._notifier.paths
         further |= process_paths(lambda: self.config, lambda: self.view.draining)
         further |= self._own_report.paths | history_paths(self.history, self.coordination)
@@ -366,7 +371,7 @@ class Components:
             names=self._names,
             health=self.health,
             state=self._state,
-            tokens=self.tokens.current,
+            tokens=self.tokens.signers,
         )
 
     def _make_shared_config(self, opened: Opened) -> SharedConfigRequests | None:
@@ -385,12 +390,12 @@ class Components:
             live=self._live,
             deployments=self.stored_deployments,
             lost_pools=LostPools(self.health, self.standings),
-            tokens=self.tokens.current,
+            tokens=self.tokens.signers,
             counted=self._counted,
             is_fresh_start=not opened.runtime.inherited,
         )
         self.reloader.shared = follower.wanted
-        return SharedConfigRequests(self.coordination, follower, self.tokens.current)
+        return SharedConfigRequests(self.coordination, follower, self.tokens.signers)
 
     async def _member_state(self, request: Request) -> Response:
         member = self.member_upgrade

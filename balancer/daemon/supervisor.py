@@ -169,7 +169,7 @@ class Supervisor:
         self._keeper.own_sockets()
         for listening in self._admin_bindings.of_slot(0):
             await self._admin.start(listening)
-        tell_commands(self._runtime, self._admin_url, self._config_path, self._config.admin, self._state_folder.path)
+        tell_commands(self._runtime, self._admin_url, self._config_path, self._config, self._state_folder.path)
         self._is_sole_daemon.set()
 
     def _enter(self, phase: Phase) -> None:

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from balancer.admin.deployments import Relayed
+from balancer.admin.tokens import Tokens
 from balancer.cli.deploy.run import Run
 from balancer.cli.deploy.target import Target
 from balancer.cluster.store.errors import Code, CoordinationError
@@ -240,9 +241,9 @@ def test_an_invalid_result_is_a_problem_until_the_command_is_repeated(fleet: Fle
 def test_a_restored_backup_does_not_bring_an_older_deployment_back(fleet: Fleet) -> None:
     with fleet.machine("n1") as first:
         run, store = first.virtual.run, first.virtual.components.coordination.deployments
-        backup = store.verified(TOKEN)[0]["app"]
+        backup = store.verified(Tokens(TOKEN))[0]["app"]
         assert first.deploy(RED) == 0
-        run(store.update("app", TOKEN, lambda _: backup))
+        run(store.update("app", Tokens(TOKEN), lambda _: backup))
         assert (first.problems(), first.addresses()) == ([], [RED])
     assert at_new_machine(fleet) == [RED]
 

@@ -666,6 +666,18 @@ FILE_NOT_SENT = _kind(
     "A file exists, but the balancer may not read or send it. Or the folder of a `files` route is missing.",
     "Correct the file, its folder or their permissions, or the settings of its route.",
 )
+TOKEN_DIFFERS = _kind(
+    "token_differs",
+    "cluster",
+    "A running balancer has another cluster token than this one, or none.",
+    "Give all balancers the same `token_file`.",
+)
+TOKEN_ROTATION = _kind(
+    "token_rotation",
+    "cluster",
+    "`token_file` has two tokens, or the stored values are still moving to its token. The text names the next step.",
+    "Run `balancer cluster token FILE --finish`, and copy the file to all machines.",
+)
 MEMBER_LOST = _kind(
     "member_lost",
     "cluster",

@@ -192,13 +192,17 @@ def make_members(files: CertificateFiles, config: Config) -> None:
     click.echo("\n".join(("", *_instructions(files, cluster, config.user))))
 
 
+def check_client_name(name: str, parameter: str) -> None:
+    if not 0 < len(name) <= COMMON_NAME_MAX or not name.isprintable() or name[0] in ".-":
+        raise click.BadParameter(
+            f"{name!r} cannot be the name of a client; write 1 to {COMMON_NAME_MAX} characters, such as deploy",
+            param_hint=parameter,
+        )
+
+
 def make_clients(files: CertificateFiles, names: Sequence[str], config: Config) -> None:
     for name in names:
-        if not 0 < len(name) <= COMMON_NAME_MAX or not name.isprintable() or name[0] in ".-":
-            raise click.BadParameter(
-                f"{name!r} cannot be the name of a client; write 1 to {COMMON_NAME_MAX} characters, such as deploy",
-                param_hint="--client",
-            )
+        check_client_name(name, "--client")
         if name == CA or name in _cluster(config).members:
             owner = "the authority" if name == CA else "a member"
             raise click.BadParameter(f"{name} is the name of {owner}; choose another one", param_hint="--client")

@@ -20,6 +20,7 @@ _COMMANDS: Final = {
     "register": "balancer.cli.cluster.register",
     "kv": "balancer.cli.cluster.kv",
     "snapshot": "balancer.cli.cluster.snapshot",
+    "credentials": "balancer.cli.cluster.credentials",
     "certificates": "balancer.cli.cluster.certificates",
     "user": "balancer.cli.cluster.users",
     "role": "balancer.cli.cluster.roles",

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from msgspec.structs import replace
+
 from balancer.client import etcd_versions
 from balancer.client.etcd_versions import Program
 from balancer.client.members import ServerStatus
@@ -89,6 +91,14 @@ def local_only(found: Sequence[ServerStatus], members: Iterable[Member]) -> list
     """Return the members that were not asked, because they have published no client address."""
     answered = _answers(found)
     return [member for member in members if member.ID not in answered and member.name and not member.clientURLs]
+
+
+def as_reachable(found: Iterable[ServerStatus], members: Sequence[Member]) -> list[Member]:
+    """A member with a cluster token needs TLS only from other machines. Without it, the others cannot be asked."""
+    plain = {number for number, (url, _) in _answers(found).items() if url.startswith("http:")}
+    if any(member.ID in plain and url.startswith("https:") for member in members for url in member.clientURLs):
+        return [replace(member, clientURLs=()) for member in members]
+    return list(members)
 
 
 def outdated(programs: Mapping[str, Program]) -> list[str]:

@@ -94,8 +94,14 @@ async def add(client: Coordination, peer_urls: tuple[str, ...], voter: bool) -> 
 async def remove(client: Coordination, member: str) -> None:
     """Remove MEMBER from the cluster permanently. It can return only as a new member, with an empty data directory."""
     found = await _find(client, member)
+    programs = await client.programs()  # first, because a removed member ends
     left = await client.remove_member(found.ID)
     click.echo(f"member {named(found)} was removed; {len(left.members)} left")
+    if any(program.trust == "token" for program in programs.values()):
+        click.echo(
+            "Its machine still has the cluster token, and can join again. To lock it out, rotate the token: "
+            "balancer cluster token FILE --rotate"
+        )
 
 
 @members.command("promote")

@@ -11,6 +11,7 @@ from rich.table import Table
 
 from balancer.cli.cluster.client import NOT_REACHED, REFUSED, in_words, with_client
 from balancer.cli.cluster.member_health import (
+    as_reachable,
     local_only,
     outdated,
     problems,
@@ -162,8 +163,8 @@ async def examine(client: Coordination, *, accepts_learners: bool = False) -> Fi
     trouble = trouble or await _write_failure(client)
     if not trouble and any(one.status is not None and not one.status.leader for one in found):
         found = await client.status()  # again, because the members have elected a leader since their first answers
-    members = await _published(client, found, members)
-    known = members or await _last_known(client)
+    members = as_reachable(found, await _published(client, found, members))
+    known = members or as_reachable(found, await _last_known(client))
     found += await client.status_at(unasked(found, known))
     trouble = _without_room(found) or trouble
     local = {member.ID: member.name for member in local_only(found, known)}

@@ -12,10 +12,12 @@ class AdminToken:
 
     def __init__(self) -> None:
         self.digest = b""
+        self.others: tuple[bytes, ...] = ()  # the digests of the admin tokens that the cluster token gives
+        self.has_cluster_token = False
         self.admin_url: str | None = None
 
     def matches(self, given: str) -> bool:
-        return bool(given) and compare_digest(digest_of(given), self.digest)
+        return bool(given) and any(compare_digest(digest_of(given), each) for each in (self.digest, *self.others))
 
 
 def digest_of(token: str) -> bytes:

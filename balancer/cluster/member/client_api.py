@@ -5,10 +5,13 @@ This module logs refused clients.
 
 import asyncio
 import socket
+import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial
 from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from balancer.clock import monotonic
 from balancer.cluster.api.dispatcher import Dispatcher
@@ -19,10 +22,11 @@ from balancer.config.model import Bind, ClusterTls, ZooKeeper
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
+from balancer.transport.api.connection_names import plain_ip
 from balancer.transport.api.http_server import HttpServer
 from balancer.transport.api.tls_server import ServerTls
 from balancer.transport.sockets.listening import url
-from balancer.transport.tls.member_tls import MemberTls
+from balancer.transport.tls.token_tls import PeerTls, TokenTls
 
 if TYPE_CHECKING:
     from balancer.cluster.api.grpc.server import GrpcApi
@@ -46,12 +50,12 @@ election, and are loaded before an upgrade can replace their files.
 class ClientApi:
     """Serves clients at the listening socket `sock`, from `start` until `close`.
 
-    `contexts` are made from the files in `tls`. `contexts` and `tls` are None for an API without TLS. `insecure` means
-    that clients on other machines need no credential.
+    `contexts` come from the files in `tls`, from the cluster token, or from both. `insecure` means that clients on
+    other machines need no credential. With only a token, clients on this machine need no TLS.
     """
 
     def __init__(
-        self, sock: socket.socket, tls: ClusterTls | None, contexts: MemberTls | None, *, insecure: bool = False
+        self, sock: socket.socket, tls: ClusterTls | None, contexts: PeerTls | None, *, insecure: bool = False
     ) -> None:
         self._sock = sock
         self._contexts = contexts
@@ -59,7 +63,12 @@ class ClientApi:
         self._server: HttpServer | None = None
         self._importing: asyncio.TimerHandle | None = None
         self._zookeeper: ZooKeeperPort | None = None
-        self.url = url_of(sock.getsockname()[:2], tls)
+        self._has_only_token = tls is None and contexts is not None
+        self._requires_tls = not insecure if tls is None else tls.required
+        host, port = sock.getsockname()[:2]
+        self.url = url_of((host, port), tls)
+        if self._has_only_token and self._requires_tls and not plain_ip(host).is_loopback:
+            self.url = url(Bind(host=host, port=port), tls=True)
 
     async def start(self, service: CoordinationService, hosts: frozenset[str], engine: EngineName) -> None:
         """Serve clients from now on. `hosts` are the host names with which clients may address this member."""
@@ -70,15 +79,19 @@ class ClientApi:
         self._importing = asyncio.get_running_loop().call_later(GRPC_AFTER, grpc)
         self._server = gateway.server(http2=lambda transport, client, tasks: grpc().open(transport, client, tasks))
         contexts = self._contexts
-        tls = None if contexts is None else ServerTls(contexts.for_clients, contexts.required, refused)
+        tls = None if contexts is None else self._server_tls(contexts.for_clients, refused)
         await self._server.start(self._sock, tls)
+
+    def _server_tls(self, context: Callable[[], ssl.SSLContext], refused: Callable[[str, str], None]) -> ServerTls:
+        opened = self._contexts.admit if isinstance(self._contexts, TokenTls) else None
+        return ServerTls(context, self._requires_tls, refused, except_local=self._has_only_token, opened=opened)
 
     async def start_zookeeper(self, service: CoordinationService, sock: socket.socket, settings: ZooKeeper) -> None:
         """Serve ZooKeeper's clients at `sock`, with the same certificates."""
         from balancer.cluster.api.zookeeper.port import ZooKeeperPort
 
         refused, contexts = log_refused(), self._contexts
-        tls = None if contexts is None else ServerTls(contexts.for_zookeeper, contexts.required, refused, not_tls=b"")
+        tls = None if contexts is None else replace(self._server_tls(contexts.for_zookeeper, refused), not_tls=b"")
         self._zookeeper = ZooKeeperPort(service, settings, refused)
         await self._zookeeper.start(sock, tls)
 

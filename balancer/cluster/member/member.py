@@ -51,11 +51,14 @@ from balancer.cluster.storage.wal_record import Identity
 from balancer.cluster.storage.wal_replay import Recovered
 from balancer.cluster.store.snapshot import Reader, View
 from balancer.cluster.store.state_machine import StateMachine
+from balancer.cluster_token import CaKey
 from balancer.config.model import ClusterTls, ZooKeeper
+from balancer.config.schema.addresses import backend_address
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.tls.key_pairs import UnusableFileError
 from balancer.transport.tls.member_tls import MemberTls
+from balancer.transport.tls.token_tls import PeerTls, TokenTls
 
 log = get_logger()
 
@@ -79,6 +82,7 @@ class MemberSettings:
     secret: bytes = b""
     secret_file: str | None = None
     tls: ClusterTls | None = None
+    has_token: bool = False  # the member then waits for `use_token`
     insecure: bool = False
     zookeeper: ZooKeeper | None = None
     hosts: frozenset[str] = frozenset()
@@ -128,7 +132,10 @@ class RunningMember:
         self._rng: Random = SystemRandom()
         self._peer_socket = peer
         self._peers: Peers | None = None
-        self._tls: MemberTls | None = None
+        self._tls: PeerTls | None = None
+        self._ca_keys: tuple[CaKey, ...] = ()
+        self._preferred_token = ""
+        self._has_keys = asyncio.Event()
         self.service: MemberService | None = None
         self.driver: Driver | None = None
         self.bootstrap: Bootstrap | None = None  # while the first start waits
@@ -151,14 +158,11 @@ class RunningMember:
                 raise self._removed()
             if origin.distrusted:
                 return _failed(f"{origin.distrusted}. {REJOIN}", EXIT_SUSPECT)
-            if self._settings.tls is None:
+            if self._settings.has_token and not await _unless(stop, asyncio.ensure_future(self._has_keys.wait())):
+                return 0
+            with contextlib.ExitStack() as following:
+                await self._start_tls(following)
                 return await self._run(origin, stop, ready)
-            self._tls = await asyncio.to_thread(MemberTls, self._settings.tls)
-            following = asyncio.ensure_future(self._tls.follow(_report_unused))
-            try:
-                return await self._run(origin, stop, ready)
-            finally:
-                following.cancel()
         except UnusableFileError as error:
             return _failed(f"coordination.embedded.tls: {error}", EXIT_TRANSIENT)  # an operator may correct the file
         except (StorageError, StartRefusedError, RemovedError) as error:
@@ -167,6 +171,31 @@ class RunningMember:
             return _failed(error, EXIT_TRANSIENT)
         except (SafetyBrokenError, RestoreError) as error:
             return _failed(f"{error}. {REJOIN}", EXIT_SUSPECT)
+
+    def use_token(self, keys: tuple[CaKey, ...], preferred: str = "") -> None:
+        """Set the keys of the cluster token, at the start and when its file changes. See `TokenTls`."""
+        self._ca_keys, self._preferred_token = keys, preferred
+        self._has_keys.set()
+        self.admin_token.has_cluster_token = True
+        if isinstance(self._tls, TokenTls):
+            self._tls.use(keys)
+            self._tls.preferred = preferred
+
+    async def _start_tls(self, following: contextlib.ExitStack) -> None:
+        settings = self._settings
+        of_files = None
+        if settings.tls is not None:
+            of_files = self._tls = await asyncio.to_thread(MemberTls, settings.tls)
+            following.callback(asyncio.ensure_future(of_files.follow(_report_unused)).cancel)
+        if settings.has_token:
+            # While members move to the token, those without it connect as before.
+            required = not settings.secret if of_files is None else of_files.required
+            own_host, _ = backend_address(settings.members[settings.name])
+            names = (own_host, self._client.getsockname()[0], *sorted(settings.hosts))
+            hosts = [name.removesuffix(".") for name in names if name.isascii()]
+            self._tls = await asyncio.to_thread(TokenTls, self._ca_keys, hosts, of_files, required=required)
+            self.use_token(self._ca_keys, self._preferred_token)
+            following.callback(asyncio.ensure_future(self._tls.follow()).cancel)
 
     async def _run(self, origin: Origin, stop: asyncio.Event, ready: Callable[[], None]) -> int:
         settings = self._settings

@@ -8,6 +8,7 @@ may have such certificates from the same authority, and could pose as members. S
 import ssl
 from typing import Final
 
+from balancer.transport.tls.token_tls import PeerTls, TokenTls
 from balancer.transport.tls.x509 import Certificate
 
 _UNKNOWN: Final = "was not signed by an authority in `ca`"
@@ -54,8 +55,20 @@ def is_alert(error: ssl.SSLError) -> bool:
     return "_ALERT_" in (error.reason or "")
 
 
-def explained(error: ssl.SSLError, other: str) -> str:
+def is_of_unknown_ca(error: ssl.SSLError) -> bool:
+    """Whether one of the two members does not trust the CA of the other."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return _VERIFY_CODES.get(error.verify_code) == _UNKNOWN
+    return (error.reason or "").endswith("_ALERT_UNKNOWN_CA")
+
+
+def explained(error: ssl.SSLError, other: str, tls: PeerTls | None = None) -> str:
     """Return why a TLS handshake failed. `other` is the name of the other member in this text."""
+    if isinstance(tls, TokenTls) and is_of_unknown_ca(error):
+        return (
+            f"{other} has another cluster token than this member, whose fingerprint is {tls.fingerprints}: give both "
+            "the same `token_file`"
+        )
     reason = error.reason or str(error)
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the certificate of {other} {_VERIFY_CODES.get(error.verify_code) or f'fails: {error.verify_message}'}"

@@ -20,6 +20,7 @@ from balancer.cluster.peers.frames import FRAME_MAX, FrameError, FrameReader, fr
 from balancer.cluster.peers.hello import HELLO_MAX, Channel, Handshake, HelloError, refusal
 from balancer.cluster.peers.peer_account import account_at
 from balancer.errors import BalancerError
+from balancer.transport.tls.token_tls import PeerTls, TokenTls
 from balancer.transport.tls.x509 import read_der
 
 _TLS: Final = b"\x16\x03"
@@ -106,6 +107,7 @@ class PeerConnection(asyncio.Protocol):
         self.made = False  # whether the transport exists
         self.address = ""
         self.resumed: Callable[[], None] | None = None
+        self.tls: PeerTls | None = None  # set before the transport is made
         self.bytes_in = 0
         self._opened = opened
         self._received = received
@@ -126,6 +128,8 @@ class PeerConnection(asyncio.Protocol):
             self._transport.abort()
             return
         self.handshake.channel = _channel_of(self._transport, accepted=not self.handshake.initiator)
+        if isinstance(self.tls, TokenTls) and self.tls.admit(self._transport):
+            self.handshake.rely_on_token()
         _tune(transport.get_extra_info("socket"), self.limits)
         self._transport.set_write_buffer_limits(high=self.limits.write)
         if self.handshake.initiator:
@@ -145,7 +149,7 @@ class PeerConnection(asyncio.Protocol):
                     self._shake(payload)
         except FrameError as error:
             if self.bytes_in == len(data) and data.startswith(_TLS):
-                self.end(End.BROKEN, "it uses TLS, but this member has no `tls` in its configuration")
+                self.end(End.BROKEN, "it uses TLS, but this member has no `token_file` or `tls` in its configuration")
             else:
                 self.end(End.BROKEN, str(error))
         except Exception:
@@ -159,7 +163,7 @@ class PeerConnection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
         if isinstance(exc, ssl.SSLError) and is_alert(exc) and not self.handshake.accepted:
-            self.end(End.REFUSED_BY_PEER, explained(exc, "the other member"))
+            self.end(End.REFUSED_BY_PEER, explained(exc, "the other member", self.tls))
         else:
             self.end(End.LOST, f"the connection broke: {exc}" if exc else "it hung up")
 

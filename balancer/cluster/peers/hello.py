@@ -158,7 +158,8 @@ class Handshake(msgspec.Struct):
 
     - `known` has the known members by node id.
     - `expected` is the member that we connect to. It is None for incoming connections, and if we only ask a question.
-    - `tls` means that this member can use TLS. `tls_required` means that it must use TLS.
+    - `tls` means that this member can use TLS. `tls_required` means that it must use TLS. `tls_key` is the key of the
+      configuration from which its TLS comes.
     - `needed_kind`: a peer whose program cannot apply entries of this `EntryKind` is refused.
     - The connection sets `channel` before the first message. The handshake sets `peer`, `purpose` and the two seals.
     """
@@ -172,6 +173,7 @@ class Handshake(msgspec.Struct):
     initiator: bool = False
     tls: bool = False
     tls_required: bool = False
+    tls_key: str = "tls"
     channel: Channel = Channel()
     needed_kind: int = BASE_KIND
     peer: PeerIdentity | None = None
@@ -203,6 +205,13 @@ class Handshake(msgspec.Struct):
             self.accepted = True
             return b""
         raise HelloError(f"unexpected {type(message).__name__}")
+
+    def rely_on_token(self) -> None:
+        """Call this first if TLS has shown that both members have the cluster token, which proves more than a secret
+        or a host. So the members can remove `peer_secret_file` one at a time.
+        """
+        self.secret = b""
+        self.channel = msgspec.structs.replace(self.channel, certificate=None)
 
     def is_early(self, reason: str) -> bool:
         """Whether this refusal is normal during a first start: one side does not belong to the cluster yet, but will.
@@ -276,7 +285,7 @@ class Handshake(msgspec.Struct):
         if hello.tls:
             return "both members can use TLS, but the connection is not encrypted"
         if self.tls_required:
-            return f"connections without TLS are refused: add `tls` to the configuration of {name}"
+            return f"connections without TLS are refused: add `{self.tls_key}` to the configuration of {name}"
         if not self.secret and not channel.local:
             return "a connection without TLS needs a peer_secret_file at both members"
         return ""

@@ -9,18 +9,19 @@ import contextlib
 import ssl
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
 
 from balancer.backoff import Backoff
-from balancer.cluster.peers.certificate_checks import explained, is_alert
+from balancer.cluster.peers.certificate_checks import explained, is_alert, is_of_unknown_ca
 from balancer.cluster.peers.connection import End, Ending, PeerConnection, PeerError, PeerLimits
 from balancer.cluster.peers.frames import Member, frame_bytes
 from balancer.cluster.peers.hello import Handshake
 from balancer.config.schema.addresses import split_port
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.transport.tls.member_tls import MemberTls
+from balancer.transport.tls.token_tls import Offer, PeerTls, TokenTls
 
 log = get_logger()
 
@@ -48,7 +49,7 @@ class Dialing:
     handshake: Callable[[Member], Handshake]
     limits: PeerLimits
     rng: Random
-    tls: MemberTls | None
+    tls: PeerTls | None
     # Called when the link has frames that must be written at the end of this iteration of the event loop.
     unsent: Callable[[PeerLink], None]
     changed: Callable[[Member, bool], None]  # called when the link goes up or down
@@ -221,48 +222,62 @@ class _NoTlsError(PeerError):
     """The other member closed the connection when TLS began."""
 
 
+class _UnknownCaError(PeerError):
+    """The other member lacks the cluster token or the CA that was offered."""
+
+
 async def dial(
     address: str,
     make: Callable[[], PeerConnection],
     limits: PeerLimits,
-    tls: MemberTls | None,
+    tls: PeerTls | None,
 ) -> PeerConnection:
     """Connect to `host:port`, with TLS if `tls` is set. Raises PeerError.
 
     A member without `tls` closes the connection when TLS begins. If TLS is not required, connect to it again without
-    TLS. If the certificate of the other member is wrong, there is no second connection.
+    TLS. If the certificate of the other member is wrong, there is no connection without TLS.
     """
     if tls is not None:
         try:
-            return await _open(address, make, limits, tls.to_members())
+            *first, last = tls.offers() if isinstance(tls, TokenTls) else [Offer(tls.to_members())]
+            for offer in first:
+                with suppress(_UnknownCaError):
+                    return await _open(address, make, limits, tls, offer)
+            return await _open(address, make, limits, tls, last)
         except _NoTlsError:
             if tls.required:
                 raise
-    return await _open(address, make, limits, None)
+    return await _open(address, make, limits, None, None)
 
 
 async def _open(
-    address: str, make: Callable[[], PeerConnection], limits: PeerLimits, context: ssl.SSLContext | None
+    address: str, make: Callable[[], PeerConnection], limits: PeerLimits, tls: PeerTls | None, offer: Offer | None
 ) -> PeerConnection:
+    context, server_name = offer or (None, None)
     made: list[PeerConnection] = []
 
     def begin() -> PeerConnection:
         made.append(make())
+        made[0].tls = tls
         return made[0]
 
     try:
         host, port = split_port(address, "10.0.0.1:7001", zero=False)
         async with asyncio.timeout(limits.connect):
-            _, connection = await asyncio.get_running_loop().create_connection(begin, host, port, ssl=context)
+            _, connection = await asyncio.get_running_loop().create_connection(
+                begin, host, port, ssl=context, server_hostname=server_name
+            )
         made.clear()
     except TimeoutError:
         raise PeerError(Ending(End.LOST, f"no connection within {limits.connect:g} s")) from None
     except ssl.SSLError as error:
         kind = End.REFUSED_BY_PEER if is_alert(error) else End.REFUSED
-        raise PeerError(Ending(kind, explained(error, "the other member"))) from None
+        failure = _UnknownCaError if is_of_unknown_ca(error) else PeerError
+        raise failure(Ending(kind, explained(error, "the other member", tls))) from None
     except (OSError, ValueError) as error:
         if context is not None and isinstance(error, ConnectionResetError | BrokenPipeError):
-            reason = "it closed the connection when TLS began; check whether it has `tls` in its configuration"
+            key = "token_file" if isinstance(tls, TokenTls) else "tls"
+            reason = f"it closed the connection when TLS began; check whether it has `{key}` in its configuration"
             raise _NoTlsError(Ending(End.LOST, reason)) from None
         raise PeerError(Ending(End.LOST, getattr(error, "strerror", None) or str(error))) from None
     finally:

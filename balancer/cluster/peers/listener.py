@@ -22,7 +22,7 @@ from balancer.transport.sockets.last_answer import send_last
 from balancer.transport.sockets.socket_state import hung_up
 from balancer.transport.tls.handshake_queue import TlsHandshakeQueue
 from balancer.transport.tls.listener_context import HandshakeError
-from balancer.transport.tls.member_tls import MemberTls
+from balancer.transport.tls.token_tls import PeerTls, TokenTls
 
 log = get_logger()
 
@@ -45,7 +45,7 @@ class PeerListener:
         self,
         sock: socket.socket,
         limits: PeerLimits,
-        tls: MemberTls | None,
+        tls: PeerTls | None,
         *,
         handshake: Callable[[], Handshake],
         on_link: Callable[[PeerIdentity, bool], None],
@@ -123,6 +123,7 @@ class PeerListener:
             received=self._received,
             ended=partial(self._ended, host),
         )
+        connection.tls = self._tls
         task = self._loop.create_task(self._attach(connection, accepted))
         self._pending[connection] = task
         self._tasks.add(task)
@@ -149,13 +150,18 @@ class PeerListener:
             if kept is not None:
                 await send_last(kept, error.alert)
             kind = End.REFUSED_BY_PEER if is_alert(error.cause) else End.REFUSED
-            connection.end(kind, explained(error.cause, "the connecting member"))
+            connection.end(kind, explained(error.cause, "the connecting member", self._tls))
         except (OSError, asyncio.CancelledError) as error:
             accepted.close()
             if kept is None:
                 connection.end(End.LOST, f"the connection broke: {error}")
             else:
                 reason = "it closed the connection when TLS began; perhaps it refuses the certificate of this member"
+                if isinstance(self._tls, TokenTls):
+                    reason = (
+                        "it closed the connection when TLS began; perhaps it has another cluster token than this "
+                        f"member, whose fingerprint is {self._tls.fingerprints}"
+                    )
                 connection.end(End.BROKEN, reason)
         finally:
             if kept is not None:

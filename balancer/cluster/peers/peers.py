@@ -31,7 +31,7 @@ from balancer.cluster.peers.link import Dialing, PeerCounters, PeerLink, dial
 from balancer.cluster.peers.listener import PeerListener
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.transport.tls.member_tls import MemberTls
+from balancer.transport.tls.token_tls import PeerTls, TokenTls
 
 log = get_logger()
 
@@ -46,7 +46,7 @@ class Security:
     """
 
     secret: bytes = b""
-    tls: MemberTls | None = None
+    tls: PeerTls | None = None
     secret_file: str | None = None
     _problem: str = ""
 
@@ -267,6 +267,7 @@ class Peers:
             initiator=initiator,
             tls=tls is not None,
             tls_required=tls is not None and tls.required,
+            tls_key="token_file" if isinstance(tls, TokenTls) else "tls",
             needed_kind=self.needed_kind(),
         )
 

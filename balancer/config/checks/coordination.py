@@ -100,11 +100,11 @@ def _embedded(embedded: Embedded, place: Path, source: Source) -> Iterator[Probl
     if not source.damaged((*place, "members")):
         yield from _number(embedded.members, (*place, "members"), source)
     far = sorted(name for name, address in members.items() if not _is_loopback(address))
-    if far and not source.given((*place, "tls")) and not source.given((*place, "peer_secret_file")):
+    if far and not any(source.given((*place, key)) for key in ("token_file", "tls", "peer_secret_file")):
         yield source.problem(
             (*place, "members"),
-            f"{', '.join(far)} can be reached from other machines, so tls or peer_secret_file is required; `balancer "
-            "cluster certificates` creates the files for tls",
+            f"{', '.join(far)} can be reached from other machines, so token_file, tls or peer_secret_file is required; "
+            "`balancer cluster token FILE` makes the file for token_file",
         )
     if embedded.heartbeat * HEARTBEATS > embedded.election:
         yield source.problem(
@@ -165,6 +165,8 @@ def _protection(embedded: Embedded, far: list[str], place: Path, source: Source)
         )
     if any(source.damaged((*place, name)) for name in ("tls", "insecure", "client")):
         return  # the effect of the security settings is unknown
+    if tls is None and source.given((*place, "token_file")):
+        return  # other machines need TLS and a certificate, unless the member is `insecure`
     binds = {"client": embedded.client, "zookeeper": embedded.zookeeper and embedded.zookeeper.bind}
     public = {name: bind for name, bind in binds.items() if bind and not _is_loopback(bind)}
     open_ports: dict[str, str] = {}

@@ -95,11 +95,13 @@ def _whole(file: File, source: Source) -> Iterator[Problem]:
         yield source.problem(("admin", "bind"), "needs an address, such as 127.0.0.1:9901")
     if file.metrics is not None and not file.metrics.bind:
         yield source.problem(("metrics", "bind"), "needs an address, such as 0.0.0.0:9910")
-    if file.admin.read_token_file is not None and not source.given(("admin", "token_file")):
+    sections = ("admin",), ("coordination", "embedded"), ("coordination", "etcd")
+    has_token = any(source.given((*section, "token_file")) for section in sections)
+    if file.admin.read_token_file is not None and not has_token:
         yield source.problem(
             ("admin", "read_token_file"), "needs token_file as well, with another token for commands that make changes"
         )
-    elif not source.given(("admin", "token_file")):
+    elif not has_token:
         for bind in file.admin.bind:
             if bind.address is None or ipaddress.ip_address(addresses.bind_address(bind.address)[0]).is_loopback:
                 continue

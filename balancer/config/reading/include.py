@@ -113,8 +113,13 @@ def _unusable(shared: str, root: Mapping) -> str:
         return f"{shown(shared)} is no name of a shared configuration; {NAME_RULE}"
     if "coordination" not in root.entries:
         return "a shared configuration is stored in the cluster; add `coordination` to this file"
-    if child(child(root, "admin"), "token_file") is None:
-        return "a shared configuration is signed; add `admin.token_file`, with the same token at all balancers"
+    coordination = child(root, "coordination")
+    sections = child(root, "admin"), child(coordination, "embedded"), child(coordination, "etcd")
+    if all(child(section, "token_file") is None for section in sections):
+        return (
+            "a shared configuration is signed; add `admin.token_file`, with the same token at all balancers, or give "
+            "the cluster a `token_file`"
+        )
     return ""
 
 

@@ -137,14 +137,14 @@ class ClusterDeployments:
             self._save()
         if not deployment_id:
             return ""
-        token = (await self._tokens()).full
-        if not token:
-            return "this needs `admin.token_file`"
+        tokens = await self._tokens()
+        if not tokens.full:
+            return "this needs `admin.token_file`, or a cluster token"
         known = self._known.get(name)
         own = StoredDeployment(id=deployment_id, at=wall(), record=record, author=author).after(known)
         result = with_result(known, own, pool)
         try:
-            result = await self._store(pool, token, lambda earlier: with_result(earlier or known, own, pool)) or result
+            result = await self._store(pool, tokens, lambda earlier: with_result(earlier or known, own, pool)) or result
         except OutOfReachError:
             return self._failures[name]
         finally:
@@ -154,7 +154,7 @@ class ClusterDeployments:
         return ""
 
     async def _store(
-        self, pool: Pool, token: str, edit: Callable[[StoredDeployment | None], StoredDeployment | None]
+        self, pool: Pool, tokens: Tokens, edit: Callable[[StoredDeployment | None], StoredDeployment | None]
     ) -> StoredDeployment | None:
         """Write under the pool's present name. Raises OutOfReachError."""
         present = self._stored().get(pool.name)
@@ -165,7 +165,7 @@ class ClusterDeployments:
             return None if after is None else after.named_after(pool)
 
         try:
-            stored = await self._keys.update(pool.name, token, named, moved_from=former_name)
+            stored = await self._keys.update(pool.name, tokens, named, moved_from=former_name)
         except OutOfReachError as error:
             self._failures[pool.name] = str(error)
             raise
@@ -198,7 +198,7 @@ class ClusterDeployments:
     async def run(self, is_driven: Callable[[str, str], bool]) -> None:
         """`is_driven(pool, version)` is whether a command may still finish the pool's deployment under way."""
         keys = self._keys
-        verified_with: str | None = None
+        verified_with: Tokens | None = None
         settled: LiveChanges | None = None  # the state for which nothing is left to do
         generation = 0
         while not keys.is_read:
@@ -207,21 +207,21 @@ class ClusterDeployments:
         await self._cluster.changes.is_read.wait()  # a new machine must not serve without drains and blocks either
         keys.changed.set()  # also if this task was restarted
         while True:
-            token = (await self._tokens()).full
-            if keys.changed.is_set() or token != verified_with:
+            tokens = await self._tokens()
+            if keys.changed.is_set() or tokens != verified_with:
                 keys.changed.clear()
-                self._valid, self._invalid = keys.verified(token)
-                verified_with, settled = token, None
-            if token and (settled is not self._live.changes or generation != self._reloader.in_use.number):
+                self._valid, self._invalid = keys.verified(tokens)
+                verified_with, settled = tokens, None
+            if tokens.full and (settled is not self._live.changes or generation != self._reloader.in_use.number):
                 settled, generation = self._live.changes, self._reloader.in_use.number
-                if not await self._follow_all(token, is_driven):
+                if not await self._follow_all(tokens, is_driven):
                     settled = None
             self._caught_up.set()
             is_idle = not self._valid and not self._invalid and not self._known
             with suppress(TimeoutError):
                 await asyncio.wait_for(keys.changed.wait(), None if is_idle else _LOOK_EVERY)
 
-    async def _follow_all(self, token: str, is_driven: Callable[[str, str], bool]) -> bool:
+    async def _follow_all(self, tokens: Tokens, is_driven: Callable[[str, str], bool]) -> bool:
         """Return whether nothing has to be tried again."""
         stored = self._stored()
         if self._marks and not await self._convert_marks(stored):
@@ -242,7 +242,7 @@ class ClusterDeployments:
             return False
         try:
             for name in self._known.keys() - missed.keys() - self._invalid.keys():
-                await self._update_key(name, stored.get(name), token)
+                await self._update_key(name, stored.get(name), tokens)
         except OutOfReachError:
             self._store_again_at = monotonic() + _STORE_AGAIN_AFTER
             return False
@@ -313,17 +313,17 @@ class ClusterDeployments:
         servers, config = self._servers(), self._reloader.in_use.table.config
         return not await servers.any_runs(pool, coming, config) and await servers.any_runs(pool, present, config)
 
-    async def _update_key(self, name: str, stored: StoredDeployment | None, token: str) -> None:
+    async def _update_key(self, name: str, stored: StoredDeployment | None, tokens: Tokens) -> None:
         """Store a deployment again that the cluster has lost, or has under the pool's former name."""
         known, pool = self._known.get(name), self._live.written_pools.get(name)
         if pool is not None and known is not None and (stored is None or stored.id != known.id):
-            await self._store(pool, token, lambda now: known if now is None or now.is_older_than(known) else None)
+            await self._store(pool, tokens, lambda now: known if now is None or now.is_older_than(known) else None)
         elif pool is not None and stored is not None and stored.is_under_former_name_of(pool):
-            await self._store(pool, token, lambda now: now)
+            await self._store(pool, tokens, lambda now: now)
         elif stored is not None and not stored.has_ended and name not in self._live.changes.deployments:
-            await self._report_leaving(name, stored, token)
+            await self._report_leaving(name, stored, tokens)
 
-    async def _report_leaving(self, name: str, stored: StoredDeployment, token: str) -> None:
+    async def _report_leaving(self, name: str, stored: StoredDeployment, tokens: Tokens) -> None:
         """A new balancer must not take a deployment that all others have left for the backends of their files."""
         nodes = self._cluster.nodes
         has_left = stored.is_left_by(self._live.changes.deployed.get(name), self._live.written_pools.get(name))
@@ -337,7 +337,7 @@ class ClusterDeployments:
                 return None
             return present.with_balancer(nodes.name, nodes.live, has_left=has_left)
 
-        await self._keys.update(stored.record.pool, token, edit)
+        await self._keys.update(stored.record.pool, tokens, edit)
 
     # ---- problems
 
@@ -353,7 +353,7 @@ class ClusterDeployments:
             if pool in self._invalid:
                 text = f"the deployment that the cluster has stored is ignored: {self._invalid[pool]}"
                 deploy = command("deploy", pool, "ADDRESS...", "--cluster")
-                remedy = f"Give all balancers the same admin token. Then run {deploy} with the right addresses."
+                remedy = f"Give all balancers the same token. Then run {deploy} with the right addresses."
             else:
                 text = f"its deployment is not stored, so a new balancer would miss it: {self._failures[pool]}"
                 remedy = "Remove that cause. The balancer then stores the deployment by itself."

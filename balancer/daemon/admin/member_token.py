@@ -30,7 +30,7 @@ class MemberToken:
     async def _tell_member(self) -> str:
         tokens = await self._tokens.current()
         token = tokens.full or tokens.generated or ""  # an empty token matches nothing
-        self._member.set_admin(token, self._admin_url)
+        self._member.set_admin(token, self._admin_url, tokens.others)
         return token
 
     async def _credential(self, request: Request) -> Response:

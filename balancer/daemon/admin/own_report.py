@@ -67,6 +67,7 @@ class OwnReport:
             incidents=incidents,
             covered=covered,
             servers="" if self._shared is not None and self._shared.is_on_trial() else servers,
+            tokens=cluster.token.fingerprints,
         )
 
     def _versions(self) -> dict[str, int]:

@@ -1,15 +1,17 @@
-"""The tokens of the admin API, as their files have them now.
+"""The tokens of the admin API, as their files have them now, or as the cluster token gives them.
 
 Commands read the same files. If only a reload read them again, `balancer reload` itself would be refused.
 
 Invariant: a file that is missing or unusable keeps its last token, so it never opens the API.
 """
 
+from ipaddress import ip_address
 from pathlib import Path
 
 from balancer.admin.tokens import Tokens
 from balancer.config.model import Admin
 from balancer.daemon.admin.generated_token import GeneratedToken
+from balancer.daemon.cluster.token_watch import TokenWatch
 from balancer.daemon.loading.file_states import Look, look_at
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.telemetry import events
@@ -20,7 +22,10 @@ log = get_logger()
 
 
 class TokenFiles:
-    def __init__(self, admin: Admin, first: Tokens, generated: GeneratedToken | None = None) -> None:
+    def __init__(
+        self, admin: Admin, first: Tokens, generated: GeneratedToken | None = None, cluster: TokenWatch | None = None
+    ) -> None:
+        self._cluster = cluster or TokenWatch()
         self._admin = admin
         self._paths = [path for path in (admin.token_file, admin.read_token_file) if path]
         self._tokens = first
@@ -29,8 +34,20 @@ class TokenFiles:
         self.problems: list[str] = []
 
     async def current(self) -> Tokens:
-        if self._generated is not None:
-            return Tokens(generated=self._generated.value)
+        written = await self._written()
+        if self._generated is None:
+            return written
+        derived = self._cluster.admin_tokens
+        if self._cluster.path is not None and _guards_reading(self._admin):
+            full, *others = derived or (self._generated.value,)
+            return Tokens(full, written.read, others=tuple(others))
+        return Tokens(generated=self._generated.value, others=derived)
+
+    async def signers(self) -> Tokens:
+        """Return the keys that sign the values and orders in the cluster."""
+        return self._cluster.signers((await self._written()).full)
+
+    async def _written(self) -> Tokens:
         if self._paths and (seen := await look_at(self._paths)) != self._seen:
             self._seen = seen
             self.problems = []
@@ -56,6 +73,11 @@ class TokenFiles:
     def _report(self, problem: str) -> None:
         self.problems.append(problem)
         log.warning(events.FILES_NOT_REPLACED, problem=problem)
+
+
+def _guards_reading(admin: Admin) -> bool:
+    is_public = any(not bind.path and not ip_address(bind.host).is_loopback for bind in admin.binds)
+    return is_public or admin.read_token_file is not None
 
 
 def token_in(path: str | None) -> str | None:

@@ -29,7 +29,7 @@ from balancer.config.renames import Place
 from balancer.daemon.cluster.history_keys import with_history
 from balancer.daemon.cluster.key_mirror import KeyMirror
 from balancer.daemon.cluster.link import ClusterLink, Reached
-from balancer.daemon.cluster.signed_keys import matches, sign
+from balancer.daemon.cluster.signed_keys import NOT_SIGNED, sign, signer_of
 from balancer.daemon.overrides import upkeep
 from balancer.daemon.overrides.decisions import Decision
 from balancer.daemon.overrides.live_changes import DECISIONS_MAX, LiveChanges
@@ -108,6 +108,9 @@ class ClusterLiveChanges:
 
     # ---- reading
 
+    def verify_again(self) -> None:
+        self._stirred.set()
+
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._link.keep("changes", partial(self._follow, CHANGES)))
@@ -153,14 +156,14 @@ class ClusterLiveChanges:
     async def _take(self) -> None:
         """Keys that were not read yet keep their known decisions."""
         async with self._taking:
-            token = (await self._tokens()).full
+            tokens = await self._tokens()
             before = self._live.changes
             known = {each.id: each for each in before.decisions if each.is_shared}
             read = tuple(self._read_prefixes)
             shared = [each for each in known.values() if not key_of(each).startswith(read)]
             for prefix in read:
                 stored = (each for value in self._mirrors[prefix].values.values() for each in value)
-                shared += [each for each in stored if self._is_authentic(each, known.get(each.id), token)]
+                shared += [each for each in stored if self._is_authentic(each, known.get(each.id), tokens)]
             is_whole = len(read) == len(self._mirrors) and len(set(self._clusters.values())) == 1
             self._live.take(shared, self._clusters[CHANGES] if is_whole else before.cluster)
             _log_changes(known, self._live.changes)
@@ -172,18 +175,17 @@ class ClusterLiveChanges:
             if is_whole:
                 self.is_read.set()
 
-    def _is_authentic(self, decision: Decision, known: Decision | None, token: str | None) -> bool:
+    def _is_authentic(self, decision: Decision, known: Decision | None, tokens: Tokens) -> bool:
         """The right to write keys is not the right to choose backends. A known one outlasts a rotation of the token."""
         if decision.kind != "backend" or not decision.is_on:
             return True
         if known is not None and (known.place, known.entry) == (decision.place, decision.entry):
             return True
-        if token and matches(decision.signature, _signature(decision, token)):
+        if signer_of(decision.signature, tokens, *_signed_parts(decision)):
             return True
         if decision.id not in self._unsigned and len(self._unsigned) < DECISIONS_MAX:
             self._unsigned.add(decision.id)
-            reason = "it is not signed with the admin token of this balancer"
-            log.warning(events.KEY_IGNORED, part="changes", key=key_of(decision), reason=reason)
+            log.warning(events.KEY_IGNORED, part="changes", key=key_of(decision), reason=NOT_SIGNED)
         return False
 
     async def _keep_up(self) -> None:
@@ -209,7 +211,7 @@ class ClusterLiveChanges:
         Raises OutOfReachError or RefusedChangeError if nothing was changed, and otherwise UncertainChangeError.
         """
         if any(each.kind == "backend" and each.is_on for each in decisions) and not (await self._tokens()).full:
-            raise RefusedChangeError("a backend for the whole cluster needs `admin.token_file`")
+            raise RefusedChangeError("a backend for the whole cluster needs `admin.token_file`, or a cluster token")
         new = [replace(each, id=secrets.token_hex(8), by=each.by or self._link.name) for each in decisions]
         if not self._mirror_of(key_of(new[0])).has_room_for(key_of(new[0])):
             raise RefusedChangeError(f"the cluster has {DECISIONS_MAX:,} decisions, the limit; end some first")
@@ -304,14 +306,28 @@ def _operation(key: str, decisions: Sequence[Decision]) -> Operation:
     return put(key, msgspec.json.encode(change_of(decisions))) if decisions else delete(key)
 
 
-def _signature(decision: Decision, token: str) -> str:
+def signed_again(key: str, value: bytes, tokens: Tokens) -> bytes | None:
+    """Return the value of an added backend with the signature of `tokens.full`, if one of the others has signed it."""
+    try:
+        (decision,) = _decisions_at(key, value) or ()
+    except UnreadableJsonError, ValueError:  # the mirror reports this
+        return None
+    signer = signer_of(decision.signature, tokens, *_signed_parts(decision))
+    if tokens.full is None or signer in (None, tokens.full):
+        return None
+    return msgspec.json.encode(change_of([_signed(decision, tokens.full)]))
+
+
+def _signed_parts(decision: Decision) -> tuple[object, ...]:
     entry = decision.entry
     server = entry and (entry.host, entry.port, entry.path, entry.weight, entry.max_connections, entry.backup)
-    return sign(token, key_of(decision), decision.id, server)
+    return key_of(decision), decision.id, server
 
 
 def _signed(decision: Decision, token: str) -> Decision:
-    return replace(decision, signature=_signature(decision, token)) if decision.kind == "backend" else decision
+    if decision.kind != "backend":
+        return decision
+    return replace(decision, signature=sign(token, *_signed_parts(decision)))
 
 
 def _log_changes(known: dict[str, Decision], live: LiveChanges) -> None:

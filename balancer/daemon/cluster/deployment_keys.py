@@ -11,6 +11,7 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from balancer.admin.changes import OutOfReachError
+from balancer.admin.tokens import Tokens
 from balancer.client.errors import OutcomeUnknownError, RefusedError
 from balancer.client.kv import Operation, delete
 from balancer.cluster.store.errors import Code, CoordinationError
@@ -63,13 +64,13 @@ class DeploymentKeys:
             self._keys[event.kv.key] = event.kv
         self.changed.set()
 
-    def verified(self, token: str | None) -> tuple[dict[str, StoredDeployment], dict[str, str]]:
+    def verified(self, tokens: Tokens) -> tuple[dict[str, StoredDeployment], dict[str, str]]:
         """Return the valid deployments, and the reason against each other key, by pool. O(keys)."""
         valid, invalid = {}, {}
         for key, kv in self._keys.items():
             pool = unquote(key.decode(errors="replace").removeprefix(PREFIX))
             try:
-                if stored := read_signed(kv, StoredDeployment, token):
+                if stored := read_signed(kv, StoredDeployment, tokens):
                     valid[pool] = stored
             except UnreadableJsonError as error:
                 invalid[pool] = str(error)
@@ -89,7 +90,7 @@ class DeploymentKeys:
     async def update(
         self,
         pool: str,
-        token: str,
+        tokens: Tokens,
         edit: Callable[[StoredDeployment | None], StoredDeployment | None],
         *,
         moved_from: str = "",
@@ -105,13 +106,13 @@ class DeploymentKeys:
                 while True:
                     previous = await client.get(key)
                     moved = await client.get(key_of(moved_from)) if moved_from else None
-                    before = _valid(moved or previous, token)
+                    before = _valid(moved or previous, tokens)
                     after = edit(before)
                     if after is None or after == before:
                         return after
                     is_new = before is None or before.id != after.id
                     try:
-                        if await self._write(after, token, previous, also, is_new=is_new):
+                        if await self._write(after, tokens.full or "", previous, also, is_new=is_new):
                             return after
                     except OutcomeUnknownError:  # the next read shows the outcome
                         continue
@@ -136,8 +137,8 @@ class DeploymentKeys:
         return await (with_history(deployment.author, deployment.record.in_words(), write) if is_new else write([]))
 
 
-def _valid(kv: KeyValue | None, token: str) -> StoredDeployment | None:
+def _valid(kv: KeyValue | None, tokens: Tokens) -> StoredDeployment | None:
     try:
-        return None if kv is None else read_signed(kv, StoredDeployment, token)
+        return None if kv is None else read_signed(kv, StoredDeployment, tokens)
     except UnreadableJsonError:  # it is overwritten, which is the remedy for a rotated token
         return None

@@ -111,6 +111,7 @@ def save(config: Config, source: str, orders: MemberStart) -> None:
         if (
             not source
             or orders.cluster.automatic
+            or orders.cluster.token_file
             or config.include
             or config.user not in (None, "root")
             or config.group

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from balancer.config.model import Coordination
 from balancer.daemon.cluster.member_process import MemberProcess
+from balancer.daemon.cluster.token_watch import TokenWatch
 from balancer.daemon.saved_state.history import History
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.telemetry.aggregate import Aggregate
@@ -21,6 +22,7 @@ def join(
     found: FoundBackends,
     *,
     history: History,
+    token: TokenWatch,
 ) -> ClusterParts | None:
     """Create the parts of the balancer that use the cluster. Return None if this balancer belongs to no cluster.
 
@@ -32,4 +34,4 @@ def join(
     from balancer.daemon.cluster.parts import ClusterParts
 
     link = ClusterLink(settings, None if member is None else member.connections)
-    return ClusterParts(link, counted, folder, found, history=history)
+    return ClusterParts(link, counted, folder, found, history=history, token=token)

@@ -31,6 +31,7 @@ from balancer.daemon.cluster.member_messages import (
     REPORT_EVERY,
     MemberAdmin,
     MemberConnection,
+    MemberKeys,
     MemberLogLevel,
     MemberMessage,
     MemberPrefixes,
@@ -85,6 +86,7 @@ class MemberProgram:
             secret=secret,
             secret_file=cluster.peer_secret_file,
             tls=cluster.tls,
+            has_token=cluster.token_file is not None,
             insecure=cluster.insecure,
             zookeeper=cluster.zookeeper,
             hosts=frozenset(orders.hosts),
@@ -114,8 +116,11 @@ class MemberProgram:
                 attaching.add_done_callback(self._attaching.discard)
             case MemberPrefixes(prefixes):
                 self._member.own.allow_reading(prefixes)
-            case MemberAdmin(digest, url):
+            case MemberKeys(keys, preferred):
+                self._member.use_token(keys, preferred)
+            case MemberAdmin(digest, url, others):
                 self._member.admin_token.digest = digest
+                self._member.admin_token.others = others
                 self._member.admin_token.admin_url = url
             case MemberStop():
                 self._stop.set()

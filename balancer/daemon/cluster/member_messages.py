@@ -6,6 +6,7 @@ The member gets its orders as JSON when it starts. All later messages use the ch
 import msgspec
 
 from balancer.cluster.tolerance import Tolerance
+from balancer.cluster_token import CaKey
 from balancer.config.model import EmbeddedCluster, Log
 
 REPORT_EVERY = 1.0
@@ -85,10 +86,18 @@ class MemberLogLevel(msgspec.Struct, frozen=True, tag="level"):
 
 
 class MemberAdmin(msgspec.Struct, frozen=True, tag="admin"):
-    """Tells the member the digest of the admin token, and the admin address."""
+    """Tells the member the digest of the admin token, and the admin address. `others` are further valid digests."""
 
     digest: bytes
     url: str
+    others: tuple[bytes, ...] = ()
+
+
+class MemberKeys(msgspec.Struct, frozen=True, tag="keys"):
+    """The keys for TLS. The member does not read the cluster token itself, because only root may be able to."""
+
+    keys: tuple[CaKey, ...]
+    preferred: str
 
 
 class MemberConnection(msgspec.Struct, frozen=True, tag="connection"):
@@ -113,4 +122,5 @@ MemberMessage = (
     | MemberConnection
     | MemberPrefixes
     | MemberAdmin
+    | MemberKeys
 )

@@ -19,6 +19,7 @@ from balancer.daemon.cluster.member_connections import MemberConnections
 from balancer.daemon.cluster.member_messages import (
     REPORT_EVERY,
     MemberAdmin,
+    MemberKeys,
     MemberLogLevel,
     MemberMessage,
     MemberReady,
@@ -27,6 +28,7 @@ from balancer.daemon.cluster.member_messages import (
     MemberStop,
     MemberWaits,
 )
+from balancer.daemon.cluster.token_watch import TokenWatch
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.workers.restart_backoff import RestartBackoff
@@ -116,6 +118,7 @@ class MemberProcess:
         self._proposals = (0, 0, 0)
         self._reports = 0  # the number of reports that the present process has sent
         self._admin: MemberAdmin | None = None
+        self._keys: MemberKeys | None = None
         self._stopping = False
         client = self._sockets.get("client")
         address = cluster.client if client is None else bound(cluster.client, client)
@@ -202,8 +205,9 @@ class MemberProcess:
         self._process = process
         self._channel = Channel(ours, MemberMessage, received=self._received, lost=lambda _: None)
         self._proposals, self._reports = (0, 0, 0), 0
-        if self._admin is not None:
-            self._send(self._admin)
+        for message in (self._admin, self._keys):
+            if message is not None:
+                self._send(message)
         if self._stopping:
             self._send(MemberStop())
         watching = asyncio.ensure_future(keep_running("member", self._watch, process))
@@ -267,11 +271,20 @@ class MemberProcess:
             self._process.kill()
         self._unbind()
 
-    def set_admin(self, token: str, url: str) -> None:
-        admin = MemberAdmin(digest_of(token), url)
+    def set_admin(self, token: str, url: str, others: tuple[str, ...] = ()) -> None:
+        admin = MemberAdmin(digest_of(token), url, tuple(map(digest_of, others)))
         if admin != self._admin:
             self._admin = admin
             self._send(admin)
+
+    def follow_token(self, token: TokenWatch) -> None:
+        token.listeners.append(partial(self._send_keys, token))
+        self._send_keys(token)
+
+    def _send_keys(self, token: TokenWatch) -> None:
+        if token.in_file is not None and token.current is not None:
+            self._keys = MemberKeys(token.in_file.ca_keys, preferred=token.current.fingerprints[0])
+            self._send(self._keys)
 
     def set_level(self, level: str) -> None:
         self._log = msgspec.structs.replace(self._log, level=level)

@@ -5,7 +5,7 @@
 
 Both keys end with a lease of their own. The lease of the sender's presence would not survive a short stall.
 
-Invariant: a balancer obeys only fresh orders that are signed with its admin token, and none if it has no token. So the
+Invariant: a balancer obeys only fresh orders that are signed with one of its tokens, and none if it has none. So the
 right to write keys does not become the right to choose its backends. An order's signature covers the one write that
 stores it, so a copy is invalid. Answers are signed too.
 """
@@ -26,7 +26,7 @@ from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse
 from balancer.daemon.cluster.link import ClusterLink, Reached
 from balancer.daemon.cluster.nodes import STALL_MAX, Nodes
-from balancer.daemon.cluster.signed_keys import matches, sign
+from balancer.daemon.cluster.signed_keys import sign, signer_of
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
 ORDERS: Final = "/balancer/deploy/orders/"
@@ -39,7 +39,7 @@ _LOOK_EVERY: Final = 0.05
 _NOT_SIGNED: Final = Relayed(
     409,
     "the order or its answer has no valid signature; all balancers need `admin.token_file` with the same token, "
-    "and the same time",
+    "or the same cluster token, and the same time",
     "refused",
 )
 
@@ -51,8 +51,8 @@ class _Envelope(msgspec.Struct, frozen=True):
     signature: str = ""
     version: int = VERSION
 
-    def signature_in(self, key: bytes, create_revision: int, version: int, token: str) -> str:
-        return sign(token, key, create_revision, version, self.pool, self.order, self.sent)
+    def signed_parts(self, key: bytes, create_revision: int, version: int) -> tuple[object, ...]:
+        return key, create_revision, version, self.pool, self.order, self.sent
 
 
 class _Reply(msgspec.Struct, frozen=True):
@@ -94,7 +94,7 @@ class OrderRelay:
                         raise not_reached
                     await asyncio.sleep(_LOOK_EVERY)
             reply = decode(answer.value, _Reply, VERSION)
-            return reply.answer if matches(reply.signature, sign(token, key, reply.answer)) else _NOT_SIGNED
+            return reply.answer if signer_of(reply.signature, await self._tokens(), key, reply.answer) else _NOT_SIGNED
         except TimeoutError:
             raise OutOfReachError(f"balancer {balancer} does not answer within {ANSWER_WITHIN:g} s") from None
         except CoordinationError as error:
@@ -106,7 +106,7 @@ class OrderRelay:
         """The key is created empty, because the signature needs its revision. The order is its version 2."""
         client = self._link.client
         created = (await client.put(key, b"", lease=lease)).header.revision
-        signed = msgspec.structs.replace(envelope, signature=envelope.signature_in(key, created, 2, token))
+        signed = msgspec.structs.replace(envelope, signature=sign(token, *envelope.signed_parts(key, created, 2)))
         await client.put(key, msgspec.json.encode(signed), lease=lease)
 
     async def run(self) -> None:
@@ -133,21 +133,21 @@ class OrderRelay:
             orders = (await client.get_prefix(self._prefix)).kvs
             reached()
             for order in [each for each in orders if each.value]:
+                answer = await self._answer(order, await self._tokens())
                 token = (await self._tokens()).full or ""
-                answer = await self._answer(order, token)
                 reply = msgspec.json.encode(_Reply(answer, sign(token, order.key, answer)))
                 key = ANSWERS.encode() + order.key.rpartition(b"/")[2]
                 done = [put(key, reply, lease=order.lease), put(order.key, b"", lease=order.lease)]
                 await client.txn([modified_at(order.key, order.mod_revision)], then=done)
             await self._arrived.wait()
 
-    async def _answer(self, order: KeyValue, token: str) -> Relayed:
+    async def _answer(self, order: KeyValue, tokens: Tokens) -> Relayed:
         try:
             envelope = decode(order.value, _Envelope, VERSION)
         except UnreadableJsonError as error:
             return Relayed(400, str(error), "bad_body")
-        expected = envelope.signature_in(order.key, order.create_revision, order.version, token)
-        if not token or not matches(envelope.signature, expected) or abs(wall() - envelope.sent) > FRESH:
+        parts = envelope.signed_parts(order.key, order.create_revision, order.version)
+        if not signer_of(envelope.signature, tokens, *parts) or abs(wall() - envelope.sent) > FRESH:
             return _NOT_SIGNED
         if envelope.pool == SHARED_CONFIG and self.obey_pushes is not None:
             return await self.obey_pushes(envelope.order)

@@ -24,6 +24,8 @@ from balancer.daemon.cluster.roster import Roster
 from balancer.daemon.cluster.shared_limits import SharedLimits
 from balancer.daemon.cluster.shared_session_secret import SharedSessionSecret
 from balancer.daemon.cluster.survey import Survey
+from balancer.daemon.cluster.token_rotation import TokenRotation
+from balancer.daemon.cluster.token_watch import TokenWatch
 from balancer.daemon.cluster.told_incidents import ToldIncidents
 from balancer.daemon.saved_state.history import History
 from balancer.daemon.saved_state.session_secret import SessionSecret
@@ -48,8 +50,10 @@ class ClusterParts:
         found: FoundBackends,
         *,
         history: History,
+        token: TokenWatch | None = None,
     ) -> None:
         self.link = link
+        self.token = token or TokenWatch()
         self.nodes = Nodes(link)
         self.reports = Reports(link, self.nodes)
         self.membership = Membership(link, self.nodes)
@@ -67,7 +71,10 @@ class ClusterParts:
         self.purges = ClusterPurges(link, self.nodes)
         self.orders = OrderRelay(link, self.nodes)
         self.deployments = DeploymentKeys(link)
-        self.session_secret = SharedSessionSecret(link)
+        self.session_secret = SharedSessionSecret(link, self.token)
+        self.rotation = TokenRotation(link, self.reports, self.token)
+        self.rotation.renewals.append(self.session_secret.seal_again)
+        self.token.listeners.append(self.changes.verify_again)
         if link.compacts:
             compaction = Compaction(link.client)
             self.duties.add("compaction", compaction.work, in_full_store=compaction.make_room)
@@ -101,6 +108,8 @@ class ClusterParts:
             "stored deployments": self.deployments.run,
             "cluster sessions": self.session_secret.run,
         }
+        if self.token.path is not None:
+            works["token rotation"] = self.rotation.run
         if not self.link.embedded:
             works["cluster roster"] = self.roster.stay_known
             works["etcd version"] = partial(warn_of_faults, self.link)

@@ -36,6 +36,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     - `incidents`: its problems by their ids (`incidents`). None in reports of release 0.9.0.
     - `covered`: the ids of its further problems, such as those that another one explains.
     - `servers`: a digest of the servers that its pools use (`releases`), or "" if they cannot be compared now.
+    - `tokens`: the fingerprints of its cluster tokens, in the order of their file.
     """
 
     version: int = VERSION
@@ -52,6 +53,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     incidents: dict[_Text, Problem | None] | None = None
     covered: tuple[_Text, ...] = ()
     servers: _Text = ""
+    tokens: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=2)] = ()
 
 
 def name_of(problem: Problem) -> str:

@@ -1,4 +1,4 @@
-"""Values in the cluster that only a holder of the admin token can write.
+"""Values in the cluster that only a holder of the cluster token or the admin token can write.
 
     KEY  {"version": 1, "content": {...}, "signature": "..."}
 
@@ -12,12 +12,14 @@ from typing import Final
 
 import msgspec
 
+from balancer.admin.tokens import Tokens
 from balancer.client.coordination import Coordination
 from balancer.client.kv import Operation, missing, modified_at, put
 from balancer.cluster.store.responses import KeyValue
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
 VERSION: Final = 1
+NOT_SIGNED: Final = "it is not signed with the admin token of this balancer, or with its cluster token"
 
 
 class NotSignedError(UnreadableJsonError):
@@ -34,23 +36,44 @@ def sign(token: str, *content: object) -> str:
     return hmac.digest(token.encode(), msgspec.json.encode(content), "sha256").hex()
 
 
-def matches(signature: str, expected: str) -> bool:
-    return hmac.compare_digest(signature.encode(), expected.encode())
+def signer_of(signature: str, tokens: Tokens, *content: object) -> str | None:
+    """Return the token that has signed `content`, or None."""
+    given = signature.encode()
+    return next((each for each in tokens.accepted if hmac.compare_digest(given, sign(each, *content).encode())), None)
 
 
-def read_signed[T](stored: KeyValue, kind: type[T], token: str | None) -> T | None:
+def read_signed[T](stored: KeyValue, kind: type[T], tokens: Tokens) -> T | None:
     """Return the content, or None if the first write has only begun. Raises UnreadableJsonError and NotSignedError."""
     if not stored.value:
         return None
-    signed = decode(stored.value, _Signed, VERSION)
-    content = bytes(signed.content)
-    expected = sign(token or "", stored.key, stored.create_revision, stored.version, content)
-    if not token or not matches(signed.signature, expected):
-        raise NotSignedError("it is not signed with the admin token of this balancer")
+    content, _ = _verified(stored, tokens)
     try:
         return msgspec.json.decode(content, type=kind)
     except msgspec.DecodeError as error:
         raise UnreadableJsonError(str(error)) from None
+
+
+def _verified(stored: KeyValue, tokens: Tokens) -> tuple[bytes, str]:
+    """Return the content and its signer."""
+    signed = decode(stored.value, _Signed, VERSION)
+    content = bytes(signed.content)
+    signer = signer_of(signed.signature, tokens, stored.key, stored.create_revision, stored.version, content)
+    if signer is None:
+        raise NotSignedError(NOT_SIGNED)
+    return content, signer
+
+
+async def sign_again(client: Coordination, stored: KeyValue, tokens: Tokens) -> bool:
+    """Sign a value with `tokens.full` if one of the others has signed it, and return whether that was so."""
+    try:
+        content, signer = _verified(stored, tokens)
+        key = stored.key.decode()
+    except UnreadableJsonError, UnicodeDecodeError:  # the readers of the key report this
+        return False
+    if tokens.full is None or signer == tokens.full:
+        return False
+    await write_signed(client, key, msgspec.Raw(content), tokens.full, previous=stored)
+    return True
 
 
 async def write_signed(

@@ -20,6 +20,7 @@ class DaemonRecord(msgspec.Struct, frozen=True):
     config: str = ""
     token_files: tuple[str, ...] = ()  # the token that allows the most comes first
     state_dir: str = ""
+    cluster_token: str = ""  # its file, if the admin token is derived from it
 
     def save(self, runtime: os.PathLike[str]) -> None:
         """Raises OSError."""

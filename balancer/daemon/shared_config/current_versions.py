@@ -41,7 +41,7 @@ class CurrentVersions:
         self._link = link
         self._stored = StoredVersions(link.client)
         self._tokens = tokens
-        self._token: str | None = None  # that of the last reading
+        self._verified_with = Tokens()  # those of the last reading
         self._included = included
         self._changed = changed
         self._outdated = asyncio.Event()
@@ -50,7 +50,7 @@ class CurrentVersions:
         self._outdated.set()
 
     async def notice_new_token(self) -> None:
-        if (await self._tokens()).full != self._token:
+        if await self._tokens() != self._verified_with:
             self.read_again()
 
     def complaint(self, name: str) -> str:
@@ -79,7 +79,7 @@ class CurrentVersions:
     async def _read(self) -> None:
         began = monotonic()
         snapshot = await self._stored.snapshot()
-        self._token = (await self._tokens()).full
+        self._verified_with = await self._tokens()
         copies: dict[str, Copy] = {}
         complaints: dict[str, str] = {}
         others = sorted(snapshot.histories.keys() - self._included())
@@ -98,7 +98,7 @@ class CurrentVersions:
         self.copies, self.complaints, self.seen, self.seen_at = copies, complaints, snapshot, began
 
     async def _verified(self, name: str, stored: KeyValue | None) -> Copy | None:
-        history = history_in(stored, self._token)
+        history = history_in(stored, self._verified_with)
         if history is None:
             return None
         known = self.copies.get(name)

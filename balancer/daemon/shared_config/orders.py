@@ -9,6 +9,7 @@ import hashlib
 import hmac
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final, Literal
 
 import msgspec
@@ -57,13 +58,13 @@ def seal(verdict: Verdict, token: str) -> str:
     return base64.b64encode(nonce + _with_key_stream(msgspec.json.encode(verdict), token, nonce)).decode()
 
 
-def unseal(sealed: str, token: str) -> Verdict:
+def unseal(sealed: str, tokens: Sequence[str]) -> Verdict:
     """The relay has verified the signature of `sealed`."""
     data = base64.b64decode(sealed)
-    try:
-        return msgspec.json.decode(_with_key_stream(data[_NONCE:], token, data[:_NONCE]), type=Verdict)
-    except msgspec.DecodeError, UnicodeDecodeError:
-        return Verdict(problems=["the admin token has changed during the push"])
+    for token in tokens:
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):
+            return msgspec.json.decode(_with_key_stream(data[_NONCE:], token, data[:_NONCE]), type=Verdict)
+    return Verdict(problems=["the admin token has changed during the push"])
 
 
 def _with_key_stream(data: bytes, token: str, nonce: bytes) -> bytes:

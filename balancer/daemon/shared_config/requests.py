@@ -133,9 +133,11 @@ class SharedConfigRequests:
         base = Base(number) if number else base_in(wanted.text, wanted.name)
         wanted = replace(wanted, text=without_base(wanted.text))
         _validate(wanted)
-        token = (await self._tokens()).full
-        if not token:
-            raise RefusedChangeError("versions are signed; set `admin.token_file`, with one token at all balancers")
+        tokens = await self._tokens()
+        if not tokens.full:
+            raise RefusedChangeError(
+                "versions are signed; set `admin.token_file`, with one token at all balancers, or use a cluster token"
+            )
         if wanted.restores:
             wanted = replace(wanted, text=(await self._version(wanted.name, wanted.restores)).text)
         if self._link.name not in self._nodes.running:
@@ -147,7 +149,7 @@ class SharedConfigRequests:
         known = self.follower.current.copies.get(wanted.name)
         rollout = Rollout(wanted, self._link.client, self._balancers, author=author, base=base, known=known)
         self._rollouts = dict([*self._rollouts.items(), (rollout.push.id, rollout)][-_PUSHES_KEPT:])
-        self._task = asyncio.create_task(_run(rollout, wanted, token))
+        self._task = asyncio.create_task(_run(rollout, wanted, tokens))
         return json_response(rollout.push)
 
     async def _progress(self, request: Request) -> Response:
@@ -187,7 +189,7 @@ class SharedConfigRequests:
             return await self._participant.verdict(order)
         answer = await self._relay.send(balancer, SHARED_CONFIG, msgspec.json.encode(order).decode(), is_patient=False)
         if answer.status == 200:
-            return unseal(answer.body, (await self._tokens()).full or "")
+            return unseal(answer.body, (await self._tokens()).accepted)
         report = self._reports.of_live().get(balancer)
         if report is not None and report.reason != NOT_REPORTED and not report.shared:
             return Verdict(includes=False)  # a machine that is only a member needs no token
@@ -210,11 +212,11 @@ def _validate(wanted: PushRequest) -> None:
         raise BadRequestError(413, "body_too_large", f"a text has at most {TEXT_MAX:,} bytes; use several names")
 
 
-async def _run(rollout: Rollout, wanted: PushRequest, token: str) -> None:
+async def _run(rollout: Rollout, wanted: PushRequest, tokens: Tokens) -> None:
     push = rollout.push
     try:
         with contained("shared configurations"):
-            await rollout.run(token)
+            await rollout.run(tokens)
     finally:
         if push.result == "running":
             push.result = "incomplete"

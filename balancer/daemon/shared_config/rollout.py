@@ -18,6 +18,7 @@ from typing import Final
 from balancer.admin.authors import Author
 from balancer.admin.shared_config import Base, Conflict, Push, PushRequest, Result, Version
 from balancer.admin.status import time_text
+from balancer.admin.tokens import Tokens
 from balancer.client.coordination import Coordination
 from balancer.clock import wall
 from balancer.cluster.store.errors import CoordinationError
@@ -79,9 +80,9 @@ class Rollout:
         self._tried: list[str] = []
         self._is_committing = False
 
-    async def run(self, token: str) -> None:
+    async def run(self, tokens: Tokens) -> None:
         try:
-            outcome = await self._under_lease(token)
+            outcome = await self._under_lease(tokens)
         except (_StoppedError, CoordinationError) as error:
             await self._end_without_version(str(error))
             return
@@ -92,21 +93,21 @@ class Rollout:
             await self._until_reported()
             self._end("done", f"{outcome}, and in use at {', '.join(sorted(self._tried))}" if self._tried else outcome)
 
-    async def _under_lease(self, token: str) -> str:
+    async def _under_lease(self, tokens: Tokens) -> str:
         lease = await self._client.lease(STALL_MAX).start(timeout=_CLUSTER_WITHIN)
         try:
             async with lease.while_held():
                 revision = await self._stored.begin_push(self._request.text, lease.id)
                 if not revision:
                     raise _StoppedError("another push is running; try again when it has ended")
-                return await self._roll_out(revision, token)
+                return await self._roll_out(revision, tokens)
         finally:
             await lease.give_up()
 
-    async def _roll_out(self, revision: int, token: str) -> str:
+    async def _roll_out(self, revision: int, tokens: Tokens) -> str:
         request = self._request
         digest = digest_of(request.text)
-        previous, history = await self._read_history(token)
+        previous, history = await self._read_history(tokens)
         self._refuse_stale_base(history, digest)
         users = await self._check(Order("check", request.name, revision, digest))
         if request.dry_run:
@@ -115,9 +116,9 @@ class Rollout:
             self._stop_if_cancelled()
             await self._try_at(balancer, Order("try", request.name, revision, digest, request.force))
         self._stop_if_cancelled()
-        return await self._commit(digest, token, previous, history)
+        return await self._commit(digest, tokens, previous, history)
 
-    async def _read_history(self, token: str) -> tuple[KeyValue | None, History]:
+    async def _read_history(self, tokens: Tokens) -> tuple[KeyValue | None, History]:
         """The commit fails if the key has changed since this reading, so what is decided on it still holds then."""
         histories = (await self._stored.snapshot()).histories
         previous = histories.get(self._request.name)
@@ -125,7 +126,7 @@ class Rollout:
             raise _StoppedError(f"the cluster has {NAMES_MAX} shared configurations, which is the limit")
         history = () if self._known is None else self._known.history
         with suppress(UnreadableJsonError):  # after a new token, this push signs the known history again
-            history = history_in(previous, token) or history
+            history = history_in(previous, tokens) or history
         return previous, history
 
     def _refuse_stale_base(self, history: History, digest: str) -> None:
@@ -215,7 +216,7 @@ class Rollout:
             raise _StoppedError(f"failed at {balancer}")
         self._say(balancer, "reloaded")
 
-    async def _commit(self, digest: str, token: str, previous: KeyValue | None, history: History) -> str:
+    async def _commit(self, digest: str, tokens: Tokens, previous: KeyValue | None, history: History) -> str:
         request, author = self._request, self._author
         is_new = not history or history[-1].digest != digest
         if is_new:
@@ -230,7 +231,9 @@ class Rollout:
             history += (version,)
         action = f"rollback {request.name} {request.restores}" if request.restores else f"push {request.name}"
         what = f"config {action}: version {history[-1].number}"
-        commit = partial(self._stored.commit, request.name, history, request.text, token=token, previous=previous)
+        commit = partial(
+            self._stored.commit, request.name, history, request.text, token=tokens.full or "", previous=previous
+        )
         self._is_committing = True
         if not await (with_history(author, what, commit) if is_new else commit(())):
             self._is_committing = False

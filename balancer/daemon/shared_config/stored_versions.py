@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from balancer.admin.shared_config import KEPT, Version
+from balancer.admin.tokens import Tokens
 from balancer.client.coordination import Coordination
 from balancer.client.kv import Operation, delete, get_prefix, missing, put
 from balancer.cluster.store.requests import RangeRequest
@@ -41,9 +42,9 @@ def digest_of(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
-def history_in(stored: KeyValue | None, token: str | None) -> History | None:
+def history_in(stored: KeyValue | None, tokens: Tokens) -> History | None:
     """Raises UnreadableJsonError, also for a wrong signature."""
-    signed = None if stored is None else read_signed(stored, _Signed, token)
+    signed = None if stored is None else read_signed(stored, _Signed, tokens)
     return None if signed is None else signed.history
 
 

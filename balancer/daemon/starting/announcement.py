@@ -5,7 +5,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from balancer.config.model import Admin
+from balancer.config.model import Config
 from balancer.daemon.privileges.daemon_record import DaemonRecord
 from balancer.daemon.privileges.runtime_dir import ADMIN_URL, RuntimeDir
 from balancer.daemon.saved_state import given_path
@@ -29,9 +29,17 @@ def print_addresses(listeners: Iterable[tuple[str, str]], member: str | None, ow
     return len(lines)
 
 
-def tell_commands(runtime: RuntimeDir, url: str, config_path: str, admin: Admin, state: Path) -> None:
+def tell_commands(runtime: RuntimeDir, url: str, config_path: str, config: Config, state: Path) -> None:
+    admin, coordination = config.admin, config.coordination
+    cluster_token = None if admin.token_file or coordination is None else coordination.token_file
     token_files = tuple(os.path.abspath(path) for path in (admin.token_file, admin.read_token_file) if path)
-    record = DaemonRecord(url, given_path.find(config_path, os.environ), token_files, os.path.abspath(state))
+    record = DaemonRecord(
+        url,
+        given_path.find(config_path, os.environ),
+        token_files,
+        os.path.abspath(state),
+        cluster_token=os.path.abspath(cluster_token) if cluster_token else "",
+    )
     runtime.write(ADMIN_URL, f"{url}\n")
     try:
         record.save(runtime.path)

@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from balancer.transport.api.connection_names import plain_ip
 from balancer.transport.scheduling.client_time import UNLIMITED, answering_within
 from balancer.transport.sockets.acceptor import Acceptor, accept_socket
 from balancer.transport.sockets.last_answer import send_last
@@ -45,12 +46,15 @@ _NOT_TLS: Final = (
 class ServerTls(msgspec.Struct, frozen=True):
     """The TLS settings of a server. `context` returns the context for the next connection. `refused` is called with the
     address of each refused client, and the reason. `not_tls` is the answer to a client that does not use required TLS.
+    `except_local` exempts clients on this machine from `required`. `opened` gets each new connection with TLS.
     """
 
     context: Callable[[], ssl.SSLContext]
     required: bool
     refused: Callable[[str, str], None]
     not_tls: bytes = _NOT_TLS
+    except_local: bool = False
+    opened: Callable[[asyncio.Transport], object] | None = None
 
 
 class TlsServer:
@@ -103,7 +107,7 @@ class TlsServer:
                         await self._shake(connection)
             elif not first:
                 connection.close()
-            elif self._tls.required:
+            elif self._tls.required and not (self._tls.except_local and _is_local(connection)):
                 self._tls.refused(_address(connection), "it does not use TLS")
                 await send_last(connection, self._tls.not_tls)
                 connection.close()
@@ -153,13 +157,15 @@ class TlsServer:
         with connection.dup() as kept:
             try:
                 async with answering_within(kept.fileno, HANDSHAKE_TIMEOUT, lambda: self._queue.busy):
-                    await self._loop.connect_accepted_socket(
+                    transport, _ = await self._loop.connect_accepted_socket(
                         self._create,
                         connection,
                         ssl=context,
                         ssl_handshake_timeout=UNLIMITED,
                         ssl_shutdown_timeout=CLOSE_TIMEOUT,
                     )
+                if self._tls.opened is not None:
+                    self._tls.opened(transport)
             except HandshakeError as error:
                 self._tls.refused(address, _reason(error.cause, context.minimum_version))
                 await send_last(kept, error.alert)
@@ -175,6 +181,12 @@ def _address(connection: socket.socket) -> str:
         if isinstance(name, tuple):
             return str(name[0])
     return ""
+
+
+def _is_local(connection: socket.socket) -> bool:
+    """A program that connects to an address of its own machine gets that address as its source."""
+    client = connection.getpeername()[0]
+    return client == connection.getsockname()[0] or plain_ip(client).is_loopback
 
 
 def _reason(error: ssl.SSLError, oldest: ssl.TLSVersion) -> str:

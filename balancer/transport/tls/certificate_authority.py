@@ -1,14 +1,14 @@
 """The authority of one cluster. It makes the certificates of the cluster's members and clients.
 
 This module reads and writes no files. It needs `cryptography`, which takes 18 MB of memory. So only commands import it,
-never the daemon.
+and members that have a cluster token.
 
 Invariant: only member certificates are valid as server certificates, and only client certificates have a common name,
 which names the user. So a client cannot act as a member, and a member cannot act as a user.
 """
 
 from collections.abc import Sequence
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from typing import Final
 
@@ -25,6 +25,8 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from balancer.cluster_token import CaKey
 
 AUTHORITY_LIFE: Final = timedelta(days=3650)
 """Ten years, because operators must copy a new authority to all members and clients."""
@@ -43,6 +45,9 @@ COMMON_NAME_MAX: Final = 64
 """The maximum length of a common name in characters (RFC 5280 appendix A.1, ub-common-name)."""
 _EARLIER: Final = timedelta(days=1)
 """Certificates are valid from one day before they are made, because the clocks of other machines may be slow."""
+
+_ALWAYS: Final = datetime(1970, 1, 2, tzinfo=UTC), datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
+"""The CA of a token ends only with its token (RFC 5280 section 4.1.2.5)."""
 
 _Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
@@ -68,9 +73,19 @@ class Authority:
 
     @classmethod
     def create(cls, now: datetime) -> Authority:
-        key = _new_key()
-        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "balancer cluster authority")])
-        builder = _builder(name, name, key, now, now + AUTHORITY_LIFE)
+        return cls._self_signed("balancer cluster authority", _new_key(), now, now + AUTHORITY_LIFE)
+
+    @classmethod
+    def of_token(cls, key: CaKey) -> Authority:
+        """Each call gives the same name and key, so its certificates verify with the result of any other call."""
+        curve = ec.SECP256R1()
+        scalar = int.from_bytes(key.seed) % (curve.group_order - 1) + 1
+        return cls._self_signed(f"cluster token {key.fingerprint}", ec.derive_private_key(scalar, curve), *_ALWAYS)
+
+    @classmethod
+    def _self_signed(cls, title: str, key: _Key, now: datetime, ends: datetime) -> Authority:
+        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, title)])
+        builder = _builder(name, name, key, now, ends)
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         builder = builder.add_extension(_usage(authority=True), critical=True)
         return cls(builder.sign(key, hashes.SHA256()), key)
@@ -91,6 +106,10 @@ class Authority:
             if _belong_together(certificate, private):
                 return cls(certificate, private)
         raise AuthorityError("is not the key of the authority")
+
+    @property
+    def name(self) -> str:
+        return str(self._certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
 
     @property
     def certificate(self) -> bytes:

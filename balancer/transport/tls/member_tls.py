@@ -9,7 +9,7 @@ Invariant: the contexts in use always come from files that fit together.
 import asyncio
 import contextlib
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, Literal
 
 import msgspec
@@ -59,6 +59,14 @@ class MemberTls:
     def required(self) -> bool:
         return self._tls.required
 
+    @property
+    def settings(self) -> model.ClusterTls:
+        return self._tls
+
+    @property
+    def files(self) -> Files:
+        return self._contexts.files
+
     def for_members(self) -> ssl.SSLContext:
         """Return the context for connections from other members. It requires a certificate.
 
@@ -78,7 +86,7 @@ class MemberTls:
         context, in about a millisecond.
         """
         contexts = self._contexts
-        return _accepting(self._tls, contexts.files, self._tls.client_auth, (), oldest="1.2", known=contexts.zookeeper)
+        return accepting(self._tls, contexts.files, self._tls.client_auth, (), oldest="1.2", known=contexts.zookeeper)
 
     def to_members(self) -> ssl.SSLContext:
         """Return the context for connections to other members. It verifies the other member's certificate and host."""
@@ -148,11 +156,11 @@ def _contexts(tls: model.ClusterTls, files: Files) -> _Contexts:
     found = _Contexts(
         files=files,
         own=own,
-        members=_accepting(tls, files, "required"),
+        members=accepting(tls, files, "required"),
         # HTTP/2 serves only gRPC, whose clients offer nothing else. All other clients get HTTP/1.1, which comes first.
-        clients=_accepting(tls, files, tls.client_auth, ("http/1.1", "h2")),
+        clients=accepting(tls, files, tls.client_auth, ("http/1.1", "h2")),
         outgoing=client_context(model.PoolTls(ca=tls.ca, cert=tls.cert, key=tls.key), files),
-        zookeeper=_accepting(tls, files, tls.client_auth, (), oldest="1.2").certificates.contexts,
+        zookeeper=accepting(tls, files, tls.client_auth, (), oldest="1.2").certificates.contexts,
     )
     # Members accept only chains that end at a root, whichever of them opens the connection.
     found.outgoing.verify_flags &= ~ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
@@ -173,7 +181,7 @@ def _renewed(tls: model.ClusterTls, files: Files) -> _Contexts:
     return found
 
 
-def _accepting(
+def accepting(
     tls: model.ClusterTls,
     files: Files,
     client_auth: Literal["required", "optional"],
@@ -181,10 +189,12 @@ def _accepting(
     *,
     oldest: Literal["1.2", "1.3"] = "1.3",
     known: Contexts | None = None,
+    further: Sequence[model.Certificate] = (),
 ) -> ListenerContext:
+    """Clients get one of the `further` certificates only if they ask for its name."""
     certificate = model.Certificate(cert=tls.cert, key=tls.key)
     listener = model.ListenerTls(
-        certificates=(certificate,), client_ca=tls.ca, client_auth=client_auth, min_version=oldest, alpn=alpn
+        certificates=(certificate, *further), client_ca=tls.ca, client_auth=client_auth, min_version=oldest, alpn=alpn
     )
     context = server_context(listener, files, known)
     # Disable session resumption, because OpenSSL does not check a certificate's dates again in a resumed session. So

@@ -127,6 +127,8 @@ class Gateway:
             versions["engine"] = self._engine
         if (admin_url := self._service.users.admin_token.admin_url) is not None:
             versions["admin"] = admin_url
+        if self._service.users.admin_token.has_cluster_token:
+            versions["trust"] = "token"
         return Response(200, msgspec.json.encode(versions), JSON)
 
     async def _health(self, request: Request) -> Response:

@@ -277,7 +277,7 @@ def test_a_member_without_tls_reports_a_peer_that_uses_tls() -> None:
             other.sendall(client_hello())
             await one.until(lambda: logged)
         assert [entry["reason"] for entry in logged] == [
-            "it uses TLS, but this member has no `tls` in its configuration"
+            "it uses TLS, but this member has no `token_file` or `tls` in its configuration"
         ]
         await part(one)
 

@@ -6,6 +6,7 @@ import pytest
 
 from balancer.admin.authors import Author
 from balancer.admin.shared_config import KEPT, Base, Conflict, Push, PushRequest, base_in, with_base
+from balancer.admin.tokens import Tokens
 from balancer.daemon.cluster import history_keys
 from balancer.daemon.cluster.report import Report
 from balancer.daemon.shared_config.orders import Order, Verdict, shortened
@@ -39,7 +40,7 @@ class Cluster:
         )
         request = PushRequest(name="site", text=text, **options)
         rollout = Rollout(request, self.client, balancers, author=Author("alice@n1", "a ban"), base=base, known=None)
-        await rollout.run(TOKEN)
+        await rollout.run(Tokens(TOKEN))
         return rollout.push
 
 

@@ -1,0 +1,129 @@
+"""Moves the stored values to a new cluster token, and from the admin token to the first cluster token.
+
+Each balancer reports the fingerprints of its tokens. All of them sign and encrypt with the first token that every
+running balancer has, and write each value again that has another one. So the machines may get a new file in any order.
+
+Invariant: a value is written again only if it is valid, and only if nobody has changed it since it was read.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+from balancer.admin.problems.kinds import TOKEN_DIFFERS, TOKEN_ROTATION, Problem
+from balancer.admin.tokens import Tokens
+from balancer.client.kv import modified_at, put
+from balancer.daemon.cluster import deployment_keys
+from balancer.daemon.cluster.cluster_live_changes import signed_again
+from balancer.daemon.cluster.link import ClusterLink, Reached
+from balancer.daemon.cluster.reports import NOT_REPORTED, Reports
+from balancer.daemon.cluster.signed_keys import sign_again
+from balancer.daemon.cluster.token_watch import TokenWatch
+from balancer.daemon.overrides.shared_values import OTHERS
+from balancer.daemon.shared_config.stored_versions import HISTORIES, PUSH
+from balancer.transport.scheduling.ticks import sleep_about
+
+LOOK_EVERY: Final = 0.5  # seconds between two comparisons of the reports, while there are several keys
+READ_EVERY: Final = 30.0  # seconds between two readings of values that needed no change
+
+type Renewal = Callable[[], Awaitable[int]]
+"""Writes the values of one kind again that have another token. Returns the number of such values that it found."""
+
+
+def common_token(fingerprints: Mapping[str, Sequence[str]]) -> str | None:
+    """Return the fingerprint with which all write, or None if they share none. All balancers get the same result."""
+    in_order = fingerprints[min(fingerprints)]
+    return next((each for each in in_order if all(each in own for own in fingerprints.values())), None)
+
+
+class TokenRotation:
+    """Call `connect` first."""
+
+    def __init__(self, link: ClusterLink, reports: Reports, token: TokenWatch) -> None:
+        self.renewals: list[Renewal] = [self._sign_values, self._sign_backends]
+        self._link = link
+        self._reports = reports
+        self._token = token
+        self._changed = asyncio.Event()
+        self._settled: Tokens | None = None  # with these keys, the last reading found nothing to write
+        self._has_several_keys = False
+        token.listeners.append(self._changed.set)
+
+    def connect(self, signers: Callable[[], Awaitable[Tokens]]) -> None:
+        self._signers = signers
+
+    async def run(self) -> None:
+        await self._link.keep("cluster token", self._follow)
+
+    async def _follow(self, reached: Reached) -> None:
+        now = asyncio.get_running_loop().time
+        read_at = now()
+        while True:
+            self._changed.clear()
+            self._has_several_keys = bool((await self._signers()).others)
+            if not self._has_several_keys:
+                reached()
+                await self._changed.wait()
+                continue
+            if self._agree():
+                signers = await self._signers()
+                if signers != self._settled or now() > read_at + READ_EVERY:
+                    found = [await renew() for renew in self.renewals]
+                    self._settled, read_at = None if any(found) else signers, now()
+                    reached()
+            await sleep_about(LOOK_EVERY)
+
+    def _agree(self) -> bool:
+        """Return whether all running balancers have reported, and this one may write."""
+        reports = self._reports.of_live()
+        if self._link.name not in reports or any(each.reason == NOT_REPORTED for each in reports.values()):
+            return False
+        common = common_token({name: report.tokens for name, report in reports.items()})
+        if common is None and all(report.tokens for report in reports.values()):
+            return False
+        self._token.prefer(common)
+        return reports[self._link.name].tokens == self._token.fingerprints
+
+    async def _sign_values(self) -> int:
+        client, signers = self._link.client, await self._signers()
+        if await client.get(PUSH) is not None:  # it would fail, and may still commit with the former key
+            return 1
+        found = 0
+        for prefix in (HISTORIES, deployment_keys.PREFIX):
+            for stored in (await client.get_prefix(prefix)).kvs:
+                found += await sign_again(client, stored, signers)
+        return found
+
+    async def _sign_backends(self) -> int:
+        client, signers = self._link.client, await self._signers()
+        found = 0
+        for stored in (await client.get_prefix(f"{OTHERS}backend/")).kvs:
+            with suppress(UnicodeDecodeError):
+                if value := signed_again(stored.key.decode(), stored.value, signers):
+                    await client.txn([modified_at(stored.key, stored.mod_revision)], then=[put(stored.key, value)])
+                    found += 1
+        return found
+
+    def problems(self) -> list[Problem]:
+        own = self._token.fingerprints
+        if not own:
+            return []
+        reports = {name: each for name, each in self._reports.of_live().items() if name != self._link.name}
+        reported = {name: each.tokens for name, each in reports.items() if each.reason != NOT_REPORTED}
+        if foreign := [name for name, tokens in reported.items() if not set(tokens) & set(own)]:
+            listed = ", ".join(f"{name} has {' and '.join(reported[name]) or 'none'}" for name in foreign)
+            return [TOKEN_DIFFERS.problem(f"this balancer has the cluster token {' and '.join(own)}, but {listed}")]
+        if not self._has_several_keys:
+            return []
+        lacking = [name for name in reports if own[0] not in reported.get(name, ())]
+        if lacking and len(own) > 1:
+            text = f"the new cluster token {own[0]} is missing at {', '.join(lacking)}"
+            return [TOKEN_ROTATION.problem(text, remedy="Copy the file with both tokens to all machines.")]
+        if self._settled is None or self._settled.full != self._token.first_signing_key:
+            text = f"not all stored values have the cluster token {own[0]} yet"
+            remedy = "Wait, and keep the old token. If this lasts, check that all files have the new token first."
+            return [TOKEN_ROTATION.problem(text, remedy=remedy)]
+        if len(own) > 1:
+            return [TOKEN_ROTATION.problem(f"the old cluster token {own[1]} is no longer needed, but still valid")]
+        return []
