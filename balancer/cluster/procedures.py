@@ -10,6 +10,9 @@ REFOUND = (
 )
 """For a cluster without a majority, which cannot change its members."""
 
+START_EMPTY = "stop the balancer, move its data directory away, and start it again: it joins as a new member"
+"""With an automatic membership, this takes the place of `rejoin_steps`."""
+
 
 def promote_command(name: str) -> str:
     return f"`balancer cluster members promote {shlex.quote(name)}`"

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from balancer.cluster.engine.quorum import majority
+from balancer.cluster.engine.quorum import majority, voters_among
 from balancer.cluster.procedures import promote_command
 
 if TYPE_CHECKING:  # every daemon imports this module at its start
@@ -28,12 +28,19 @@ REPLACE = (
     "If a member is lost for ever, run `balancer cluster members remove NAME`, and start a new one with `join: true`; "
     "its log has the commands that add and promote it."
 )
+REPLACE_AUTOMATICALLY = (
+    "If a member is lost for ever, start an empty machine at its address. Or start one at another address, and run "
+    "`balancer cluster members remove NAME`."
+)
 
 type Link = tuple[str, str]
 
 
 class Tolerance(msgspec.Struct, frozen=True, kw_only=True):
-    """The number, and what lowers it. Members appear by their names."""
+    """The number, and what lowers it. Members appear by their names.
+
+    If the membership is automatic, `members` counts only those that should have a vote.
+    """
 
     failures: int
     members: int
@@ -41,6 +48,20 @@ class Tolerance(msgspec.Struct, frozen=True, kw_only=True):
     absent: tuple[str, ...] = ()  # voters that do not take part
     broken: tuple[Link, ...] = ()  # between voters
     unreported: tuple[str, ...] = ()  # voters whose links to each other are unknown, and were counted as working
+    automatic_voters: int = 0  # their number, or 0 if the membership is manual
+
+    @property
+    def replacement(self) -> str:
+        return REPLACE_AUTOMATICALLY if self.automatic_voters else REPLACE
+
+    @property
+    def unpromoted(self) -> tuple[str, ...]:
+        """The learners, unless the cluster has all the voters that it should have."""
+        return self.learners if self.voters < self.members else ()
+
+    @property
+    def voters(self) -> int:
+        return self.automatic_voters or self.members - len(self.learners)
 
     @property
     def expected(self) -> int:
@@ -53,8 +74,7 @@ class Tolerance(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def is_low_among_voters(self) -> bool:
         """Whether more is missing than the promotion of the learners."""
-        voters = self.members - len(self.learners)
-        return self.failures < voters - majority(voters)
+        return self.failures < self.voters - majority(self.voters)
 
     @property
     def is_known(self) -> bool:
@@ -70,7 +90,7 @@ class Tolerance(msgspec.Struct, frozen=True, kw_only=True):
         return f"{text}, although {self.members} members should tolerate {self.expected}" if self.is_low else text
 
     def causes(self) -> Iterator[str]:
-        yield from (f"{name} has no vote" for name in self.learners)
+        yield from (f"{name} has no vote" for name in self.unpromoted)
         yield from (f"{one} and {other} are not connected" for one, other in self.broken)
         yield from (f"{name} does not take part" for name in self.absent)
 
@@ -81,11 +101,14 @@ class Tolerance(msgspec.Struct, frozen=True, kw_only=True):
                 "directions. Their logs have the reason (`peer.lost`, `peer.refused`)."
             )
         if self.absent:
-            yield f"Start or repair {', '.join(self.absent)}. {REPLACE}"
-        yield from (f"Run {promote_command(name)}." for name in self.learners)
+            yield f"Start or repair {', '.join(self.absent)}. {self.replacement}"
+        if not self.automatic_voters:
+            yield from (f"Run {promote_command(name)}." for name in self.learners)
+        elif self.unpromoted:
+            yield "Learners get the missing votes by themselves, when they run and have caught up."
 
 
-def tolerance_of(members: Sequence[Member], states: Sequence[PeerState]) -> Tolerance:
+def tolerance_of(members: Sequence[Member], states: Sequence[PeerState], *, automatic: bool = False) -> Tolerance:
     """A member without a state does not take part."""
     names = {member.ID: member.name or f"{member.ID:x}" for member in members}
     voters = sorted((member.ID for member in members if not member.isLearner), key=names.__getitem__)
@@ -105,13 +128,15 @@ def tolerance_of(members: Sequence[Member], states: Sequence[PeerState]) -> Tole
     broken = [pair for pair in combinations(running, 2) if is_broken(*pair)]
     explained = {*working, *(end for pair in broken for end in pair)}
     unreported = sorted(names[number] for number in working.keys() - reporting.keys())
+    wanted = max(len(voters), voters_among(len(members))) if automatic else len(members)
     return Tolerance(
         failures=_spare(frozenset(working), broken, majority(len(voters))),
-        members=len(members),
+        members=wanted,
         learners=tuple(sorted(names[member.ID] for member in members if member.isLearner)),
         absent=tuple(names[voter] for voter in voters if voter not in explained),
         broken=tuple((names[one], names[other]) for one, other in broken),
         unreported=tuple(unreported) if len(unreported) > 1 else (),
+        automatic_voters=len(voters) if automatic else 0,
     )
 
 

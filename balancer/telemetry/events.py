@@ -678,6 +678,20 @@ FOUNDING_AGREED = _event(
     "cluster",
 )
 MEMBER_BEGAN = _event("member.began", "The member belongs to a cluster and may vote.", "name", "cluster", "node")
+MEMBERS_CHANGED = _event(
+    "cluster.members_changed",
+    "The leader has changed an automatic membership. The member `name` was `added`, `replaced`, `chosen` for a vote, "
+    "`promoted`, or `demoted` after ten minutes of silence.",
+    "action",
+    "name",
+    "voters",
+)
+OTHER_CLUSTER = _event(
+    "cluster.other_found",
+    "A member of another cluster runs at a listed address, or lists this member. The two clusters refuse each other.",
+    "address",
+    "cluster",
+)
 MEMBER_FAILED = _event(
     "member.failed", "The member cannot run, or its log cannot be trusted. Traffic continues.", "error"
 )

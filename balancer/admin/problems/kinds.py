@@ -691,6 +691,14 @@ TOLERANCE_LOW = _kind(
     "`member_lost` is not the only cause.",
     "Promote the learners, and let all members reach each other. `balancer cluster status` names them.",
 )
+OTHER_CLUSTER = _kind(
+    "other_cluster",
+    "cluster",
+    "Two clusters use the same list of `members`, usually because all listed machines lost their disks and founded a "
+    "new one. Both could grant the same lock.",
+    "Choose the data that counts. To keep a cluster that has a majority, stop the balancers of the other one, move "
+    "their data directories away, and start them. Otherwise restore the old data: `balancer cluster snapshot --help`.",
+)
 BACKENDS_LEFT_OUT = _kind(
     "backends_left_out",
     "pool",

@@ -184,7 +184,7 @@ async def examine(client: Coordination, *, accepts_learners: bool = False) -> Fi
         notes += without_majority(known, peers)
         if any(peer.problem for peer in survey.peers):
             notes.append(_NO_MAJORITY)
-    tolerance = tolerance_of(members, states) if members and not skipped else None
+    tolerance = tolerance_of(members, states, automatic=survey.automatic) if members and not skipped else None
     if trouble and tolerance is not None and tolerance.failures:
         tolerance = None  # a cluster that cannot write now promises nothing
     is_fragile = False

@@ -5,11 +5,19 @@ from collections.abc import Mapping, Sequence
 
 from balancer.cluster.engine.log_entry import NodeId
 
+VOTERS_MAX = 5
+"""Of an automatic membership. Five voters survive two failures, and each further one slows the writes."""
+
 
 class VoteResult(enum.Enum):
     PENDING = enum.auto()
     WON = enum.auto()
     LOST = enum.auto()
+
+
+def voters_among(members: int) -> int:
+    """Return how many of so many members vote if the membership is automatic. An even number would survive no more."""
+    return min(members if members % 2 else members - 1, VOTERS_MAX)
 
 
 def majority(voters: int) -> int:

@@ -1,6 +1,7 @@
 """One running member of a cluster: it joins, applies the log, answers reads, and changes the membership.
 
 - `bootstrap` starts a member for the first time. `backups` creates backups, and `restored_start` starts from a backup.
+- `auto_bootstrap` and `autopilot` admit members and move votes if the membership is automatic.
 - `client_api` serves clients, and the balancer of the same machine.
 - `disk_watch` notices a disk that hangs. `peer_survey` asks the other members for their state.
 - `driver` runs the `replica` in the event loop, and `ticker` lets it sleep while it is idle.

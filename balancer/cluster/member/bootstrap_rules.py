@@ -70,6 +70,7 @@ import msgspec
 
 from balancer.cluster.engine.interface import EngineName
 from balancer.cluster.engine.log_entry import EntryKind, Membership, NodeId
+from balancer.cluster.engine.quorum import voters_among
 from balancer.cluster.peers.frames import INT_MAX, Answer, Listed, Member, RestoredFrom, encode
 from balancer.cluster.procedures import add_commands, replace_steps
 from balancer.errors import BalancerError
@@ -95,6 +96,7 @@ class Origin(msgspec.Struct, frozen=True):
     - `backup` is set if the cluster is founded from a backup. The data directory has a copy until the member has begun.
     - `engine` is the consensus engine that wrote the log. This field is saved with `begun`, and has no meaning before.
     - `distrusted` is the proof that this data has lost entries or votes, or "". This is permanent.
+    - `automatic` means that the founders have listed only addresses (auto_bootstrap_rules.py).
     """
 
     name: str
@@ -110,6 +112,7 @@ class Origin(msgspec.Struct, frozen=True):
     engine: EngineName = "raft"
     distrusted: str = ""
     joined_at: int = 0
+    automatic: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +157,14 @@ class Begin:
 
         All founders begin with the same membership. A joining member receives its membership from the others.
         """
-        return Membership() if self.origin.joined else membership_of(self.origin.members)
+        founders = self.origin.members
+        if self.origin.joined:
+            return Membership()
+        if not self.origin.automatic:
+            return membership_of(founders)
+        ids = [member.node_id for member in sorted(founders, key=_name)]
+        count = voters_among(len(ids))
+        return Membership(tuple(sorted(ids[:count])), tuple(sorted(ids[count:])), encode_members(founders))
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,10 +184,11 @@ class NotAdmittedError(BalancerError):
 # ---- ids and lists of members
 
 
-def founding_id(founders: Sequence[Member], backup: RestoredFrom | None = None) -> int:
+def founding_id(founders: Sequence[Member], backup: RestoredFrom | None = None, *, automatic: bool = False) -> int:
     """Return the id of a new cluster with these founders. It is from 1 to 2**63 - 1, and the same on each member."""
     parts = sorted((member.name, member.address, member.uuid) for member in founders)
-    return _number(b"balancer cluster", encode(parts if backup is None else (parts, backup)))
+    kind = b"balancer listed" if automatic else b"balancer cluster"  # the two forms begin with different voters
+    return _number(kind, encode(parts if backup is None else (parts, backup)))
 
 
 def node_id_of(cluster_id: int, uuid: bytes) -> NodeId:
@@ -253,7 +264,7 @@ def decide(own: Own, answers: Mapping[str, Answer]) -> Decision:
         return _decide_agreed(own, answers)
     begun = {name: answer for name, answer in sorted(answers.items()) if answer.begun}
     if len({answer.cluster_id for answer in begun.values()}) > 1:
-        return Refuse(f"{_and(begun)} belong to different clusters: list the members of one")
+        return Refuse(f"{in_words(begun)} belong to different clusters: list the members of one")
     if own.join and origin.backup is not None:
         return Refuse(f"{origin.name} is restored from a backup, which founds a new cluster: remove `join: true`")
     if own.join:
@@ -261,7 +272,7 @@ def decide(own: Own, answers: Mapping[str, Answer]) -> Decision:
     if begun:
         return _refuse_begun(own, *next(iter(begun.items())))
     if own.origin.name not in {member.name for member in own.listed}:
-        return Refuse(f"{own.origin.name} is not among `members`: {_and(member.name for member in own.listed)}")
+        return Refuse(f"{own.origin.name} is not among `members`: {in_words(member.name for member in own.listed)}")
     return _decide_empty(own, answers)
 
 
@@ -269,7 +280,7 @@ def _decide_join(own: Own, begun: Mapping[str, Answer]) -> Decision:
     reported = [(answer, member) for answer in begun.values() for member in answer.members]
     for answer, member in reported:
         if member.uuid == own.origin.uuid:
-            origin = _origin(own, answer.cluster_id, answer.members, member.node_id)
+            origin = agreed_origin(own.origin, answer.cluster_id, answer.members, member.node_id)
             return Begin(msgspec.structs.replace(origin, joined_at=answer.applied))
     if any(member.name == own.origin.name for _, member in reported):
         name = shlex.quote(own.origin.name)
@@ -313,7 +324,7 @@ def _decide_empty(own: Own, answers: Mapping[str, Answer]) -> Decision:
     listed = {member.name: member.address for member in own.listed}
     others = [name for name in listed if name != own.origin.name]
     for name, answer in sorted(answers.items()):
-        if differs := _other_backup(own.origin, name, answer.backup):
+        if differs := other_backup(own.origin, name, answer.backup):
             return Wait(differs)
     agreed = {name: answer for name, answer in sorted(answers.items()) if answer.cluster_id}
     for name, answer in agreed.items():
@@ -321,13 +332,13 @@ def _decide_empty(own: Own, answers: Mapping[str, Answer]) -> Decision:
             return Wait(f"{name} agreed to found a cluster of other members: {_list_of(answer.members)}")
         stale = _contradicted(own, answers, answer.members)
         if stale:
-            return Wait(_words_for_stuck(own.origin, name, stale))
+            return Wait(words_for_stuck(own.origin, name, stale))
     if len({answer.cluster_id for answer in agreed.values()}) > 1:
-        return Wait(f"{_and(agreed)} agreed to found different clusters; {_start_over(own.origin)}")
+        return Wait(f"{in_words(agreed)} agreed to found different clusters; {_start_over(own.origin)}")
     for name, answer in agreed.items():
         if answer.cluster_id != founding_id(answer.members, answer.backup) or len(answer.members) != len(listed):
             return Wait(f"{name} agreed to a cluster whose id does not match its members")
-        return Agree(_origin(own, answer.cluster_id, answer.members, backup=answer.backup))
+        return Agree(agreed_origin(own.origin, answer.cluster_id, answer.members, backup=answer.backup))
     for name in others:
         if name in answers and set(answers[name].listed) != set(own.listed):
             return Wait(f"the configuration of {name} lists other members or other addresses: make both files equal")
@@ -335,16 +346,16 @@ def _decide_empty(own: Own, answers: Mapping[str, Answer]) -> Decision:
             return Wait(f"{name} has `join: true`; a cluster is founded without it")
     missing = [name for name in others if name not in answers]
     if missing:
-        return Wait(f"waiting for {_and(missing)}: a new cluster begins when all its members have been started")
+        return Wait(f"waiting for {in_words(missing)}: a new cluster begins when all its members have been started")
     uuids = {own.origin.name: own.origin.uuid, **{name: answers[name].uuid for name in others}}
     if len(set(uuids.values())) < len(uuids):
         return Wait("two members have the same uuid: a data directory was copied; remove one")
     founders = tuple(Member(0, name, address, uuids[name]) for name, address in listed.items())
-    backup = _latest([own.origin.backup, *(answers[name].backup for name in others)])
-    return Agree(_origin(own, founding_id(founders, backup), founders, backup=backup))
+    backup = latest_backup([own.origin.backup, *(answers[name].backup for name in others)])
+    return Agree(agreed_origin(own.origin, founding_id(founders, backup), founders, backup=backup))
 
 
-def _other_backup(origin: Origin, name: str, theirs: RestoredFrom | None) -> str:
+def other_backup(origin: Origin, name: str, theirs: RestoredFrom | None) -> str:
     """Return advice for the operator if member `name` and this member start from different backups, else ""."""
     own = origin.backup
     if (own and own.digest) == (theirs and theirs.digest):
@@ -358,7 +369,7 @@ def _other_backup(origin: Origin, name: str, theirs: RestoredFrom | None) -> str
     return f"{name} starts from another backup than {origin.name}: restore the same file on all members"
 
 
-def _latest(backups: Iterable[RestoredFrom | None]) -> RestoredFrom | None:
+def latest_backup(backups: Iterable[RestoredFrom | None]) -> RestoredFrom | None:
     """Return the backup that raises the revisions most (by its `jump`). All `backups` have the same digest.
 
     Each member has its own `jump`, because the data directories are not prepared at the same time.
@@ -379,15 +390,15 @@ def _decide_agreed(own: Own, answers: Mapping[str, Answer]) -> Decision:
     elsewhere = [name for name, answer in same.items() if answer.cluster_id not in (0, origin.cluster_id)]
     if elsewhere:
         return Refuse(
-            f"{_and(elsewhere)} agreed to found another cluster, so the cluster of {origin.name} can never begin. "
+            f"{in_words(elsewhere)} agreed to found another cluster, so the cluster of {origin.name} can never begin. "
             f"Nothing is lost: remove the data directory of {origin.name}{_and_restore(origin)}"
         )
     stale = [name for name in given if name not in same]
     if stale:
-        return Wait(_words_for_stuck(origin, origin.name, stale))
+        return Wait(words_for_stuck(origin, origin.name, stale))
     missing = [name for name in others if name not in same or not same[name].cluster_id]
     if missing:
-        return Wait(f"waiting for {_and(missing)} to agree to the new cluster {origin.cluster_id:x}")
+        return Wait(f"waiting for {in_words(missing)} to agree to the new cluster {origin.cluster_id:x}")
     return Begin(msgspec.structs.replace(origin, begun=True))
 
 
@@ -409,15 +420,15 @@ def _start_over(origin: Origin) -> str:
     return f"{_NOTHING_LOST} {'start them' if origin.backup is None else 'restore the backup there'} again"
 
 
-def _words_for_stuck(origin: Origin, name: str, stale: Sequence[str]) -> str:
+def words_for_stuck(origin: Origin, name: str, stale: Sequence[str]) -> str:
     return (
-        f"{name} agreed to found a cluster with a data directory of {_and(stale)} that is no longer there. If no "
+        f"{name} agreed to found a cluster with a data directory of {in_words(stale)} that is no longer there. If no "
         f"member reports that it has begun, {_start_over(origin)}"
     )
 
 
-def _origin(
-    own: Own, cluster_id: int, members: Sequence[Member], joined: NodeId = 0, *, backup: RestoredFrom | None = None
+def agreed_origin(
+    empty: Origin, cluster_id: int, members: Sequence[Member], joined: NodeId = 0, *, backup: RestoredFrom | None = None
 ) -> Origin:
     """Return the origin of a member that founds a new cluster, or joins a running one.
 
@@ -428,10 +439,10 @@ def _origin(
             Member(node_id_of(cluster_id, member.uuid), member.name, member.address, member.uuid) for member in members
         ]
     return Origin(
-        own.origin.name,
-        own.origin.uuid,
+        empty.name,
+        empty.uuid,
         cluster_id,
-        joined or node_id_of(cluster_id, own.origin.uuid),
+        joined or node_id_of(cluster_id, empty.uuid),
         tuple(sorted(members, key=lambda member: member.node_id)),
         begun=bool(joined),
         joined=bool(joined),
@@ -439,7 +450,7 @@ def _origin(
     )
 
 
-def _and(names: Iterable[str]) -> str:
+def in_words(names: Iterable[str]) -> str:
     parts = list(names)
     return " and ".join([", ".join(parts[:-1]), parts[-1]]) if len(parts) > 1 else "".join(parts)
 

@@ -20,6 +20,8 @@ from balancer.cluster.engine.interface import Engine, EngineName
 from balancer.cluster.engine.log_entry import Membership, SnapshotMark
 from balancer.cluster.engine.refusals import RestoreError, SafetyBrokenError
 from balancer.cluster.member.adaptive_tick import AdaptiveTick
+from balancer.cluster.member.auto_bootstrap import AutoBootstrap
+from balancer.cluster.member.autopilot import Autopilot
 from balancer.cluster.member.bootstrap import (
     Bootstrap,
     StartRefusedError,
@@ -41,11 +43,13 @@ from balancer.cluster.member.release_gate import GuardedLog, ReleaseGate
 from balancer.cluster.member.removal import RemovedError, until_removed
 from balancer.cluster.member.replica import Replica
 from balancer.cluster.member.restored_start import discard_copy, make_log
-from balancer.cluster.peers.frames import Ask, Listed, Member
+from balancer.cluster.peers.frames import Answer, Ask, Listed, Member
 from balancer.cluster.peers.hello import PeerIdentity
 from balancer.cluster.peers.peers import Peers, Security
+from balancer.cluster.procedures import START_EMPTY, replace_steps
 from balancer.cluster.storage.disk import Disk, OsDisk
 from balancer.cluster.storage.errors import EXIT_SUSPECT, EXIT_TRANSIENT, REJOIN, IdentityError, StorageError
+from balancer.cluster.storage.identity import discard_unused, read_identity
 from balancer.cluster.storage.storage import Storage
 from balancer.cluster.storage.wal_record import Identity
 from balancer.cluster.storage.wal_replay import Recovered
@@ -75,6 +79,8 @@ class MemberSettings:
     members: Mapping[str, str]
     data_dir: str
     join: bool = False
+    seeds: tuple[str, ...] = ()  # the listed addresses, if the membership is automatic
+    no_founding: str = ""  # why a member with `seeds` may only join a cluster
     engine: EngineName = "raft"
     heartbeat: float = 0.05
     election: float = 0.3
@@ -139,6 +145,7 @@ class RunningMember:
         self.service: MemberService | None = None
         self.driver: Driver | None = None
         self.bootstrap: Bootstrap | None = None  # while the first start waits
+        self.autopilot: Autopilot | None = None
         self.moved = ""  # advice, if the cluster knows this member at another address
 
     async def run(self, stop: asyncio.Event, ready: Callable[[], None] = lambda: None) -> int:
@@ -157,20 +164,20 @@ class RunningMember:
             if origin.removed:
                 raise self._removed()
             if origin.distrusted:
-                return _failed(f"{origin.distrusted}. {REJOIN}", EXIT_SUSPECT)
+                return self._failed(f"{origin.distrusted}. {REJOIN}", EXIT_SUSPECT)
             if self._settings.has_token and not await _unless(stop, asyncio.ensure_future(self._has_keys.wait())):
                 return 0
             with contextlib.ExitStack() as following:
                 await self._start_tls(following)
                 return await self._run(origin, stop, ready)
-        except UnusableFileError as error:
-            return _failed(f"coordination.embedded.tls: {error}", EXIT_TRANSIENT)  # an operator may correct the file
+        except UnusableFileError as error:  # an operator may correct the file
+            return self._failed(f"coordination.embedded.tls: {error}", EXIT_TRANSIENT)
         except (StorageError, StartRefusedError, RemovedError) as error:
-            return _failed(error, error.exit_code)
+            return self._failed(error, error.exit_code)
         except OSError as error:
-            return _failed(error, EXIT_TRANSIENT)
+            return self._failed(error, EXIT_TRANSIENT)
         except (SafetyBrokenError, RestoreError) as error:
-            return _failed(f"{error}. {REJOIN}", EXIT_SUSPECT)
+            return self._failed(f"{error}. {REJOIN}", EXIT_SUSPECT)
 
     def use_token(self, keys: tuple[CaKey, ...], preferred: str = "") -> None:
         """Set the keys of the cluster token, at the start and when its file changes. See `TokenTls`."""
@@ -226,7 +233,16 @@ class RunningMember:
                 self._zookeeper.close()
 
     def _removed(self) -> RemovedError:
-        return RemovedError(self._settings.name, self._settings.members.get(self._settings.name, "ADDRESS"))
+        settings = self._settings
+        address = settings.members.get(settings.name, "ADDRESS")
+        return RemovedError(settings.name, address, automatic=bool(settings.seeds))
+
+    def _failed(self, error: Exception | str, code: int) -> int:
+        words = str(error)
+        if self._settings.seeds:  # the storage, which gives this advice, does not know the form of the membership
+            words = words.replace(replace_steps("NAME", "ADDRESS"), START_EMPTY)
+        log.error(events.MEMBER_FAILED, error=words)
+        return code
 
     def _identity(self, origin: Origin, cluster_id: int) -> PeerIdentity:
         address = self._settings.members.get(origin.name, "")
@@ -238,7 +254,13 @@ class RunningMember:
     async def _first_start(
         self, peers: Peers, origin: Origin, stop: asyncio.Event
     ) -> tuple[Origin, Storage, Recovered] | None:
-        first = Bootstrap(self._disk, Own(origin, self._listed(), self._settings.join), peers.ask)
+        settings = self._settings
+        own = Own(origin, self._listed(), settings.join)
+        if settings.seeds:
+            no_founding = "`join: true` forbids a new cluster" if settings.join else settings.no_founding
+            first: Bootstrap = AutoBootstrap(self._disk, own, peers, settings.seeds, no_founding)
+        else:
+            first = Bootstrap(self._disk, own, peers.ask)
         peers.on_ask = first.answer
         self.bootstrap = first
         begin = await _unless(stop, asyncio.ensure_future(first.run()))
@@ -256,6 +278,13 @@ class RunningMember:
         """Create the log, or open it if it exists. It exists if an earlier start crashed just before saving `begun`."""
         identity = _identity_of(begin.origin)
         opened = Storage.open(self._disk)
+        if opened is not None and read_identity(self._disk) != identity:
+            opened[0].close()
+            if opened[1].hard_state.term:
+                raise IdentityError(f"the log in the data directory belongs to another member. {REJOIN}")
+            self._disk.lock()
+            discard_unused(self._disk)  # the member has drawn a new uuid since that crash
+            opened = None
         if opened is None:
             Storage.create(self._disk, identity, SnapshotMark(0, 0, begin.membership())).close()
             self._disk.lock()
@@ -282,6 +311,7 @@ class RunningMember:
         peers.needed_kind = gate.needed_kind
         service.guard_by(gate)
         service.users.admin_token = self.admin_token
+        service.is_automatic = bool(settings.seeds)
         service.progress_interval = settings.progress_interval
         node = self._node(origin, storage, recovered)
         driver = self.driver = Driver(
@@ -301,6 +331,8 @@ class RunningMember:
             driver.start(replica)
             driver.linked(self._rng)  # no new connection may follow: the member may be alone, or connected already
             self._use(origin, node.status().membership)
+            if settings.seeds:
+                self.autopilot = Autopilot(node, peers, changes, settings.seeds)
             await api.start(service, settings.hosts, settings.engine)
             if self._zookeeper is not None and settings.zookeeper is not None:
                 await api.start_zookeeper(service, self._zookeeper, settings.zookeeper)
@@ -322,6 +354,8 @@ class RunningMember:
         finally:
             watching.cancel()
             removed.cancel()
+            if self.autopilot is not None:
+                self.autopilot.close()
             changes.close()
             await self.own.close()
             await api.close()
@@ -342,15 +376,14 @@ class RunningMember:
         driver.on_membership = lambda membership: self._use(origin, membership)
         peers.on_frame = driver.received
         peers.on_link = lambda node_id, up: driver.linked(self._rng) if up else driver.lost_link(node_id, self._rng)
-        peers.on_ask = lambda ask: service.completed(
-            ask,
-            answer_of(
-                Own(gate.origin, self._listed(), settings.join),
-                service.members(),
-                0 if replica.removal_unsaved else node.status().applied,  # without an index, it proves no removal
-                driver.disk_wait,
-            ),
-        )
+
+        def answer(ask: Ask) -> Answer:
+            own = Own(gate.origin, self._listed(), settings.join)
+            applied = 0 if replica.removal_unsaved else node.status().applied  # without an index, it proves no removal
+            known = service.completed(ask, answer_of(own, service.members(), applied, driver.disk_wait))
+            return known if self.autopilot is None else self.autopilot.answer(ask, known)
+
+        peers.on_ask = answer
         peers.become(self._identity(origin, origin.cluster_id))
         return changes
 
@@ -377,11 +410,6 @@ class RunningMember:
 
 def _identity_of(origin: Origin) -> Identity:
     return Identity(origin.cluster_id, origin.node_id, origin.uuid)
-
-
-def _failed(error: Exception | str, code: int) -> int:
-    log.error(events.MEMBER_FAILED, error=str(error))
-    return code
 
 
 def _report_unused(problem: str) -> None:

@@ -26,12 +26,28 @@ class PublishedMember(Member, frozen=True, array_like=True):
     client: str = ""
 
 
-_decode = msgspec.msgpack.Decoder(tuple[PublishedMember, ...]).decode
+class Heir(PublishedMember, frozen=True, array_like=True):
+    """A learner that gets a vote when it has caught up (autopilot_rules.py). Only heirs store the further field."""
+
+    is_heir: bool = False
+
+
+_decode = msgspec.msgpack.Decoder(tuple[Heir, ...]).decode
 
 
 def decode_published(context: bytes) -> tuple[PublishedMember, ...]:
     """Decode the result of `bootstrap_rules.encode_members`, with or without URLs."""
-    return _decode(context) if context else ()
+    members = _decode(context) if context else ()
+    return with_heirs(members, {member.node_id for member in members if member.is_heir})
+
+
+def with_heirs(members: Sequence[Member], heirs: Collection[int]) -> tuple[PublishedMember, ...]:
+    def marked(member: Member) -> PublishedMember:
+        client = member.client if isinstance(member, PublishedMember) else ""
+        fields = member.node_id, member.name, member.address, member.uuid, client
+        return Heir(*fields, is_heir=True) if member.node_id in heirs else PublishedMember(*fields)
+
+    return tuple(map(marked, members))
 
 
 def with_client(members: Sequence[PublishedMember], node_id: int, url: str) -> list[PublishedMember]:

@@ -56,6 +56,7 @@ class MemberService(CoordinationService):
         self._gate: ReleaseGate | None = None
         self._survey: PeerSurvey | None = None
         self.linked: Callable[[], tuple[NodeId, ...]] = tuple
+        self.is_automatic = False  # the membership
         self.tolerance: Tolerance | None = None  # by the last survey
         self._probe: asyncio.Future[str] | None = None
         self._probed_at = 0.0
@@ -122,8 +123,8 @@ class MemberService(CoordinationService):
         members = (await self.member_list(linearizable=False)).members
         own = self._own_state()  # first, or the others would seem to lag behind while a silent one is awaited
         peers = tuple(await self._survey.states(self.members()))
-        self.tolerance = tolerance_of(members, (own, *peers)) if members else None
-        return responses.PeerStatesResponse(self.header(0), peers, own)
+        self.tolerance = tolerance_of(members, (own, *peers), automatic=self.is_automatic) if members else None
+        return responses.PeerStatesResponse(self.header(0), peers, own, self.is_automatic)
 
     def _own_state(self) -> responses.PeerState:
         driver = self._running

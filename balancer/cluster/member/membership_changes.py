@@ -116,6 +116,25 @@ class MembershipChanges:
                 raise no_leader()
             await asyncio.sleep(POLL)
 
+    async def change_as_leader(self, plan: Callable[[Membership], Membership]) -> None:
+        """Make the change that `plan` returns for the newest membership. It must keep this member a voter."""
+        async with self._turn:
+            deadline = monotonic() + TIMEOUT
+            node = self._driver.replica.node
+            before = {peer.id: self._received(peer.id) for peer in node.status().peers}
+            await self._caught_up(deadline)
+            old = node.status().membership
+            new = plan(old)
+            if new == old:
+                return
+            if new.voters != old.voters:
+                await self._check_majority(new, before)
+            if node.status().membership != old:  # another member has led in between
+                raise _MovedError
+            await self._commit(new, deadline)
+            if node.status().membership != new:
+                raise _MovedError
+
     def publish(self, node_id: NodeId, client: str) -> None:
         """Publish `client` as this member's URL for clients, and keep it published until `close`."""
         self._run(self._keep_published(node_id, client))
@@ -191,8 +210,7 @@ class MembershipChanges:
         newcomer = await self._newcomer(address) if kind == "add" else None
         deadline = monotonic() + TIMEOUT
         async with self._turn:
-            replica = self._driver.replica
-            node = replica.node
+            node = self._driver.replica.node
             before = {peer.id: self._received(peer.id) for peer in node.status().peers}
             # If a leader can answer a read, it has committed an entry of its term and applied all earlier entries.
             await self._caught_up(deadline)
@@ -211,12 +229,16 @@ class MembershipChanges:
                     raise _MovedError
                 if len(new.voters) == 1:  # if the last voter missed the commit, it could never win an election
                     raise UNHEALTHY.error()
-            with _refusals():
-                proposed = node.propose_membership(new)
-            self._driver.poke()
-            await self._until(lambda: node.status().applied >= proposed.index and not replica.removal_unsaved, deadline)
+            await self._commit(new, deadline)
             if not _has_effect(node.status().membership, kind, newcomer.node_id if newcomer else member):
                 raise _MovedError
+
+    async def _commit(self, new: Membership, deadline: float) -> None:
+        replica = self._driver.replica
+        with _refusals():
+            index = replica.node.propose_membership(new).index
+        self._driver.poke()
+        await self._until(lambda: replica.node.status().applied >= index and not replica.removal_unsaved, deadline)
 
     async def _check_majority(self, new: Membership, before: Mapping[NodeId, int]) -> None:
         """Raise UNHEALTHY if less than a majority of the new voters is alive.

@@ -20,7 +20,7 @@ from balancer.cluster.engine.status import Status
 from balancer.cluster.member.bootstrap_rules import Origin, decode_members
 from balancer.cluster.peers.connection import PeerError
 from balancer.cluster.peers.frames import Answer, Ask
-from balancer.cluster.procedures import add_commands
+from balancer.cluster.procedures import START_EMPTY, add_commands
 from balancer.cluster.storage.errors import EXIT_REMOVED
 from balancer.errors import BalancerError
 from balancer.transport.scheduling.ticks import sleep_about
@@ -34,11 +34,12 @@ class RemovedError(BalancerError):
 
     exit_code: ClassVar[int] = EXIT_REMOVED
 
-    def __init__(self, name: str, address: str) -> None:
+    def __init__(self, name: str, address: str, *, automatic: bool = False) -> None:
+        commands = add_commands(name, address)
+        steps = f"move its data directory away, start it with `join: true`, and run {commands} at a running member"
         super().__init__(
             f"{name} was removed from the cluster. If this is permanent, remove `coordination` from its configuration "
-            f"file. To add it again, move its data directory away, start it with `join: true`, and run "
-            f"{add_commands(name, address)} at a running member"
+            f"file. To add it again, {START_EMPTY if automatic else steps}"
         )
 
 

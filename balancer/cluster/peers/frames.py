@@ -114,11 +114,18 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Ask(msgspec.Struct, frozen=True, array_like=True, tag="ask"):
-    """Asks a member for its identity. Members ask this before they belong to a cluster."""
+    """Asks a member for its identity. Members ask this before they belong to a cluster.
+
+    With an automatic membership, the sender names its `address`. If it has `begun`, `cluster_id` is its own cluster.
+    Otherwise, it is the cluster that the sender wants to join, or 0.
+    """
 
     name: Name
     uuid: Uuid
     wants_clients: bool = False
+    address: Annotated[str, msgspec.Meta(max_length=ADDRESS_MAX)] = ""
+    cluster_id: Number = 0
+    begun: bool = False
 
 
 class RestoredFrom(msgspec.Struct, frozen=True, array_like=True):
@@ -155,6 +162,9 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, tag="answer"):
     unused: Number = 0  # holds the position of the next fields
     links: tuple[Number, ...] | None = None  # the members to which it is connected in both directions
     slow_sync_ms: Number = 0
+    seeds: tuple[Address, ...] = ()  # the listed addresses, if its membership is automatic
+    founds: bool = False  # whether it would found a cluster with them now
+    leader: Annotated[str, msgspec.Meta(max_length=ADDRESS_MAX)] = ""  # the address of its leader, if it has `seeds`
 
 
 Message = raft.Message | paxos.Message

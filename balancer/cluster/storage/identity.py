@@ -94,6 +94,13 @@ def clear_begun(disk: Disk, *, snapshots: bool = False) -> None:
     disk.sync_directory()
 
 
+def discard_unused(disk: Disk) -> None:
+    """Durably remove a log to which nothing was ever appended."""
+    disk.unlink(FILE)
+    disk.sync_directory()
+    clear_begun(disk)
+
+
 def _only_begun(disk: Disk, names: list[str]) -> bool:
     """Whether the log is missing, or has only its first segment without any appended record."""
     found = [name for name in names if sequence_of(name) is not None]

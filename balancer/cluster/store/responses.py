@@ -210,6 +210,7 @@ class PeerStatesResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     header: ResponseHeader = ResponseHeader()
     peers: tuple[PeerState, ...] = ()
     own: PeerState | None = None  # of the member that answers
+    automatic: bool = False  # whether the cluster manages its voters by itself
 
 
 class MemberAddResponse(msgspec.Struct, frozen=True, omit_defaults=True):

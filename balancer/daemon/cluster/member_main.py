@@ -26,7 +26,7 @@ from balancer.cluster.member.member import MemberSettings, RunningMember
 from balancer.cluster.member.member_service import MemberService
 from balancer.cluster.peers.hello import check_secret
 from balancer.cluster.storage.errors import EXIT_TRANSIENT
-from balancer.daemon.cluster.founding_guard import check_founding
+from balancer.daemon.cluster.founding_guard import check_founding, founding_obstacle
 from balancer.daemon.cluster.member_messages import (
     REPORT_EVERY,
     MemberAdmin,
@@ -79,6 +79,8 @@ class MemberProgram:
             members=cluster.members,
             data_dir=cluster.data_dir,
             join=cluster.join,
+            seeds=cluster.seeds,
+            no_founding=founding_obstacle(cluster, orders.records),
             engine=cluster.engine,
             heartbeat=cluster.heartbeat,
             election=cluster.election,
@@ -164,6 +166,7 @@ class MemberProgram:
                     tolerance=service.tolerance,
                     addresses={member.name: member.address for member in service.members()},
                     moved=self._member.moved,
+                    foreign=() if self._member.autopilot is None else self._member.autopilot.foreign,
                 )
             )
 

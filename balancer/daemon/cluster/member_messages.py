@@ -66,6 +66,7 @@ class MemberReport(msgspec.Struct, frozen=True, tag="report"):
     tolerance: Tolerance | None = None
     addresses: dict[str, str] = {}  # of all members, by name
     moved: str = ""  # advice, if the cluster knows this member at another address
+    foreign: tuple[str, ...] = ()  # the addresses at which members of another cluster run
 
 
 class MemberWaits(msgspec.Struct, frozen=True, tag="waits"):

@@ -42,7 +42,15 @@ ENDED_WITHIN = 60.0  # seconds; a member that keeps failing is started again wit
 ELECTION, RESTART = 3.0, 10.0
 _NO_ANSWER = "it has not answered yet"
 # With these problems, the balancer can still use its cluster.
-_WARNINGS = {kind.name for kind in (problem_kinds.MEMBER_LOST, problem_kinds.TOLERANCE_LOW, problem_kinds.DISK_SLOW)}
+_WARNINGS = {
+    kind.name
+    for kind in (
+        problem_kinds.MEMBER_LOST,
+        problem_kinds.TOLERANCE_LOW,
+        problem_kinds.DISK_SLOW,
+        problem_kinds.OTHER_CLUSTER,
+    )
+}
 
 # Problems, each with its delay: the seconds that it must last before it is shown.
 type _Found = Iterator[tuple[Problem, float]]
@@ -184,6 +192,9 @@ class Membership:
         elif report.slow_sync:
             text = f"the member of this balancer is slow: {slowness_of(report.slow_sync)}"
             yield problem_kinds.DISK_SLOW.problem(text), 0.0
+        if report.foreign:
+            text = f"members of another cluster run at {', '.join(report.foreign)}, and this member refuses them"
+            yield problem_kinds.OTHER_CLUSTER.problem(text), 0.0
         reasons = {name: report.unreached[name] for name in report.members if name in report.unreached}
         if not report.leader_known:
             yield _no_majority(report, reasons), ELECTION
@@ -197,7 +208,8 @@ class Membership:
         silent = [name for name in report.members if name not in live] if knows_leases else []
         lost = {name: reasons.get(name, "it does not answer") for name in silent}
         if lost:
-            problem = _lost(lost, len(report.members), f"Start it, or repair the network to it. {REPLACE}")
+            replacement = REPLACE if report.tolerance is None else report.tolerance.replacement
+            problem = _lost(lost, len(report.members), f"Start it, or repair the network to it. {replacement}")
             yield msgspec.structs.replace(problem, balancers=tuple(lost)), 0.0
         if report.tolerance is not None:
             yield from _low_tolerance(report.tolerance, silent)
@@ -240,7 +252,7 @@ def _no_majority(report: MemberReport, reasons: dict[str, str]) -> Problem:
 
 def _low_tolerance(tolerance: Tolerance, lost: Sequence[str]) -> _Found:
     """The members in `lost` have a problem of their own."""
-    if tolerance.is_low and (tolerance.learners or tolerance.broken or set(tolerance.absent).difference(lost)):
+    if tolerance.is_low and (tolerance.unpromoted or tolerance.broken or set(tolerance.absent).difference(lost)):
         text = f"{tolerance.summary()}: {'; '.join(tolerance.causes())}"
         yield problem_kinds.TOLERANCE_LOW.problem(text, remedy=" ".join(tolerance.remedies())), RESTART
 

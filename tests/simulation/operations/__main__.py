@@ -16,9 +16,10 @@ def main() -> int:
     parser.add_argument("--seed", type=int)
     parser.add_argument("--seeds", type=int, nargs=2, default=(0, 100))
     parser.add_argument("--engine", choices=ENGINES, default="raft")
+    parser.add_argument("--automatic", action="store_true", help="list only addresses, and give no commands")
     given = parser.parse_args()
     if given.seed is not None:
-        print(play(given.seed, given.engine, print).trace)
+        print(play(given.seed, given.engine, print, automatic=given.automatic).trace)
         return 0
     counts: Counter[str] = Counter()
     failed = []
@@ -26,7 +27,7 @@ def main() -> int:
     began = time.process_time()
     for seed in range(*given.seeds):
         try:
-            counts += play(seed, given.engine).counts
+            counts += play(seed, given.engine, automatic=given.automatic).counts
         except HistoryFailedError as error:
             failed.append(seed)
             print(error, flush=True)

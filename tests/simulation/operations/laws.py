@@ -87,6 +87,9 @@ class Laws:
             if self.role(name) not in allowed:
                 self._world.broken(f"{problem}: {name} is {self.role(name)}, not {' or '.join(sorted(allowed))}")
 
+    def began(self, machine: Machine) -> None:
+        """Called when a member serves."""
+
     def ended(self, machine: Machine, status: int) -> None:
         """Called when a member has ended by itself."""
         if status == EXIT_REMOVED and self.role(machine.name) != "absent":

@@ -95,6 +95,7 @@ class Machine:
         self.host = host
         self.join = join
         self.listed: dict[str, str] = {}
+        self.seeds: tuple[str, ...] = ()
         self.address = f"{ip_of(host)}:{PEER_PORT}"
         self.url = f"http://{ip_of(host)}:{CLIENT_PORT}"
         self.disk = TimedDisk(self)
@@ -176,6 +177,7 @@ class Machine:
             members=self.listed,
             data_dir=str(self.host),
             join=self.join,
+            seeds=self.seeds,
             engine=world.engine,
             heartbeat=HEARTBEAT,
             election=ELECTION,
@@ -194,6 +196,7 @@ class Machine:
     def _ready(self) -> None:
         self.serves = self.process is not None and self.process.alive
         self.world.note("starts of members", self)
+        self.world.laws.began(self)
 
     def _clean_up(self, leave_disk: Callable[[], None]) -> None:
         assert self.process is not None

@@ -20,7 +20,7 @@ from balancer.client import contender, http, shutdown
 from balancer.cluster.api.json import json, long_answers, methods, streams
 from balancer.cluster.engine.log_entry import EntryKind, Membership
 from balancer.cluster.engine.ready import Ready
-from balancer.cluster.member import backups, bootstrap, driver, member, restored_start
+from balancer.cluster.member import autopilot_rules, backups, bootstrap, driver, member, restored_start
 from balancer.cluster.member.driver import Driver
 from balancer.cluster.member.engines import start_engine
 from balancer.cluster.peers import peers
@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 TICK = 0.1
 """Seconds per tick. Most of the cost of a history would be ticks, if they were as short as in the daemon."""
+DEAD_AFTER = 20.0
+"""Seconds that stand for the ten minutes after which a voter yields its vote."""
 
 # Each start of a member builds the same codecs again, which would take a third of a history's time.
 _decoder, _encoder = cache(json.Decoder), cache(json.Encoder)
@@ -61,6 +63,7 @@ def connected(world: World) -> Iterator[None]:
         (member, "SystemRandom", random),
         (member, "start_engine", partial(start_engine, limits=dials.limits)),
         (driver, "SNAPSHOT_EVERY", dials.snapshot_every),
+        (autopilot_rules, "DEAD_AFTER", DEAD_AFTER),
         (bootstrap, "Random", random),
         (peers, "Random", random),
         (os, "urandom", random().randbytes),

@@ -16,6 +16,8 @@ from tests.simulation.cluster.linearizable import check_key
 from tests.simulation.cluster.world import HistoryFailedError, Tell
 from tests.simulation.operations.clients import Clients
 from tests.simulation.operations.faults import KINDS, Faults
+from tests.simulation.operations.fleet import Fleet
+from tests.simulation.operations.fleet_laws import FleetLaws
 from tests.simulation.operations.laws import Laws
 from tests.simulation.operations.machine import Machine
 from tests.simulation.operations.network import OUTSIDE, Network
@@ -68,7 +70,7 @@ def drawn(rng: Random) -> Dials:
 class World:
     """The machines, the clients, the operator, the faults and the laws. `tell` gets a line for each event."""
 
-    def __init__(self, seed: int, engine: EngineName, tell: Tell | None = None) -> None:
+    def __init__(self, seed: int, engine: EngineName, tell: Tell | None = None, *, automatic: bool = False) -> None:
         self.engine = engine
         self.rng = Random(seed)
         self.dials = drawn(self.rng)
@@ -77,7 +79,7 @@ class World:
         self.machines: dict[int, Machine] = {}  # the last one that was started on each host
         self.members: list[Machine] = []
         self.network = Network(self.timeline, self.rng, self.dials.delay_mean)
-        self.laws = Laws(self)
+        self.laws = FleetLaws(self) if automatic else Laws(self)
         self.faults = Faults(self)
         self.clients = Clients(self)
         self._tell = tell
@@ -89,7 +91,8 @@ class World:
         """Play the whole history, and check it."""
         self.tell(repr(self.dials))
         outside = self.new_process(OUTSIDE)
-        work = outside.create_task(Operator(self).work())
+        operator = Fleet(self, self.laws) if isinstance(self.laws, FleetLaws) else Operator(self)
+        work = outside.create_task(operator.work())
         try:
             outside.run(lambda: None)
             while not work.done() and not self._errors:
@@ -147,13 +150,14 @@ class World:
         return self._trace.hexdigest()
 
 
-def play(seed: int, engine: EngineName, tell: Tell | None = None) -> World:
+def play(seed: int, engine: EngineName, tell: Tell | None = None, *, automatic: bool = False) -> World:
     """Play one history. Raises HistoryFailedError."""
-    world = World(seed, engine, tell)
+    world = World(seed, engine, tell, automatic=automatic)
     try:
         with connected(world):
             world.run()
     except Exception as error:
         replay = f"python -m tests.simulation.operations --engine {engine} --seed {seed}"
+        replay += " --automatic" if automatic else ""
         raise HistoryFailedError(f"{type(error).__name__}: {error}; replay: {replay}") from error
     return world

@@ -1,0 +1,129 @@
+"""The first start of a member whose membership is automatic. It carries out auto_bootstrap_rules.py.
+
+The member asks the listed addresses, the running members that contact it, and their leader. Each address is asked on
+its own, so a dead machine delays nothing.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+
+import msgspec
+
+from balancer.backoff import Backoff
+from balancer.clock import monotonic
+from balancer.cluster.member.auto_bootstrap_rules import Newcomer, Renew, cluster_to_join, decide_automatically
+from balancer.cluster.member.autopilot_rules import MEMBERS_MAX
+from balancer.cluster.member.bootstrap import Bootstrap, StartRefusedError, new_origin
+from balancer.cluster.member.bootstrap_rules import Agree, Begin, Own, Refuse, Wait, answer_of
+from balancer.cluster.peers.connection import PeerError
+from balancer.cluster.peers.frames import Answer, Ask
+from balancer.cluster.peers.peers import Peers
+from balancer.cluster.storage.disk import Disk
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
+
+log = get_logger()
+
+LISTEN_FOR = 3.0
+"""Seconds before a member may found a cluster. A running balancer contacts it within 2.5 s, even after a lost SYN."""
+_PAUSE_FIRST, _PAUSE_MAX = 0.05, 0.5
+_QUIET_FOR = 5.0  # seconds; a usual start ends sooner, and logs no warning
+
+
+class AutoBootstrap(Bootstrap):
+    """`no_founding` is why this member may only join a cluster, or ""."""
+
+    def __init__(self, disk: Disk, own: Own, peers: Peers, seeds: Sequence[str], no_founding: str = "") -> None:
+        super().__init__(disk, own, peers.ask)
+        self._peers = peers
+        self._seeds = tuple(seeds)
+        self._no_founding = no_founding
+        self._started = monotonic()
+        self._is_renewed = False
+        self._callers: set[str] = set()  # running members that have contacted this one, and still have to answer
+        self._asking: dict[str, asyncio.Task[None]] = {}
+
+    def answer(self, question: Ask) -> Answer:
+        if question.begun and question.address and len(self._callers) + len(self._answers) < 2 * MEMBERS_MAX:
+            self._callers.add(question.address)
+        own = self._newcomer()
+        founds = not own.hesitation and not any(answer.begun for answer in self._answers.values())
+        joins = bool(cluster_to_join(own, self._answers))
+        return msgspec.structs.replace(answer_of(self.own), join=joins, seeds=self._seeds, founds=founds)
+
+    async def run(self) -> Begin:
+        backoff = Backoff(_PAUSE_FIRST, _PAUSE_MAX)
+        try:
+            while True:
+                match decide_automatically(self._newcomer(), self._answers):
+                    case Begin() as begin:
+                        return begin
+                    case Refuse(words):
+                        raise StartRefusedError(words)
+                    case Agree(origin):
+                        await self._save(origin)
+                        log.info(events.FOUNDING_AGREED, name=origin.name, cluster=f"{origin.cluster_id:x}")
+                        backoff.reset()
+                    case Renew():
+                        await self._renew()
+                        backoff.reset()
+                    case Wait(words):
+                        if monotonic() >= self._started + _QUIET_FOR:
+                            self._log_wait(words)
+                        self._ask_each()
+                        with suppress(TimeoutError):
+                            async with asyncio.timeout(backoff.next_pause()):
+                                await self._news.wait()
+                        self._news.clear()
+        finally:
+            for task in self._asking.values():
+                task.cancel()
+
+    def _newcomer(self) -> Newcomer:
+        hesitation = self._no_founding
+        if self._callers:
+            hesitation = (
+                f"a member of a running cluster has called from {min(self._callers)}, but does not answer there. Let "
+                "this machine reach it. If it is gone for ever, restart this balancer"
+            )
+        elif not hesitation and monotonic() < self._started + LISTEN_FOR:
+            hesitation = "listening for balancers of an existing cluster"
+        return Newcomer(self.own.origin, self.own.address, self._seeds, hesitation, self._is_renewed)
+
+    async def _renew(self) -> None:
+        origin = new_origin(self.own.origin.name)
+        await self._save(origin)
+        self._peers.become(msgspec.structs.replace(self._peers.identity, node_id=0, uuid=origin.uuid))
+        self._is_renewed = True
+
+    def _ask_each(self) -> None:
+        own = self._newcomer()
+        origin = own.origin
+        question = Ask(origin.name, origin.uuid, address=own.address, cluster_id=cluster_to_join(own, self._answers))
+        running = {address for address, answer in self._answers.items() if answer.begun}
+        leaders = {answer.leader for answer in self._answers.values() if answer.leader}
+        founders = {member.address for member in origin.members}
+        for address in sorted({*self._seeds, *self._callers, *running, *leaders, *founders} - {own.address}):
+            if address not in self._asking or self._asking[address].done():
+                self._asking[address] = asyncio.ensure_future(self._ask_at(address, question))
+
+    async def _ask_at(self, address: str, question: Ask) -> None:
+        before = self._answers.get(address)
+        try:
+            answer = self._answers[address] = await self._ask(address, question)
+        except PeerError as error:
+            self._unreached[address] = str(error)
+            if before is not None and before.begun:  # a cluster that was seen once still forbids founding
+                self._answers[address] = msgspec.structs.replace(before, leader="")
+            else:  # an agreement with a directory that is gone could never begin
+                self._answers.pop(address, None)
+            return
+        self._unreached.pop(address, None)
+        self._callers.discard(address)
+        if before is None or _state_of(before) != _state_of(answer):
+            self._news.set()
+
+
+def _state_of(answer: Answer) -> tuple[object, ...]:
+    return answer.uuid, answer.cluster_id, answer.begun, answer.founds, answer.leader, answer.members

@@ -1,0 +1,179 @@
+"""Runs an automatic membership in a member that has begun.
+
+The leader admits the empty members that apply, and moves votes (autopilot_rules.py). Each member keeps contacting the
+listed addresses where it finds no member. So an empty member there learns of this cluster, and founds no other.
+
+Invariant: silence is counted in looks of the present leader. So a pause or an election never makes a member seem dead.
+"""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from balancer.clock import monotonic
+from balancer.cluster.engine.interface import Engine
+from balancer.cluster.engine.log_entry import Membership, NodeId
+from balancer.cluster.engine.status import Status
+from balancer.cluster.member.autopilot_rules import MEMBERS_MAX, Step, admission, next_step, occupant
+from balancer.cluster.member.bootstrap_rules import NotAdmittedError, admitted, decode_members
+from balancer.cluster.member.membership_changes import MembershipChanges
+from balancer.cluster.peers.connection import PeerError
+from balancer.cluster.peers.frames import Answer, Ask
+from balancer.cluster.peers.hello import printable
+from balancer.cluster.peers.peers import Peers
+from balancer.cluster.store.errors import CoordinationError
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.ticks import sleep_about
+
+log = get_logger()
+
+LOOK = 1.0
+FOREIGN_FOR = 10.0
+"""Seconds for which a member of another cluster is reported after the last contact."""
+
+
+class Autopilot:
+    """`seeds` are the listed addresses. It works from its creation until `close`."""
+
+    def __init__(self, node: Engine, peers: Peers, changes: MembershipChanges, seeds: Sequence[str]) -> None:
+        self._node = node
+        self._peers = peers
+        self._changes = changes
+        self._seeds = seeds
+        own = peers.identity
+        self._me = Ask(own.name, own.uuid, address=own.address, cluster_id=own.cluster_id, begun=True)
+        self._tasks: dict[tuple[str, str], asyncio.Task[None]] = {}  # by their job and its address
+        self._foreign: dict[str, float] = {}  # the time of the last contact, by address
+        self._reign = (0, 0)  # the term and the leader at the last look
+        self._commit = 0  # at the last look
+        self._received: dict[NodeId, int] = {}
+        self._silent: dict[NodeId, float] = {}
+        self._heard: set[NodeId] = set()  # since the look before
+        self._caught_up: set[NodeId] = set()
+        self._start("look", "", self._run)
+
+    def close(self) -> None:
+        for task in self._tasks.values():
+            task.cancel()
+
+    @property
+    def foreign(self) -> tuple[str, ...]:
+        """The addresses at which members of another cluster run."""
+        return tuple(sorted(self._foreign))
+
+    def answer(self, ask: Ask, answer: Answer) -> Answer:
+        """Act on the question of another member, and complete the answer to it."""
+        status = self._node.status()
+        if ask.begun:
+            self._met(ask.address, ask.cluster_id)
+        elif ask.cluster_id == self._me.cluster_id and status.leader == status.id:
+            is_known = any(member.uuid == ask.uuid for member in answer.members)
+            if not is_known and len(self._tasks) < 2 * MEMBERS_MAX:
+                self._start("admit", ask.address, partial(self._admit, ask.address))
+        leader = self._peers.members.get(status.leader)
+        return msgspec.structs.replace(answer, seeds=tuple(self._seeds), leader=leader.address if leader else "")
+
+    def _start(self, job: str, address: str, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if (job, address) not in self._tasks:
+            task = self._tasks[job, address] = asyncio.ensure_future(work())
+            task.add_done_callback(lambda _: self._tasks.pop((job, address)))
+
+    async def _run(self) -> None:
+        while True:
+            status = self._node.status()
+            self._observe(status)
+            for address in self._to_contact(status):
+                self._start("contact", address, partial(self._contact, address))
+            self._foreign = {address: at for address, at in self._foreign.items() if monotonic() < at + FOREIGN_FOR}
+            if self._plan(status.membership) is not None:
+                self._start("steer", "", self._steer)
+            await sleep_about(LOOK)
+
+    # ---- each member
+
+    def _to_contact(self, status: Status) -> list[str]:
+        """A link to a machine that has lost its power stays up for seconds, so only frames prove that a member runs.
+
+        A follower that hears its leader relies on it. Other members also contact those that are not listed, because all
+        listed machines may be retired.
+        """
+        addresses = {node_id: member.address for node_id, member in self._peers.members.items()}
+        linked = {addresses.get(node_id) for node_id in self._peers.linked()}
+        heard = {addresses.get(node_id) for node_id in self._heard}
+        if status.leader in self._heard:
+            wanted = {address for address in self._seeds if address not in linked}
+        else:
+            wanted = {address for address in self._seeds if address not in heard}
+            wanted.update(address for address in addresses.values() if address not in linked)
+        return sorted(wanted - {self._me.address})
+
+    async def _contact(self, address: str) -> None:
+        with suppress(PeerError):
+            answer = await self._peers.ask(address, self._me)
+            if answer.begun:
+                self._met(address, answer.cluster_id)
+
+    def _met(self, address: str, cluster_id: int) -> None:
+        address = printable(address)
+        if cluster_id == self._me.cluster_id:
+            self._foreign.pop(address, None)
+        elif address in self._foreign or len(self._foreign) < MEMBERS_MAX:
+            if address not in self._foreign:
+                log.error(events.OTHER_CLUSTER, address=address, cluster=f"{cluster_id:x}")
+            self._foreign[address] = monotonic()
+
+    def _observe(self, status: Status) -> None:
+        received = {node_id: self._peers.received_from(node_id) for node_id in self._peers.members}
+        before = self._received if (status.term, status.leader) == self._reign else {}
+        unchanged = [peer.id for peer in status.peers if before.get(peer.id, -1) == received.get(peer.id)]
+        self._silent = {peer: self._silent.get(peer, 0.0) + LOOK for peer in unchanged}
+        self._heard = {peer for peer, count in received.items() if count > self._received.get(peer, 0)}
+        needed = max(self._commit if before else status.commit, 1)  # a busy learner is always a little behind
+        self._caught_up = self._heard & {peer.id for peer in status.peers if peer.match >= needed}
+        self._reign = status.term, status.leader
+        self._commit = status.commit
+        self._received = received
+
+    # ---- the leader
+
+    def _plan(self, membership: Membership) -> Step | None:
+        status = self._node.status()
+        if (status.term, status.id) != self._reign:
+            return None
+        return next_step(membership, self._silent, self._caught_up)
+
+    async def _steer(self) -> None:
+        while await self._make(self._plan):
+            pass
+
+    async def _admit(self, address: str) -> None:
+        replaces = occupant(decode_members(self._node.status().membership.context), address)
+        try:
+            answer = await self._peers.ask(address, self._me)
+            newcomer = admitted(answer, answer.name, address, self._me.cluster_id)
+        except PeerError, NotAdmittedError:
+            return  # the newcomer reports what it waits for, and applies again
+        if admission(self._node.status().membership, newcomer, replaces) is not None:
+            await self._make(lambda old: admission(old, newcomer, replaces))
+
+    async def _make(self, plan: Callable[[Membership], Step | None]) -> bool:
+        """Return whether a step was made. After a failure, the next look or application tries again."""
+        step: Step | None = None
+
+        def planned(old: Membership) -> Membership:
+            nonlocal step
+            step = plan(old)
+            return old if step is None else step.membership
+
+        try:
+            await self._changes.change_as_leader(planned)
+        except CoordinationError:
+            return False
+        if step is not None:
+            log.info(events.MEMBERS_CHANGED, action=step.action, name=step.name, voters=len(step.membership.voters))
+        return step is not None

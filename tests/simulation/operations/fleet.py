@@ -1,0 +1,202 @@
+"""An operator whose cluster has an automatic membership. Machines are only started, wiped and switched off.
+
+After each step, the cluster must heal by itself. A history ends with a disaster, after which the cluster may wait for
+ever, but must neither lose an acknowledged write nor begin again unnoticed.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from balancer.cluster.member.bootstrap import load_origin
+from tests.simulation.operations.fleet_laws import FleetLaws
+from tests.simulation.operations.machine import Machine
+from tests.simulation.operations.seams import DEAD_AFTER
+from tests.simulation.operations.steps import Operator
+
+if TYPE_CHECKING:
+    from tests.simulation.operations.world import World
+
+VOTERS = (0, 1, 1, 3, 3, 5, 5, 5)
+"""By the number of machines."""
+WATCH_FOR = 10.0
+"""Seconds after a disaster. Empty members would found a cluster in half of this time."""
+
+
+class Fleet(Operator):
+    def __init__(self, world: World, laws: FleetLaws) -> None:
+        super().__init__(world)
+        self._laws = laws
+        self._listed = self._new_machines(self._rng.choice((1, 2, 3, 3, 3, 3, 3, 4, 6)))
+
+    async def work(self) -> None:
+        world = self._world
+        world.faults.storm()
+        await self._start(self._rng.sample(self._listed, len(self._listed)))
+        await self._heal()
+        world.clients.start()
+        for _ in range(world.dials.steps):
+            if self._rng.random() < 0.3:
+                await world.clients.burst(10)
+            size, voters = len(world.members), len(self._voters())
+            steps = {
+                self._join: 3 * (size < 6),
+                self._wipe: 4 * (size > 1),
+                self._wipe_twice: 1 * (voters > 1),
+                self._yield_vote: 3 * (1 < voters < size),
+                self._reboot_all: 1,
+            }
+            (step,) = self._rng.choices([*steps], [*steps.values()])
+            world.note(f"step: {step.__name__.strip('_').replace('_', ' ')}")
+            world.faults.storm()
+            await step()
+            await self._heal()
+        await self._calm()
+        await self._within("a write and a read succeed", self._check_writes())
+        disasters = [self._lose_majority, self._wipe_at_random]
+        if len(world.members) > len(self._listed):
+            disasters += [self._lose_listed, self._refound]
+        disaster = self._rng.choice(disasters)
+        world.note(f"disaster: {disaster.__name__.strip('_').replace('_', ' ')}")
+        await disaster()
+
+    async def _start(self, machines: Sequence[Machine]) -> None:
+        self._world.members = [*self._world.members, *machines]
+        for machine in machines:
+            machine.seeds = tuple(each.address for each in self._listed)
+            machine.listed = {machine.name: machine.address}
+            machine.join = machine not in self._listed
+            machine.start()
+            await asyncio.sleep(self._rng.choice((0.0, 0.0, 0.3, 2.0)))
+
+    def _voters(self) -> list[Machine]:
+        return [each for each in self._world.members if self._laws.role(each.name) == "voter"]
+
+    def _has_voters(self, machines: Sequence[Machine]) -> bool:
+        """Whether the cluster has its number of voters, all among these running machines."""
+        ids = {each.status.id for each in machines if each.status}
+        voters = self._laws.membership.voters
+        return len(voters) == VOTERS[len(self._world.members)] and ids.issuperset(voters)
+
+    async def _heal(self) -> None:
+        members = self._world.members
+        await self._until("all machines serve", lambda: all(each.serves for each in members))
+        await self._until("the cluster has its voters", lambda: self._has_voters(members))
+        await self._settle()
+
+    async def _empty(self, machine: Machine) -> None:
+        await self._lose_disk(machine)
+        self._laws.wiped(machine)
+
+    # ---- steps after which the cluster heals
+
+    async def _join(self) -> None:
+        await self._start(self._new_machines(self._rng.choice((1, 2, 2))))
+
+    def _dispensable(self) -> list[Machine]:
+        """Return the learners and a minority of the voters, in a random order."""
+        voters, leader = self._voters(), self._world.leader()
+        self._rng.shuffle(voters)
+        if self._rng.random() < 0.3:
+            voters.sort(key=lambda each: each is not leader)
+        machines = [each for each in self._world.members if each not in voters[len(voters) // 2 :]]
+        return self._rng.sample(machines, len(machines))
+
+    async def _wipe(self) -> None:
+        victims = self._dispensable()[: self._rng.choice((1, 2, 3))]
+        voters = [each for each in victims if each in self._voters()]
+        for machine in victims:
+            await self._empty(machine)
+        for machine in victims:
+            await asyncio.sleep(self._rng.choice((0.0, 0.5, 3.0)))
+            machine.start()
+        await self._heal()
+        if any(each not in self._voters() for each in voters):
+            self._world.broken("a replaced voter has not got its vote back")
+
+    async def _wipe_twice(self) -> None:
+        """The second wipe comes while the machine joins. Only a vote that it may have got by then is at stake."""
+        machine = next(each for each in self._dispensable() if each in self._voters())
+        await self._empty(machine)
+        machine.start()
+        await asyncio.sleep(self._rng.uniform(0.0, 3.0))
+        await self._empty(machine)
+        machine.start()
+
+    async def _yield_vote(self) -> None:
+        world = self._world
+        dead = next(each for each in self._dispensable() if each in self._voters())
+        self._laws.out_since[dead.name] = world.timeline.now
+        repair = await self._disable(dead, hang=False)
+        await asyncio.sleep(DEAD_AFTER - 2.0)
+        world.faults.storm()
+        others = [each for each in world.members if each is not dead]
+        await self._until(f"{dead.name} yields its vote", lambda: self._has_voters(others))
+        repair()
+
+    async def _reboot_all(self) -> None:
+        for machine in self._world.members:
+            machine.lose_power()
+
+    # ---- disasters
+
+    async def _replace_all(self, machines: Sequence[Machine]) -> None:
+        for machine in machines:
+            await self._empty(machine)
+        for machine in machines:
+            machine.start()
+
+    async def _lose_majority(self) -> None:
+        """One machine keeps its data. The empty ones must wait, and say what to do."""
+        world, voters = self._world, self._voters()
+        if len(world.members) == 1:
+            return
+        victims = self._rng.sample(voters, len(voters) // 2 + 1)
+        await self._replace_all(victims)
+        await asyncio.sleep(WATCH_FOR)
+        for machine in victims:
+            first_start = machine.member and machine.member.bootstrap
+            if not first_start or "snapshot save" not in first_start.waits_for:
+                world.broken(f"{machine.name} does not say how to recover without a majority")
+
+    async def _wipe_at_random(self) -> None:
+        """Wipes come faster than the cluster heals, and faults with them. One listed machine keeps its data."""
+        world, spared = self._world, self._rng.choice(self._listed)
+        others = [each for each in world.members if each is not spared]
+        for _ in range(4 if others else 0):
+            world.faults.storm()
+            await self._replace_all([self._rng.choice(others)])
+            await asyncio.sleep(self._rng.uniform(0.0, 4.0))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(WATCH_FOR):
+                await self._check_writes()
+                world.note("survived random wipes")
+
+    async def _lose_listed(self) -> None:
+        """Other balancers are reachable, so the listed machines must not found a cluster."""
+        await self._replace_all(self._listed)
+        await asyncio.sleep(WATCH_FOR)
+
+    async def _refound(self) -> None:
+        """The listed machines found a cluster while the others are cut off. These must refuse and report it."""
+        world = self._world
+        world.clients.active.clear()
+        await asyncio.sleep(15.0)  # the last requests end, because clients cannot tell the clusters apart
+        others = [each for each in world.members if each not in self._listed]
+        links = frozenset((one.host, other.host) for one in self._listed for other in others)
+        links |= {(other, one) for one, other in links}
+        world.network.cuts.append(links)
+        self._laws.may_refound = True
+        await self._replace_all(self._listed)
+        await self._until("a new cluster begins", lambda: all(each.serves for each in self._listed))
+        world.network.cuts.remove(links)
+        await self._until("all report the other cluster", lambda: all(map(_reports_other_cluster, world.members)))
+        for machine in others:
+            origin = load_origin(machine.disk)
+            if origin is None or origin.cluster_id != self._laws.cluster_id or not machine.serves:
+                world.broken(f"{machine.name} has given up its data")
+
+
+def _reports_other_cluster(machine: Machine) -> bool:
+    return bool(machine.member and machine.member.autopilot and machine.member.autopilot.foreign)
