@@ -6,7 +6,6 @@ its own, so a dead machine delays nothing.
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 
 import msgspec
 
@@ -40,6 +39,7 @@ class AutoBootstrap(Bootstrap):
         self._seeds = tuple(seeds)
         self._no_founding = no_founding
         self._started = monotonic()
+        self._listened = 0.0
         self._is_renewed = False
         self._callers: set[str] = set()  # running members that have contacted this one, and still have to answer
         self._asking: dict[str, asyncio.Task[None]] = {}
@@ -72,13 +72,18 @@ class AutoBootstrap(Bootstrap):
                         if monotonic() >= self._started + _QUIET_FOR:
                             self._log_wait(words)
                         self._ask_each()
-                        with suppress(TimeoutError):
-                            async with asyncio.timeout(backoff.next_pause()):
-                                await self._news.wait()
-                        self._news.clear()
+                        await self._pause(backoff.next_pause())
         finally:
             for task in self._asking.values():
                 task.cancel()
+
+    async def _pause(self, seconds: float) -> None:
+        try:
+            async with asyncio.timeout(seconds):
+                await self._news.wait()
+        except TimeoutError:
+            self._listened += seconds  # not by the clock, because a paused process hears nothing
+        self._news.clear()
 
     def _newcomer(self) -> Newcomer:
         hesitation = self._no_founding
@@ -87,7 +92,7 @@ class AutoBootstrap(Bootstrap):
                 f"a member of a running cluster has called from {min(self._callers)}, but does not answer there. Let "
                 "this machine reach it. If it is gone for ever, restart this balancer"
             )
-        elif not hesitation and monotonic() < self._started + LISTEN_FOR:
+        elif not hesitation and self._listened < LISTEN_FOR:
             hesitation = "listening for balancers of an existing cluster"
         return Newcomer(self.own.origin, self.own.address, self._seeds, hesitation, self._is_renewed)
 

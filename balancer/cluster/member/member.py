@@ -337,7 +337,10 @@ class RunningMember:
             if self._zookeeper is not None and settings.zookeeper is not None:
                 await api.start_zookeeper(service, self._zookeeper, settings.zookeeper)
             ready()
-            self.moved = moved(service.members(), origin.node_id, settings.members, node.status().membership.voters)
+            voters = node.status().membership.voters
+            self.moved = moved(
+                service.members(), origin.node_id, settings.members, voters, automatic=bool(settings.seeds)
+            )
             if self.moved:
                 log.warning(events.MEMBER_MOVED, name=settings.name, reason=self.moved)
             if await _unless(stop, asyncio.ensure_future(_first(driver.failed, removed))):

@@ -6,6 +6,7 @@ addresses, and no link restarts when one of them changes.
 """
 
 import ipaddress
+import shlex
 from collections.abc import Collection, Mapping, Sequence
 from urllib.parse import urlsplit
 
@@ -13,7 +14,7 @@ import msgspec
 
 from balancer.cluster.engine.quorum import majority
 from balancer.cluster.peers.frames import Address, Member
-from balancer.cluster.procedures import REFOUND, rejoin_steps
+from balancer.cluster.procedures import REFOUND, START_EMPTY, rejoin_steps
 from balancer.config.schema.addresses import split_port
 
 URL_MAX = 300
@@ -71,7 +72,14 @@ def advertised(url: str, peer_address: Address) -> str:
     return url if len(url) <= URL_MAX else ""
 
 
-def moved(members: Sequence[Member], node_id: int, listed: Mapping[str, Address], voters: Collection[int]) -> str:
+def moved(
+    members: Sequence[Member],
+    node_id: int,
+    listed: Mapping[str, Address],
+    voters: Collection[int],
+    *,
+    automatic: bool = False,
+) -> str:
     """Return advice if the configuration and the cluster have different peer addresses for this member, else "".
 
     The other members use the address that the cluster has stored. This address was set when the cluster was founded, or
@@ -88,10 +96,11 @@ def moved(members: Sequence[Member], node_id: int, listed: Mapping[str, Address]
     )
     if len(in_place.intersection(voters)) < majority(len(voters)):
         return f"{difference}. Or move the cluster, which has no majority at its old addresses: {REFOUND}"
-    return (
-        f"{difference}, or, to move the member, {rejoin_steps(own.name, in_file)}. If half of the members or more "
-        f"have moved, {REFOUND}"
-    )
+    if automatic:
+        steps = f"run `balancer cluster members remove {shlex.quote(own.name)}`, {START_EMPTY}"
+    else:
+        steps = rejoin_steps(own.name, in_file)
+    return f"{difference}, or, to move the member, {steps}. If half of the members or more have moved, {REFOUND}"
 
 
 def _host_of(address: Address) -> str:

@@ -9,7 +9,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from balancer.cluster.member.backups import backup_of, read_survivor
 from balancer.cluster.member.bootstrap import load_origin
+from balancer.cluster.member.restored_start import prepare
+from tests.simulation.operations.commands import BackupFile
 from tests.simulation.operations.fleet_laws import FleetLaws
 from tests.simulation.operations.machine import Machine
 from tests.simulation.operations.seams import DEAD_AFTER
@@ -159,6 +162,26 @@ class Fleet(Operator):
             first_start = machine.member and machine.member.bootstrap
             if not first_start or "snapshot save" not in first_start.waits_for:
                 world.broken(f"{machine.name} does not say how to recover without a majority")
+        await self._restore_from([each for each in world.members if each not in victims])
+
+    async def _restore_from(self, survivors: Sequence[Machine]) -> None:
+        """Follow that advice. Only the listed machines get the backup."""
+        world = self._world
+        for machine in world.members:
+            await machine.stop()
+        newest = max((read_survivor(each.disk) for each in survivors), key=lambda each: each.machine.revision)
+        file = b"".join(backup_of(newest.machine, newest.cluster_id, newest.members))
+        world.clients.restored = True
+        for machine in world.members:
+            await self._empty(machine)
+        for machine in self._listed:
+            backup = prepare(machine.disk, machine.name, BackupFile(file), now=world.timeline.time)
+        self._laws.went_back(backup.summary.revision, 0)
+        self._laws.restored()
+        for machine in world.members:
+            machine.start()
+        await self._heal()
+        await self._within("the restored cluster has the writes of its backup", self._check_writes())
 
     async def _wipe_at_random(self) -> None:
         """Wipes come faster than the cluster heals, and faults with them. One listed machine keeps its data."""

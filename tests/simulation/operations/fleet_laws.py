@@ -35,6 +35,12 @@ class FleetLaws(Laws):
     def wiped(self, machine: Machine) -> None:
         self._wipes[machine.name] = self._wipes.get(machine.name, 0) + 1
 
+    def restored(self) -> None:
+        """Called before the operator founds a cluster from a backup."""
+        self.founded(())
+        self.cluster_id = 0
+        self.membership = Membership()
+
     def requested(self, name: str, role: Role) -> set[Role]:
         self._retired.add(name)
         return set()

@@ -45,6 +45,7 @@ LONGEST = (
     "tests/fuzz/test_versions.py",
     "tests/simulation/cluster/test_cluster.py",
     "tests/simulation/operations/test_operations.py",
+    "tests/simulation/operations/test_fleet.py",
 )
 """These files begin first and in this order, so that no core waits for them at the end."""
 
