@@ -64,6 +64,7 @@ nav:
       - reference/client.md
       - reference/cluster-commands.md
       - reference/cluster-keys.md
+      - reference/cluster-token.md
       - reference/members.md
       - reference/metrics.md
       - reference/alerts.md

@@ -166,8 +166,8 @@ class Embedded(Base):
     client: BindAddress = key(
         "127.0.0.1:2379",
         description="Address of etcd's v3 API: gRPC and JSON. 127.0.0.1:2379: the default of etcd clients. It is a "
-        "loopback address because every program that reaches the API can read and change everything, unless `tls` or "
-        "users of the cluster prevent this.",
+        "loopback address because every program that reaches the API can read and change everything, unless `tls`, "
+        "`token_file` or users of the cluster prevent this.",
     )
     bind: BindAddress | None = key(
         None,
@@ -193,12 +193,12 @@ class Embedded(Base):
         None,
         description="File with a secret of at least 16 bytes that all members share. They use it to prove their "
         "identity and to sign messages. `user` must be able to read the file. Unset: only possible with "
-        "`tls`, or if all members are on loopback and run as one account.",
+        "`token_file` or `tls`, or if all members are on loopback and run as one account.",
     )
     tls: EmbeddedTls | None = key(
         None,
-        description="Encrypt all connections of the cluster. Unset: members only sign their messages, and the API is "
-        "not encrypted.",
+        description="Encrypt all connections of the cluster with certificates from files. Unset: `token_file` gives "
+        "the certificates. Without it, members only sign their messages, and the API is not encrypted.",
     )
     insecure: Boolean = key(
         False,

@@ -90,8 +90,9 @@ class Admin(Base):
     )
     token_file: FilePath | None = key(
         None,
-        description="File with the bearer token that each request must contain. Unset: only possible on loopback and "
-        "on Unix sockets. The daemon then generates a token, and requests without it can only read metrics and status.",
+        description="File with the bearer token that each request must contain. Unset: only possible with a cluster "
+        "token, on loopback and on Unix sockets. The daemon then derives or generates a token. Requests without it can "
+        "only read metrics and status, and only if all addresses are local.",
     )
     read_token_file: FilePath | None = key(
         None,
