@@ -69,3 +69,19 @@ def test_a_sealed_value_opens_only_with_its_token_purpose_and_name() -> None:
     ):
         with pytest.raises(SealError):
             opener.unseal(purpose, name, value)
+
+
+def test_a_rotation_puts_the_new_token_first_and_keeps_the_mode(tmp_path: Path) -> None:
+    path = tmp_path / "cluster.token"
+    path.write_text(OLD)
+    path.chmod(0o640)
+
+    def statuses(option: str) -> list[int]:
+        return [CliRunner().invoke(command, ["token", str(path), option]).exit_code for _ in range(2)]
+
+    assert statuses("--rotate") == [0, 1]
+    new, old = read_token(str(path)).tokens
+    assert old == OLD
+    assert statuses("--finish") == [0, 1]
+    assert read_token(str(path)).tokens == (new,)
+    assert stat.S_IMODE(path.stat().st_mode) == 0o640

@@ -9,6 +9,7 @@ Invariant: a value is written again only if it is valid, and only if nobody has 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from balancer.admin.problems.kinds import TOKEN_DIFFERS, TOKEN_ROTATION, Problem
@@ -21,7 +22,6 @@ from balancer.daemon.cluster.reports import NOT_REPORTED, Reports
 from balancer.daemon.cluster.signed_keys import sign_again
 from balancer.daemon.cluster.token_watch import TokenWatch
 from balancer.daemon.overrides.shared_values import OTHERS
-from balancer.daemon.shared_config.stored_versions import HISTORIES, PUSH
 from balancer.transport.scheduling.ticks import sleep_about
 
 LOOK_EVERY: Final = 0.5  # seconds between two comparisons of the reports, while there are several keys
@@ -41,7 +41,7 @@ class TokenRotation:
     """Call `connect` first."""
 
     def __init__(self, link: ClusterLink, reports: Reports, token: TokenWatch) -> None:
-        self.renewals: list[Renewal] = [self._sign_values, self._sign_backends]
+        self.renewals: list[Renewal] = [partial(self.sign_values, deployment_keys.PREFIX), self._sign_backends]
         self._link = link
         self._reports = reports
         self._token = token
@@ -85,15 +85,10 @@ class TokenRotation:
         self._token.prefer(common)
         return reports[self._link.name].tokens == self._token.fingerprints
 
-    async def _sign_values(self) -> int:
+    async def sign_values(self, prefix: str) -> int:
+        """A `Renewal` for the values of `signed_keys`."""
         client, signers = self._link.client, await self._signers()
-        if await client.get(PUSH) is not None:  # it would fail, and may still commit with the former key
-            return 1
-        found = 0
-        for prefix in (HISTORIES, deployment_keys.PREFIX):
-            for stored in (await client.get_prefix(prefix)).kvs:
-                found += await sign_again(client, stored, signers)
-        return found
+        return sum([await sign_again(client, stored, signers) for stored in (await client.get_prefix(prefix)).kvs])
 
     async def _sign_backends(self) -> int:
         client, signers = self._link.client, await self._signers()

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 from urllib.parse import parse_qsl
 
@@ -21,12 +22,13 @@ from balancer.config.schema.scalars import shown
 from balancer.daemon.cluster.order_relay import SHARED_CONFIG
 from balancer.daemon.cluster.parts import ClusterParts
 from balancer.daemon.cluster.reports import NOT_REPORTED
+from balancer.daemon.cluster.token_rotation import TokenRotation
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.daemon.shared_config.follower import Follower
 from balancer.daemon.shared_config.orders import Order, Verdict, unseal
 from balancer.daemon.shared_config.participant import Participant
 from balancer.daemon.shared_config.rollout import Balancers, Rollout
-from balancer.daemon.shared_config.stored_versions import StoredVersions
+from balancer.daemon.shared_config.stored_versions import HISTORIES, StoredVersions
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import Request, Response
@@ -53,6 +55,7 @@ class SharedConfigRequests:
         self._tokens = tokens
         self._stored = StoredVersions(cluster.link.client)
         self._participant = Participant(follower, self._stored, tokens)
+        cluster.rotation.renewals.append(partial(self._sign_again, cluster.rotation))
         self._relay.obey_pushes = self._participant.obey
         self._balancers = Balancers(
             running=lambda: cluster.nodes.running,
@@ -151,6 +154,11 @@ class SharedConfigRequests:
         self._rollouts = dict([*self._rollouts.items(), (rollout.push.id, rollout)][-_PUSHES_KEPT:])
         self._task = asyncio.create_task(_run(rollout, wanted, tokens))
         return json_response(rollout.push)
+
+    async def _sign_again(self, rotation: TokenRotation) -> int:
+        if (await self._stored.snapshot()).push:  # it would fail, and may still commit with the former key
+            return 1
+        return await rotation.sign_values(HISTORIES)
 
     async def _progress(self, request: Request) -> Response:
         return json_response(self._rollout_in(request).push)

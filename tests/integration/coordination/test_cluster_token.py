@@ -146,7 +146,7 @@ def test_after_a_rotation_a_machine_needs_only_the_new_token(tmp_path: Path, fir
         blue, green = (stack.enter_context(Origin()) for _ in range(2))
         for origin in (blue, green):
             origin.fallback = lambda talk, _: bool(talk.send(ok(b"")))
-        etcd = [stack.enter_context(Etcd(tmp_path / "etcd")).url] if has_etcd else []
+        etcd = stack.enter_context(Etcd(tmp_path)).urls if has_etcd else []
         site = stack.enter_context(Site(tmp_path, first_stage, etcd))
         site.until_settled()
         site.push(blue, "first")

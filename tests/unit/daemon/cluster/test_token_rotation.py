@@ -1,0 +1,80 @@
+"""Which token signs during a rotation, and which admin tokens a cluster token gives."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from balancer.admin.tokens import Access, Tokens
+from balancer.cluster_token import ClusterToken, Purpose
+from balancer.config.model import Admin, Bind
+from balancer.daemon.admin.generated_token import GeneratedToken
+from balancer.daemon.admin.token_files import TokenFiles
+from balancer.daemon.cluster import token_watch
+from balancer.daemon.cluster.token_rotation import common_token
+from balancer.daemon.cluster.token_watch import TokenWatch
+from tests.support.daemons.saved_files import loaded
+
+OLD, NEW = "0123456789abcdef" * 4, "fedcba9876543210" * 4
+BOTH = ClusterToken((NEW, OLD))
+
+
+def watching(folder: Path, *tokens: str) -> TokenWatch:
+    (folder / "cluster.token").write_text("\n".join(tokens))
+    return TokenWatch(str(folder / "cluster.token"))
+
+
+@pytest.mark.parametrize(
+    ("reported", "common"),
+    [
+        ({"a": ["new", "old"], "b": ["old"]}, "old"),
+        ({"a": ["new", "old"], "b": ["new", "old"]}, "new"),
+        ({"a": ["new", "old"], "b": ["new"]}, "new"),
+        ({"b": ["new", "old"], "a": ["old", "new"]}, "old"),
+        ({"a": ["new"], "b": []}, None),
+        ({"a": ["new"], "b": ["old"]}, None),
+    ],
+)
+def test_all_balancers_write_with_a_token_that_each_has(reported: dict[str, list[str]], common: str | None) -> None:
+    assert common_token(reported) == common
+
+
+def test_the_admin_token_signs_until_all_balancers_have_the_cluster_token(tmp_path: Path) -> None:
+    watch = watching(tmp_path, NEW)
+    derived = BOTH.keys(Purpose.SIGNING)[0].hex()
+    watch.prefer(None)
+    assert watch.signers("admin").accepted == ("admin", derived)
+    watch.prefer(BOTH.fingerprints[0])
+    assert watch.signers("admin").accepted == (derived, "admin")
+    assert TokenWatch().signers("admin") == Tokens("admin")
+
+
+async def test_a_new_token_does_not_write_at_once_and_a_damaged_file_changes_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(token_watch, "sleep_about", lambda _: asyncio.sleep(0))
+    watch = watching(tmp_path, OLD)
+    running = asyncio.create_task(watch.run())
+    async with asyncio.timeout(30):
+        watching(tmp_path, NEW, OLD)
+        while watch.in_file != BOTH:
+            await asyncio.sleep(0.001)
+        watching(tmp_path, "short")
+        while "needs at least" not in watch.problem:
+            await asyncio.sleep(0.001)
+    running.cancel()
+    assert watch.current == ClusterToken((OLD, NEW))
+    watch.prefer(BOTH.fingerprints[0])
+    assert watch.current == BOTH
+
+
+@pytest.mark.parametrize(("host", "of_strangers"), [("127.0.0.1", Access.READ), ("10.0.0.1", Access.NONE)])
+async def test_a_public_admin_address_is_closed_also_while_the_token_file_is_unusable(
+    tmp_path: Path, host: str, of_strangers: Access
+) -> None:
+    admin, generated = Admin(bind=Bind(host=host, port=9901)), GeneratedToken(loaded(tmp_path / "generated"))
+    tokens = await TokenFiles(admin, Tokens(), generated, watching(tmp_path, NEW, OLD)).current()
+    assert [tokens.access(f"Bearer {each}") for each in BOTH.admin_tokens] == [Access.FULL] * 2
+    assert tokens.access(f"Bearer {NEW}") is tokens.access("") is of_strangers
+    unusable = await TokenFiles(admin, Tokens(), generated, watching(tmp_path)).current()
+    assert unusable.access("") is of_strangers
