@@ -66,6 +66,7 @@ nav:
       - reference/cluster-keys.md
       - reference/cluster-token.md
       - reference/members.md
+      - reference/automatic-membership.md
       - reference/metrics.md
       - reference/alerts.md
       - reference/access-log.md
