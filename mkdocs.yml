@@ -83,6 +83,7 @@ nav:
       - reference/reloads.md
       - reference/scope-and-history.md
       - reference/shared-configuration.md
+      - reference/secrets.md
       - reference/cache.md
       - reference/discovery.md
       - reference/files.md

@@ -28,7 +28,7 @@ class BalancerStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 class Balancers(msgspec.Struct, frozen=True, kw_only=True):
     """`name` is that of the balancer that answers. If it does not reach its cluster, `error` has the reason, and the
-    other balancers are shown as they were last known. `differences` has a line for each problem `releases_differ`.
+    other balancers are shown as they were last known. `differences` has lines for differing servers and certificates.
     """
 
     enabled: bool = True

@@ -14,6 +14,7 @@ import msgspec
 from balancer import __version__
 from balancer.admin.authors import Author
 from balancer.admin.changes import LiveWeight, NewBackend, Outcome, SupervisorChanges
+from balancer.admin.secrets import PATH as SECRETS_PATH
 from balancer.admin.shared_config import PUSH_PATH
 from balancer.config.schema.scalars import shown
 from balancer.errors import BalancerError
@@ -144,7 +145,10 @@ def check_change(request: Request, *, with_token: bool) -> None:
         raise BadRequestError(
             415, "json_required", "a request that changes something has Content-Type: application/json"
         )
-    if len(request.body) > BODY_MAX and request.path != PUSH_PATH:  # a push has the server's own limit
+    if len(request.body) > BODY_MAX and request.path not in (
+        PUSH_PATH,
+        SECRETS_PATH,
+    ):  # a push has the server's own limit
         raise BadRequestError(413, "body_too_large", f"a body may have at most {BODY_MAX:,} bytes here")
 
 

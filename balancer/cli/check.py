@@ -84,9 +84,9 @@ def _with_shared_files(path: str, options: tuple[str, ...]) -> tuple[list[Proble
         if unused := sorted(files.keys() - included.keys()):
             raise UnusableFileError(f"{path} does not include {SCHEME}{unused[0]}; write --shared NAME=FILE")
 
-    def with_saved(path: str, runtime_dir: str | None) -> dict[str, bytes]:
+    def with_saved(path: str, runtime_dir: str | None, token_file: str | None) -> dict[str, bytes]:
         with suppress(UnreadableError):  # a name that is left without a text gets a warning
-            return {**saved_on_this_machine(path, runtime_dir), **texts}
+            return {**saved_on_this_machine(path, runtime_dir, token_file), **texts}
         return texts
 
     problems, notes = problems_of(path, with_saved)

@@ -15,11 +15,11 @@ def read_local_config(path: str, further: Callable[[Loaded], list[Problem]] = no
     return read_config(path, further, saved_on_this_machine)
 
 
-def saved_on_this_machine(path: str, runtime_dir: str | None) -> Mapping[str, bytes]:
+def saved_on_this_machine(path: str, runtime_dir: str | None, token_file: str | None) -> Mapping[str, bytes]:
     """The `SharedTexts` of commands. They need not run with the account or the environment of the daemon."""
     if not IS_LINUX:
         return {}
-    copies = saved_shared.load(saved_shared.directories(path, runtime_dir, likely=True), of_any_user=True)
+    copies = saved_shared.load(saved_shared.directories(path, runtime_dir, likely=True), token_file, of_any_user=True)
     if copies.problem:
         raise UnreadableError(f"{copies.problem}; use sudo, or `balancer check --shared FILE`")
     return copies.texts

@@ -41,6 +41,7 @@ _COMMANDS = {
     "token": _Entry("token", "Print the admin token, for the dashboard and for scripts."),
     "cluster": _Entry("cluster.command", "Use the locks, elections, keys and members of the cluster."),
     "config": _Entry("shared_config", "Push or roll back the configuration that a cluster shares."),
+    "secret": _Entry("secret", "Store certificates, keys and other files in the cluster."),
     "import": _Entry("import_configuration", "Convert a configuration of nginx, HAProxy, Caddy or Traefik."),
     "example": _Entry("example", "Print an example configuration."),
     "schema": _Entry("schema", "Print the JSON Schema of the configuration, for editors."),

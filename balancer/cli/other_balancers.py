@@ -57,7 +57,8 @@ def _cells(row: BalancerStatus, *, is_old: bool) -> dict[str, str]:
         "version": row.version or _NONE,
         "state": row.state.replace("_", " ") + (" (last known)" if is_old else ""),
         "fingerprint": row.fingerprint or no_fingerprint,
-        "shared": ", ".join(f"{name} v{n}" if n else f"{name} none" for name, n in row.shared.items()) or _NONE,
+        "shared": ", ".join(f"{name.lstrip('_')} {f'v{n}' if n else 'none'}" for name, n in row.shared.items())
+        or _NONE,
         "req/s": _number(row.per_second),
         "errors/s": _number(row.errors_per_second),
         "problems": _number(row.problems_total),

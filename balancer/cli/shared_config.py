@@ -8,7 +8,7 @@ import signal
 import stat
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import urlencode
@@ -41,9 +41,8 @@ from balancer.cli.running_daemon import (
     with_daemon_to_read,
 )
 from balancer.cli.terminal import printable
-from balancer.config.model.config import SCHEME
+from balancer.config.model.config import NAME, NAME_RULE, SCHEME
 from balancer.config.reading.include import form_problems
-from balancer.config.reading.shared_parts import NAME, NAME_RULE
 from balancer.text_encoding import EncodingError, as_utf8, decoded
 
 _LOOK_EVERY = 0.1  # seconds
@@ -57,8 +56,10 @@ _NO_CLUSTER = (
 )
 
 _words = click.argument("words", nargs=-1, metavar="[NAME] [VERSION]")
-_dry_run = click.option("--dry-run", is_flag=True, help="Only let each balancer check it, and show what would change.")
-_force = click.option(
+dry_run_option = click.option(
+    "--dry-run", is_flag=True, help="Only let each balancer check it, and show what would change."
+)
+force_option = click.option(
     "--force",
     is_flag=True,
     help="Continue even if a pool loses its last usable backend, or a balancer cannot be asked.",
@@ -83,8 +84,8 @@ def command() -> None:
     help="The version that FILE is meant to replace. Default: the one that a comment in FILE names, or else any.",
 )
 @message_option
-@_dry_run
-@_force
+@dry_run_option
+@force_option
 @with_daemon
 def push(
     daemon: RunningDaemon, file: Path, name: str | None, base: str | None, message: str, dry_run: bool, force: bool
@@ -111,14 +112,14 @@ def push(
             print_notes([f"the file cannot be updated, so its next push needs --base {ended.stored.number}"])
     if ended.conflict:
         click.echo(_way_out(ended.conflict, chosen, file), err=True)
-    _exit_unless_done(ended)
+    exit_unless_done(ended)
 
 
 @command.command("rollback")
 @_words
 @message_option
-@_dry_run
-@_force
+@dry_run_option
+@force_option
 @with_daemon
 def rollback(daemon: RunningDaemon, words: tuple[str, ...], message: str, dry_run: bool, force: bool) -> None:
     """Push an earlier version again, as a new version. Without VERSION, each rollback goes one version further back.
@@ -135,7 +136,7 @@ def rollback(daemon: RunningDaemon, words: tuple[str, ...], message: str, dry_ru
         file = f"{current.name}.yaml"
         show = f"balancer config show {current.name} {number} > {file}"
         print_notes([f"to edit that version, run `{show}`. Then push {file} with --base {current.number}"])
-    _exit_unless_done(ended)
+    exit_unless_done(ended)
 
 
 @command.command("show")
@@ -321,35 +322,47 @@ def _deferred_ctrl_c() -> Iterator[list[int]]:
 
 
 def _push(daemon: RunningDaemon, request: PushRequest, source: str, message: str, *, base: int) -> Push:
-    """Print the progress until the push has ended. `source` replaces `cluster:NAME` in the places of problems."""
+    """`source` replaces `cluster:NAME` in the places of problems."""
     place = re.compile(rf"{SCHEME}{re.escape(request.name)}(?=:\d)")
+    return follow_push(
+        daemon,
+        lambda: _ask(daemon, f"{PUSH_PATH}?base={base}", "POST", request, message),
+        "balancer config history",
+        lambda line: place.sub(lambda _: source, line),
+    )
+
+
+def follow_push(
+    daemon: RunningDaemon, begin: Callable[[], bytes], listing: str, edit: Callable[[str], str] = str
+) -> Push:
+    """Print the progress until the push has ended. The command `listing` shows what is stored."""
     printed = 0
     with _deferred_ctrl_c() as interrupts:
-        push = msgspec.json.decode(_ask(daemon, f"{PUSH_PATH}?base={base}", "POST", request, message), type=Push)
+        push = msgspec.json.decode(begin(), type=Push)
         while push.result == "running":
             time.sleep(_LOOK_EVERY)
             if interrupts:
                 interrupts.clear()
-                _progress(daemon, push, cancel=True)
+                _progress(daemon, push, listing, cancel=True)
                 click.echo("interrupted; rolling back", err=True)
-            push = _progress(daemon, push)
+            push = _progress(daemon, push, listing)
             for line in push.lines[printed:]:
-                click.echo(printable(place.sub(lambda _: source, line)))
+                click.echo(printable(edit(line)))
             printed = len(push.lines)
     click.echo(printable(push.summary), err=push.result != "done")
     return push
 
 
-def _exit_unless_done(push: Push) -> None:
+def exit_unless_done(push: Push) -> None:
     if push.result != "done":
         sys.exit(REFUSED)
 
 
-def _progress(daemon: RunningDaemon, push: Push, *, cancel: bool = False) -> Push:
+def _progress(daemon: RunningDaemon, push: Push, listing: str, *, cancel: bool = False) -> Push:
     path = f"{PUSH_PATH}?id={push.id}"
     try:
         answer = _ask(daemon, path, "DELETE", {}) if cancel else _ask(daemon, path)
     except NoDaemonError as error:
-        outcome = "Unless the version was stored, all balancers roll back; see `balancer config history`"
+        outcome = f"Unless the version was stored, all balancers roll back; see `{listing}`"
         raise NoDaemonError(f"{error}\n{outcome}.") from None
     return msgspec.json.decode(answer, type=Push)

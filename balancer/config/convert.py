@@ -17,7 +17,7 @@ from balancer.config.schema.cache import plain_cache, plain_store
 from balancer.config.schema.containers import api_address
 from balancer.config.schema.coordination import Coordination, ZooKeeper
 from balancer.config.schema.errors import ErrorPages
-from balancer.config.schema.fields import located
+from balancer.config.schema.fields import content_located, located
 from balancer.config.schema.file import File
 from balancer.config.schema.forward_auth import plain_services
 from balancer.config.schema.functions import plain_function
@@ -93,7 +93,9 @@ def _token_values(parts: list[Listener | Route]) -> tuple[str, ...]:
 def _error_pages(section: ErrorPages | None, base: str) -> model.ErrorPages | None:
     if section is None:
         return None
-    pages = {key: page if page in (None, BUILT_IN) else located(page, base) for key, page in section.pages.items()}
+    pages = {
+        key: page if page in (None, BUILT_IN) else content_located(page, base) for key, page in section.pages.items()
+    }
     return model.ErrorPages(pages=pages, replaced=section.replaced)
 
 
@@ -326,7 +328,7 @@ def convert(file: File, cores: int, base: str) -> model.Config:
         admin=_admin(file, base),
         metrics=_metrics(file, base),
         tracing=same(file.tracing, model.Tracing, base),
-        notify=same(file.notify, model.Notify, base),
+        notify=file.notify and same(file.notify, model.Notify, base, url=file.notify.url or ""),
         include=tuple(located(pattern, base) for pattern in file.include if not pattern.startswith(SCHEME)),
         cache=plain_store(file.cache),
         coordination=_coordination(file.coordination, base),

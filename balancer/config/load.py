@@ -4,7 +4,7 @@ The loader reads no files and no environment variables; the caller passes both.
 """
 
 import unicodedata
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 import msgspec
 from pydantic import ValidationError
@@ -20,11 +20,12 @@ from balancer.config.hints.look_alikes import in_value
 from balancer.config.hints.nginx_haproxy_hints import LOCAL_CERTIFICATE, key_here, key_in_section
 from balancer.config.model.config import SCHEME
 from balancer.config.reading.files import Reader, Texts, nothing_found
-from balancer.config.reading.include import include
+from balancer.config.reading.include import drop_traffic, include
 from balancer.config.reading.listener_routes import assign_routes, collect_routes
 from balancer.config.reading.misindented_sections import correct_indentation
 from balancer.config.reading.misplaced_keys import right_place, section_of
 from balancer.config.reading.name_forms import unify_names
+from balancer.config.reading.named_secrets import MissingSecret, find_missing, without_traffic
 from balancer.config.reading.own_member import ANY_MACHINE, Machine, complete_member
 from balancer.config.reading.shorthands import drop_extensions
 from balancer.config.reading.source import KEY, Path, Source
@@ -52,6 +53,7 @@ class Loaded(msgspec.Struct, frozen=True):
     routes: dict[str, Path]  # the place of each route in the file, by name
     disabled: tuple[str, ...] = ()  # routes with `enabled: false`, which `config` leaves out
     texts: Texts = Texts()  # for the caller to set
+    missing_secrets: tuple[MissingSecret, ...] = ()
 
 
 def nothing_further(_loaded: Loaded) -> list[Problem]:
@@ -66,6 +68,8 @@ def load(
     cores: int = 1,
     base: str = "",
     included: Reader = nothing_found,
+    secrets: Callable[[], Collection[str]] = tuple,
+    has_traffic: bool = True,
     further: Callable[[Loaded], list[Problem]] = nothing_further,
     machine: Machine = ANY_MACHINE,
 ) -> Loaded:
@@ -75,6 +79,8 @@ def load(
     - `cores`: the number of workers for `workers: auto`.
     - `base`: the folder for relative paths.
     - `included`: a function that reads the included files.
+    - `secrets`: a function that returns the names of the cluster's secrets. It is called only if the file names one.
+    - `has_traffic`: if false, listeners, routes and pools are left out.
     - `further`: a function that gets the valid parts of the configuration and returns further problems, such as missing
       files.
     - `machine`: what a member of a cluster finds out about itself.
@@ -87,9 +93,12 @@ def load(
     respell(document, name)
     unify_names(document, name)
     include(document, name, environ, included)
+    if not has_traffic:
+        drop_traffic(document)
     own_routes = collect_routes(document, name)
     source = Source(document, name, environ)
-    file = _parse(source, base)
+    named: set[str] = set()
+    file = _parse(source, base, named)
     problems = list(source.problems)
     if file is None:
         raise ConfigError(_bounded(_ordered(problems, source)))
@@ -97,6 +106,10 @@ def load(
     file, unknown = complete_member(file, source, base, machine)
     problems += unknown
     problems += check_lost_guards(file, source, check(file, source, base))
+    missing = tuple(find_missing(named, secrets(), source)) if named else ()
+    if missing:
+        problems += [each.problem for each in missing]
+        file = without_traffic(file, missing)
     good = _is_good(problems)
     try:
         config = convert(file, cores, base)
@@ -112,7 +125,7 @@ def load(
     if not _is_good(problems):
         raise ConfigError(_bounded(problems))
     disabled = tuple(route.name for route in file.routes if not route.enabled)
-    return Loaded(config, problems[:PROBLEMS_MAX], source, places, disabled)
+    return Loaded(config, problems[:PROBLEMS_MAX], source, places, disabled, missing_secrets=missing)
 
 
 def _is_good(problems: Iterable[Problem]) -> bool:
@@ -134,9 +147,9 @@ def _bounded(problems: list[Problem]) -> list[Problem]:
     return [*problems[:PROBLEMS_MAX], more]
 
 
-def _parse(source: Source, base: str) -> File | None:
+def _parse(source: Source, base: str, secrets: set[str]) -> File | None:
     """Validate the file against the schema. Invalid parts are removed from `source`, so that the rest can be checked as
-    well.
+    well. `secrets` gets the names of the secrets in the file.
 
     All problems are added to `source.problems`. For each problem, the part that contains it is removed. If the schema
     requires the removed part, its parent becomes invalid too. The next round then removes the parent, without another
@@ -150,7 +163,7 @@ def _parse(source: Source, base: str) -> File | None:
             source.problems.append(source.problem((), message))
             return None
         try:
-            return File.model_validate(data, context={"base": base})
+            return File.model_validate(data, context={"base": base, "secrets": secrets})
         except ValidationError as error:
             details = error.errors(include_url=False, include_context=True)
         new = [detail for detail in details if not _is_consequence(detail, source)]

@@ -318,6 +318,7 @@ class Components:
         self._own_report = OwnReport(self.view, self.coordination, follower)
         if self.coordination is not None:
             self.coordination.problems.connect(lambda: self.view.config)
+            self.coordination.releases.served = lambda: self._certificates.served
             self.view.problem_view.of_others = self.coordination.problems.of_others
             self.coordination.reports.connect(self._own_report.current)
         self._rotation = RotationWatch(self._reopen_log)
@@ -391,6 +392,7 @@ class Components:
             deployments=self.stored_deployments,
             lost_pools=LostPools(self.health, self.standings),
             tokens=self.tokens.signers,
+            cluster_token=self.cluster_token,
             counted=self._counted,
             is_fresh_start=not opened.runtime.inherited,
         )

@@ -20,6 +20,7 @@ from balancer.client.http import Server
 from balancer.client.tls import Tls
 from balancer.clock import monotonic, wall
 from balancer.config.model import Tracing
+from balancer.daemon.secret_files import read_named
 from balancer.protocols.http1.dates import retry_after_seconds
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import MINUTE
@@ -63,7 +64,7 @@ class _Collector:
     def __init__(self, settings: Tracing) -> None:
         self.settings = settings
         url = urlsplit(settings.collector)
-        self.server = Server(f"{url.scheme}://{url.netloc}", Tls(ca=settings.ca))
+        self.server = Server(f"{url.scheme}://{url.netloc}", Tls(ca=settings.ca, read=read_named))
         self.backoff_until = 0.0  # the end of the pause that the collector has asked for
         self._path = url.path
         self._headers = tuple(settings.headers.items())

@@ -95,6 +95,12 @@ def _whole(file: File, source: Source) -> Iterator[Problem]:
         yield source.problem(("admin", "bind"), "needs an address, such as 127.0.0.1:9901")
     if file.metrics is not None and not file.metrics.bind:
         yield source.problem(("metrics", "bind"), "needs an address, such as 0.0.0.0:9910")
+    if file.notify is not None and not source.damaged(("notify",)):
+        if file.notify.url is None and file.notify.url_file is None:
+            example = "write, for example, url: https://chat.example.com/hooks/KEY"
+            yield source.problem(("notify",), f"is missing: the webhook; {example}", missing="url")
+        elif file.notify.url is not None and file.notify.url_file is not None:
+            yield source.problem(("notify", "url_file"), "url is set too; remove one of the two")
     sections = ("admin",), ("coordination", "embedded"), ("coordination", "etcd")
     has_token = any(source.given((*section, "token_file")) for section in sections)
     if file.admin.read_token_file is not None and not has_token:

@@ -1,5 +1,6 @@
 """The whole configuration, as a plain structure."""
 
+import re
 from typing import Literal
 
 from balancer.config.model.base import Struct
@@ -11,7 +12,15 @@ from balancer.config.model.pools import Pool
 from balancer.config.model.routes import Route
 from balancer.config.model.tracing import Tracing
 
-SCHEME = "cluster:"  # begins an entry of `include` that names a shared configuration; `Config.include` leaves it out
+# Begins an entry of `include` that names a shared configuration, which `Config.include` leaves out. In place of the
+# path of a file, it names a secret.
+SCHEME = "cluster:"
+NAME = re.compile(r"[A-Za-z][A-Za-z0-9._-]{0,62}")
+NAME_RULE = "a name begins with a letter, and has at most 63 letters, digits, dots, dashes and underscores"
+
+
+def is_secret(path: str) -> bool:
+    return path.startswith(SCHEME)
 
 
 class Log(Struct, frozen=True, kw_only=True):
@@ -54,7 +63,8 @@ type NotifyFormat = Literal["json", "teams", "discord", "google_chat"]
 
 
 class Notify(Struct, frozen=True, kw_only=True):
-    url: str  # a secret
+    url: str = ""  # a secret; the loader reads it from `url_file`, if that is set
+    url_file: str | None = None
     format: Literal["auto", "json", "teams", "discord", "google_chat"] = "auto"
     after: float = 30.0
     ca: str | None = None
@@ -88,3 +98,8 @@ class Config(Struct, frozen=True, kw_only=True):
     listeners: tuple[Listener, ...]
     routes: tuple[Route, ...]
     pools: tuple[Pool, ...]
+
+    @property
+    def token_file(self) -> str | None:
+        """That of the cluster token."""
+        return None if self.coordination is None else self.coordination.token_file

@@ -5,7 +5,7 @@ import posixpath
 from collections.abc import Iterator
 
 from balancer.config.model.access import password_files
-from balancer.config.model.config import Config
+from balancer.config.model.config import Config, is_secret
 from balancer.config.model.effective_access_log import NO_FILES
 from balancer.config.model.login_files import login_files
 
@@ -20,6 +20,7 @@ def private_files(config: Config) -> Iterator[str]:
     embedded = None if coordination is None else coordination.embedded
     etcd = None if coordination is None else coordination.etcd
     found = [config.runtime_dir, config.admin.token_file, config.admin.read_token_file]
+    found += [] if config.notify is None else [config.notify.url_file]
     found += password_files((*config.listeners, *config.routes))
     found += [path for path, key in login_files(config).items() if key != "ca"]  # keys can be secrets for HMAC
     logs = (*(each.access_log for each in config.listeners), *(each.access_log for each in config.routes))
@@ -47,4 +48,4 @@ def private_files(config: Config) -> Iterator[str]:
         found += [] if embedded.tls is None else [embedded.tls.key]
     if etcd is not None:
         found += [etcd.password_file, etcd.token_file, None if etcd.tls is None else etcd.tls.key]
-    yield from (path for path in dict.fromkeys(found) if path is not None)
+    yield from (path for path in dict.fromkeys(found) if path is not None and not is_secret(path))

@@ -21,6 +21,7 @@ class Texts(msgspec.Struct, frozen=True):
 
     main: bytes = b""
     included: dict[bytes, list[tuple[bytes, bytes]]] = {}
+    missing_secrets: tuple[str, ...] = ()
 
 
 class UnreadableError(Exception):

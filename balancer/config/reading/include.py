@@ -9,10 +9,11 @@ from collections.abc import Iterator
 from collections.abc import Mapping as Environ
 
 from balancer.config.hints.nginx_haproxy_hints import key_here
+from balancer.config.model.config import NAME, NAME_RULE, SCHEME
 from balancer.config.reading.files import BYTES_MAX, FILES_MAX, Found, Reader, UnreadableError
 from balancer.config.reading.misindented_sections import correct_indentation
 from balancer.config.reading.name_forms import unify_names
-from balancer.config.reading.shared_parts import NAME, NAME_RULE, shared_name
+from balancer.config.reading.shared_parts import shared_name
 from balancer.config.reading.shorthands import child, drop_extensions
 from balancer.config.reading.source import Path
 from balancer.config.reading.spellings import respell
@@ -83,15 +84,20 @@ def include(document: Document, name: str, environ: Environ[str, str], read: Rea
         files += found
     if not all(has_version.values()):
         # The missing part may have the access rules for the rest. So nothing is served without it.
-        for section in _TRAFFIC:
-            root.entries.pop(section, None)
-        document.awaits_shared = True
+        drop_traffic(document)
         return
     _bounded(files, name, place)
     parts = _composed(files, root.size, name, place)
     _Merger(document, name).merge(parts)
     with_settings = set(document.files)
     document.blank = tuple(path for path, data in files if path not in with_settings and b"#" not in data)
+
+
+def drop_traffic(document: Document) -> None:
+    if isinstance(document.root, Mapping):
+        for section in _TRAFFIC:
+            document.root.entries.pop(section, None)
+    document.awaits_shared = True
 
 
 def form_problems(data: bytes, name: str) -> list[Problem]:
@@ -210,7 +216,9 @@ class _Merger:
             return
         for section, (key, node) in root.entries.items():
             right = Sequence if section == "routes" else Mapping
-            if section not in SECTIONS:
+            if section == "notify":
+                self._add_notify(key, node, name)
+            elif section not in SECTIONS:
                 problems.append(_problem(name, key, (section,), self._misplaced(section)))
             elif not isinstance(node, right):
                 form = "a list of routes" if section == "routes" else "a mapping of names"
@@ -218,11 +226,27 @@ class _Merger:
             else:
                 yield section, key, node
 
+    def _add_notify(self, key: Scalar, node: Node, name: str) -> None:
+        """The main file wins, so that one machine can differ, and machines can move to a shared one without a gap."""
+        problems = self._document.problems
+        url = child(node, "url") or node
+        if name.startswith(SCHEME) and isinstance(url, Scalar) and "://" in url.text and "$" not in url.text:
+            advice = "store it with `balancer secret put webhook FILE`, and write url_file: cluster:webhook"
+            message = f"every client of the cluster can read this URL; {advice}"
+            problems.append(_problem(name, url, ("notify",), message, warning=True))
+        if "notify" not in self._entries:
+            self._begin("notify", key, node, name)
+        elif other := self._document.origins.get(("notify",)):
+            problems.append(_problem(name, key, ("notify",), f"{other.file} has notify too; remove one of the two"))
+        else:
+            message = f"has no effect on this machine, because {self._main} has its own notify"
+            problems.append(_problem(name, key, ("notify",), message, warning=True))
+
     def _misplaced(self, key: str) -> str:
         if key == "include":
             return f"only the main file, {self._main}, can include others; name them there"
         if key in File.model_fields:
-            return f"{key} belongs to the main file, {self._main}; an included file has {', '.join(SECTIONS)}"
+            return f"{key} belongs to the main file, {self._main}; an included file has {', '.join(SECTIONS)}, notify"
         elsewhere = "" if is_typo(key, SECTIONS) else key_here(key)
         return f"unknown key {shown(key)}; {elsewhere or did_you_mean(key, SECTIONS)}"
 

@@ -1,14 +1,17 @@
 """The entries `cluster:NAME` of `include`, whose texts are stored in the cluster and not in files."""
 
 import os
-import re
 from typing import Final
 
 from balancer.config.model.config import SCHEME
 from balancer.config.reading.files import Texts
 
-NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9._-]{0,62}")
-NAME_RULE: Final = "a name begins with a letter, and has at most 63 letters, digits, dots, dashes and underscores"
+SECRETS: Final = "_secrets"
+"""All secrets together count as one shared configuration, which is included by naming a secret. It is no NAME."""
+
+
+def title_of(name: str) -> str:
+    return "the secrets" if name == SECRETS else SCHEME + name
 
 
 def shared_name(pattern: str) -> str | None:
@@ -30,9 +33,24 @@ def with_shared_of(texts: Texts, earlier: Texts, name: str) -> Texts:
     pattern = os.fsencode(SCHEME + name)
     if pattern not in texts.included:
         return texts
-    return Texts(texts.main, texts.included | {pattern: earlier.included.get(pattern, [])})
+    included = texts.included | {pattern: earlier.included.get(pattern, [])}
+    if (secrets := os.fsencode(SCHEME + SECRETS)) in earlier.included:  # only that version may name a secret
+        included.setdefault(secrets, earlier.included[secrets])
+    return Texts(texts.main, included)
 
 
 def awaited_in(texts: Texts) -> list[str]:
-    """Return the included names without a version. While there is one, the configuration serves no traffic."""
-    return [name for name, text in shared_in(texts).items() if text is None]
+    """Return the included names and secrets without a version. While there is one, no traffic is served."""
+    return [*_without_version(texts), *texts.missing_secrets]
+
+
+def refusals_of(texts: Texts) -> list[str]:
+    """Return why a balancer that serves traffic cannot change to `texts`."""
+    advice = dict.fromkeys(_without_version(texts), "first store one with `balancer config push FILE`")
+    for name in texts.missing_secrets:
+        advice[name] = f"the configuration needs `balancer secret put {name} FILE` as long as it names this secret"
+    return [f"{SCHEME}{name} has no version here, so all traffic would end; {text}" for name, text in advice.items()]
+
+
+def _without_version(texts: Texts) -> list[str]:
+    return [name for name, text in shared_in(texts).items() if text is None and name != SECRETS]

@@ -4,7 +4,7 @@ from typing import Annotated, Any, ClassVar, Final
 
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, OneOrMany, key
-from balancer.config.schema.fields import FilePath, HeaderValue, Kind, networks
+from balancer.config.schema.fields import FileOrSecret, HeaderValue, Kind, networks
 from balancer.config.schema.password_lines import read_line
 from balancer.config.schema.scalars import is_off, is_on, shown
 
@@ -58,7 +58,7 @@ class BasicAuth(Base):
 
     short: ClassVar[str] = "file"
 
-    file: FilePath | None = key(
+    file: FileOrSecret | None = key(
         None,
         description="File with the users and the hashes of their passwords, as `htpasswd` writes it. If the file is "
         "replaced, the new one is used without a reload. Unset: only `users`.",

@@ -6,7 +6,7 @@ from typing import Annotated, ClassVar, Final
 from balancer.config.model.acme import LETS_ENCRYPT, STORAGE
 from balancer.config.schema.base import Base, OneOrMany, key
 from balancer.config.schema.dns_providers import DnsProvider
-from balancer.config.schema.fields import Boolean, FilePath, Host, Text, choice, of
+from balancer.config.schema.fields import Boolean, FileOrSecret, FilePath, Host, Text, choice, of
 from balancer.config.schema.scalars import shown
 from balancer.config.schema.suggestions import did_you_mean
 
@@ -42,7 +42,9 @@ class ExternalAccount(Base):
     """Your account at a CA that gives certificates only to its customers (external account binding)."""
 
     key_id: Text = key(description="The key ID that the CA gave you.", example="kid-1")
-    key_file: FilePath = key(description="File with the HMAC key that the CA gave you, in base64.", example="hmac.key")
+    key_file: FileOrSecret = key(
+        description="File with the HMAC key that the CA gave you, in base64.", example="hmac.key"
+    )
 
 
 class Acme(Base):
@@ -68,7 +70,7 @@ class Acme(Base):
         description="The CA: a name, or the URL of its ACME directory. Use letsencrypt-staging for tests: it has high "
         "limits, but browsers do not trust its certificates. letsencrypt: it is free, and browsers trust it.",
     )
-    authority_ca: FilePath | None = key(
+    authority_ca: FileOrSecret | None = key(
         None,
         description="PEM file with the CA certificates that verify the connection to `authority`, for a private CA "
         "such as step-ca. Unset: the system's CAs.",
@@ -104,9 +106,9 @@ class Acme(Base):
         f"machine, because CAs limit the number of certificates per week. {STORAGE}: the usual place for "
         "such data.",
     )
-    shared_secret_file: FilePath | None = key(
+    shared_secret_file: FileOrSecret | None = key(
         None,
         description="File with a secret that all balancers of a cluster have. With it, they share one certificate per "
-        "name, and its key is encrypted in the cluster. Unset: each balancer orders its own certificates, which needs "
-        "no preparation.",
+        "name, and its key is encrypted in the cluster. Unset: the cluster token does this; without one, each "
+        "balancer orders its own certificates.",
     )

@@ -6,7 +6,7 @@ from typing import Annotated, ClassVar, Final
 from balancer.config.model.dns_providers import PROVIDERS
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, OneOrMany, key
-from balancer.config.schema.fields import FilePath, Text, duration, of
+from balancer.config.schema.fields import FileOrSecret, Text, duration, of
 from balancer.config.schema.scalars import shown
 from balancer.config.schema.suggestions import did_you_mean
 
@@ -46,7 +46,7 @@ class Setting(Base):
         description="Variable in the environment of the daemon that has the value. Unset: `value` or `file` has it.",
         example="DNS_TOKEN",
     )
-    file: FilePath | None = key(
+    file: FileOrSecret | None = key(
         None, description="File with the value. It is read for each order. Unset: `value` or `env` has it."
     )
 

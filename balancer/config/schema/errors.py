@@ -9,7 +9,7 @@ from pydantic_core import CoreSchema, InitErrorDetails
 from balancer.config.model.errors import BUILT_IN, EXTENSIONS
 from balancer.config.schema import fields
 from balancer.config.schema.base import Base, OneOrMany, key
-from balancer.config.schema.fields import Kind, of
+from balancer.config.schema.fields import ContentKind, of
 from balancer.config.schema.scalars import is_off, is_on, shown
 
 _STATUSES = re.compile(r"[45](?:[0-9]{2}|xx)", re.ASCII | re.IGNORECASE)
@@ -43,7 +43,7 @@ def _replaced(text: str) -> str:
 
 
 _FORM: dict[str, Any] = {"type": ["string", "boolean"]}
-Page = Annotated[str | None, Kind("path, on or off", _page, _FORM)]
+Page = Annotated[str | None, ContentKind("path, cluster:NAME, on or off", _page, _FORM)]
 
 
 class ErrorPages(Base):

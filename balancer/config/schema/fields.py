@@ -14,6 +14,7 @@ import msgspec
 from pydantic import GetCoreSchemaHandler, GetJsonSchemaHandler, PlainSerializer, SerializationInfo, ValidationInfo
 from pydantic_core import CoreSchema, core_schema
 
+from balancer.config.model.config import NAME, NAME_RULE, SCHEME, is_secret
 from balancer.config.model.network_lists import FILE
 from balancer.config.schema import addresses, scalars
 from balancer.config.schema.scalars import is_on, shown
@@ -234,8 +235,43 @@ def located(path: str, base: str) -> str:
     return posixpath.normpath(posixpath.join(base, path)) if base else path
 
 
+def content_located(path: str, base: str) -> str:
+    """Like `located`, for a file that may be a secret of the cluster."""
+    return path if is_secret(path) else located(path, base)
+
+
 def _located(path: str, info: SerializationInfo) -> str:
-    return located(path, (info.context or {}).get("base", ""))
+    return content_located(path, (info.context or {}).get("base", ""))
+
+
+def local_path(text: str) -> str:
+    if is_secret(text):
+        raise ValueError(f"this cannot be a secret of the cluster; write a path on this machine, such as ./{text[:80]}")
+    return file_path(text)
+
+
+def _note_secret(path: str, info: ValidationInfo) -> str:
+    """If `path` is `cluster:NAME`, add NAME to the set `secrets` of the context."""
+    if not is_secret(path):
+        return path
+    name = path.removeprefix(SCHEME)
+    if not NAME.fullmatch(name):
+        raise ValueError(f"{shown(name)} is no name of a secret; {NAME_RULE}")
+    if "secrets" not in (info.context or {}):  # the labels of containers
+        raise ValueError("only the configuration can name a secret of the cluster")
+    (info.context or {})["secrets"].add(name)
+    return path
+
+
+class ContentKind(Kind, frozen=True, eq=False):
+    """A file of which only the content matters. So it may be a secret of the cluster."""
+
+    def _path(self, value: object, info: ValidationInfo) -> Any:
+        path = self._value(value)
+        return path and _note_secret(path, info)
+
+    def __get_pydantic_core_schema__(self, source: object, handler: GetCoreSchemaHandler) -> CoreSchema:
+        return core_schema.with_info_plain_validator_function(self._path)
 
 
 def of(label: str, parse: Callable[[str], Any]) -> Kind:
@@ -252,7 +288,7 @@ class _NetworksKind(Kind, frozen=True, eq=False):
         path = value.get("file")
         if len(value) != 1 or not isinstance(path, str):
             raise ValueError("a mapping here names one file of networks; write, for example, {file: banned.txt}")
-        return FILE + located(file_path(path), (info.context or {}).get("base", ""))
+        return FILE + content_located(_note_secret(file_path(path), info), (info.context or {}).get("base", ""))
 
     def __get_pydantic_core_schema__(self, source: object, handler: GetCoreSchemaHandler) -> CoreSchema:
         return core_schema.with_info_plain_validator_function(self._entry)
@@ -271,7 +307,8 @@ def networks(label: str, parse: Callable[[str], str]) -> Kind:
 
 Boolean = Annotated[bool, Kind("true or false", scalars.boolean, {"anyOf": [{"type": "boolean"}, _BOOLEAN_SCHEMA]})]
 # `same` in base.py joins these paths to the folder of the configuration file.
-FilePath = Annotated[str, Kind("path", file_path, _STRING_SCHEMA), PlainSerializer(_located)]
+FilePath = Annotated[str, Kind("path", local_path, _STRING_SCHEMA), PlainSerializer(_located)]
+FileOrSecret = Annotated[str, ContentKind("path or cluster:NAME", file_path, _STRING_SCHEMA), PlainSerializer(_located)]
 Mode = Annotated[
     int, Kind("file mode", _mode, {"anyOf": [{"type": "integer"}, {"type": "string", "pattern": "^0[0-7]{3,4}$"}]})
 ]

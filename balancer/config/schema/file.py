@@ -225,9 +225,10 @@ class File(Base):
     include: Annotated[list[Text], OneOrMany()] = key(
         list,
         description="More configuration files. The paths may contain * and ?, which stand for any text. Each file "
-        "may have `hosts`, `conditions`, `maps`, `rate_limits`, `listeners`, `routes` and `pools`. The order of the "
-        "routes matters: if `include` is above `routes` in this file, the routes of the included files come first, and "
-        "otherwise they come last. The files are used in the order of the list. The files of one pattern are sorted by "
+        "may have `hosts`, `conditions`, `maps`, `rate_limits`, `listeners`, `routes`, `pools` and `notify`. "
+        "The order of the routes matters: if `include` is above `routes` in this file, the routes of the included "
+        "files come first, and otherwise they come last. "
+        "The files are used in the order of the list. The files of one pattern are sorted by "
         "name. At most 1,000 files are allowed, and together they must not be larger than a single file "
         "may be. `cluster:NAME` stands for a shared configuration, which `balancer config push` stores in the cluster. "
         "Empty: this file is the whole configuration.",

@@ -9,8 +9,8 @@ from balancer.config.schema.fields import (
     Reference,
     Text,
     duration,
-    file_path,
     integer,
+    local_path,
     located,
     of,
     size_or_off,
@@ -22,7 +22,7 @@ def _file_and_name(text: str) -> str:
     file, _, name = text.rpartition(":")
     if not file.endswith(".py") or not name.isidentifier():
         raise ValueError(f"{shown(text)} names no function; write the file and the name, such as rules.py:check")
-    return f"{file_path(file)}:{name}"
+    return f"{local_path(file)}:{name}"
 
 
 class Function(Base):

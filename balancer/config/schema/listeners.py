@@ -16,6 +16,7 @@ from balancer.config.schema.cors import Cors
 from balancer.config.schema.errors import ErrorPages
 from balancer.config.schema.fields import (
     Boolean,
+    FileOrSecret,
     FilePath,
     Host,
     Kind,
@@ -134,12 +135,12 @@ class BindForm(Base):
 class Certificate(Base):
     """A certificate with its chain, and its key. Both are PEM files."""
 
-    cert: FilePath = key(
+    cert: FileOrSecret = key(
         description="PEM file with the certificate, followed by its chain. Each certificate is followed by that of "
         "its issuer.",
         example="site.pem",
     )
-    key: FilePath = key(description="PEM file with the key. It must not be encrypted.", example="site.key")
+    key: FileOrSecret = key(description="PEM file with the key. It must not be encrypted.", example="site.key")
 
 
 class ListenerTls(Base):
@@ -167,7 +168,7 @@ class ListenerTls(Base):
         description="The oldest accepted version of TLS. 1.2: older versions are insecure, and some clients do not "
         "support newer ones.",
     )
-    client_ca: FilePath | None = key(
+    client_ca: FileOrSecret | None = key(
         None,
         description=(
             "PEM file with the CAs for client certificates (mTLS). The names of the CAs are not sent to clients. "

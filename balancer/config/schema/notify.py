@@ -1,16 +1,17 @@
 """The schema of `notify`. The URL is a secret, so no message repeats any part of it."""
 
-from typing import Annotated, ClassVar
+from typing import Annotated, Any, ClassVar
 from urllib.parse import urlsplit
 
+from balancer.config.model.config import is_secret
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, key
-from balancer.config.schema.fields import FilePath, choice, duration, of
+from balancer.config.schema.fields import FileOrSecret, choice, duration, of
 
 _EXAMPLE = "https://chat.example.com/hooks/KEY"
 
 
-def _webhook(text: str) -> str:
+def webhook(text: str) -> str:
     url = text.strip()
     if not _is_valid(url):
         raise ValueError(f"this is not the URL of a webhook; write it like {_EXAMPLE}, in ASCII and without spaces")
@@ -30,15 +31,21 @@ def _is_valid(url: str) -> bool:
 
 
 class Notify(Base):
-    """Messages about the problems that `balancer status` lists. A single value is the URL."""
+    """Messages about the problems that `balancer status` lists. A single value is the URL, or its `cluster:NAME`."""
 
     short: ClassVar[str] = "url"
 
-    url: Annotated[str, of("URL", _webhook)] = key(
+    url: Annotated[str, of("URL", webhook)] | None = key(
+        None,
         description="Webhook that gets each message as JSON, such as one of Slack, Mattermost, Teams, Discord or "
         "Google Chat. It is a secret, so take it from an environment variable. A user and a password in it are sent as "
-        "basic auth.",
+        "basic auth. Unset: `url_file` has it.",
         example=_EXAMPLE,
+    )
+    url_file: FileOrSecret | None = key(
+        None,
+        description="File with the URL, which each reload reads. Unset: `url` has it.",
+        example="cluster:webhook",
     )
     format: Annotated[str, choice("auto", "json", "teams", "discord", "google_chat")] = key(
         "auto",
@@ -48,4 +55,10 @@ class Notify(Base):
     after: Annotated[float, duration("0s", "24h")] = key(
         "30s", description="Time for which a problem must last. 30s: the restart of a backend is over sooner."
     )
-    ca: FilePath | None = key(None, description="PEM file with the CAs to trust for https. Unset: those of the system.")
+    ca: FileOrSecret | None = key(
+        None, description="PEM file with the CAs to trust for https. Unset: those of the system."
+    )
+
+    @classmethod
+    def from_short(cls, text: str) -> dict[str, Any]:
+        return {"url_file" if is_secret(text) else "url": text}

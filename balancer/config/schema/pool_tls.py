@@ -6,7 +6,7 @@ from typing import Annotated
 from balancer.config.model import NEVER_OFFERED, REQUESTED_HOST
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, key
-from balancer.config.schema.fields import Boolean, FilePath, of
+from balancer.config.schema.fields import Boolean, FileOrSecret, of
 
 
 def _server_name(text: str) -> str:
@@ -24,7 +24,7 @@ def cipher_list(text: str) -> str:
 class PoolTls(Base):
     """TLS for connections to backends."""
 
-    ca: FilePath | None = key(
+    ca: FileOrSecret | None = key(
         None,
         description="PEM file with the trusted certificates: root CAs, intermediate CAs, or the certificates of the "
         "backends themselves. Unset: those of the system.",
@@ -56,11 +56,11 @@ class PoolTls(Base):
         description="A response with neither a length nor chunks is complete only if the backend ends TLS with a "
         "close_notify. true: otherwise any machine in between could cut such a response short unnoticed.",
     )
-    cert: FilePath | None = key(
+    cert: FileOrSecret | None = key(
         None,
         description="PEM file with a client certificate and its chain, for backends that require one. Unset: no "
         "certificate is sent.",
     )
-    key: FilePath | None = key(
+    key: FileOrSecret | None = key(
         None, description="PEM file with the key of `cert`. Unset: only possible if `cert` is unset as well."
     )

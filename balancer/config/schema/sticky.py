@@ -6,7 +6,15 @@ from typing import Annotated, Any, ClassVar
 from pydantic import model_validator
 
 from balancer.config.schema.base import Base, key
-from balancer.config.schema.fields import FilePath, HeaderName, Kind, choice, duration, duration_or_off, of
+from balancer.config.schema.fields import (
+    FileOrSecret,
+    HeaderName,
+    Kind,
+    choice,
+    duration,
+    duration_or_off,
+    of,
+)
 from balancer.config.schema.scalars import is_on, shown
 from balancer.config.schema.suggestions import did_you_mean
 
@@ -107,7 +115,7 @@ class Sticky(Base):
         description="Time after which browsers forget the cookie, or off. off: they forget it when they are closed, "
         "like the session cookies of most applications.",
     )
-    secret_file: FilePath | None = key(
+    secret_file: FileOrSecret | None = key(
         None,
         description="File with the secret that signs the cookies. Balancers with the same secret accept each other's "
         "cookies. Further lines are earlier secrets, which are still accepted. Unset: the balancer makes a secret and "

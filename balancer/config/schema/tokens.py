@@ -8,7 +8,16 @@ from msgspec.structs import replace
 
 from balancer.config import model
 from balancer.config.schema.base import Base, OneOrMany, key, same
-from balancer.config.schema.fields import Boolean, FilePath, HeaderName, Kind, Reference, choice, duration, of
+from balancer.config.schema.fields import (
+    Boolean,
+    FileOrSecret,
+    HeaderName,
+    Kind,
+    Reference,
+    choice,
+    duration,
+    of,
+)
 from balancer.config.schema.scalars import is_off, shown
 from balancer.config.schema.sticky import CookieDomain, CookieName
 
@@ -127,7 +136,7 @@ class TokenLogin(Base):
         description="Pool through which the balancer reaches the provider, if that has an inner address. Unset: the "
         "balancer connects to the host of each URL.",
     )
-    ca: FilePath | None = key(
+    ca: FileOrSecret | None = key(
         None, description="PEM file with the CAs for the provider's certificate. Unset: those of the system."
     )
     require: dict[Claim, Annotated[list[Annotated[str, of("text", _claim_value)]], OneOrMany()]] = key(
@@ -173,12 +182,12 @@ class Jwt(TokenLogin):
     keys_url: Url | None = key(
         None, description="URL of the provider's key set (JWKS). Unset: the issuer's discovery document names it."
     )
-    keys_file: FilePath | None = key(
+    keys_file: FileOrSecret | None = key(
         None,
         description="File with a key set in JSON, or with public keys or certificates in PEM. A replaced file is used "
         "without a reload. Unset: the keys are fetched.",
     )
-    token_file: FilePath | None = key(
+    token_file: FileOrSecret | None = key(
         None,
         description="File with a bearer token for fetching the discovery document and the keys, as Kubernetes needs. "
         "A replaced file is used without a reload. Unset: both are public.",
@@ -214,7 +223,7 @@ class Oidc(TokenLogin):
     client_secret: Annotated[str, Kind("text", _secret, {"type": "string"})] | None = key(
         None, description="Secret for this ID. Unset: `client_secret_file` has it, or the client is public."
     )
-    client_secret_file: FilePath | None = key(
+    client_secret_file: FileOrSecret | None = key(
         None, description="File with that secret. Unset: `client_secret` has it, or the client is public."
     )
     client_auth_method: Annotated[str, choice("auto", "client_secret_basic", "client_secret_post")] = key(
@@ -272,7 +281,7 @@ class Oidc(TokenLogin):
         description="Domain whose hosts share a session. Unset: each host has its own, because every server in the "
         "domain would get the cookie.",
     )
-    secret_file: FilePath | None = key(
+    secret_file: FileOrSecret | None = key(
         None,
         description="File with the secret that seals the cookies. Further lines are earlier secrets, which are still "
         "accepted. Unset: the balancer makes a secret and saves it, and a cluster shares one.",

@@ -5,7 +5,7 @@ from typing import Annotated, ClassVar
 
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, key
-from balancer.config.schema.fields import Boolean, FilePath, Name, of, share
+from balancer.config.schema.fields import Boolean, FileOrSecret, Name, of, share
 from balancer.config.schema.scalars import shown
 
 _EXAMPLE = "http://127.0.0.1:4318"
@@ -58,4 +58,6 @@ class Tracing(Base):
     headers: dict[Annotated[str, of("header name", _field_name)], Annotated[str, of("text", _field_value)]] = key(
         dict, description="Headers for the collector, such as Authorization. Empty: none."
     )
-    ca: FilePath | None = key(None, description="PEM file with the CAs to trust for https. Unset: those of the system.")
+    ca: FileOrSecret | None = key(
+        None, description="PEM file with the CAs to trust for https. Unset: those of the system."
+    )

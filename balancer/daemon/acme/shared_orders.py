@@ -1,8 +1,8 @@
 """Lets several balancers use the same certificate for a host: one balancer orders it, and the others receive it.
 
-The balancers share certificates only if the configuration has a `shared_secret_file`. Otherwise, each balancer orders
-its own certificates, and the other balancers only help to answer the challenges. If a balancer cannot reach the others
-for a long time, it orders alone.
+The balancers share certificates only if they have a cluster token or a `shared_secret_file`. Otherwise, each balancer
+orders its own certificates, and the other balancers only help to answer the challenges. If a balancer cannot reach the
+others for a long time, it orders alone.
 """
 
 from collections.abc import Coroutine
@@ -14,6 +14,7 @@ from balancer.client.errors import NotAcquiredError
 from balancer.client.grant import Grant
 from balancer.clock import wall
 from balancer.cluster.store.errors import CoordinationError
+from balancer.cluster_token import SealError
 from balancer.daemon.acme import storage
 from balancer.daemon.acme.certificate_orders import CertificateOrders, Step, why
 from balancer.daemon.acme.certificate_process import CertificateProcess
@@ -64,12 +65,15 @@ class SharedOrders(CertificateOrders):
             state.wait_until = 0.0
         self.wake()
 
+    def _is_shared(self, state: CertificateState) -> bool:
+        return state.wanted.settings.shared_secret_file is not None or self._sharing.has_token
+
     def _next(self, state: CertificateState) -> tuple[float, Step]:
         """Return the next action.
 
         A cluster adds two kinds of action: use the certificate of another balancer, and share our certificate.
         """
-        if state.wanted.settings.shared_secret_file is not None:
+        if self._is_shared(state):
             sealed = self._sharing.sealed.get(state.wanted.shared_name, "")
             if sealed and sealed != state.judged:
                 return 0.0, self._judge
@@ -79,7 +83,7 @@ class SharedOrders(CertificateOrders):
 
     async def _order(self, state: CertificateState) -> None:
         """Order a certificate. Do nothing if another balancer is ordering it now or has just ordered it."""
-        if state.wanted.settings.shared_secret_file is None:
+        if not self._is_shared(state):
             await super()._order(state)
             return
         name, before = state.wanted.shared_name, state.content
@@ -151,9 +155,16 @@ class SharedOrders(CertificateOrders):
 
     async def _ask(self, state: CertificateState, question: type[Seal] | type[Unseal], text: str) -> Answer:
         """Encrypt or decrypt `text` with the shared secret. `question` is Seal to encrypt, and Unseal to decrypt."""
-        path = state.wanted.settings.shared_secret_file or ""
+        path, name = state.wanted.settings.shared_secret_file, state.wanted.shared_name
+        if path is None and question is Seal:
+            return Made(self._sharing.seal(name, text.encode()))
+        if path is None:
+            try:
+                return Made(self._sharing.unseal(name, text).value.decode())
+            except SealError as error:
+                return Failed(str(error))
         try:
             secret = storage.read_named(path).strip()
-            return await self._process.ask(question(secret, state.wanted.shared_name, text))
+            return await self._process.ask(question(secret, name, text))
         except (OSError, EncodingError) as error:
             return Failed(f"{path}: {why(error)}")

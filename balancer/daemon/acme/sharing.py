@@ -9,6 +9,8 @@ Invariant: a private key is stored only in encrypted form. The secret for the en
 """
 
 import asyncio
+import base64
+import binascii
 import re
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -17,10 +19,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from balancer.client.grant import Grant
-from balancer.client.kv import put
+from balancer.client.kv import modified_at, put
 from balancer.client.lease import Lease
 from balancer.client.lock import Lock
 from balancer.cluster.store.errors import CoordinationError
+from balancer.cluster_token import Purpose, SealError, Unsealed
 from balancer.daemon.acme.messages import Challenge
 from balancer.daemon.acme.published_answers import PublishedAnswers
 from balancer.daemon.cluster.key_mirror import KeyMirror
@@ -79,6 +82,8 @@ class Sharing:
     ) -> None:
         self._link = parts.link
         self._nodes = parts.nodes
+        self._token = parts.token
+        parts.rotation.renewals.append(self._seal_again)
         self._answers = answers
         self._news = news
         self._connected = connected
@@ -121,6 +126,42 @@ class Sharing:
         done = await self._link.client.txn([grant.guard], then=[put(CERTIFICATES + name, value)])
         if done.succeeded:
             self.sealed[name] = sealed
+
+    # ---- encryption with the cluster token
+
+    @property
+    def has_token(self) -> bool:
+        return self._token.current is not None
+
+    def seal(self, name: str, content: bytes) -> str:
+        assert self._token.current is not None, "has_token comes first"
+        return base64.b64encode(self._token.current.seal(Purpose.ACME, name, content)).decode()
+
+    def unseal(self, name: str, sealed: str) -> Unsealed:
+        """Raises SealError."""
+        assert self._token.current is not None, "has_token comes first"
+        try:
+            return self._token.current.unseal(Purpose.ACME, name, base64.b64decode(sealed.encode()))
+        except binascii.Error:
+            raise SealError("it is not encrypted with a cluster token") from None
+
+    async def _seal_again(self) -> int:
+        """Encrypt with the first token what has the second one, and return the number of such certificates."""
+        client, token, found = self._link.client, self._token.current, 0
+        if token is None or len(token.tokens) == 1:
+            return 0
+        for stored in (await client.get_prefix(CERTIFICATES)).kvs:
+            key = stored.key.decode(errors="replace")
+            name = key.removeprefix(CERTIFICATES)
+            with suppress(SealError, UnreadableJsonError):  # such as a certificate with a `shared_secret_file`
+                certificate = self.unseal(name, _sealed_of(name, stored.value))
+                if certificate.is_stale:
+                    value = msgspec.json.encode(_Certificate(self.seal(name, certificate.value)))
+                    await client.txn([modified_at(key, stored.mod_revision)], then=[put(key, value)])
+                    found += 1
+        return found
+
+    # ---- following the certificates
 
     async def _follow_certificates(self, reached: Reached) -> None:
         def watched() -> None:

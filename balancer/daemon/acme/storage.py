@@ -16,6 +16,7 @@ import msgspec
 
 from balancer.atomic_file import replacing
 from balancer.config.model import Config
+from balancer.daemon import secret_files
 from balancer.daemon.acme.messages import Account
 from balancer.daemon.acme.schedule import VERSION, Schedule
 from balancer.daemon.acme.wanted import Wanted
@@ -33,10 +34,10 @@ def read(path: str) -> bytes:
 def read_named(path: str) -> str:
     """Return the text of a file, even if only root may read the file. Raises OSError and EncodingError."""
     try:
-        return decoded(Path(path).read_bytes())
+        return decoded(secret_files.read_named(path))
     except PermissionError:
         with as_starter():
-            return decoded(Path(path).read_bytes())
+            return decoded(secret_files.read_named(path))
 
 
 def write(path: str, content: bytes) -> None:

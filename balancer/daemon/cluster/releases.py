@@ -1,6 +1,8 @@
-"""Finds the pools for which balancers use different servers, as after a rollback at one machine.
+"""Finds the pools for which balancers use different servers, as after a rollback at one machine. It also finds the
+hosts for which they have different certificates, as after a renewal at one machine.
 
-    /balancer/servers/NAME  {"version": 1, "digest": "...", "pools": {"shop": "10.0.0.1:80, 10.0.0.2:80"}}
+    /balancer/servers/NAME  {"version": 1, "digest": "...", "pools": {"shop": "10.0.0.1:80, 10.0.0.2:80"},
+                             "certificates": {"shop.example.com": "3fa9c1d2 (expires 2027-04-01)"}}
 
 Left out are pools with a deployment under way or with discovered backends, and backups and backends of one machine.
 
@@ -9,7 +11,7 @@ balancers that agree cause no work in the cluster.
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -33,6 +35,7 @@ VERSION: Final = 1
 LOOK_EVERY: Final = 1.0
 SETTLED_AFTER: Final = 3  # looks; one change does not reach all balancers and their reports at the same moment
 POOLS_MAX: Final = 5000  # with _TEXT_MAX, the table fits into one value
+HOSTS_MAX: Final = 1000
 PROBLEMS_MAX: Final = 20
 _TEXT_MAX: Final = 80
 _PER_TURN: Final = 500  # after this many pools, other tasks can run
@@ -42,13 +45,20 @@ class _Servers(msgspec.Struct, frozen=True, kw_only=True):
     version: int = VERSION
     digest: str = ""
     pools: dict[str, str] = {}
+    certificates: dict[str, str] = {}
 
 
 class Releases:
-    """`problems` has one problem for each pool that differs."""
+    """`problems` has one problem for each pool that differs. `served()` describes our certificates by host.
+
+    `certificates` has a line for each difference. These are no problems, because machines may have their own.
+    """
 
     def __init__(self, link: ClusterLink, nodes: Nodes, reports: Reports) -> None:
         self.problems: list[Problem] = []
+        self.certificates: list[str] = []
+        self.served: Callable[[], dict[str, str]] = dict
+        self._served: dict[str, str] = {}
         self._link = link
         self._nodes = nodes
         self._reports = reports
@@ -63,7 +73,8 @@ class Releases:
 
     async def digest_of(self, config: Config) -> str:
         """Return the digest of the servers in `config`, which are compared from now on. "" means no servers."""
-        if config is not self._config:
+        served = self.served()
+        if config is not self._config or (served is not self._served and served != self._served):
             texts = {}
             for place, pool in enumerate(config.pools[:POOLS_MAX] if config.listeners else (), start=1):
                 known = self._texts.get(pool.name)
@@ -71,8 +82,11 @@ class Releases:
                 if place % _PER_TURN == 0:
                     await asyncio.sleep(0)
             pools = {name: text for name, (_, text) in texts.items() if text}
-            digest = incident_id(msgspec.json.encode(pools, order="sorted").decode()) if pools else ""
-            self._config, self._texts, self._own = config, texts, _Servers(digest=digest, pools=pools)
+            hosts = {host[:_TEXT_MAX]: served[host][:_TEXT_MAX] for host in sorted(served)[:HOSTS_MAX]}
+            content = [pools, hosts] if hosts else pools
+            digest = incident_id(msgspec.json.encode(content, order="sorted").decode()) if content else ""
+            self._config, self._texts, self._served = config, texts, served
+            self._own = _Servers(digest=digest, pools=pools, certificates=hosts)
         return self._own.digest
 
     async def run(self) -> None:
@@ -97,6 +111,7 @@ class Releases:
         if digests != self._compared:
             self._compared = digests
             self._differing = [*_differences(own, tables)] if unlike else []
+            self.certificates = _other_certificates(tables) if unlike else []
         self._looks = {each.pool: self._looks.get(each.pool, 0) + 1 for each in self._differing}
         self.problems = [each for each in self._differing if self._looks[each.pool] > SETTLED_AFTER]
 
@@ -123,6 +138,23 @@ def _servers_of(pool: Pool) -> str:
     serving = (each for each in pool.backends if each.weight and not each.backup and not is_local(each))
     text = ", ".join(sorted({address_text(each.host, each.port, "") for each in serving}))
     return text if len(text) <= _TEXT_MAX else f"{text[:_TEXT_MAX].rpartition(', ')[0]} and more ({incident_id(text)})"
+
+
+def _other_certificates(tables: dict[str, _Servers]) -> list[str]:
+    users: dict[str, dict[str, list[str]]] = {}  # the balancers, by host and certificate
+    for name in sorted(tables):
+        for host, text in tables[name].certificates.items():
+            users.setdefault(host[:_TEXT_MAX], {}).setdefault(text[:_TEXT_MAX], []).append(name)
+    hosts: dict[str, list[str]] = {}
+    for host, by_text in sorted(users.items()):
+        if len(by_text) > 1:
+            uses = "; ".join(f"{text} at {', '.join(names)}" for text, names in by_text.items())
+            hosts.setdefault(uses, []).append(host)
+    lines = []
+    for uses, (first, *others) in list(hosts.items())[:PROBLEMS_MAX]:
+        more = f" and {len(others):,} more" if others else ""
+        lines.append(f"the certificates for {first}{more} differ: {uses}")
+    return lines
 
 
 def _differences(own: _Servers, tables: dict[str, _Servers]) -> Iterator[Problem]:

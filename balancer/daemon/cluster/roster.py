@@ -51,6 +51,7 @@ class Roster:
         rows |= {name: _row_of(name[:TEXT_MAX], report) for name, report in live.items()}
         listed = tuple(rows[name] for name in sorted(rows))
         differences = tuple(f"{each.place}: {each.text}" for each in self._releases.problems)
+        differences += tuple(self._releases.certificates)
         return Balancers(name=link.name, error=self._membership.obstacle, balancers=listed, differences=differences)
 
     async def missing(self) -> list[str]:

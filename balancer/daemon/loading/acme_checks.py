@@ -4,7 +4,6 @@ if an existing certificate cannot be used, the balancer orders another one.
 
 import os
 from collections.abc import Iterator
-from pathlib import Path as FilePath
 from typing import Final
 
 from balancer.config.model import Config
@@ -12,6 +11,7 @@ from balancer.config.model.acme import Acme
 from balancer.daemon.acme.dns_settings import SettingError, value_of
 from balancer.daemon.loading.tls_checks import Finding, check_authorities, unreadable_because
 from balancer.daemon.loading.tls_files import Purpose
+from balancer.daemon.secret_files import read_named
 
 SECRET_MIN: Final = 32
 """The minimum length of the shared secret in bytes.
@@ -47,7 +47,7 @@ def _problems(acme: Acme) -> Iterator[tuple[str, str]]:
     secret = acme.shared_secret_file
     if secret is not None:
         problem = unreadable_because(secret)
-        if not problem and len(FilePath(secret).read_bytes().strip()) < SECRET_MIN:
+        if not problem and len(read_named(secret).strip()) < SECRET_MIN:
             problem = f"{secret} is too short; `openssl rand -hex 32` prints a good secret"
         if problem:
             yield "shared_secret_file", problem

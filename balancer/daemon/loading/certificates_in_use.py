@@ -1,10 +1,13 @@
 """Tracks when the certificates and authorities in use expire. Sets a metric, and warns in the log and the status."""
 
 import asyncio
+import binascii
+import hashlib
 from collections.abc import Iterator, Mapping
 
 import msgspec
 
+from balancer.admin.status import time_text
 from balancer.clock import wall
 from balancer.config.model import Config
 from balancer.daemon.loading.certificate_ends import End, end_of
@@ -13,7 +16,7 @@ from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
 from balancer.transport.tls.key_pairs import misplaced
-from balancer.transport.tls.x509 import read_certificates
+from balancer.transport.tls.x509 import Certificate, certificate_blocks, read_certificates
 
 log = get_logger()
 
@@ -27,13 +30,14 @@ class _InUse(msgspec.Struct, frozen=True):
     """A certificate file with one of its purposes. If a file has two purposes, there are two objects for it.
 
     `user` is the first listener or pool that uses the file. `end` is None if OpenSSL can read the file, but this
-    program cannot find the expiry time in it.
+    program cannot find the expiry time in it. `leaf` is the first certificate of a chain.
     """
 
     content: bytes
     user: str
     end: End | None
     misplaced: str
+    leaf: Certificate | None = None
 
     def warning(self, path: str, now: float) -> str:
         ending = "" if self.end is None else self.end.warning(now)
@@ -41,9 +45,13 @@ class _InUse(msgspec.Struct, frozen=True):
 
 
 class CertificatesInUse:
-    """All certificate files of the configuration in use. `counted` receives the metric."""
+    """All certificate files of the configuration in use. `counted` receives the metric.
+
+    `served` describes the certificates from files that listeners have for each host. A change makes a new object.
+    """
 
     def __init__(self, counted: Aggregate) -> None:
+        self.served: dict[str, str] = {}
         self._counted = counted
         self._files: dict[_Key, _InUse] = {}
         self._logged: dict[_Key, str] = {}
@@ -51,6 +59,7 @@ class CertificatesInUse:
     def configure(self, config: Config, files: Mapping[str, bytes]) -> Iterator[None]:
         """Watch the certificates of `config`, whose contents are in `files`. Yields after every few files."""
         before, now = self._files, {}
+        served: dict[str, set[str]] = {}
         for place, one in enumerate(tls_files(config), start=1):
             key = (one.certificates, one.purpose)
             if key in now:
@@ -58,9 +67,15 @@ class CertificatesInUse:
             content = files[one.certificates]
             known = before.get(key)
             now[key] = known if known is not None and known.content == content else _read(*key, one.user, content)
+            leaf = now[key].leaf
+            if leaf is not None and one.purpose is Purpose.SERVER and one.key is not None and not one.automatic:
+                description = _described(leaf)
+                for host in leaf.names:
+                    served.setdefault(host, set()).add(description)
             if place % FILES_PER_PAUSE == 0:
                 yield
         self._files = now
+        self.served = {host: " and ".join(sorted(each)) for host, each in served.items()}
         for path, purpose in before.keys() - now.keys():
             self._counted.remove(metrics.CERTIFICATE_END, (path, purpose))
         for (path, purpose), found in now.items():
@@ -104,4 +119,12 @@ def _read(path: str, purpose: Purpose, user: str, content: bytes) -> _InUse:
     if not certificates:
         return _InUse(content, user, None, "")
     chain = purpose in (Purpose.SERVER, Purpose.CLIENT)
-    return _InUse(content, user, end_of(certificates, purpose), misplaced(path, certificates) if chain else "")
+    disorder = misplaced(path, certificates) if chain else ""
+    return _InUse(content, user, end_of(certificates, purpose), disorder, certificates[0] if chain else None)
+
+
+def _described(leaf: Certificate) -> str:
+    """Return the start of the SHA-256 fingerprint, as browsers show it, and the day of the expiry."""
+    _, encoded = certificate_blocks(leaf.pem)[0]
+    fingerprint = hashlib.sha256(binascii.a2b_base64(encoded)).hexdigest()
+    return f"{fingerprint[:8]} (expires {time_text(leaf.ends)[:10]})"

@@ -4,16 +4,19 @@ refer to both. No other module reads environment variables for the configuration
 
 import os
 from collections.abc import Callable, Mapping
-from functools import cache
+from functools import cache, partial
 
 from msgspec.structs import replace
 
-from balancer.config.load import Loaded, load, nothing_further
+from balancer.config.load import Loaded, load
 from balancer.config.model import Config, Pool
-from balancer.config.reading.files import BYTES_MAX, Found, Reader, Texts, nothing_found
+from balancer.config.reading.files import BYTES_MAX, Found, Reader, Texts
+from balancer.config.reading.shared_parts import SECRETS, shared_in
 from balancer.daemon.loading.included_files import IncludedFiles
 from balancer.daemon.loading.loader_messages import Included
 from balancer.daemon.loading.this_machine import ThisMachine
+from balancer.daemon.loading.webhook_file import with_webhook
+from balancer.daemon.secret_files import use_secrets
 from balancer.daemon.sources.kubernetes.credentials import secret_files
 from balancer.daemon.workers.usable_cores import usable_cores
 from balancer.errors import BalancerError, ConfigError, Problem
@@ -23,8 +26,8 @@ class UnusableFileError(BalancerError):
     """The configuration file could not be read, so it is unknown whether its content is valid."""
 
 
-type SharedTexts = Callable[[str, str | None], Mapping[str, bytes]]
-"""Gets the path of a configuration file and its `runtime_dir`. Returns the shared configurations by name."""
+type SharedTexts = Callable[[str, str | None, str | None], Mapping[str, bytes]]
+"""Gets a configuration file's path, `runtime_dir` and `token_file`. Returns the shared configurations by name."""
 
 
 def read_config(path: str, further: Callable[[Loaded], list[Problem]], shared: SharedTexts) -> Loaded:
@@ -34,9 +37,9 @@ def read_config(path: str, further: Callable[[Loaded], list[Problem]], shared: S
     Raises UnusableFileError if the file cannot be read, and ConfigError if its content is wrong.
     """
     text = read_main(path)
-    included = IncludedFiles(path, cache(lambda: shared(path, _runtime_dir(text, path))))
-    loaded = _load(text, path, included, further)
-    return replace(loaded, texts=Texts(text, included.texts))
+    included = IncludedFiles(path, cache(lambda: shared(path, *_saved_places(text, path))))
+    loaded = _load(text, path, included, included.secrets, further)
+    return _with_texts(loaded, Texts(text, included.texts))
 
 
 def load_texts(texts: Texts, path: str, further: Callable[[Loaded], list[Problem]]) -> Loaded:
@@ -46,15 +49,21 @@ def load_texts(texts: Texts, path: str, further: Callable[[Loaded], list[Problem
     def included(pattern: str) -> list[Found]:
         return [(os.fsdecode(name), text) for name, text in unread.pop(os.fsencode(pattern), ())]
 
-    return replace(_load(texts.main, path, included, further), texts=texts)
+    return _with_texts(_load(texts.main, path, included, lambda: shared_in(texts).get(SECRETS), further), texts)
 
 
-def _runtime_dir(text: bytes, path: str) -> str | None:
-    """The saved shared configurations are needed before the file is loaded, and this key says where they are."""
+def _with_texts(loaded: Loaded, texts: Texts) -> Loaded:
+    missing = tuple(dict.fromkeys(each.name for each in loaded.missing_secrets))
+    return replace(loaded, texts=replace(texts, missing_secrets=missing))
+
+
+def _saved_places(text: bytes, path: str) -> tuple[str | None, str | None]:
+    """Return `runtime_dir` and `token_file`. They lead to the saved shared parts, which the rest of the file needs."""
     try:
-        return _load(text, path, nothing_found, nothing_further).config.runtime_dir
+        config = _loader(text, path)(has_traffic=False).config
     except ConfigError:  # the caller's own attempt reports it
-        return None
+        return None, None
+    return config.runtime_dir, config.token_file
 
 
 def read_main(path: str) -> bytes:
@@ -74,13 +83,20 @@ def read_main(path: str) -> bytes:
     return text
 
 
-def _load(text: bytes, path: str, included: Reader, further: Callable[[Loaded], list[Problem]]) -> Loaded:
+def _loader(text: bytes, path: str) -> Callable[..., Loaded]:
     base = os.path.dirname(os.path.abspath(path))
-    machine = ThisMachine(os.environ)
-    loaded = load(
-        text, path, os.environ, cores=usable_cores(), base=base, included=included, further=further, machine=machine
-    )
-    return replace(loaded, config=_with_secret_files(loaded.config))
+    return partial(load, text, path, os.environ, cores=usable_cores(), base=base, machine=ThisMachine(os.environ))
+
+
+def _load(
+    text: bytes,
+    path: str,
+    included: Reader,
+    secrets: Callable[[], bytes | None],
+    further: Callable[[Loaded], list[Problem]],
+) -> Loaded:
+    loaded = _loader(text, path)(included=included, secrets=lambda: use_secrets(secrets()), further=further)
+    return replace(loaded, config=with_webhook(_with_secret_files(loaded.config)))
 
 
 def _with_secret_files(config: Config) -> Config:

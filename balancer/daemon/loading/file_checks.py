@@ -20,6 +20,8 @@ from balancer.daemon.loading.network_files import check_network_files
 from balancer.daemon.loading.page_checks import check_pages
 from balancer.daemon.loading.password_files import check_passwords
 from balancer.daemon.loading.tls_checks import Finding, check_tls_files, unreadable_because
+from balancer.daemon.loading.webhook_file import check_webhook
+from balancer.daemon.secret_files import open_named
 from balancer.daemon.sources.kubernetes.credentials import CredentialsError, of_kubeconfig
 from balancer.errors import Problem
 from balancer.protocols.http2 import session as http2
@@ -68,6 +70,7 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
     yield from _tokens(config.admin)
     yield from _cluster_token(config.coordination)
     yield from _kubeconfigs(config)
+    yield from ((("notify", "url_file"), problem, False) for problem in check_webhook(config))
     for pool in config.pools:
         if pool.sticky is not None and pool.sticky.secret_file is not None:
             yield from _word(("pools", pool.name, "sticky", "secret_file"), pool.sticky.secret_file, "secret")
@@ -205,5 +208,5 @@ def _no_log_file(path: str) -> str:
 
 
 def _first_bytes(path: str) -> bytes:
-    with open(path, "rb") as file:
+    with open_named(path) as file:
         return file.read(4096)

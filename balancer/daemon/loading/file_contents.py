@@ -66,9 +66,9 @@ def _read_tls_files(wanted: Sequence[TlsFiles]) -> tuple[dict[str, bytes], list[
     A file can belong to several pairs of certificate and key. If one pair is unusable, all pairs that share one of its
     files are left out, too. They are all replaced together later.
     """
-    files: dict[str, bytes] = {}
+    files = dict(secret for one in wanted for secret in one.secrets)
     problems: list[str] = []
-    for path in dict.fromkeys(path for one in wanted for path in one.paths):
+    for path in dict.fromkeys(path for one in wanted for path in one.paths if path not in files):
         try:
             files[path] = Path(path).read_bytes()
         except OSError as error:

@@ -4,8 +4,9 @@ import glob
 import os
 from collections.abc import Callable, Mapping
 
+from balancer.config.model.config import SCHEME
 from balancer.config.reading.files import BYTES_MAX, FILES_MAX, Found, UnreadableError
-from balancer.config.reading.shared_parts import shared_name
+from balancer.config.reading.shared_parts import SECRETS, shared_name
 from balancer.config.schema.scalars import shown
 
 
@@ -46,7 +47,7 @@ class IncludedFiles:
         if "\0" in pattern:
             raise UnreadableError(f"{shown(pattern)} is not the path of a file")
         if (name := shared_name(pattern)) is not None:
-            return self._shared_text(pattern, name)
+            return [] if name == SECRETS else self._shared_text(pattern, name)
         found: list[Found] = []
         size = 0
         for path in matching(os.path.join(self._folder, pattern)):
@@ -61,6 +62,14 @@ class IncludedFiles:
         texts = self.texts.setdefault(os.fsencode(pattern), [])
         texts += [(os.fsencode(os.path.abspath(name)), text) for name, text in found]
         return found
+
+    def secrets(self) -> bytes | None:
+        """Return the text of all secrets, or None if this process does not have it."""
+        try:
+            found = self._shared_text(SCHEME + SECRETS, SECRETS)
+        except UnreadableError:  # each secret then counts as missing
+            return None
+        return found[0][1] if found else None
 
     def _shared_text(self, pattern: str, name: str) -> list[Found]:
         text = self._shared().get(name)

@@ -54,7 +54,8 @@ def read(path: str, sources: Sources = _ONLY_FILES) -> Answer:
         return BadConfig((str(error),))
     except FilesError as error:  # a file was removed or changed after `check_named_files` had checked it
         return BadConfig(tuple(str(error).splitlines()))
-    if mistakes := [each for each in loaded.warnings if each.tolerated and each.file == SCHEME + sources.pushed]:
+    tolerated = [each for each in loaded.warnings if each.tolerated] + [each.problem for each in loaded.missing_secrets]
+    if mistakes := [each for each in tolerated if each.file == SCHEME + sources.pushed]:
         return BadConfig(tuple(str(replace(each, warning=False)) for each in mistakes))
     warnings = tuple(str(problem) for problem in loaded.warnings)
     return GoodConfig(loaded.config, warnings, files, loaded.disabled, included_in(loaded), loaded.texts)

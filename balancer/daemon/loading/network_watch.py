@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from balancer.clock import monotonic
+from balancer.config.model.config import is_secret
 from balancer.config.model.network_lists import FILE, is_file
 from balancer.daemon.loading.file_contents import FileContents
 from balancer.daemon.loading.file_states import PATHS_PER_SECOND, Debouncer, Look, look_at
@@ -60,7 +61,7 @@ class NetworkWatch:
         while True:
             if files is not self._use.in_use.files:
                 files = self._use.in_use.files
-                entries = list(filter(is_file, files))
+                entries = [each for each in files if is_file(each) and not is_secret(each.removeprefix(FILE))]
                 self._watched = {entry: each for entry, each in self._watched.items() if entry in files}
             for entry in entries:
                 await self._check(entry, files[entry])

@@ -2,7 +2,9 @@
 
 import os
 
+from balancer.config.model.config import is_secret
 from balancer.daemon.loading.tls_checks import unreadable_because
+from balancer.daemon.secret_files import open_named
 from balancer.errors import BalancerError
 from balancer.text_encoding import EncodingError, decoded
 
@@ -18,12 +20,12 @@ class UnfitPageError(BalancerError):
 
 def read_page(path: str) -> bytes:
     """Return the content of an error page. Raises UnfitPageError."""
-    if os.path.exists(path) and not os.path.isfile(path):
+    if not is_secret(path) and os.path.exists(path) and not os.path.isfile(path):
         raise UnfitPageError(f"{path} is not a file; give the path of a page")
     unreadable = unreadable_because(path)
     if unreadable:
         raise UnfitPageError(unreadable)
-    with open(path, "rb") as file:
+    with open_named(path) as file:
         content = file.read(PAGE_BYTES + 1)
     if len(content) > PAGE_BYTES:
         raise UnfitPageError(

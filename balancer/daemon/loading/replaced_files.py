@@ -12,8 +12,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from balancer.admin.changes import TransientRefusal
 from balancer.clock import monotonic, wall
+from balancer.config.model.config import is_secret
 from balancer.config.model.errors import UNREAD
 from balancer.config.model.login_files import login_files
 from balancer.daemon.loading.file_contents import FileContents
@@ -68,6 +71,7 @@ class ReplacedFiles:
             if config is not self._use.generation.config:
                 config = self._use.generation.config
                 paths = [*watched_files(config), *error_pages(config), *passwords(config), *login_files(config)]
+                paths = [path for path in paths if not is_secret(path)]  # only a reload changes these
             if paths:
                 await self.looked(await look_at(paths))
             pause = max(EVERY, len(paths) / PATHS_PER_SECOND)
@@ -102,7 +106,8 @@ class ReplacedFiles:
 
     async def _examine(self, changed: set[str]) -> None:
         generation = self._use.generation
-        wanted = _sharing(changed | self._unused, tls_files(generation.config))
+        pairs = _sharing(changed | self._unused, tls_files(generation.config))
+        wanted = [_with_secrets(one, generation.files) for one in pairs]
         pages = [path for path in error_pages(generation.config) if path in changed | self._unused]
         logins = [path for path in passwords(generation.config) if path in changed | self._unused]
         keys = {path: key for path, key in login_files(generation.config).items() if path in changed | self._unused}
@@ -132,6 +137,10 @@ class ReplacedFiles:
             if problem not in self._logged and monotonic() - since >= LASTS:
                 self._logged.add(problem)
                 log.warning(events.FILES_NOT_REPLACED, problem=problem)
+
+
+def _with_secrets(one: TlsFiles, files: Mapping[str, bytes]) -> TlsFiles:
+    return replace(one, secrets=tuple((path, files[path]) for path in one.paths if is_secret(path)))
 
 
 def _sharing(changed: set[str], wanted: Iterable[TlsFiles]) -> list[TlsFiles]:

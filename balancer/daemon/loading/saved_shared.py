@@ -1,6 +1,8 @@
 """The last good version of each shared configuration, in the state directory. A start needs no cluster with it.
 
-    shared-config.json  {"version": 1, "copies": {"site": {"history": [...], "text": "..."}}}
+    shared-config.json  {"version": 1, "copies": {"site": {"history": [...], "text": "..."}}, "secrets": "..."}
+
+`secrets` is the copy of SECRETS, encrypted with the cluster token.
 
 Invariant: a daemon that root has started writes this file as root, and loads it only if root owns it. Root reads the
 files that a configuration names, so the daemon's user must not be able to choose them.
@@ -15,6 +17,8 @@ import msgspec
 
 from balancer.admin.shared_config import Version
 from balancer.atomic_file import replacing
+from balancer.cluster_token import ClusterToken, Purpose, SealError, TokenError, read_token
+from balancer.config.reading.shared_parts import SECRETS
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.daemon.saved_state import state_folder
@@ -39,14 +43,16 @@ class Copy(msgspec.Struct, frozen=True):
 
 class _Saved(msgspec.Struct, frozen=True):
     copies: dict[str, Copy]
+    secrets: bytes | msgspec.UnsetType = msgspec.UNSET
     version: int = VERSION
 
 
 class Copies(msgspec.Struct, frozen=True):
-    """What `load` has found. `problem` says why a file was not used."""
+    """What `load` has found. `problem` says why a file was not used. `sealed` are the encrypted secrets."""
 
     by_name: dict[str, Copy] = {}
     problem: str = ""
+    sealed: bytes = b""
 
     @property
     def texts(self) -> dict[str, bytes]:
@@ -63,14 +69,16 @@ def directories(config_path: str, configured: str | None, *, likely: bool = Fals
         yield from filter(os.path.isdir, state_folder.likely_places(default, os.environ, os.geteuid()))
 
 
-def load(directories: Iterable[Path], *, of_any_user: bool = False) -> Copies:
+def load(directories: Iterable[Path], token_file: str | None = None, *, of_any_user: bool = False) -> Copies:
     """Read the file in the first directory that has one. `of_any_user` is for commands that only show or check it."""
     for path in (directory / FILE for directory in directories):
         try:
             with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
                 if not of_any_user and os.fstat(file.fileno()).st_uid != os.geteuid():
                     return Copies(problem=f"{path} is not used, because it belongs to another user")
-                return Copies(decode(file.read() or b"", _Saved, VERSION).copies)
+                saved = decode(file.read() or b"", _Saved, VERSION)
+            sealed = saved.secrets or b""
+            return Copies(saved.copies | _unsealed(sealed, token_file), sealed=sealed)
         except FileNotFoundError, NotADirectoryError:
             continue
         except OSError as error:
@@ -80,8 +88,24 @@ def load(directories: Iterable[Path], *, of_any_user: bool = False) -> Copies:
     return Copies()
 
 
-def save(directory: Path, copies: Mapping[str, Copy]) -> None:
-    """Waits for the disk. Raises OSError."""
+def _unsealed(sealed: bytes, token_file: str | None) -> dict[str, Copy]:
+    """Without the right token, the secrets count as missing, and must come from the cluster."""
+    if not sealed or token_file is None:
+        return {}
+    try:
+        copy = read_token(token_file).unseal(Purpose.SECRETS, FILE, sealed).value
+        return {SECRETS: msgspec.json.decode(copy, type=Copy)}
+    except TokenError, SealError, msgspec.DecodeError:
+        return {}
+
+
+def seal(secrets: Copy, token: ClusterToken) -> bytes:
+    return token.seal(Purpose.SECRETS, FILE, msgspec.json.encode(secrets))
+
+
+def save(directory: Path, copies: Mapping[str, Copy], sealed: bytes = b"") -> None:
+    """`sealed` is saved in place of the secrets among `copies`. Waits for the disk. Raises OSError."""
+    plain = {name: copy for name, copy in copies.items() if name != SECRETS}
     runtime_dir.claim(directory)
     with as_starter(), replacing(directory / FILE, durable=True) as file:
-        file.write(msgspec.json.encode(_Saved(dict(copies))))
+        file.write(msgspec.json.encode(_Saved(plain, sealed or msgspec.UNSET)))

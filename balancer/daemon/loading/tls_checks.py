@@ -8,13 +8,14 @@ import stat
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
-from pathlib import Path as FilePath
 
 from balancer.config.model import ClusterTls, Config, EmbeddedCluster, Listener, PoolTls
+from balancer.config.model.config import is_secret
 from balancer.config.reading.source import Path
 from balancer.config.schema.addresses import backend_address
 from balancer.daemon.loading.certificate_ends import end_of
 from balancer.daemon.loading.tls_files import Purpose
+from balancer.daemon.secret_files import open_named, read_named
 from balancer.transport.tls.contexts import load_authorities
 from balancer.transport.tls.key_pairs import UnusableFileError, load_pair
 from balancer.transport.tls.x509 import Certificate, read_certificates
@@ -58,9 +59,9 @@ def check_tls_files(config: Config, now: float) -> Iterator[Finding]:
 def unreadable_because(path: str) -> str:
     """Return why the file at `path` cannot be read, or "" if it can be read."""
     try:
-        if stat.S_ISFIFO(os.stat(path).st_mode):  # reading could wait for ever
+        if not is_secret(path) and stat.S_ISFIFO(os.stat(path).st_mode):  # reading could wait for ever
             return f"{path} is a named pipe; give the path of a regular file"
-        with open(path, "rb") as file:
+        with open_named(path) as file:
             file.read(1)
     except FileNotFoundError:
         return f"{path} does not exist; relative paths start from the folder of the main configuration file"
@@ -151,7 +152,7 @@ def _pair(
     if missing:
         yield from (((*place, name), why, False) for name, why in missing)
         return ()
-    files = {path: FilePath(path).read_bytes() for path in (cert, key)}
+    files = {path: read_named(path) for path in (cert, key)}
     try:
         pair = load_pair(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), cert, key, files)
     except UnusableFileError as error:
@@ -169,7 +170,7 @@ def check_authorities(place: Path, path: str, purpose: Purpose, now: float) -> I
     if unreadable:
         yield place, unreadable, False
         return
-    pem = FilePath(path).read_bytes()
+    pem = read_named(path)
     try:
         load_authorities(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), path, {path: pem})
     except UnusableFileError as error:

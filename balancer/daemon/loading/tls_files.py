@@ -28,6 +28,8 @@ class TlsFiles(msgspec.Struct, frozen=True):
     key: str | None = None
     # True if the daemon has ordered this certificate itself. It then knows the content without reading the file.
     automatic: bool = False
+    # The contents of the secrets among `paths`, if the other file of the pair was replaced.
+    secrets: tuple[tuple[str, bytes], ...] = ()
 
     @property
     def paths(self) -> tuple[str, ...]:

@@ -4,7 +4,6 @@ Workers get their contents from the supervisor, because they may lack the permis
 """
 
 from collections.abc import Iterator
-from pathlib import Path
 
 from balancer.config.model import Config, FilesAction
 from balancer.config.model.access import password_files
@@ -16,6 +15,7 @@ from balancer.daemon.loading.network_files import UnfitNetworksError, read_all_n
 from balancer.daemon.loading.page_files import UnfitPageError, read_page
 from balancer.daemon.loading.tls_checks import unreadable_because
 from balancer.daemon.loading.tls_files import named_files
+from balancer.daemon.secret_files import read_named
 from balancer.errors import BalancerError
 from balancer.text_encoding import as_utf8
 
@@ -75,7 +75,7 @@ def read_files(config: Config, *, lenient: bool = False) -> dict[str, bytes]:
         if path in files:
             continue
         try:
-            files[path] = as_used(of_logins.get(path, ""), Path(path).read_bytes())
+            files[path] = as_used(of_logins.get(path, ""), read_named(path))
         except OSError as error:
             failures.append(f"{path}: {error.strerror or error}")
     try:

@@ -20,6 +20,7 @@ from balancer.config.model import Notify
 from balancer.daemon.notify.refusals import refusal
 from balancer.daemon.notify.services import format_of, request_target
 from balancer.daemon.outgoing_proxy import proxy_for
+from balancer.daemon.secret_files import read_named
 from balancer.errors import BalancerError
 from balancer.protocols.http1.dates import retry_after_seconds
 from balancer.transport.api.http_client import HttpClientError, request_head
@@ -58,7 +59,7 @@ def _authority(url: SplitResult) -> str:
 
 
 async def _connector(url: SplitResult, ca: str | None) -> Connect:
-    tls = Tls(ca=ca)
+    tls = Tls(ca=ca, read=read_named)
     if url.scheme == "https":
         context = await asyncio.to_thread(tls.context)  # loading the CAs is slow
         server = url.hostname or "", url.port or 443

@@ -16,9 +16,8 @@ import msgspec
 from balancer.admin.changes import STOPPING, ReloadResult, TransientRefusal, UnknownBackendError
 from balancer.clock import monotonic
 from balancer.config.model import Config, Pool
-from balancer.config.model.config import SCHEME
 from balancer.config.reading.files import Texts
-from balancer.config.reading.shared_parts import awaited_in
+from balancer.config.reading.shared_parts import SECRETS, refusals_of, shared_in
 from balancer.daemon.loading.loader_messages import GoodConfig, Included, Sources
 from balancer.daemon.loading.worker_files import served_paths
 from balancer.daemon.processes.process_setup import Settling
@@ -35,6 +34,7 @@ from balancer.daemon.reloading.plan import (
 )
 from balancer.daemon.reloading.pool_table import PoolTable
 from balancer.daemon.saved_state.applied_live_changes import Edit
+from balancer.daemon.secret_files import use_secrets
 from balancer.daemon.workers.backend_slots import is_name
 from balancer.daemon.workers.messages import Prepare
 from balancer.telemetry import events
@@ -47,7 +47,6 @@ log = get_logger()
 # a signal or a file change.
 TRIES = 3
 BEFORE_ANOTHER_TRY = 1.0  # seconds between these tries: a dead worker is replaced in this time
-NO_VERSION = "has no version here, so all traffic would end; first store one with `balancer config push FILE`"
 LOGGED_MAX = 20  # a log event lists at most this number of changes or problems
 
 
@@ -265,8 +264,8 @@ class Reloader:
 
     async def _read_and_change(self, change: Change, sources: Sources) -> ReloadResult:
         file = await self._read(sources)
-        if sources.texts is None and self._as_read.listeners and (awaited := awaited_in(file.texts)):
-            raise NotUsableError(*(f"{SCHEME}{name} {NO_VERSION}" for name in awaited))
+        if sources.texts is None and self._as_read.listeners and (refusals := refusals_of(file.texts)):
+            raise NotUsableError(*refusals)
         if emptied := file.included.emptied_since(self._included):
             raise NotUsableError(*emptied)
         if change.cause is Cause.COMPARISON:
@@ -309,6 +308,7 @@ class Reloader:
         if change.cause is Cause.RELOAD:
             self._included = inputs.file.included
             self.texts = proposal.file.texts
+            use_secrets(shared_in(self.texts).get(SECRETS))
             self.on_texts(self.texts)
             self._gatherer.certificates.retry()
             self._report_reload(result)

@@ -9,14 +9,19 @@ from typing import Final
 
 from balancer.admin.tokens import Tokens
 from balancer.clock import monotonic
-from balancer.cluster.store.responses import KeyValue
+from balancer.config.reading.shared_parts import SECRETS
 from balancer.daemon.cluster.link import ClusterLink, Reached
+from balancer.daemon.cluster.token_watch import TokenWatch
 from balancer.daemon.loading.saved_shared import Copy
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
+from balancer.daemon.shared_config.stored_secrets import StoredSecrets
 from balancer.daemon.shared_config.stored_versions import NAMES_MAX, PREFIX, Snapshot, StoredVersions, history_in
 
 PART: Final = "shared configurations"
 NO_VERSION: Final = "the cluster has no version of it"
+NO_TOKEN: Final = "secrets need the cluster token; set `token_file` in `coordination`, and run `balancer upgrade`"
+_READ_WITHIN: Final = 3.0  # seconds
+_LOOK_EVERY: Final = 0.05
 
 
 class CurrentVersions:
@@ -31,6 +36,7 @@ class CurrentVersions:
         saved: Mapping[str, Copy],
         *,
         tokens: Callable[[], Awaitable[Tokens]],
+        cluster_token: TokenWatch,
         included: Callable[[], Collection[str]],
         changed: Callable[[], None],
     ) -> None:
@@ -42,12 +48,34 @@ class CurrentVersions:
         self._stored = StoredVersions(link.client)
         self._tokens = tokens
         self._verified_with = Tokens()  # those of the last reading
+        self._cluster_token = cluster_token
         self._included = included
         self._changed = changed
         self._outdated = asyncio.Event()
 
+    @property
+    def has_cluster_token(self) -> bool:
+        return self._cluster_token.current is not None
+
+    def store_of(self, name: str) -> StoredVersions:
+        """Raises UnreadableJsonError for the secrets, if there is no cluster token."""
+        if name != SECRETS:
+            return self._stored
+        token, known = self._cluster_token.current, self.copies.get(SECRETS)
+        if token is None:
+            raise UnreadableJsonError(self._cluster_token.problem or NO_TOKEN)
+        return StoredSecrets(self._link.client, token, "" if known is None else known.text)
+
     def read_again(self) -> None:
         self._outdated.set()
+
+    async def refresh(self) -> bool:
+        """Read the cluster now. Returns False if it does not answer soon."""
+        asked_at = monotonic()
+        self.read_again()
+        while self.seen_at < asked_at and monotonic() < asked_at + _READ_WITHIN:
+            await asyncio.sleep(_LOOK_EVERY)
+        return self.seen_at >= asked_at
 
     async def notice_new_token(self) -> None:
         if await self._tokens() != self._verified_with:
@@ -82,26 +110,25 @@ class CurrentVersions:
         self._verified_with = await self._tokens()
         copies: dict[str, Copy] = {}
         complaints: dict[str, str] = {}
-        others = sorted(snapshot.histories.keys() - self._included())
-        for name in (*self._included(), *others):
+        for name in dict.fromkeys((SECRETS, *self._included(), *sorted(snapshot.histories))):
             try:
-                copy = await self._verified(name, snapshot.histories.get(name))
+                copy = await self._verified(name, snapshot)
                 complaint = "" if copy else NO_VERSION
             except UnreadableJsonError as error:
                 copy, complaint = None, f"the cluster's version is ignored, because {error}"
             if known := copy or self.copies.get(name):
                 copies[name] = known
-            if complaint and (known or name in self._included()):
+            if complaint and (known or name in self._included() or (name == SECRETS and complaint != NO_VERSION)):
                 complaints[name] = complaint
-            if len(copies) == NAMES_MAX:
+            if len(copies.keys() - {SECRETS}) == NAMES_MAX:
                 break
         self.copies, self.complaints, self.seen, self.seen_at = copies, complaints, snapshot, began
 
-    async def _verified(self, name: str, stored: KeyValue | None) -> Copy | None:
-        history = history_in(stored, self._verified_with)
+    async def _verified(self, name: str, snapshot: Snapshot) -> Copy | None:
+        history = history_in(snapshot.histories.get(name), self._verified_with)
         if history is None:
             return None
         known = self.copies.get(name)
         if known is not None and known.history[-1].digest == history[-1].digest:
             return Copy(history, known.text)
-        return Copy(history, await self._stored.text(name, history[-1]))
+        return Copy(history, await self.store_of(name).text(name, history[-1], snapshot.revision))

@@ -21,19 +21,21 @@ from balancer.admin.problems.kinds import Problem
 from balancer.admin.tokens import Tokens
 from balancer.backoff import Backoff
 from balancer.clock import monotonic
+from balancer.cluster_token import ClusterToken
 from balancer.config.model.config import SCHEME
 from balancer.config.reading.files import Texts
-from balancer.config.reading.shared_parts import awaited_in, shared_in, with_shared_of
+from balancer.config.reading.shared_parts import SECRETS, awaited_in, shared_in, title_of, with_shared_of
 from balancer.daemon.admin.cluster_deployments import ClusterDeployments
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.cluster.link import ClusterLink
+from balancer.daemon.cluster.token_watch import TokenWatch
 from balancer.daemon.loading import saved_shared
 from balancer.daemon.loading.loader_messages import Sources
 from balancer.daemon.loading.saved_shared import Copies, Copy
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit
 from balancer.daemon.saved_state.saved_file import REMEDY
-from balancer.daemon.shared_config.current_versions import CurrentVersions
+from balancer.daemon.shared_config.current_versions import NO_VERSION, CurrentVersions
 from balancer.daemon.shared_config.lost_pools import LostPools
 from balancer.daemon.shared_config.orders import Order, Verdict, shortened
 from balancer.telemetry import events, metrics
@@ -49,6 +51,10 @@ _LOOK_IN_TRIAL: Final = 1.0
 _RETRY_FIRST, _RETRY_MAX = 2.0, 60.0  # a refusal may end without a reload, for example when DNS answers again
 
 _WAITS_FOR_CLUSTER: Final = "It arrives when the cluster answers. `balancer cluster status` shows which members run."
+_PUT_SECRET: Final = "Store it with `balancer secret put NAME FILE`."
+_MEND_SECRETS: Final = (
+    "Give all balancers the same cluster token. Or put a secret with --force, which stores all again."
+)
 
 
 @dataclass
@@ -76,12 +82,18 @@ class Follower:
         deployments: ClusterDeployments,
         lost_pools: LostPools,
         tokens: Callable[[], Awaitable[Tokens]],
+        cluster_token: TokenWatch,
         counted: Aggregate,
         is_fresh_start: bool,
     ) -> None:
         self._due = asyncio.Event()
         self.current = CurrentVersions(
-            link, saved.by_name, tokens=tokens, included=lambda: self.in_use, changed=self._due.set
+            link,
+            saved.by_name,
+            tokens=tokens,
+            cluster_token=cluster_token,
+            included=lambda: self.in_use,
+            changed=self._due.set,
         )
         self.settled_revision = 0  # this balancer has acted on all changes up to this revision
         self._reloader = reloader
@@ -93,6 +105,9 @@ class Follower:
         self._directory = directory
         self._good = dict(saved.by_name)
         self._is_saved = not saved.by_name  # a first save repairs the owner of the file
+        self._cluster_token = cluster_token
+        self._sealed = saved.sealed  # kept while the secrets are unknown, because the right token may return
+        self._sealed_with: ClusterToken | None = None
         self._save_problem = ""
         self._one_at_a_time = asyncio.Lock()
         self._trial: _Trial | None = None
@@ -138,15 +153,22 @@ class Follower:
     def problems(self) -> list[Problem]:
         found = []
         for name, number in self.numbers().items():
-            state = f"version {number} of {SCHEME}{name} is in use"
-            if self.in_use[name] is None:
-                state = f"there is no version of {SCHEME}{name} here, so this balancer serves no traffic"
-            if complaint := self.current.complaint(name):
+            state = f"version {number} of {title_of(name)} is in use"
+            missing = self._reloader.texts.missing_secrets if name == SECRETS else ()
+            awaited = ", ".join(SCHEME + each for each in missing) or title_of(name)
+            if missing or self.in_use[name] is None:
+                state = f"there is no version of {awaited} here, so this balancer serves no traffic"
+            complaint = self.current.complaint(name)
+            if missing and name not in self._refused and complaint in ("", NO_VERSION) and self.current.seen.revision:
+                found.append(kinds.SHARED_CONFIG_MISSING.problem(state, remedy=_PUT_SECRET))
+            elif complaint and name == SECRETS:
+                found.append(kinds.SHARED_CONFIG_MISSING.problem(f"{state}; {complaint}", remedy=_MEND_SECRETS))
+            elif complaint:
                 found.append(kinds.SHARED_CONFIG_MISSING.problem(f"{state}; {complaint}"))
             elif name in self._refused and name in self.current.copies:
                 current = self.current.copies[name].number
                 found.append(kinds.SHARED_CONFIG_BEHIND.problem(f"{state}; the current version {current} was refused"))
-            elif self.in_use[name] is None:
+            elif missing or self.in_use[name] is None:
                 found.append(kinds.SHARED_CONFIG_MISSING.problem(state, remedy=_WAITS_FOR_CLUSTER))
         if self._save_problem and self.in_use:
             found.append(kinds.NOT_SAVED.problem(f"the shared configuration cannot be saved: {self._save_problem}"))
@@ -215,7 +237,7 @@ class Follower:
         pause = None
         if self._trial is not None or self._refused:
             pause = _LOOK_IN_TRIAL
-        elif self.in_use or not self._is_saved:
+        elif self.in_use or SECRETS in self._good or not self._is_saved:
             pause = _LOOK_EVERY
         try:
             async with asyncio.timeout(pause):
@@ -285,11 +307,18 @@ class Follower:
 
     async def _save(self) -> None:
         good = _good_copies(self.current.copies, self.in_use, self._good)
+        token, secrets = self._cluster_token.current, good.get(SECRETS)
+        if (
+            token is not None
+            and secrets is not None
+            and (token, secrets) != (self._sealed_with, self._good.get(SECRETS))
+        ):
+            self._sealed, self._sealed_with, self._is_saved = saved_shared.seal(secrets, token), token, False
         if good == self._good and self._is_saved:
             return
         self._good, self._is_saved = good, False
         try:
-            await asyncio.to_thread(saved_shared.save, self._directory, good)
+            await asyncio.to_thread(saved_shared.save, self._directory, good, self._sealed)
         except OSError as error:
             problem = f"{self._directory}: {error.strerror}"
             if problem != self._save_problem:

@@ -15,9 +15,9 @@ import msgspec
 from balancer.admin.deployments import Relayed
 from balancer.admin.tokens import Tokens
 from balancer.cluster.store.errors import CoordinationError
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.daemon.shared_config.follower import Follower
 from balancer.daemon.shared_config.orders import Order, Verdict, seal
-from balancer.daemon.shared_config.stored_versions import StoredVersions
 from balancer.transport.scheduling.containment import contained
 
 _ANSWER_WITHIN: Final = 2.0  # seconds
@@ -25,9 +25,8 @@ _LOOK_EVERY: Final = 0.05
 
 
 class Participant:
-    def __init__(self, follower: Follower, stored: StoredVersions, tokens: Callable[[], Awaitable[Tokens]]) -> None:
+    def __init__(self, follower: Follower, tokens: Callable[[], Awaitable[Tokens]]) -> None:
         self._follower = follower
-        self._stored = stored
         self._tokens = tokens
         self._latest: tuple[Order, asyncio.Task[Verdict]] | None = None
         self._running: set[asyncio.Task[Verdict]] = set()
@@ -60,12 +59,13 @@ class Participant:
             task.cancel()
 
     async def _carry_out(self, order: Order) -> Verdict:
+        current = self._follower.current
+        if current.has_cluster_token and order.action == "check":  # the push may need a secret of a moment ago
+            await current.refresh()
         try:
-            text = await self._stored.text_of_push(order.revision, order.digest)
-        except CoordinationError as error:
+            text = await current.store_of(order.name).text_of_push(order.revision, order.digest)
+        except (CoordinationError, UnreadableJsonError) as error:
             return Verdict(problems=[str(error)])
-        if text is None:
-            return Verdict(problems=["the push has ended"])
         with contained("shared configurations"):
             if order.action == "check":
                 return await self._follower.check(order, text)

@@ -1,4 +1,4 @@
-"""The paths of the admin API for `balancer config`. They show versions, and start and follow pushes."""
+"""The paths of the admin API for `balancer config` and `balancer secret`. They show versions, and run pushes."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -9,25 +9,32 @@ from urllib.parse import parse_qsl
 import msgspec
 from msgspec.structs import replace
 
+from balancer.admin import secrets
 from balancer.admin.api import Paths, json_response, reading
 from balancer.admin.authors import Author
 from balancer.admin.change_requests import BadRequestError, author_of, decoded_body
 from balancer.admin.changes import OutOfReachError, RefusedChangeError
+from balancer.admin.secrets import SecretList, SecretsChange
 from balancer.admin.shared_config import PATH, PUSH_PATH, TEXT_MAX, Base, PushRequest, Shared, base_in, without_base
+from balancer.admin.status import time_text
 from balancer.admin.tokens import Tokens
-from balancer.clock import monotonic
+from balancer.clock import monotonic, wall
 from balancer.cluster.store.errors import CoordinationError
-from balancer.config.reading.shared_parts import NAME, NAME_RULE
+from balancer.config.model.config import NAME, NAME_RULE
+from balancer.config.reading.shared_parts import SECRETS
 from balancer.config.schema.scalars import shown
 from balancer.daemon.cluster.order_relay import SHARED_CONFIG
 from balancer.daemon.cluster.parts import ClusterParts
 from balancer.daemon.cluster.reports import NOT_REPORTED
 from balancer.daemon.cluster.token_rotation import TokenRotation
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
+from balancer.daemon.shared_config import secret_changes
+from balancer.daemon.shared_config.current_versions import NO_VERSION
 from balancer.daemon.shared_config.follower import Follower
 from balancer.daemon.shared_config.orders import Order, Verdict, unseal
 from balancer.daemon.shared_config.participant import Participant
 from balancer.daemon.shared_config.rollout import Balancers, Rollout
+from balancer.daemon.shared_config.stored_secrets import seal_again
 from balancer.daemon.shared_config.stored_versions import HISTORIES, StoredVersions
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -36,11 +43,10 @@ from balancer.transport.scheduling.containment import contained, keep_all_runnin
 
 log = get_logger()
 
-_READ_WITHIN: Final = 3.0  # seconds; then the saved version is shown
 _VERDICT_WITHIN: Final = 900.0  # as long as `balancer reload` waits
-_LOOK_EVERY: Final = 0.05
 _SEND_ATTEMPTS: Final = 3  # a stall or an election can spoil one, and a repeated order does no harm
 _PUSHES_KEPT: Final = 8  # finished ones, whose commands may not have read the result yet
+_NO_CLUSTER: Final = "this balancer does not reach its cluster; see `balancer cluster status`"
 
 
 class SharedConfigRequests:
@@ -54,7 +60,9 @@ class SharedConfigRequests:
         self._reports = cluster.reports
         self._tokens = tokens
         self._stored = StoredVersions(cluster.link.client)
-        self._participant = Participant(follower, self._stored, tokens)
+        self._participant = Participant(follower, tokens)
+        # In this order, because a balancer that has only the new token reads the secrets when their signature changes.
+        cluster.rotation.renewals.append(partial(seal_again, cluster.link.client, cluster.token))
         cluster.rotation.renewals.append(partial(self._sign_again, cluster.rotation))
         self._relay.obey_pushes = self._participant.obey
         self._balancers = Balancers(
@@ -69,6 +77,7 @@ class SharedConfigRequests:
         self.paths: Paths = {
             PATH: reading(self._show),
             PUSH_PATH: {**reading(self._progress), "POST": self._begin, "DELETE": self._cancel},
+            secrets.PATH: {**reading(self._list_secrets), "POST": self._change_secrets},
         }
 
     async def run(self) -> None:
@@ -88,12 +97,13 @@ class SharedConfigRequests:
 
     async def _version(self, name: str, number: int) -> Shared:
         """The defaults are the only name, and its current version."""
-        is_fresh = await self._refresh()
         current = self.follower.current
+        is_fresh = await current.refresh()
         name = name or self._only_name()
-        copy = current.copies.get(name)
+        copies = {each: copy for each, copy in current.copies.items() if each != SECRETS}
+        copy = copies.get(name)
         if copy is None:
-            reason = current.complaints.get(name) or f"the names are: {', '.join(current.copies) or 'none'}"
+            reason = current.complaints.get(name) or f"the names are: {', '.join(copies) or 'none'}"
             reason = reason if is_fresh else "the cluster does not answer"
             raise BadRequestError(404, "not_found", f"no version of {shown(name)} is known; {reason}")
         complaint = current.complaint(name) if is_fresh else "the cluster does not answer"
@@ -112,21 +122,57 @@ class SharedConfigRequests:
         except UnreadableJsonError as error:
             raise RefusedChangeError(str(error)) from None
 
-    async def _refresh(self) -> bool:
-        current = self.follower.current
-        asked_at = monotonic()
-        current.read_again()
-        while current.seen_at < asked_at and monotonic() < asked_at + _READ_WITHIN:
-            await asyncio.sleep(_LOOK_EVERY)
-        return current.seen_at >= asked_at
-
     def _only_name(self) -> str:
-        names = list(self.follower.in_use or self.follower.current.copies)
+        included = [name for name in self.follower.in_use if name != SECRETS]
+        names = included or [name for name in self.follower.current.copies if name != SECRETS]
         if not names:
             raise BadRequestError(404, "not_found", "there is no shared configuration; `balancer config push` adds one")
         if len(names) > 1:
             raise BadRequestError(400, "bad_query", f"name one of the shared configurations: {', '.join(names)}")
         return names[0]
+
+    # ---- secrets
+
+    async def _list_secrets(self, request: Request) -> Response:
+        current = self.follower.current
+        is_fresh = await current.refresh()
+        complaint = current.complaints.get(SECRETS) if is_fresh else "the cluster does not answer"
+        known = current.copies.get(SECRETS)
+        is_doubtful = complaint and (known is not None or complaint != NO_VERSION)
+        note = f"this is what {self._link.name} has seen last; {complaint}" if is_doubtful else ""
+        return json_response(SecretList(secrets=secret_changes.listed(known), note=note))
+
+    async def _change_secrets(self, request: Request) -> Response:
+        change = decoded_body(request, SecretsChange, '{"put": {"site.key": "BASE64"}}')
+        secret_changes.validate(change)
+        current = self.follower.current
+        if not await current.refresh():
+            raise OutOfReachError(_NO_CLUSTER)
+        try:
+            stored = current.store_of(SECRETS)
+        except UnreadableJsonError as error:
+            raise RefusedChangeError(str(error)) from None
+        known = current.copies.get(SECRETS)
+        complaint = current.complaints.get(SECRETS, NO_VERSION)
+        if complaint != NO_VERSION and not change.force:
+            kept = f"the {len(secret_changes.listed(known))} that {self._link.name} has seen last"
+            raise RefusedChangeError(f"{complaint}. With --force, all stored secrets are replaced by {kept}")
+        author = self._author_of(request)
+        text = secret_changes.changed_text(known, change, author=author.by, time=time_text(wall()))
+        wanted = PushRequest(name=SECRETS, text=text, dry_run=change.dry_run, force=change.force)
+        rollout = Rollout(
+            wanted,
+            self._link.client,
+            self._balancers,
+            author=author,
+            base=None
+            if known is None and complaint != NO_VERSION
+            else Base(0, known.history[-1].digest if known else ""),
+            known=known,
+            stored=stored,
+            decision=secret_changes.in_words(change),
+        )
+        return self._start(rollout, wanted, await self._tokens())
 
     # ---- pushes
 
@@ -143,14 +189,20 @@ class SharedConfigRequests:
             )
         if wanted.restores:
             wanted = replace(wanted, text=(await self._version(wanted.name, wanted.restores)).text)
-        if self._link.name not in self._nodes.running:
-            raise OutOfReachError("this balancer does not reach its cluster; see `balancer cluster status`")
-        if self._task is not None and not self._task.done():
-            raise RefusedChangeError("another push is running; try again when it has ended")
-        stated = author_of(request)
-        author = Author(stated.by or f"{wanted.author}@{self._link.name}".removeprefix("@"), stated.message)
+        author = self._author_of(request, wanted.author)
         known = self.follower.current.copies.get(wanted.name)
         rollout = Rollout(wanted, self._link.client, self._balancers, author=author, base=base, known=known)
+        return self._start(rollout, wanted, tokens)
+
+    def _author_of(self, request: Request, account: str = "") -> Author:
+        stated = author_of(request)
+        return Author(stated.by or f"{account}@{self._link.name}".removeprefix("@"), stated.message)
+
+    def _start(self, rollout: Rollout, wanted: PushRequest, tokens: Tokens) -> Response:
+        if self._link.name not in self._nodes.running:
+            raise OutOfReachError(_NO_CLUSTER)
+        if self._task is not None and not self._task.done():
+            raise RefusedChangeError("another push is running; try again when it has ended")
         self._rollouts = dict([*self._rollouts.items(), (rollout.push.id, rollout)][-_PUSHES_KEPT:])
         self._task = asyncio.create_task(_run(rollout, wanted, tokens))
         return json_response(rollout.push)
@@ -228,6 +280,6 @@ async def _run(rollout: Rollout, wanted: PushRequest, tokens: Tokens) -> None:
     finally:
         if push.result == "running":
             push.result = "incomplete"
-            push.summary = "the daemon has broken off the push; `balancer config history` shows whether it was stored"
+            push.summary = f"the daemon has broken off the push; {rollout.listing} shows whether it was stored"
         if not wanted.dry_run:
             log.info(events.SHARED_CONFIG_PUSHED, name=wanted.name, result=push.result, summary=push.summary)

@@ -23,7 +23,7 @@ from balancer.client.coordination import Coordination
 from balancer.clock import wall
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import KeyValue
-from balancer.config.model.config import SCHEME
+from balancer.config.reading.shared_parts import SECRETS, title_of
 from balancer.daemon.cluster.history_keys import with_history
 from balancer.daemon.cluster.nodes import STALL_MAX
 from balancer.daemon.cluster.report import Report
@@ -55,7 +55,10 @@ class _StoppedError(BalancerError):
 
 
 class Rollout:
-    """`known` is the last version that this balancer has verified. It continues a history whose signature is lost."""
+    """`known` is the last version that this balancer has verified. It continues a history whose signature is lost.
+
+    `decision` is the text for `balancer history`, if the request does not tell it.
+    """
 
     def __init__(
         self,
@@ -66,17 +69,22 @@ class Rollout:
         author: Author,
         base: Base | None,
         known: Copy | None,
+        stored: StoredVersions | None = None,
+        decision: str = "",
     ) -> None:
         self.push = Push(id=secrets.token_hex(8))
         self.is_cancelled = False
         self._request = request
         self._client = client
-        self._stored = StoredVersions(client)
+        self._stored = stored or StoredVersions(client)
+        self._decision = decision
         self._balancers = balancers
         self._author = author
         self._base = base
         self._known = known
-        self._title = f"{SCHEME}{request.name}"
+        self._title = title_of(request.name)
+        self._is_secrets = request.name == SECRETS
+        self.listing = "`balancer secret list`" if self._is_secrets else "`balancer config history`"
         self._tried: list[str] = []
         self._is_committing = False
 
@@ -122,7 +130,7 @@ class Rollout:
         """The commit fails if the key has changed since this reading, so what is decided on it still holds then."""
         histories = (await self._stored.snapshot()).histories
         previous = histories.get(self._request.name)
-        if previous is None and len(histories) >= NAMES_MAX:
+        if previous is None and not self._is_secrets and len(histories.keys() - {SECRETS}) >= NAMES_MAX:
             raise _StoppedError(f"the cluster has {NAMES_MAX} shared configurations, which is the limit")
         history = () if self._known is None else self._known.history
         with suppress(UnreadableJsonError):  # after a new token, this push signs the known history again
@@ -138,6 +146,8 @@ class Rollout:
         kept = [each.digest for each in history if each.number == base.number and each.digest.startswith(base.digest)]
         if (base.digest and current.digest.startswith(base.digest)) or current.digest in kept:
             return
+        if self._is_secrets:
+            raise _StoppedError("the secrets have changed meanwhile; try again")
         self.push.lines += (_described(each) for each in history if each.number > base.number)
         self.push.conflict = Conflict(base=base.number if kept else 0, current=current.number)
         based_on = f"version {base.number}" if kept else f"a version {base.number} that this cluster does not have"
@@ -151,7 +161,7 @@ class Rollout:
         described: Sequence[str] = ()
         for name, verdict in sorted(verdicts.items()):
             if not verdict.includes:
-                self._say(name, f"does not include {self._title}")
+                self._say(name, "uses no secrets" if self._is_secrets else f"does not include {self._title}")
             elif verdict.problems:
                 refusing.append(name)
                 self._say(name, *verdict.problems)
@@ -166,7 +176,7 @@ class Rollout:
         if refusing:
             raise _StoppedError(f"refused by {', '.join(refusing)}")
         reports = self._balancers.reports()
-        if not users:
+        if not users and not self._is_secrets:  # a secret is checked when a configuration begins to name it
             self._allow_unused({name for report in reports.values() for name in report.shared}, absent)
         return sorted(users, key=lambda name: reports[name].per_second if name in reports else 0.0)
 
@@ -193,7 +203,7 @@ class Rollout:
 
     def _allow_unused(self, others: set[str], absent: Sequence[str]) -> None:
         """The first version precedes the `include`. But a file such as site-new.yaml must not become a second name."""
-        others.discard(self._request.name)
+        others -= {self._request.name, SECRETS}
         if others and not self._request.may_be_unused:
             raise _StoppedError(
                 f"the balancers include {', '.join(sorted(others))}, and none includes {self._request.name}; "
@@ -230,7 +240,7 @@ class Rollout:
             )
             history += (version,)
         action = f"rollback {request.name} {request.restores}" if request.restores else f"push {request.name}"
-        what = f"config {action}: version {history[-1].number}"
+        what = f"{self._decision or f'config {action}'}: version {history[-1].number}"
         commit = partial(
             self._stored.commit, request.name, history, request.text, token=tokens.full or "", previous=previous
         )
@@ -239,11 +249,12 @@ class Rollout:
             self._is_committing = False
             raise _StoppedError("another client has written its key meanwhile")
         self.push.stored = history[-1]
-        return f"version {history[-1].number} of {request.name} is {'stored' if is_new else 'unchanged'}"
+        subject = self._title if self._is_secrets else request.name
+        return f"version {history[-1].number} of {subject} is {'stored' if is_new else 'unchanged'}"
 
     async def _end_without_version(self, reason: str) -> None:
         if self._is_committing:
-            self._end("incomplete", f"{reason}; `balancer config history` shows whether the version was stored")
+            self._end("incomplete", f"{reason}; {self.listing} shows whether the version was stored")
         elif not self._tried:
             self._end("refused", f"{reason}; nothing was changed")
         elif unsettled := await self._unsettled():

@@ -28,6 +28,7 @@ HISTORIES: Final = f"{PREFIX}history/"
 PUSH: Final = f"{PREFIX}push"
 TEXTS: Final = "/balancer/shared-texts/"
 NAMES_MAX: Final = 32  # each balancer keeps the current text of every name
+_ENDED: Final = "the push has ended"
 
 
 class Snapshot(NamedTuple):
@@ -64,8 +65,8 @@ class StoredVersions:
         by_name = {kv.key.decode(errors="replace").removeprefix(HISTORIES): kv for kv in histories}
         return Snapshot(answer.header.revision, by_name, push[0].create_revision if push else 0)
 
-    async def text(self, name: str, version: Version) -> str:
-        """Raises UnreadableJsonError if the text was deleted or changed."""
+    async def text(self, name: str, version: Version, revision: int = 0) -> str:
+        """`revision` is one at which the version was current. Raises UnreadableJsonError for a damaged text."""
         text = _verified(await self._client.get(_text_key(name, version.digest)), version.digest)
         if text is None:
             raise UnreadableJsonError(f"the text of version {version.number} was deleted or changed")
@@ -73,13 +74,23 @@ class StoredVersions:
 
     async def begin_push(self, text: str, lease: int) -> int:
         """Return the number that identifies the push, or 0 if another push is running."""
-        answer = await self._client.txn([missing(PUSH)], then=[put(PUSH, text, lease=lease)])
+        answer = await self._client.txn([missing(PUSH)], then=[put(PUSH, self._value_of_push(text), lease=lease)])
         return answer.header.revision if answer.succeeded else 0
 
-    async def text_of_push(self, push: int, digest: str) -> str | None:
-        """Return None if that push has ended."""
+    async def text_of_push(self, push: int, digest: str) -> str:
+        """Raises UnreadableJsonError, also if that push has ended."""
         stored = await self._client.get(PUSH)
-        return _verified(stored, digest) if stored is not None and stored.create_revision == push else None
+        if stored is None or stored.create_revision != push:
+            raise UnreadableJsonError(_ENDED)
+        return self._text_in_push(stored.value, digest)
+
+    def _value_of_push(self, text: str) -> bytes:
+        return text.encode()
+
+    def _text_in_push(self, value: bytes, digest: str) -> str:
+        if hashlib.sha256(value).hexdigest() != digest:
+            raise UnreadableJsonError(_ENDED)
+        return value.decode()
 
     async def commit(
         self,
@@ -92,14 +103,15 @@ class StoredVersions:
         previous: KeyValue | None,
     ) -> bool:
         """Make the last version of `history` current. Returns False if its key is no longer `previous`."""
-        kept = history[-KEPT:]
-        dropped = {each.digest for each in history} - {each.digest for each in kept}
-        texts: list[Operation] = [put(_text_key(name, kept[-1].digest), text), *also]
-        texts += (delete(_text_key(name, each)) for each in dropped)
+        texts = [*await self._writes_of(name, history, text, previous), *also]
         written = await write_signed(
-            self._client, HISTORIES + name, _Signed(kept), token, previous=previous, also=texts
+            self._client, HISTORIES + name, _Signed(history[-KEPT:]), token, previous=previous, also=texts
         )
         return written is not None
+
+    async def _writes_of(self, name: str, history: History, text: str, previous: KeyValue | None) -> list[Operation]:
+        dropped = {each.digest for each in history} - {each.digest for each in history[-KEPT:]}
+        return [put(_text_key(name, history[-1].digest), text), *(delete(_text_key(name, each)) for each in dropped)]
 
 
 def _text_key(name: str, digest: str) -> str:

@@ -20,7 +20,7 @@ from balancer.admin.tokens import Tokens
 from balancer.config.load import Loaded
 from balancer.config.model import Config
 from balancer.config.model.config import SCHEME
-from balancer.config.reading.shared_parts import awaited_in
+from balancer.config.reading.shared_parts import awaited_in, refusals_of
 from balancer.daemon.admin.servers import as_listeners
 from balancer.daemon.admin.token_files import token_in
 from balancer.daemon.cluster import early_member
@@ -38,7 +38,6 @@ from balancer.daemon.privileges.descriptor_limit import raise_descriptor_limit
 from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.privileges.runtime_dir import RuntimeDir, RuntimeDirError
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CANNOT_BIND, CRASHED, UnableError
-from balancer.daemon.reloading.reload import NO_VERSION
 from balancer.daemon.saved_state import given_path, state_folder
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
 from balancer.daemon.saved_state.site_mark import Site, SiteMark, site_of
@@ -140,9 +139,9 @@ def _supervise(
     try:
         if predecessor is not None:
             inheritance = predecessor.offer()
-            if inheritance.addresses and (awaited := awaited_in(texts)):
-                raise UnableError(f"{SCHEME}{awaited[0]} {NO_VERSION}", BAD_CONFIGURATION)
-        shared = saved_shared.load(saved_shared.directories(config_path, config.runtime_dir))
+            if inheritance.addresses and (refusals := refusals_of(texts)):
+                raise UnableError(refusals[0], BAD_CONFIGURATION)
+        shared = saved_shared.load(saved_shared.directories(config_path, config.runtime_dir), config.token_file)
         files = read_files(config, lenient=lenient)
         tokens = Tokens(token_in(config.admin.token_file), token_in(config.admin.read_token_file))
         change_user(config, privileges.find_account(config.user, config.group), lenient=lenient)
@@ -242,8 +241,8 @@ def _load(config_path: str, check: Callable[[Loaded], list[Problem]], replaced: 
     return read_config(config_path, check, _saved_texts)
 
 
-def _saved_texts(config_path: str, runtime_dir: str | None) -> Mapping[str, bytes]:
-    copies = saved_shared.load(saved_shared.directories(config_path, runtime_dir))
+def _saved_texts(config_path: str, runtime_dir: str | None, token_file: str | None) -> Mapping[str, bytes]:
+    copies = saved_shared.load(saved_shared.directories(config_path, runtime_dir), token_file)
     if copies.problem:
         sys.stderr.write(f"balancer: {copies.problem}; the shared configuration must come from the cluster\n")
     return copies.texts

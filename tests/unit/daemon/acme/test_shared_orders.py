@@ -12,6 +12,7 @@ from typing import Any, cast
 
 import pytest
 
+from balancer.cluster_token import ClusterToken
 from balancer.daemon.acme.automatic_certificates import PLACEHOLDER
 from balancer.daemon.acme.messages import Answer, Order, Question
 from tests.support.network.certificates import Pair, issued
@@ -31,10 +32,17 @@ class Balancer(Scene):
 
     link: VirtualLink
 
-    def __init__(self, store: Store, folder: Path, name: str, *answers: Pair, shares: bool = True) -> None:
+    def __init__(
+        self, store: Store, folder: Path, name: str, *answers: Pair, shares: bool = True, tokens: str = ""
+    ) -> None:
         self.link = store.link(name)
         self.others: list[Balancer] = []
-        parts = SimpleNamespace(link=self.link, nodes=SimpleNamespace(live={"n1": 1, "n2": 1}))
+        parts = self.parts = SimpleNamespace(
+            link=self.link,
+            nodes=SimpleNamespace(live={"n1": 1, "n2": 1}),
+            token=SimpleNamespace(current=ClusterToken(tuple(tokens.split())) if tokens else None),
+            rotation=SimpleNamespace(renewals=[]),
+        )
         (folder / "secret").write_text("s" * 64)
         more = f", shared_secret_file: {folder}/secret" if shares else ""
         super().__init__(folder / name, *answers, more=more, parts=cast(Any, parts))
@@ -97,6 +105,23 @@ def test_balancers_without_a_shared_secret_order_separate_certificates(tmp_path:
         async with running(second, first):
             await until(lambda: first.shown == ["a.com.pem"], 60)
             assert not (await store.client()[0].get_prefix("/balancer/certificates/")).kvs
+
+    run(scenario)
+
+
+def test_the_cluster_token_shares_a_certificate_also_after_its_rotation(tmp_path: Path) -> None:
+    async def scenario(store: Store) -> None:
+        first = Balancer(store, tmp_path, "n1", issued("a.com"), shares=False, tokens="old")
+        async with running(first):
+            await until(lambda: first.shown == ["a.com.pem"], 60)
+            await asyncio.sleep(5)
+            first.parts.token.current = ClusterToken(("new", "old"))
+            [renew] = first.parts.rotation.renewals
+            assert (await renew(), await renew()) == (1, 0)
+            second = Balancer(store, tmp_path, "n2", shares=False, tokens="new")
+            async with running(second):
+                await until(lambda: second.shown == ["a.com.pem"], 60)
+                assert (len(first.asked), second.asked) == (1, [])
 
     run(scenario)
 

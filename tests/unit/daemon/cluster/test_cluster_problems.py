@@ -57,6 +57,7 @@ class Balancer:
         self.roster = Roster(link, self.nodes, self.reports, self.membership, self.releases)
         self.problems = ClusterProblems(link, self.nodes, self.reports, self.roster, self.releases)
         self.told = ToldIncidents(link, self.nodes)
+        self.token = SimpleNamespace(fingerprints=())
         self.problems.connect(lambda: self.config)
         self.problem_view.of_others = self.problems.of_others
         follower = SimpleNamespace(numbers=lambda: self.versions, is_on_trial=lambda: self.on_trial)
@@ -154,6 +155,22 @@ def test_a_balancer_lists_what_only_others_have(chat: Chat) -> None:
             first.link.wire.cut()
             await until(lambda: first.nodes.lease is None)
             assert await first.listed() == [(DEAD.kind,), ("cut_off",)]
+
+    run(scenario)
+
+
+def test_the_table_of_balancers_names_certificates_that_differ(chat: Chat) -> None:
+    async def scenario(store: Store) -> None:
+        async with three(store, "") as (first, second, third):
+            old = {"a.test": "old", "www.a.test": "old", "b.test": "same"}
+            first.releases.served = third.releases.served = lambda: old
+            second.releases.served = lambda: old | {"a.test": "new", "www.a.test": "new", "c.test": "only here"}
+            await until(lambda: first.releases.certificates, 30)
+            table = await first.roster.status(await first.report.current())
+            assert table.differences == ("the certificates for a.test and 1 more differ: old at n1, n3; new at n2",)
+            assert await first.listed() == []
+            second.releases.served = lambda: old
+            await until(lambda: not first.releases.certificates, 30)
 
     run(scenario)
 
