@@ -77,7 +77,7 @@ def load(directories: Iterable[Path], token_file: str | None = None, *, of_any_u
                 if not of_any_user and os.fstat(file.fileno()).st_uid != os.geteuid():
                     return Copies(problem=f"{path} is not used, because it belongs to another user")
                 saved = decode(file.read() or b"", _Saved, VERSION)
-            sealed = saved.secrets or b""
+            sealed = b"" if saved.secrets is msgspec.UNSET else saved.secrets
             return Copies(saved.copies | _unsealed(sealed, token_file), sealed=sealed)
         except FileNotFoundError, NotADirectoryError:
             continue

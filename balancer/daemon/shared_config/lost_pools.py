@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from balancer.admin.status import needed_pools
 from balancer.config.model import Config, HealthCheck, Listener, Pool, Route
+from balancer.config.model.config import is_secret
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.workers.backend_slots import by_pool
@@ -33,6 +34,10 @@ class _Probe(NamedTuple):
 class _Routed(NamedTuple):
     pool: Pool
     probes: list[_Probe]
+    tls_secrets: list[bytes]
+
+    def is_like(self, other: _Routed | None) -> bool:
+        return other is not None and (self.pool, self.tls_secrets) == (other.pool, other.tls_secrets)
 
 
 class Baseline(NamedTuple):
@@ -63,14 +68,15 @@ class LostPools:
                 else:
                     target = Target(backend.address, backend.host, pool.proxy_protocol)
                     probes.append(_Probe(target, None if pool.name in of_udp else _CONNECTS))
-            pools[pool.name] = _Routed(pool, probes)
+            paths = (path for tls in pool.tls_sections.values() for path in (tls.ca, tls.cert, tls.key))
+            secrets = [generation.files[path] for path in paths if path is not None and is_secret(path)]
+            pools[pool.name] = _Routed(pool, probes, secrets)
         return Baseline(config, pools)
 
     async def since(self, before: Baseline, generation: Prepare) -> tuple[list[str], list[str]]:
         """Describe the changed pools without a usable backend: the first that the reload has harmed, and others."""
         after = self.baseline(generation)
-        old = {name: routed.pool for name, routed in before.pools.items()}
-        changed = [name for name, routed in after.pools.items() if routed.pool != old.get(name)]
+        changed = [name for name, routed in after.pools.items() if not routed.is_like(before.pools.get(name))]
         unusable: list[str] = []
         for start in range(0, len(changed), _POOLS_AT_ONCE):
             names = changed[start : start + _POOLS_AT_ONCE]
