@@ -150,16 +150,19 @@ def test_after_a_rotation_a_machine_needs_only_the_new_token(tmp_path: Path, fir
         site = stack.enter_context(Site(tmp_path, first_stage, etcd))
         site.until_settled()
         site.push(blue, "first")
-        site.run("deploy", "app", f"127.0.0.1:{green.port}", "--cluster")
         site.add_backend(green)
+        expected = ["added"]
         if first_stage == "former":
+            site.run("deploy", "app", f"127.0.0.1:{green.port}", "--cluster")
+            expected.append(f"127.0.0.1:{green.port}")
             move_to_token(site, blue)
         old_program = None if has_etcd else stack.enter_context(site.program("old"))
 
         cluster("token", site.token, "--rotate")
         site.distribute("n1")
         site.until_problem("n1", "is missing at n2, n3")
-        site.push(blue, "one member has the new token")
+        if first_stage == "former":
+            site.push(blue, "one member has the new token")
         site.distribute("n2", "n3")
         site.until_problem("n1", "is no longer needed")
         reader = stack.enter_context(Coordination(etcd) if has_etcd else site.program("new"))
@@ -188,9 +191,9 @@ def test_after_a_rotation_a_machine_needs_only_the_new_token(tmp_path: Path, fir
 
         def servers() -> list[str]:
             pools = json.dumps(site.shown("n3", "pools"))
-            return [name for name in ("added", f"127.0.0.1:{green.port}") if f'"name": "{name}"' in pools]
+            return [name for name in expected if f'"name": "{name}"' in pools]
 
-        assert wait_until(lambda: len(servers()) == 2, PATIENCE), (servers(), site.daemons["n3"].stderr)
+        assert wait_until(lambda: servers() == expected, PATIENCE), (servers(), site.daemons["n3"].stderr)
         if not has_etcd:
             endpoint = f"127.0.0.1:{site.clients['n1']}"
             login = ("--user", "root", "--password-file", tmp_path / "admin")

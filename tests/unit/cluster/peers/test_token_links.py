@@ -1,12 +1,14 @@
 """Links whose certificates come from the cluster token: wrong tokens, rotation, and the move to a token."""
 
 from collections.abc import Callable
+from unittest.mock import Mock
 
 import pytest
 from structlog.testing import capture_logs
 
 from balancer.cluster.peers.peers import Security
 from balancer.cluster_token import ClusterToken
+from balancer.transport.api import tls_server
 from balancer.transport.tls import token_tls
 from balancer.transport.tls.member_tls import MemberTls
 from balancer.transport.tls.token_tls import RENEW_AFTER, TokenTls
@@ -113,3 +115,11 @@ def test_certificates_renew_themselves(monkeypatch: pytest.MonkeyPatch) -> None:
         await part(one, two)
 
     run(test)
+
+
+@pytest.mark.parametrize(
+    ("client", "is_local"), [("127.0.0.9", True), ("::ffff:127.0.0.1", True), ("10.0.0.1", True), ("10.0.0.2", False)]
+)
+def test_only_clients_on_the_same_machine_may_omit_tls(client: str, is_local: bool) -> None:
+    connection = Mock(getpeername=lambda: (client, 40000), getsockname=lambda: ("10.0.0.1", 2379))
+    assert tls_server._is_local(connection) is is_local
