@@ -184,8 +184,7 @@ def stop(scene: Scene, balancer: Pod) -> None:
 
 
 def run_three_members(scene: Scene) -> None:
-    secrets = (f"--from-literal={name}={SECRET}" for name in ("admin-token", "peer-secret"))
-    scene.kubectl("create", "secret", "generic", "balancers", *secrets, READ_TOKEN)
+    scene.kubectl("create", "secret", "generic", "balancers", f"--from-literal=cluster.token={SECRET}", READ_TOKEN)
     scene.kubectl("apply", f"-f{MANIFESTS}/statefulset.yaml")
     first = scene.ready("balancers", 3)[0]
     check(first)
