@@ -258,6 +258,8 @@ class Operator:
             self._refuse_during_upgrade()
             self._live.changes.refuse_during_deployment(decisions[0].pool)
             if decisions[0].kind == "backend":
+                if decisions[0].is_on and (entry := decisions[0].entry):  # an earlier command may have taken the name
+                    self._live.changes.check_new_backend(self._live.written(decisions[0].pool), entry)
                 await self._edit(decisions[0].pool, lambda live, _: live.with_decisions(decisions))
                 notes = []
             else:

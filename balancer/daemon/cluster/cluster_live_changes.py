@@ -76,6 +76,7 @@ class ClusterLiveChanges:
         self._taking = asyncio.Lock()
         self._stale_pools: set[str] = set()  # their added backends have changed
         self._unsigned: set[str] = set()  # the ids that were logged
+        self._signed_with = ""  # the token for which the signatures were checked
         self.is_read = asyncio.Event()
 
     def _mirror(self, prefix: str) -> KeyMirror[str, list[Decision]]:
@@ -198,8 +199,18 @@ class ClusterLiveChanges:
                 for write in writes:
                     if not self._live.is_on_trial and self._live.changes is live:
                         await self._write(write, [])
+                await self._sign_again()
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._live.changed.wait(), pause)
+
+    async def _sign_again(self) -> None:
+        """A new balancer must accept the known backends. Once per token, because others may still have the old one."""
+        token = (await self._tokens()).full
+        if token and token != self._signed_with:
+            for each in self._live.changes.decisions:
+                if each.is_shared and each.is_on and (signed := _signed(each, token)) != each:
+                    await self._write(upkeep.replacing(each, signed), [])
+            self._signed_with = token
 
     # ---- writing
 

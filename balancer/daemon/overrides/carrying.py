@@ -7,6 +7,7 @@ Invariant: a decision that has never applied to a file of this run is not remove
 """
 
 from collections.abc import Iterable, Mapping
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -39,7 +40,8 @@ def settled(live: LiveChanges) -> LiveChanges:
 
 def _compacted(live: LiveChanges) -> LiveChanges:
     """Drop the local decisions that later ones replace, and those that have nothing to end."""
-    counting = {each.id for each in live.last.values() if each.is_on or each.subject in live.of_cluster}
+    last = (*replace(live, removed=frozenset()).last.values(), *live.last.values())  # with and without a rollback
+    counting = {each.id for each in last if each.is_on or each.subject in live.of_cluster}
     decisions = tuple(each for each in live.decisions if each.is_shared or each.id in counting)
     placed = {each.id: live.placed[each.id] for each in decisions if each.id in live.placed}
     return replace(live, decisions=decisions, placed=placed)
@@ -57,6 +59,7 @@ class _Carrier:
         self._placed: dict[str, Decision] = {}
         self._removed: set[str] = set()
         self._has_applied = {*live.placed, *live.removed}
+        self._deleted = {each.place for each in live.last.values() if each.kind == "backend" and not each.is_on}
 
     def carry_deployments(self) -> None:
         for name, deployment in self.live.deployments.items():
@@ -100,8 +103,8 @@ class _Carrier:
                 self._placed[decision.id] = decision
             elif decision.kind == "backend":
                 self._place_added(decision)
-        self.live = replace(before, placed=dict(self._placed))
-        names = Names(self._pools, self._entries_of)
+        with_added = replace(before, placed=dict(self._placed), removed=frozenset(self._removed))
+        names = Names(self._pools, partial(_entries_of, with_added))
         decisions = [self._place(each, names) if each.kind in ("drain", "weight") else each for each in decisions]
         self.live = replace(before, decisions=tuple(decisions), placed=self._placed, removed=frozenset(self._removed))
 
@@ -123,12 +126,6 @@ class _Carrier:
         else:
             self._placed[decision.id] = placed_at(decision, pool, decision.entry)
 
-    def _entries_of(self, pool: Pool) -> tuple[Backend, ...]:
-        """A file that may end a deployment is held back until its review. Its entries are not removed meanwhile."""
-        record = self.live.deployed.get(pool.name)
-        held_back = record.replaced_in(pool) if record is not None and record.is_contested(pool) else []
-        return (*held_back, *self.live.pool_in_use(pool).backends)
-
     def _place(self, decision: Decision, names: Names) -> Decision:
         """Place a drain or weight. Returns it as the record keeps it."""
         found = names.find(decision)
@@ -144,7 +141,8 @@ class _Carrier:
         return decision
 
     def _lose(self, decision: Decision, reason: str) -> None:
-        if decision.id in self._has_applied:
+        # The cluster may bring a drain and the deletion of its added backend at once.
+        if decision.id in self._has_applied or (decision.kind != "backend" and decision.place in self._deleted):
             self._end(decision, reason)
 
     def _end(self, decision: Decision, reason: str) -> None:
@@ -152,6 +150,13 @@ class _Carrier:
         if decision.is_on and decision.id not in self.live.removed:
             when = " when that is so at all balancers" if decision.is_shared else ""
             self.ended.append(f"{decision.title}: {reason}, so this setting ends{when}: {decision}")
+
+
+def _entries_of(live: LiveChanges, pool: Pool) -> tuple[Backend, ...]:
+    """A file that may end a deployment is held back until its review. Its entries are not removed meanwhile."""
+    record = live.deployed.get(pool.name)
+    held_back = record.replaced_in(pool) if record is not None and record.is_contested(pool) else []
+    return (*held_back, *live.pool_in_use(pool).backends)
 
 
 def _why_outdated(decision: Decision, pool: Pool, entry: Backend) -> str:

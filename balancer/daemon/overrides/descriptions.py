@@ -54,8 +54,7 @@ def _listed(live: LiveChanges, now: float) -> Iterator[Decision]:
     """An end is listed if it is a local exception from a decision of the cluster."""
     for subject, decision in live.last.items():
         shown_one = decision if decision.is_on else live.of_cluster.get(subject)
-        has_ended = decision.id in live.removed and not decision.is_shared
-        if shown_one is not None and not shown_one.has_expired(now) and not has_ended:
+        if shown_one is not None and not shown_one.has_expired(now):
             yield decision
 
 

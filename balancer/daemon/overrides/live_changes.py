@@ -44,7 +44,8 @@ class LiveChanges(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     @cached_property
     def last(self) -> Mapping[Subject, Decision]:
         """The last decision about each subject, also about those that do not exist here."""
-        present = (self.placed.get(each.id, each) for each in self.decisions)
+        lasting = (each for each in self.decisions if each.is_shared or each.id not in self.removed)
+        present = (self.placed.get(each.id, each) for each in lasting)
         return {each.subject: each for each in present}
 
     @cached_property

@@ -6,12 +6,13 @@ Invariant: upkeep never changes what applies at a balancer that has the subject 
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import islice
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from balancer.daemon.overrides.decisions import Decision
-from balancer.daemon.overrides.live_changes import LiveChanges
+from balancer.daemon.overrides.live_changes import DECISIONS_MAX, LiveChanges
 
 ENDED_FOR = 86_400.0  # seconds for which the end of a decision stays, for balancers that are off or cut off
 _CLOCKS_DIFFER = 600.0  # seconds; so a balancer whose clock is ahead ends no block at the others
@@ -50,23 +51,25 @@ def upkeep(live: LiveChanges, own_name: str, balancers: Collection[str], now: fl
     """Yield what this balancer should write. Its file must not be on trial."""
     shared = [each for each in live.decisions if each.is_shared]
     last = {live.placed.get(each.id, each).subject: each.id for each in shared}
+    ends = (each.id for each in shared if not each.is_on)
+    surplus = set(islice(ends, max(0, len(shared) - DECISIONS_MAX // 2)))  # ends must not fill the cluster's limit
     for decision in shared:
         present = live.placed.get(decision.id, decision)
-        if decision.has_expired(now - _CLOCKS_DIFFER) or last[present.subject] != decision.id:
-            yield _replacing(decision, None)
+        if decision.has_expired(now - _CLOCKS_DIFFER) or last[present.subject] != decision.id or decision.id in surplus:
+            yield replacing(decision, None)
         elif decision.id in live.removed or (own_name in decision.left and decision.id not in live.placed):
             left = decision.left | {own_name}
             if left.issuperset(balancers):
-                yield _replacing(decision, None)
+                yield replacing(decision, None)
             elif left != decision.left:
-                yield _replacing(decision, replace(decision, left=left))
+                yield replacing(decision, replace(decision, left=left))
         elif own_name in decision.left:
-            yield _replacing(decision, replace(decision, left=decision.left - {own_name}))
+            yield replacing(decision, replace(decision, left=decision.left - {own_name}))
         elif present.place not in (decision.place, decision.was):
-            yield _replacing(decision, replace(present, has_moved=False, entry=decision.entry or present.entry))
+            yield replacing(decision, replace(present, has_moved=False, entry=decision.entry or present.entry))
 
 
-def _replacing(old: Decision, new: Decision | None) -> Write:
+def replacing(old: Decision, new: Decision | None) -> Write:
     """Nothing is written if the cluster has changed either subject meanwhile."""
     touched = [old] if new is None else [old, new]
     subjects = {each.subject for each in touched}

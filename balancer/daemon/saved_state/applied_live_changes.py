@@ -129,9 +129,9 @@ class AppliedLiveChanges:
         live = self.changes if edit is None else edit(self.changes, file)
         ended = []
         if discard:
-            local = replace(live, decisions=tuple(each for each in live.decisions if not each.is_shared))
-            ended = [f"{words}: discarded" for words in descriptions.words(local, self.written_pools)]
-            live = live.discarded()
+            lines, live = descriptions.words(live, self.written_pools), live.discarded()
+            staying = set(descriptions.words(live, self.written_pools))
+            ended = [f"{line}: discarded" for line in lines if line not in staying]
         kept, carried = carried_to(live, pools, wall(), is_start=self._file is None)
         ended += carried
         if review is not None:
@@ -170,7 +170,8 @@ class AppliedLiveChanges:
             plan.file, plan.registered, discard=plan.discard, edit=plan.edit, review=plan.review, is_part=is_part
         )
         # It is too late to refuse, so a decision that has come meanwhile waits for its backend.
-        return replace(new, kept=replace(new.kept, removed=new.kept.removed & plan.kept.removed))
+        absent = {each.id for each in new.kept.decisions if each.name not in self.backends().get(each.pool, ())}
+        return replace(new, kept=replace(new.kept, removed=new.kept.removed - (absent - plan.kept.removed)))
 
     def use(self, plan: LivePlan) -> None:
         """Apply and save the record of `plan`. Call this when the standings have its configuration."""
