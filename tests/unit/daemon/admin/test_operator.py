@@ -3,189 +3,40 @@ refused.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
-from random import Random
-from typing import Any, cast
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from balancer.admin.authors import Author
-from balancer.admin.changes import LiveWeight, OutOfReachError, RefusedChangeError, ReloadResult, UnknownBackendError
+from balancer.admin.changes import LiveWeight, NewBackend, OutOfReachError, RefusedChangeError, UnknownBackendError
 from balancer.config import model
-from balancer.daemon.admin.operator import Operator
-from balancer.daemon.admin.removed_backends import RemovedBackends
-from balancer.daemon.handover.upgrade import UpgradeFailedError
-from balancer.daemon.health.standings import Standings
-from balancer.daemon.reloading.reload import Reloader
-from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Backends
-from balancer.daemon.saved_state.history import History
-from balancer.daemon.workers.messages import BackendStates
-from balancer.telemetry.aggregate import Aggregate
 from tests.support.daemons.admin_address import backend, file_of
-from tests.support.daemons.saved_files import loaded
+from tests.support.running.virtual_loop import run_virtually
+from tests.unit.daemon.cluster.deciding_balancer import FILE, Balancer, balancers, file_with
+from tests.unit.daemon.cluster.virtual_store import Store, run, until
 
 
-def file_with(**weights: int) -> model.Config:
-    """Return a configuration with these backends in the pool `api`. Each backend has its own address."""
-    backends = tuple(backend(name, weight=weight, port=ord(name)) for name, weight in weights.items())
-    return file_of(model.Pool(name="api", strategy_is_default=True, backends=backends))
+def in_cluster(folder: Path, scenario: Callable[[Balancer], Awaitable[None]], file: model.Config = FILE) -> None:
+    async def with_balancer(store: Store) -> None:
+        async with balancers(store, folder, "n1", file=file) as (only,):
+            await scenario(only)
 
-
-class Everywhere:
-    """The settings for the whole cluster, which a test makes with `say`. If `fault` is set, `change` raises it."""
-
-    def __init__(self) -> None:
-        self.said: dict[tuple[str, str], tuple[int | None, bool]] = {}
-        self.keeping: set[tuple[str, str]] = set()
-        self.fault: Exception | None = None
-        self._changed: Callable[[str, str], None] | None = None
-
-    def on_change(self, changed: Callable[[str, str], None]) -> None:
-        self._changed = changed
-
-    def configure(self) -> None:
-        assert self._changed is not None
-        for pool, name in self.said:
-            self._changed(pool, name)
-
-    def say(self, name: str, weight: int | None = None, drained: bool = False) -> None:
-        assert self._changed is not None
-        self.said.pop(("api", name), None)
-        if weight is not None or drained:
-            self.said["api", name] = weight, drained
-        self._changed("api", name)
-
-    def weight(self, pool: str, name: str) -> int | None:
-        return self.said.get((pool, name), (None, False))[0]
-
-    def drained(self, pool: str, name: str) -> bool:
-        return self.said.get((pool, name), (None, False))[1]
-
-    def keeps_sessions(self, pool: str, name: str) -> bool:
-        return (pool, name) in self.keeping
-
-    def origin_of(self, pool: str, name: str) -> str:
-        return "said at `lb2`" if (pool, name) in self.said else ""
-
-    def words(self, backends: Backends) -> Iterable[str]:
-        return [f"{name} of {len(backends['api'])}" for _, name in self.said]
-
-    async def change(
-        self,
-        pool: str,
-        name: str,
-        *,
-        weight: LiveWeight | None,
-        drained: bool | None,
-        keep_sessions: bool = False,
-        author: object = None,
-    ) -> None:
-        if self.fault is not None:
-            raise self.fault
-        self.keeping = {(pool, name)} if keep_sessions else set()
-        before = self.said.get((pool, name), (None, False))
-        new = before[0] if weight is None else None if weight == "file" else weight
-        self.say(name, new, before[1] if drained is None else drained)
-
-
-class Balancer:
-    """An operator with real standings and live settings; `put_to_use` does what a reload does."""
-
-    def __init__(self, folder: Path, file: model.Config, *, alone: bool = False) -> None:
-        self.told: list[BackendStates] = []
-        self.states = Standings(
-            send=lambda worker, message: self.told.append(message),
-            workers=lambda: [0],
-            counted=Aggregate(),
-            rng=Random(1),
-            now=lambda: 0.0,
-        )
-        self.everywhere = Everywhere()
-        self.starting = asyncio.Event()  # set while a successor starts, which lasts until `started` is set
-        self.started = asyncio.Event()
-        self.live = AppliedLiveChanges(
-            loaded(folder / "live-changes.json"), self.states, everywhere=None if alone else self.everywhere
-        )
-        self.operator = Operator(
-            self.live,
-            self.states,
-            cast("Reloader", self),
-            RemovedBackends(lambda _: 0),
-            history=History(loaded(folder / "history.json")),
-            upgrade=self.upgrade,
-            end_tunnels=lambda _: None,
-            reopen_logs=lambda: None,
-        )
-        self._slots: dict[tuple[str, str], int] = {}
-        self.put_to_use(file, starting=True)
-
-    async def upgrade(self) -> str:
-        self.starting.set()
-        await self.started.wait()
-        raise UpgradeFailedError("it has no teeth")
-
-    async def compare(self) -> ReloadResult:
-        return await self.reload(dry_run=True)
-
-    async def reload(self, **_options: object) -> ReloadResult:
-        return ReloadResult(True, 1)
-
-    def pool(self, name: str) -> model.Pool | None:
-        return next((pool for pool in self.file.pools if pool.name == name), None)
-
-    def is_shared(self, pool: str) -> bool:
-        return pool in self.file.shared_pools
-
-    def put_to_use(self, file: model.Config, *, discard: bool = False, starting: bool = False) -> None:
-        """Use `file` as a reload does when every worker is ready."""
-        plan = self.live.plan(file, discard=discard)
-        self.live.configure(plan.config)
-        self._use(plan.config, starting=starting)
-        self.file = file
-        self.live.use(plan)
-
-    def _use(self, config: model.Config, *, starting: bool = False) -> None:
-        addresses = [
-            model.ResolvedBackend(
-                pool=pool.name,
-                name=one.name,
-                host=one.host,
-                address=(one.host, one.port, ""),
-                slot=self._slots.setdefault((pool.name, one.name), len(self._slots)),
-            )
-            for pool in config.pools
-            for one in pool.backends
-        ]
-        self.states.configure(config, addresses, starting=starting)
-        if self.live.everywhere is not None:
-            self.everywhere.configure()
-
-    def change(self, name: str = "a", *, everywhere: bool = False, **change: Any) -> list[str]:
-        asked: dict[str, Any] = {"weight": None, "drained": None, **change}
-        return asyncio.run(self.operator.change("api", name, everywhere=everywhere, **asked)).notes
-
-    def in_use(self, name: str = "a") -> int:
-        """Return the weight that workers use. It is 0 while the backend is drained."""
-        return self.states.weight("api", name)
+    run(with_balancer)
 
 
 @pytest.fixture
-def balancer(tmp_path: Path) -> Balancer:
-    return Balancer(tmp_path, file_with(a=3, b=1))
+def alone(tmp_path: Path) -> Balancer:
+    return Balancer(None, "n1", tmp_path)
 
 
-def test_a_local_weight_applies_again_when_the_shared_weight_ends(balancer: Balancer) -> None:
-    balancer.change(weight=7)
-    balancer.everywhere.say("a", weight=5)
-    assert balancer.in_use() == 5
-    balancer.everywhere.say("a", weight=5, drained=True)
-    assert balancer.in_use() == 0
-    balancer.everywhere.say("a")
-    assert balancer.in_use() == 7
-    balancer.everywhere.say("z", weight=5)
-    assert balancer.in_use("b") == 1
+def change(balancer: Balancer, name: str = "a", **asked: Any) -> list[str]:
+    return run_virtually(balancer.change(name, **asked)).notes
+
+
+# ---- the cluster's decisions and local ones
 
 
 @pytest.mark.parametrize(
@@ -205,208 +56,291 @@ def test_a_local_weight_applies_again_when_the_shared_weight_ends(balancer: Bala
 def test_a_command_acts_where_its_backend_lives(
     tmp_path: Path, entry: model.Backend, lives: str, asked: bool | None, everywhere: bool
 ) -> None:
-    file = file_of(model.Pool(name="api", backends=(entry,)))
-    balancer = Balancer(tmp_path, replace(file, shared_pools=frozenset({"api"})) if lives == "shared" else file)
-    balancer.operator.has_cluster_deployment = lambda pool: lives == "deployed"
-    author = Author("alice@n1", "disk full")
-    change = balancer.operator.change("api", "a", weight=None, drained=True, everywhere=asked, author=author)
-    assert asyncio.run(change).everywhere == balancer.everywhere.drained("api", "a") == everywhere
-    local = [(each.by, each.what, each.message) for each in balancer.operator.history.merged_with([])]
-    assert local == ([] if everywhere else [("alice@n1", "drain api a", "disk full")])
+    async def scenario(balancer: Balancer) -> None:
+        balancer.operator.has_cluster_deployment = lambda pool: lives == "deployed"
+        outcome = await balancer.change(drained=True, everywhere=asked, author=Author("alice@n1", "disk full"))
+        assert outcome.everywhere == everywhere
+        assert balancer.live.values.drained_by("web", "a") == ("cluster" if everywhere else "balancer",)
+        local = [(each.by, each.what, each.message) for each in balancer.operator.history.merged_with([])]
+        assert local == ([] if everywhere else [("alice@n1", "drain web a", "disk full")])
+
+    file = file_of(model.Pool(name="web", backends=(entry,)))
+    in_cluster(tmp_path, scenario, replace(file, shared_pools=frozenset({"web"})) if lives == "shared" else file)
 
 
-def test_an_undrain_mentions_a_slow_start_that_still_lasts(balancer: Balancer) -> None:
-    balancer.put_to_use(
-        file_of(model.Pool(name="api", slow_start=30.0, backends=file_with(a=3, b=1, c=1).pools[0].backends))
-    )
-    assert balancer.change("c", drained=True) == []
-    assert balancer.change("c", drained=False) == ["it gets only 10% of its share now (slow start, or slow answers)"]
+def test_the_last_weight_wins_in_either_scope(tmp_path: Path) -> None:
+    async def scenario(balancer: Balancer) -> None:
+        steps: list[tuple[LiveWeight, bool, int, str | None]] = [
+            (7, False, 7, "balancer"),
+            (5, True, 5, "cluster"),
+            (0, False, 0, "balancer"),
+            (5, True, 5, "cluster"),
+            ("file", False, 3, None),
+            (3, True, 3, "cluster"),
+            (7, False, 7, "balancer"),
+            ("file", True, 3, None),
+        ]
+        for weight, everywhere, in_use, by in steps:
+            await balancer.change(weight=weight, everywhere=everywhere)
+            assert (balancer.in_use(), balancer.live.values.weight_by("web", "a")) == (in_use, by)
+        assert balancer.live.words() == []
+
+    in_cluster(tmp_path, scenario)
 
 
-def test_a_local_drain_continues_when_the_shared_drain_ends(balancer: Balancer) -> None:
-    balancer.change(drained=True)
-    balancer.everywhere.say("a", drained=True)
-    assert balancer.change(drained=False, everywhere=True) == [
-        "here it stays drained: that was begun at this balancer alone, and ends with --local"
-    ]
-    assert balancer.in_use() == 0
-    assert balancer.change(drained=False) == []
-    assert balancer.in_use() == 3
+def test_the_last_drain_or_undrain_wins_in_either_scope(tmp_path: Path) -> None:
+    async def scenario(balancer: Balancer) -> None:
+        for drained, everywhere, by in [
+            (True, False, ("balancer",)),
+            (False, True, ()),
+            (True, False, ("balancer",)),
+            (True, True, ("cluster",)),
+            (False, False, ()),
+            (True, True, ("cluster",)),
+            (True, False, ("balancer", "cluster")),
+            (False, True, ()),
+        ]:
+            await balancer.change(drained=drained, everywhere=everywhere)
+            assert (balancer.in_use(), balancer.live.values.drained_by("web", "a")) == (0 if drained else 3, by)
 
-
-def test_the_end_of_a_shared_weight_reports_the_local_weight(balancer: Balancer) -> None:
-    balancer.change(weight=7)
-    assert balancer.change(weight=5, everywhere=True) == []
-    assert balancer.change(weight="file", everywhere=True) == [
-        "here it has weight 7, which was set at this balancer alone"
-    ]
-    assert balancer.in_use() == 7
+    in_cluster(tmp_path, scenario)
 
 
 @pytest.mark.parametrize("weight", [0, 5, 7, "file"])
-def test_a_local_weight_is_refused_while_there_is_a_shared_weight(balancer: Balancer, weight: LiveWeight) -> None:
-    balancer.everywhere.say("a", weight=5)
-    with pytest.raises(RefusedChangeError, match=r"weight 5 in the whole cluster, said at `lb2`.*--cluster"):
-        balancer.change(weight=weight)
-    assert (balancer.in_use(), len(balancer.live.changes)) == (5, 0)
-    balancer.change("b", weight=9)
-    assert balancer.in_use("b") == 9
+def test_a_weight_needs_a_scope_while_the_cluster_has_one(tmp_path: Path, weight: LiveWeight) -> None:
+    async def scenario(balancer: Balancer) -> None:
+        await balancer.weigh(5)
+        with pytest.raises(
+            RefusedChangeError, match=r"weight 5 .*in the whole cluster, set by `n1`.*--cluster.*--local"
+        ):
+            await balancer.change(weight=weight)
+        assert (balancer.in_use(), len(balancer.live.changes)) == (5, 1)
+        await balancer.change("b", weight=9)
+        assert balancer.in_use("b") == 9
+
+    in_cluster(tmp_path, scenario)
 
 
-def test_a_local_undrain_is_refused_during_a_shared_drain(balancer: Balancer) -> None:
-    balancer.change(drained=True)
-    balancer.everywhere.say("a", drained=True)
-    with pytest.raises(RefusedChangeError, match=r"drained in the whole cluster.*undrain POOL BACKEND --cluster"):
-        balancer.change(drained=False)
-    assert balancer.live.changes.drained("api", "a")
-    with pytest.raises(RefusedChangeError):
-        balancer.change(drained=False, weight=9)
-    assert balancer.live.changes.weight("api", "a") is None
-    balancer.change(drained=True, weight=9)
-    balancer.everywhere.say("a")
-    balancer.change(drained=False)
-    assert balancer.in_use() == 9
+def test_an_undrain_needs_a_scope_during_a_shared_drain(tmp_path: Path) -> None:
+    async def scenario(balancer: Balancer) -> None:
+        await balancer.drain()
+        with pytest.raises(RefusedChangeError, match=r"drained in the whole cluster.*--cluster.*--local"):
+            await balancer.change(drained=False, weight=9)
+        assert balancer.says() == (None, True)
+        await balancer.change(drained=True, weight=9)
+        await balancer.drain(False)
+        assert balancer.in_use() == 9
+
+    in_cluster(tmp_path, scenario)
 
 
-def test_shared_changes_of_an_unknown_backend_can_only_be_removed(balancer: Balancer) -> None:
-    for change in ({"drained": True}, {"weight": 2}, {"drained": False}, {"weight": "file"}):
-        with pytest.raises(UnknownBackendError, match="there are: `a`, `b`"):
-            balancer.change("z", everywhere=True, **change)
-    balancer.everywhere.say("z", weight=4, drained=True)
-    for change in ({"drained": True}, {"weight": 2}, {"weight": 2, "drained": False}):
-        with pytest.raises(UnknownBackendError):
-            balancer.change("z", everywhere=True, **change)
-    balancer.change("z", everywhere=True, drained=False)
-    balancer.change("z", everywhere=True, weight="file")
-    assert not balancer.everywhere.said
-    with pytest.raises(UnknownBackendError, match="no pool `web`; there are: `api`"):
-        asyncio.run(balancer.operator.change("web", "a", weight=1, drained=None, everywhere=True))
+def test_decisions_about_an_absent_backend_can_be_ended_but_not_begun(tmp_path: Path) -> None:
+    async def scenario(store: Store) -> None:
+        async with (
+            balancers(store, tmp_path, "n1") as (balancer,),
+            balancers(store, tmp_path, "n2", file=file_with(z=1)) as (other,),
+        ):
+            with pytest.raises(UnknownBackendError, match="there are: `a`, `b`"):
+                await balancer.drain(name="z")
+            await other.change("z", weight=4, drained=True, everywhere=True)
+            await until(balancer.live.words)
+            await balancer.drain(False, "z")
+            await until(lambda: other.says("z") == (4, False))
+            await balancer.weigh("file", "z")
+            await until(lambda: other.says("z") == (None, False))
+            assert balancer.live.words() == other.live.words() == []
+
+    run(scenario)
 
 
-def test_a_balancer_without_other_balancers_refuses_shared_changes(tmp_path: Path) -> None:
-    alone = Balancer(tmp_path, file_with(a=3), alone=True)
+def test_a_balancer_without_other_balancers_refuses_shared_changes(alone: Balancer) -> None:
     with pytest.raises(RefusedChangeError, match="has no `coordination`"):
-        alone.change(drained=True, everywhere=True)
+        change(alone, drained=True, everywhere=True)
     assert (alone.in_use(), len(alone.live.changes)) == (3, 0)
-    alone.change(drained=True)
+    change(alone, drained=True)
     assert alone.in_use() == 0
-    assert asyncio.run(alone.operator.differs()) == ["pool api: backend a: drained"]
+    assert asyncio.run(alone.operator.differs()) == ["pool web: backend a: drained"]
 
 
-def test_a_shared_change_without_an_answer_changes_nothing_locally(balancer: Balancer) -> None:
-    balancer.everywhere.fault = OutOfReachError("nobody answers")
-    with pytest.raises(OutOfReachError):
-        balancer.change(drained=True, everywhere=True)
-    assert balancer.in_use() == 3
-    balancer.change(drained=True)
-    assert balancer.in_use() == 0
+def test_a_shared_change_without_an_answer_changes_nothing_locally(tmp_path: Path) -> None:
+    async def scenario(balancer: Balancer) -> None:
+        balancer.link.wire.snap()
+        with pytest.raises(OutOfReachError):
+            await balancer.drain()
+        assert balancer.in_use() == 3
+        await balancer.change(drained=True)
+        assert balancer.in_use() == 0
+
+    in_cluster(tmp_path, scenario)
 
 
-def test_a_new_weight_in_the_file_ends_only_the_local_weight(balancer: Balancer) -> None:
-    balancer.change("a", weight=7, drained=True)
-    balancer.change("b", drained=True)
-    balancer.everywhere.say("b", weight=5)
-    balancer.put_to_use(file_with(a=4, b=1))
-    assert (balancer.in_use("a"), balancer.in_use("b")) == (0, 0)
-    balancer.put_to_use(file_with(a=4, b=2))
-    balancer.change("a", drained=False)
-    balancer.change("b", drained=False)
-    assert (balancer.in_use("a"), balancer.in_use("b")) == (4, 5)
-    balancer.everywhere.say("b")
-    assert balancer.in_use("b") == 2
+def test_a_new_weight_in_the_file_ends_only_the_local_weight(tmp_path: Path) -> None:
+    async def scenario(balancer: Balancer) -> None:
+        await balancer.change("a", weight=7, drained=True)
+        await balancer.change("b", drained=True)
+        await balancer.weigh(5, "b")
+        balancer.load(file_with(a=4, b=2))
+        assert (balancer.in_use("a"), balancer.in_use("b")) == (0, 0)
+        await balancer.change("a", drained=False)
+        await balancer.change("b", drained=False)
+        assert (balancer.in_use("a"), balancer.in_use("b")) == (4, 5)
+        await balancer.weigh("file", "b")
+        assert balancer.in_use("b") == 2
+
+    in_cluster(tmp_path, scenario)
 
 
-def test_discarding_ends_local_changes_and_keeps_shared_changes(balancer: Balancer) -> None:
-    balancer.change("a", weight=7, drained=True)
-    balancer.change("b", weight=7, drained=True)
-    balancer.everywhere.say("a", weight=5)
-    balancer.everywhere.say("b", drained=True)
-    balancer.put_to_use(balancer.file, discard=True)
-    assert (balancer.in_use("a"), balancer.in_use("b")) == (5, 0)
-    balancer.everywhere.say("a")
-    balancer.everywhere.say("b")
-    assert (balancer.in_use("a"), balancer.in_use("b")) == (3, 1)
+def test_the_clusters_weight_applies_again_when_the_file_ends_a_local_one(tmp_path: Path) -> None:
+    async def scenario(balancer: Balancer) -> None:
+        await balancer.weigh(5)
+        await balancer.change(weight=7, everywhere=False)
+        balancer.load(file_with(a=4))
+        assert (balancer.in_use(), balancer.says()) == (5, (5, False))
+
+    in_cluster(tmp_path, scenario)
 
 
-def test_a_shared_change_applies_to_a_new_backend_before_its_first_request(balancer: Balancer) -> None:
-    balancer.everywhere.say("c", drained=True)
-    balancer.everywhere.say("d", weight=9)
-    balancer.told.clear()
-    balancer.put_to_use(file_with(a=3, b=1, c=1, d=1))
-    assert (balancer.in_use("c"), balancer.in_use("d")) == (0, 9)
-    held = {standing.slot: standing for message in balancer.told for standing in message.changes}
-    drained = held[balancer._slots["api", "c"]]
-    assert (drained.eligible, held[balancer._slots["api", "d"]].weight) == (False, 9)
+def test_discarding_ends_local_changes_and_keeps_shared_changes(tmp_path: Path) -> None:
+    async def scenario(balancer: Balancer) -> None:
+        await balancer.weigh(5)
+        await balancer.drain(name="b")
+        await balancer.change("a", weight=7, drained=True, everywhere=False)
+        await balancer.change("b", weight=7, drained=False, everywhere=False)
+        plan = balancer.load(FILE, discard=True)
+        assert (balancer.says("a"), balancer.says("b")) == ((5, False), (None, True))
+        assert (balancer.in_use("a"), balancer.in_use("b")) == (5, 0)
+        assert len(plan.ended) == 4
+
+    in_cluster(tmp_path, scenario)
 
 
-def test_saved_local_and_shared_changes_apply_from_the_start(tmp_path: Path) -> None:
-    before = Balancer(tmp_path, file_with(a=3, b=1, c=1))
-    before.change("a", weight=7)
-    before.change("b", weight=7)
+def test_a_shared_change_applies_to_a_new_backend_before_its_first_request(tmp_path: Path) -> None:
+    async def scenario(store: Store) -> None:
+        file = file_with(a=3, d=1, e=1)
+        async with (
+            balancers(store, tmp_path, "n1") as (balancer,),
+            balancers(store, tmp_path, "n2", file=file) as (other,),
+        ):
+            await other.drain(name="d")
+            await other.weigh(9, "e")
+            await until(lambda: len(balancer.live.changes) == 2)
+            balancer.load(file)
+            held = {standing.slot: standing for message in balancer.told for standing in message.changes}
+            assert (held[balancer.slots["web", "d"]].eligible, held[balancer.slots["web", "e"]].weight) == (False, 9)
 
-    class SaysAlready(Everywhere):
-        def __init__(self) -> None:
-            super().__init__()
-            self.said = {("api", "b"): (5, False), ("api", "c"): (None, True)}
-
-    with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(f"{__name__}.Everywhere", SaysAlready)
-        after = Balancer(tmp_path, file_with(a=3, b=1, c=1))
-    assert [after.in_use(name) for name in "abc"] == [7, 5, 0]
+    run(scenario)
 
 
-def test_the_list_of_differences_includes_shared_changes(balancer: Balancer) -> None:
-    balancer.change("a", weight=7)
-    balancer.everywhere.say("b", weight=5)
-    assert asyncio.run(balancer.operator.differs()) == [
-        "pool api: backend a: live weight 7 instead of 3",
-        "b of 2",
-    ]
-    values = balancer.operator.values
-    assert (values.weight("api", "b"), values.weight_by("api", "b"), values.weight_by("api", "a")) == (
-        5,
-        "cluster",
-        "balancer",
+def test_the_list_of_differences_includes_shared_changes(tmp_path: Path) -> None:
+    async def scenario(balancer: Balancer) -> None:
+        await balancer.change("a", weight=7)
+        await balancer.weigh(5, "b")
+        local, shared = await balancer.operator.differs()
+        assert local == "pool web: backend a: live weight 7 instead of 3"
+        assert shared.startswith("pool web: backend b: weight 5 instead of 1 in the whole cluster, set by `n1` (")
+
+    in_cluster(tmp_path, scenario)
+
+
+# ---- at one balancer
+
+
+def test_weight_and_drain_change_independently(alone: Balancer) -> None:
+    for asked, wanted in (
+        ({"weight": 7}, (7, False)),
+        ({"drained": True}, (7, True)),
+        ({"weight": 0}, (0, True)),
+        ({"weight": "file"}, (None, True)),
+        ({"weight": 9, "drained": False}, (9, False)),
+        ({"weight": 3}, (None, False)),
+    ):
+        change(alone, **asked)
+        assert (alone.says(), alone.says("b")) == (wanted, (None, False))
+    assert not alone.live.changes, "the weight of the file is no change"
+
+
+@pytest.mark.parametrize(
+    ("pool", "name", "code", "told"),
+    [("wep", "a", "unknown_pool", "`web`"), ("web", "z", "unknown_backend", "`a`, `b`, `c`")],
+)
+def test_the_error_for_an_unknown_name_lists_the_known_names(
+    alone: Balancer, pool: str, name: str, code: str, told: str
+) -> None:
+    for command in (alone.operator.change(pool, name, weight=1, drained=None), alone.operator.delete(pool, name)):
+        with pytest.raises(UnknownBackendError, match=f"there are: {told}$") as refused:
+            asyncio.run(command)
+        assert refused.value.code == code
+
+
+def test_the_error_for_an_unknown_name_lists_only_a_few_of_many_names() -> None:
+    assert str(UnknownBackendError("web", "x", (f"n{number}" for number in range(2000)))).endswith(
+        "`n4` and 1,995 more"
     )
 
 
-def test_shared_changes_for_a_pool_wait_until_the_pool_is_in_use(balancer: Balancer) -> None:
-    """The live changes already have the new configuration, but the standings do not have it yet."""
-    config = file_of(*balancer.file.pools, model.Pool(name="new", backends=(backend("n"),)))
-    balancer.live.configure(config)
-    balancer.everywhere.said["new", "n"] = None, True
-    balancer.everywhere.configure()
-    balancer._use(config)
-    assert balancer.states.weight("new", "n") == 0
+def test_deleting_an_added_backend_also_deletes_its_live_changes(alone: Balancer) -> None:
+    asyncio.run(alone.operator.add("web", NewBackend(address="127.0.0.1:9", name="d")))
+    change(alone, "d", weight=5, drained=True)
+    assert alone.says("d") == (5, True)
+    asyncio.run(alone.operator.delete("web", "d"))
+    assert not alone.live.changes
+    assert list(alone.live.backends()["web"]) == ["a", "b", "c"]
 
 
-def test_changes_are_refused_during_an_upgrade(balancer: Balancer) -> None:
-    async def run() -> None:
-        upgrading = asyncio.ensure_future(balancer.operator.upgrade())
-        await balancer.starting.wait()
-        for change in (
-            balancer.operator.change("api", "a", weight=7, drained=None),
-            balancer.operator.reload(dry_run=False, discard_live=False),
-            balancer.operator.upgrade(),
+def test_a_backend_of_the_file_is_not_deleted(alone: Balancer) -> None:
+    with pytest.raises(RefusedChangeError, match="drain it"):
+        asyncio.run(alone.operator.delete("web", "a"))
+
+
+def test_of_two_simultaneous_backends_with_one_name_only_one_is_added(alone: Balancer) -> None:
+    update_pools = alone.update_pools
+
+    async def slowly(*names: Any, **options: Any) -> object:
+        await asyncio.sleep(1)
+        return await update_pools(*names, **options)
+
+    async def scenario() -> None:
+        adding = (alone.operator.add("web", NewBackend(address=f"127.0.0.1:{port}", name="d")) for port in (8, 9))
+        _, second = await asyncio.gather(*adding, return_exceptions=True)
+        assert isinstance(second, RefusedChangeError)
+        assert alone.live.entry("web", "d").port == 8
+
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(alone, "update_pools", slowly)
+        run_virtually(scenario())
+
+
+def test_an_undrain_mentions_a_slow_start_that_still_lasts(alone: Balancer) -> None:
+    alone.load(file_of(model.Pool(name="web", slow_start=30.0, backends=file_with(a=3, d=1).pools[0].backends)))
+    assert change(alone, "d", drained=True) == []
+    assert change(alone, "d", drained=False) == ["it gets only 10% of its share now (slow start, or slow answers)"]
+
+
+def test_changes_are_refused_during_an_upgrade(alone: Balancer) -> None:
+    async def scenario() -> None:
+        upgrading = asyncio.ensure_future(alone.operator.upgrade())
+        await alone.starting.wait()
+        for command in (
+            alone.change(weight=7),
+            alone.operator.reload(dry_run=False, discard_live=False),
+            alone.operator.upgrade(),
         ):
             with pytest.raises(RefusedChangeError, match="an upgrade is under way"):
-                await change
-        assert (await balancer.operator.reload(dry_run=True, discard_live=False)).ok
-        balancer.started.set()
+                await command
+        assert (await alone.operator.reload(dry_run=True, discard_live=False)).ok
+        alone.started.set()
         with pytest.raises(RefusedChangeError, match="it has no teeth"):
             await upgrading
-        await balancer.operator.change("api", "a", weight=7, drained=None)
+        await alone.change(weight=7)
 
-    asyncio.run(run())
-    assert balancer.in_use() == 7
+    asyncio.run(scenario())
+    assert alone.in_use() == 7
 
 
-def test_a_weight_that_is_set_during_a_reload_applies_after_the_reload(balancer: Balancer) -> None:
-    plan = balancer.live.plan(file_with(a=3, b=2))
-    balancer.change("a", weight=7)
-    balancer.change("b", weight=9)
-    balancer.live.configure(plan.config)
-    balancer._use(plan.config)
-    balancer.live.use(plan)
-    assert (balancer.in_use("a"), balancer.in_use("b")) == (7, 2), "the entry of b has changed, which ends its weight"
-    assert list(balancer.live.changes.in_effect) == [("api", "a")]
+def test_a_weight_that_is_set_during_a_reload_applies_after_the_reload(alone: Balancer) -> None:
+    plan = alone.live.plan(file_with(a=3, b=2))
+    change(alone, "a", weight=7)
+    change(alone, "b", weight=9)
+    alone.use(plan)
+    assert (alone.in_use("a"), alone.in_use("b")) == (7, 2), "the entry of b has changed, which ends its weight"
+    assert alone.live.words() == ["pool web: backend a: live weight 7 instead of 3"]

@@ -1,89 +1,53 @@
 """Weights and drains for all balancers: each balancer learns of them, and failures are reported."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
-from itertools import pairwise
+import json
+from collections.abc import Awaitable, Callable
 from pathlib import Path
+from typing import Any
 
+import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from balancer.admin.changes import OutOfReachError, RefusedChangeError, UncertainChangeError
+from balancer.admin.authors import Author
+from balancer.admin.changes import NewBackend, OutOfReachError, RefusedChangeError, UncertainChangeError
 from balancer.client.http import Headers
-from balancer.client.kv import RANGE, TXN
-from balancer.daemon.cluster import live_change_keys as changes
-from balancer.daemon.cluster.cluster_live_changes import ANSWER_WITHIN, ClusterLiveChanges
-from balancer.daemon.cluster.live_change_keys import Change, Place, change_of, key_of
-from balancer.daemon.privileges.runtime_dir import SHARED_CHANGES
+from balancer.client.kv import TXN
+from balancer.clock import wall
+from balancer.daemon.cluster import cluster_live_changes
+from balancer.daemon.cluster.cluster_live_changes import ANSWER_WITHIN
+from balancer.daemon.overrides import upkeep
+from balancer.daemon.overrides.shared_values import CHANGES, OTHERS, Change
+from balancer.daemon.privileges.runtime_dir import LIVE_CHANGES, SHARED_CHANGES
 from balancer.telemetry import events
 from balancer.transport.api.http_client import ExchangeError, Response
-from tests.support.daemons.saved_files import loaded
 from tests.support.etcd import etcd_memory_service
 from tests.support.running.virtual_loop import loop_time
-from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, Wire, run, until
+from tests.unit.daemon.cluster.deciding_balancer import Balancer, balancers, file_with
+from tests.unit.daemon.cluster.virtual_store import Store, Wire, run, until
 
-A: Place = ("web", "a")
-KEY_A = key_of(*A)
-
-
-class Balancer:
-    """The changes that one balancer knows. `used` has the changes that it applied to its backends."""
-
-    def __init__(self, store: Store, name: str, folder: Path) -> None:
-        self.link: VirtualLink = store.link(name)
-        self.folder = folder / name
-        self.folder.mkdir(exist_ok=True)
-        self.changes = ClusterLiveChanges(self.link, loaded(self.folder / SHARED_CHANGES))
-        self.used: list[tuple[Place, int | None, bool]] = []
-        self.changes.on_change(self._use)
-        self._running: asyncio.Task[None] | None = None
-
-    def _use(self, pool: str, name: str) -> None:
-        self.used.append(((pool, name), self.changes.weight(pool, name), self.changes.drained(pool, name)))
-
-    def says(self, place: Place = A) -> tuple[int | None, bool]:
-        return self.changes.weight(*place), self.changes.drained(*place)
-
-    async def drain(self, drained: bool = True) -> None:
-        await self.changes.change(*A, weight=None, drained=drained)
-
-    async def weigh(self, weight: int) -> None:
-        await self.changes.change(*A, weight=weight, drained=None)
-
-    def begin(self) -> None:
-        self._running = asyncio.create_task(self.changes.run())
-
-    async def end(self) -> None:
-        if self._running is not None:
-            self._running.cancel()
-            with suppress(asyncio.CancelledError):
-                await self._running
-
-
-@asynccontextmanager
-async def balancers(store: Store, folder: Path, *names: str) -> AsyncIterator[list[Balancer]]:
-    made = [Balancer(store, name, folder) for name in names]
-    for each in made:
-        each.begin()
-    try:
-        await asyncio.sleep(1)
-        yield made
-    finally:
-        for each in made:
-            each.link.wire.mend()
-            await each.end()
+KEY_A = f"{CHANGES}web/a"
+KEY_D = f"{OTHERS}backend/web/d"
+NEW = NewBackend(address="10.0.0.4:80", name="d")
 
 
 async def at_key(store: Store, key: str = KEY_A) -> Change | None:
     client, _ = store.client()
     kv = await client.get(key)
-    return None if kv is None else change_of(kv.value)
+    return None if kv is None else msgspec.json.decode(kv.value, type=Change)
 
 
-async def written(store: Store, value: bytes, key: str = KEY_A) -> None:
+async def written(store: Store, key: str = KEY_A, **fields: object) -> None:
+    """Write a value as a program does, or the release before."""
     client, _ = store.client()
-    await client.put(key, value)
+    await client.put(key, json.dumps({"version": 1, **fields}).encode())
+
+
+async def fields_at(store: Store, key: str = KEY_A) -> dict[str, Any]:
+    kv = await store.client()[0].get(key)
+    assert kv is not None
+    return dict(json.loads(kv.value))
 
 
 # ---- changes reach all balancers
@@ -91,32 +55,81 @@ async def written(store: Store, value: bytes, key: str = KEY_A) -> None:
 
 def test_a_shared_change_applies_here_once_confirmed_and_elsewhere_soon_after(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        async with balancers(store, tmp_path, "n1", "n2", "n3") as (first, *others):
+        async with balancers(store, tmp_path, "n1", "n2", "n3") as (first, second, third):
             await first.drain()
-            assert first.used == [(A, None, True)]
-            for other in others:
-                await until(lambda other=other: other.used == [(A, None, True)], 0.5)  # type: ignore[misc]
-            await others[0].weigh(7)
-            await until(lambda: first.used[-1] == (A, 7, True), 0.5)
-            await others[1].drain(False)
-            await first.changes.change(*A, weight="file", drained=None)
-            await until(lambda: all(other.used[-1] == (A, None, False) for other in others), 0.5)
-            assert await at_key(store) is None, "a key that says nothing is none"
+            assert first.in_use() == 0
+            await until(lambda: second.in_use() == third.in_use() == 0, 0.5)
+            await second.weigh(7)
+            await until(lambda: first.says() == (7, True), 0.5)
+            await third.drain(False)
+            await first.weigh("file")
+            await until(lambda: second.in_use() == third.in_use() == 3, 0.5)
 
     run(scenario)
 
 
-def test_the_key_contains_the_author_and_the_time_of_a_change(tmp_path: Path) -> None:
+def test_the_end_of_a_decision_leaves_the_cluster_after_a_day(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1") as (only,):
+            await only.drain()
+            await only.drain(False)
+            await asyncio.sleep(700)
+            assert await at_key(store) is not None
+            monkeypatch.setattr(cluster_live_changes, "wall", lambda: wall() + 90_000)
+            await asyncio.sleep(700)
+            assert (await at_key(store), len(only.live.changes)) == (None, 0)
+
+    run(scenario)
+
+
+def test_the_key_contains_the_author_and_the_time_of_a_change_but_no_message(tmp_path: Path) -> None:
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1", "n2") as (first, second):
+            await first.change(drained=True, everywhere=True, author=Author("ann@n1", "it was hacked"))
+            found = await fields_at(store)
+            assert (found["by"], found["drained"], found["weight"]) == ("ann@n1", True, None)
+            assert len(found["at"]) == len("2026-11-21T12:00:00.000Z")
+            assert "hacked" not in str(found)
+            await until(lambda: "set by `ann@n1`" in "".join(second.live.words()), 0.5)
+
+    run(scenario)
+
+
+def test_a_balancer_that_was_cut_off_learns_that_its_local_drain_has_ended(tmp_path: Path) -> None:
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1", "n2") as (first, second):
+            await second.change(drained=True)
+            second.link.wire.snap()
+            await first.drain(False)
+            second.link.wire.mend()
+            await until(lambda: second.in_use() == 3)
+
+    run(scenario)
+
+
+def test_a_local_exception_outlasts_other_decisions_and_a_restart(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         async with balancers(store, tmp_path, "n1", "n2") as (first, second):
             await first.drain()
-            found = await at_key(store)
-            assert found is not None
-            assert (found.by, found.drained, found.weight) == ("n1", True, None)
-            assert len(found.at) == len("2026-11-21T12:00:00.000Z")
-            await second.drain()
-            assert await at_key(store) == found, "it was said already"
-            await until(lambda: second.changes.origin_of(*A) == f"set at `n1` ({found.at})", 0.5)
+            await until(lambda: second.in_use() == 0)
+            await second.change(drained=False, everywhere=False)
+            await first.weigh(7)
+        async with balancers(store, tmp_path, "n1", "n2") as (first, second):
+            assert (first.in_use(), second.in_use()) == (0, 7)
+
+    run(scenario)
+
+
+def test_a_decision_ends_when_all_balancers_have_removed_its_backend(tmp_path: Path) -> None:
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1", "n2") as (first, second):
+            await first.drain()
+            first.load(file_with(b=1))
+            await asyncio.sleep(30)
+            assert second.in_use() == 0
+            second.load(file_with(b=1))
+            await asyncio.sleep(30)
+            assert await at_key(store) is None
 
     run(scenario)
 
@@ -152,33 +165,68 @@ def test_simultaneous_changes_of_two_operators_are_both_kept(tmp_path: Path, mon
     run(scenario)
 
 
-def test_changes_for_unknown_backends_are_kept_and_reported_after_a_reload(tmp_path: Path) -> None:
+# ---- values of programs and of the release before
+
+
+def test_plain_values_apply_and_end(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         async with balancers(store, tmp_path, "n1") as (only,):
-            await written(store, Change(weight=2).to_bytes(), key_of("later", "x/y"))
-            await until(lambda: only.used, 0.5)
-            only.used.clear()
-            list(only.changes.configure())
-            assert only.used == [(("later", "x/y"), 2, False)]
+            await written(store, drained=True, weight=7)
+            await until(lambda: only.says() == (7, True), 0.5)
+            await only.drain(False)
+            assert only.in_use() == 7
+            found = await fields_at(store)
+            assert (found["weight"], found["drained"]) == (7, False)
+            await store.client()[0].delete(KEY_A)
+            await until(lambda: only.in_use() == 3, 0.5)
 
     run(scenario)
 
 
-def test_other_tasks_run_while_many_changes_are_applied(tmp_path: Path) -> None:
+@pytest.mark.parametrize("keeps_details", [True, False])
+def test_the_plain_fields_count_if_another_writer_changes_our_value(tmp_path: Path, keeps_details: bool) -> None:
     async def scenario(store: Store) -> None:
-        for number in range(450):
-            await written(store, Change(weight=2).to_bytes(), key_of("web", f"b{number}"))
-        turns: list[int] = []
-        only = Balancer(store, "n1", tmp_path)
-        only.begin()
-        while len(only.used) < 450:
-            await asyncio.sleep(0)
-            turns.append(len(only.used))
-        assert max(after - before for before, after in pairwise(turns)) <= 100
-        only.used.clear()
-        assert [len(only.used) for _ in only.changes.configure()] == [100, 200, 300, 400]
-        assert len(only.used) == 450
-        await only.end()
+        async with balancers(store, tmp_path, "n1") as (only,):
+            await only.change(drained=True, weight=5, everywhere=True)
+            for edit, wanted in (
+                ({"weight": 7}, (7, True)),
+                ({"drained": False}, (7, False)),
+                ({"drained": True, "weight": None}, (None, True)),
+            ):
+                fields = await fields_at(store) | edit
+                await written(store, **(fields if keeps_details else fields | {"decisions": []}))
+                await asyncio.sleep(1)
+                assert only.says() == wanted
+            await only.drain(False)
+            assert only.in_use() == 3
+
+    run(scenario)
+
+
+def test_a_drain_has_the_mark_that_the_release_before_reports(tmp_path: Path) -> None:
+    """Otherwise `drain --wait` never learns that the other balancer's requests have ended."""
+
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1") as (only,):
+            await only.drain()
+            await only.weigh(7)
+            found = await fields_at(store)
+            assert only.changes.drain_of("web", "a") == f"{found['by']} {found['at']}"
+            await written(store, drained=True, by="n9", at="2026-11-21T12:00:00.123Z")
+            await asyncio.sleep(1)
+            assert only.changes.drain_of("web", "a") == "n9 2026-11-21T12:00:00.123Z"
+
+    run(scenario)
+
+
+def test_changes_for_unknown_backends_are_kept(tmp_path: Path) -> None:
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1") as (only,):
+            await written(store, f"{CHANGES}web/d", weight=2)
+            await asyncio.sleep(700)
+            assert "there is no such backend here" in only.live.words()[0]
+            only.load(file_with(d=1))
+            assert only.in_use("d") == 2
 
     run(scenario)
 
@@ -188,8 +236,8 @@ def test_an_unreadable_value_is_reported_once_and_not_overwritten(tmp_path: Path
         async with balancers(store, tmp_path, "n1") as (only,):
             await only.drain()
             with capture_logs() as logged:
-                await written(store, b'{"version": 2, "drained": "slowly"}')
-                await until(lambda: not only.changes.drained(*A), 0.5)
+                await written(store, version=2, drained="slowly")
+                await until(lambda: only.in_use() == 3, 0.5)
                 only.link.wire.snap()
                 only.link.wire.mend()
                 await asyncio.sleep(30)
@@ -212,11 +260,11 @@ def test_missed_changes_that_were_compacted_are_read_again(tmp_path: Path) -> No
             await until(lambda: second.says() == (None, True), 0.5)
             second.link.wire.snap()
             await first.drain(False)
-            await first.changes.change("web", "b", weight=3, drained=None)
+            await first.weigh(3, "b")
             client, _ = store.client()
             await client.compact((await client.get_prefix("/")).header.revision)
             second.link.wire.mend()
-            await until(lambda: second.says() == (None, False) and second.says(("web", "b")) == (3, False))
+            await until(lambda: second.says() == (None, False) and second.says("b") == (3, False))
 
     run(scenario)
 
@@ -240,7 +288,7 @@ def test_a_shared_change_is_refused_without_the_cluster_and_old_changes_stay(tmp
             await asyncio.sleep(60)
             assert second.says() == (None, True)
             second.link.wire.mend()
-            await until(lambda: second.used[-1] == (A, None, False))
+            await until(lambda: second.in_use() == 3)
 
     run(scenario)
 
@@ -274,7 +322,7 @@ def test_a_write_with_a_lost_answer_is_recognised_as_successful(
             wire = an_etcd(only)
             monkeypatch.setattr(wire, "exchange", losing_answers(wire, TXN, 1))
             await only.drain()
-            assert (only.used, wire.requests.count(TXN)) == ([(A, None, True)], 1)
+            assert (only.in_use(), wire.requests.count(TXN)) == (0, 1)
 
     run(scenario)
 
@@ -438,20 +486,85 @@ def test_a_write_that_was_never_sent_changed_nothing(tmp_path: Path, monkeypatch
 def test_changes_beyond_the_count_limit_apply_when_other_changes_are_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(changes, "ENTRIES_MAX", 2)
+    for module in (cluster_live_changes, upkeep):
+        monkeypatch.setattr(module, "DECISIONS_MAX", 2)
 
     async def scenario(store: Store) -> None:
         for name in "abc":
-            await written(store, Change(weight=2).to_bytes(), key_of("web", name))
+            await written(store, f"{CHANGES}web/{name}", weight=2)
+        async with balancers(store, tmp_path, "n1", file=file_with(a=1, b=1, c=1, d=1)) as (only,):
+            assert [only.says(name)[0] for name in "abc"] == [2, 2, None]
+            with pytest.raises(RefusedChangeError, match="end some first"):
+                await only.weigh(1, "d")
+            await only.weigh(7, "b")
+            await only.weigh("file", "a")
+            await until(lambda: only.says("c") == (2, False))
+            assert await at_key(store, f"{CHANGES}web/d") is None
+
+    run(scenario)
+
+
+# ---- added backends
+
+
+def test_an_added_backend_reaches_all_balancers_and_leaves_with_its_drain(tmp_path: Path) -> None:
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1", "n2") as (first, second):
+            await first.operator.add("web", NEW, everywhere=True)
+            assert first.in_use("d") == 1
+            await until(lambda: "d" in second.live.backends()["web"], 0.5)
+            assert (await second.change("d", drained=True)).everywhere
+            await second.operator.delete("web", "d")
+            await asyncio.sleep(30)
+            assert "d" not in first.live.backends()["web"]
+            assert first.live.words() == second.live.words() == []
+
+    run(scenario)
+
+
+def test_an_added_backend_needs_a_token(tmp_path: Path) -> None:
+    async def scenario(store: Store) -> None:
         async with balancers(store, tmp_path, "n1") as (only,):
-            assert [only.says(("web", name))[0] for name in "abc"] == [2, 2, None]
-            with pytest.raises(RefusedChangeError, match="undo some of them first"):
-                await only.changes.change("web", "d", weight=1, drained=None)
-            await only.changes.change("web", "b", weight=7, drained=None)
-            await only.changes.change("web", "a", weight="file", drained=None)
-            await until(lambda: only.says(("web", "c")) == (2, False))
-            client, _ = store.client()
-            assert await client.get(key_of("web", "d")) is None
+            only.token = None
+            with pytest.raises(RefusedChangeError, match=r"admin\.token_file"):
+                await only.operator.add("web", NEW, everywhere=True)
+            assert await at_key(store, KEY_D) is None
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("forgery", ["no signature", "another address", "another token"])
+def test_a_backend_without_a_valid_signature_is_ignored_and_logged_once(tmp_path: Path, forgery: str) -> None:
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1") as (writer,):
+            writer.token = "other" if forgery == "another token" else writer.token
+            await writer.operator.add("web", NEW, everywhere=True)
+        fields = await fields_at(store, KEY_D)
+        if forgery == "no signature":
+            del fields["decisions"][0]["signature"]
+        elif forgery == "another address":
+            fields["decisions"][0]["entry"]["host"] = "10.0.0.66"
+        await written(store, KEY_D, **fields)
+        with capture_logs() as logged:
+            async with balancers(store, tmp_path, "n2") as (reader,):
+                await reader.drain()
+                assert "d" not in reader.live.backends()["web"]
+        assert [each["key"] for each in logged if each["event"] == events.KEY_IGNORED] == [KEY_D]
+
+    run(scenario)
+
+
+def test_an_added_backend_outlasts_a_rotation_of_the_token(tmp_path: Path) -> None:
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1") as (first,):
+            await first.operator.add("web", NEW, everywhere=True)
+        for name in ("n1", "n2"):  # a restart, and then a new machine
+            balancer = Balancer(store, name, tmp_path)
+            balancer.token = "rotated"
+            balancer.begin()
+            await asyncio.sleep(30)
+            await balancer.end()
+            assert "d" in balancer.live.backends()["web"]
 
     run(scenario)
 
@@ -463,48 +576,35 @@ def test_after_a_kill_the_last_known_changes_apply_until_the_cluster_answers(tmp
     async def scenario(store: Store) -> None:
         async with balancers(store, tmp_path, "n1", "n2") as (first, second):
             await first.drain()
-            assert (first.folder / SHARED_CHANGES).exists(), "saved before it is answered"
-            await until(lambda: (second.folder / SHARED_CHANGES).exists(), 1.0)
-            await second.end()  # without `close`, like a kill
+            assert Balancer(store, "n1", tmp_path).in_use() == 0, "saved before it is answered"
+            await second.change("b", weight=7)
+            await until(lambda: second.in_use() == 0, 0.5)
+            await second.end()
             again = Balancer(store, "n2", tmp_path)
             again.link.wire.cut()
             again.begin()
             await asyncio.sleep(30)
-            assert again.says() == (None, True)
-            list(again.changes.configure())
-            assert again.used == [(A, None, True)]
+            assert (again.in_use("a"), again.in_use("b")) == (0, 7)
             await first.drain(False)
-            assert not (first.folder / SHARED_CHANGES).exists()
             again.link.wire.mend()
-            await until(lambda: again.used[-1] == (A, None, False))
-            await until(lambda: not (second.folder / SHARED_CHANGES).exists(), 1.0)
+            await until(lambda: again.in_use() == 3)
             await again.end()
+            assert Balancer(store, "n2", tmp_path).in_use() == 3
 
     run(scenario)
 
 
-def test_a_normal_stop_saves_the_latest_changes(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", [LIVE_CHANGES, SHARED_CHANGES])
+def test_a_damaged_file_is_reported_and_the_cluster_is_asked(tmp_path: Path, name: str) -> None:
     async def scenario(store: Store) -> None:
-        async with balancers(store, tmp_path, "n1") as (only,):
-            await written(store, Change(weight=2).to_bytes())
-            await until(lambda: only.says() == (2, False), 0.15)
-            assert not (only.folder / SHARED_CHANGES).exists()
-            await only.end()
-            only.changes.close()
-        assert Balancer(store, "n1", tmp_path).says() == (2, False)
-
-    run(scenario)
-
-
-def test_a_damaged_file_is_reported_and_the_cluster_is_asked(tmp_path: Path) -> None:
-    async def scenario(store: Store) -> None:
-        (tmp_path / "n1").mkdir()
-        (tmp_path / "n1" / SHARED_CHANGES).write_bytes(b"{broken")
-        await written(store, Change(weight=2).to_bytes())
+        (tmp_path / "n1").mkdir(0o700)
+        (tmp_path / "n1" / name).write_bytes(b"{broken")
+        await written(store, weight=2)
         with capture_logs() as logged:
             async with balancers(store, tmp_path, "n1") as (only,):
                 assert only.says() == (2, False)
-        assert [entry["event"] for entry in logged if entry["event"] == events.LIVE_CHANGES_UNREADABLE]
+        assert events.LIVE_CHANGES_UNREADABLE in [entry["event"] for entry in logged]
+        assert (only.folder / name).with_suffix(".unreadable").read_bytes() == b"{broken"
 
     run(scenario)
 
@@ -512,7 +612,7 @@ def test_a_damaged_file_is_reported_and_the_cluster_is_asked(tmp_path: Path) -> 
 def test_a_change_that_cannot_be_saved_is_reported_but_applied(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         async with balancers(store, tmp_path, "n1") as (only,):
-            (only.folder / SHARED_CHANGES).with_suffix(".new").mkdir()
+            (only.folder / LIVE_CHANGES).with_suffix(".new").mkdir()
             with capture_logs() as logged:
                 await only.drain()
             assert only.says() == (None, True)
@@ -525,30 +625,35 @@ def test_a_change_is_applied_on_top_of_the_latest_value_in_the_cluster(tmp_path:
     """A balancer that has just started, or that lags behind, does not remove changes of others."""
 
     async def scenario(store: Store) -> None:
-        await written(store, Change(weight=7, by="n9").to_bytes())
+        await written(store, weight=7, by="n9")
         fresh = Balancer(store, "n1", tmp_path)
+        fresh.begin()
         await fresh.drain()
-        assert (fresh.says(), fresh.link.wire.requests.count(RANGE)) == ((7, True), 1)
+        assert fresh.says() == (7, True)
+        await fresh.end()
+        await written(store, weight=9, drained=True)
+        await fresh.drain(False)
+        assert fresh.says() == (9, False)
 
     run(scenario)
 
 
 def test_drains_and_weights_are_copied_once_to_another_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    other: Place = ("web", "b")
-
     async def scenario(store: Store) -> None:
         async with balancers(store, tmp_path, "n1") as (before,):
-            await before.changes.change(*A, weight=2, drained=True)
-            await before.changes.change(*other, weight=3, drained=None)
+            await before.change(weight=2, drained=True, everywhere=True)
+            await before.weigh(3, "b")
+            await before.operator.add("web", NEW, everywhere=True)
         monkeypatch.setattr(etcd_memory_service, "IDENTITY", 7)
         new = Store()
-        await written(new, Change(weight=5).to_bytes())
+        await written(new, weight=5)
         with capture_logs() as logs:
             async with balancers(new, tmp_path, "n1", "n2") as (moved, fresh):
                 for each in (moved, fresh):
-                    assert (each.says(), each.says(other)) == ((5, True), (3, False))
-                assert all(drained for place, _, drained in moved.used if place == A), "it never got traffic"
-        assert [each["backend"] for each in logs if each["event"] == events.CHANGE_COPIED] == ["a", "b"]
+                    assert (each.says(), each.says("b"), each.in_use("d")) == ((5, True), (3, False), 1)
+        told = [each.eligible for message in moved.told for each in message.changes if each.slot == 0]
+        assert not any(told[told.index(False) :]), "it never got traffic"
+        assert sorted(each["backend"] for each in logs if each["event"] == events.CHANGE_COPIED) == ["a", "b", "d"]
 
         await new.client()[0].delete(KEY_A)
         async with balancers(new, tmp_path, "n1") as (restarted,):

@@ -8,29 +8,23 @@ from pathlib import Path
 import pytest
 
 from balancer.daemon.cluster import drained_work
-from balancer.daemon.cluster.cluster_live_changes import ClusterLiveChanges
 from balancer.daemon.cluster.drained_work import LOOK_EVERY, SETTLED, DrainedWork
 from balancer.daemon.cluster.nodes import Nodes
-from tests.support.daemons.saved_files import loaded
-from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, run, until
+from tests.unit.daemon.cluster import deciding_balancer
+from tests.unit.daemon.cluster.virtual_store import Store, run, until
 
 SOON = SETTLED + 2 * LOOK_EVERY
 
 
-class Balancer:
+class Balancer(deciding_balancer.Balancer):
     """A balancer with `work`, the number of its requests at each backend."""
 
     def __init__(self, store: Store, name: str, folder: Path) -> None:
-        self.link: VirtualLink = store.link(name)
+        super().__init__(store, name, folder)
         self.nodes = Nodes(self.link)
-        (folder / name).mkdir()
-        self.changes = ClusterLiveChanges(self.link, loaded(folder / name / "changes"))
         self.drained = DrainedWork(self.link, self.nodes, self.changes)
         self.work: dict[tuple[str, str], int] = {}
         self.drained.connect(lambda pool, backend: self.work.get((pool, backend), 0))
-
-    async def drain(self, drained: bool = True) -> None:
-        await self.changes.change("web", "a", weight=None, drained=drained)
 
     def elsewhere(self) -> dict[str, int | None]:
         return self.drained.elsewhere("web", "a")
@@ -82,7 +76,7 @@ def test_the_report_of_an_earlier_drain_does_not_count(tmp_path: Path) -> None:
             assert first.elsewhere() == {}
             second.work["web", "a"] = 5
             await second.drain()
-            await until(lambda: first.changes.drained("web", "a"))
+            await until(lambda: first.says() == (None, True))
             assert first.elsewhere() == {"n2": None}
             await asyncio.sleep(SOON)
             assert first.elsewhere() == {"n2": 5}
@@ -109,7 +103,7 @@ def test_the_newest_drains_are_reported_first(tmp_path: Path, monkeypatch: pytes
     async def scenario(store: Store) -> None:
         async with balancers(store, tmp_path, "n1") as (first,):
             for name in "abc":
-                await first.changes.change("web", name, weight=None, drained=True)
+                await first.drain(name=name)
                 await asyncio.sleep(SOON)
             monkeypatch.setattr(drained_work, "ENTRIES_MAX", 2)
             assert [each.name for each in first.drained._own()] == ["b", "c"]

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import asdict, replace
 
 from balancer.admin.changes import RefusedChangeError
-from balancer.config.model import Backend, Config, HealthCheck, Pool
+from balancer.config.model import Backend, HealthCheck, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.model.pools import BackendsFrom, KubernetesService
 from balancer.daemon.overrides.carrying import carried_to
@@ -17,8 +17,9 @@ from balancer.daemon.saved_state.saved_changes import from_bytes, to_bytes
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 
 BLUE, GREEN = (Backend(name=name, host=name, port=80) for name in ("blue", "green"))
-FILE = Config(listeners=(), routes=(), pools=(Pool(name="app", backends=(BLUE,)),))
-DEPLOYMENT = planned(LiveChanges(), Pool(name="app", backends=(BLUE,)), [GREEN], "me")
+POOL = Pool(name="app", backends=(BLUE,))
+FILE = {"app": POOL}
+DEPLOYMENT = planned(LiveChanges(), POOL, [GREEN], "me")
 
 
 @pytest.mark.parametrize(
@@ -39,8 +40,8 @@ def test_a_pool_that_follows_something_else_is_refused(pool: Pool, reason: str) 
 def test_only_addresses_are_saved_and_only_once() -> None:
     pool = Pool(name="app", backends=(replace(BLUE, weight=3, max_connections=7),))
     finished = LiveChanges().with_result_of(planned(LiveChanges(), pool, [GREEN], "me"))
-    saved = json.loads(to_bytes(carried_to(finished, replace(FILE, pools=(pool,)))[0]))
-    assert saved["changes"] == saved["added"] == []
+    saved = json.loads(to_bytes(carried_to(finished, {"app": pool})[0]))
+    assert saved["decisions"] == []
     assert saved["deployed"][0]["backends"] == [{"name": "green", "host": "green", "port": 80}]
 
 
@@ -51,9 +52,9 @@ def test_the_check_port_follows_to_another_host_but_not_to_another_port(new: Bac
 
 
 def test_a_deployment_does_not_return_when_a_pool_loses_its_source() -> None:
-    registered = replace(FILE, pools=(replace(FILE.pools[0], backends_from=BackendsFrom(prefix="app/")),))
+    registered = {"app": replace(POOL, backends_from=BackendsFrom(prefix="app/"))}
     live, _ = carried_to(LiveChanges().with_result_of(DEPLOYMENT), registered)
-    assert carried_to(live, FILE)[0].pool_in_use(FILE.pools[0]).backends == (BLUE,)
+    assert carried_to(live, FILE)[0].pool_in_use(POOL).backends == (BLUE,)
 
 
 def test_the_result_of_an_older_release_gets_a_record() -> None:
@@ -62,8 +63,8 @@ def test_the_result_of_an_older_release_gets_a_record() -> None:
         "changes": [{"pool": "app", "entry": asdict(BLUE), "drained": True, "replaced": True}],
         "added": [{"pool": "app", "entry": asdict(GREEN), "deployed": True}],
     }
-    live, ended = carried_to(old_formats.live_changes(json.dumps(saved).encode(), FILE.pools), FILE)
-    assert (live.pool_in_use(FILE.pools[0]).backends, live.deployed["app"].former, ended) == ((GREEN,), (BLUE,), [])
+    live, ended = carried_to(old_formats.live_changes(json.dumps(saved).encode(), [POOL]), FILE)
+    assert (live.pool_in_use(POOL).backends, live.deployed["app"].former, ended) == ((GREEN,), (BLUE,), [])
 
 
 def test_a_damaged_record_is_unreadable() -> None:

@@ -201,6 +201,7 @@ class FakeLive:
             kept=LiveChanges(),
             ended=ended,
             refusals=(),
+            may_refuse=True,
             registered=self.optional,
             discard=discard,
             review=None,
