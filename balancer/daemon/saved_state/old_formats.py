@@ -113,7 +113,7 @@ def _decisions_in(saved: _Saved) -> Iterator[Decision]:
 def with_copy_of_cluster(live: LiveChanges, data: bytes) -> LiveChanges:
     """Add the content of cluster-changes.json. Raises UnreadableJsonError.
 
-    The cluster's weight counted before a local one, and either drain was enough. The order keeps that.
+    The cluster's weight counted before a local one. Either drain was enough, and sessions stayed only if both said so.
     """
     saved = decode(data, _SavedShared, 1)
     shared: list[Decision] = []
@@ -122,7 +122,9 @@ def with_copy_of_cluster(live: LiveChanges, data: bytes) -> LiveChanges:
             shared += decisions_in(key_of(Decision(kind="drain", pool=each.pool, name=each.name)), each.change)
     drains = [each for each in shared if each.kind == "drain"]
     weights = [each for each in shared if each.kind == "weight"]
-    return replace(live, decisions=(*drains, *live.decisions, *weights), cluster=saved.cluster)
+    strict = {each.subject for each in drains if not each.keep_sessions}
+    local = (replace(each, keep_sessions=False) if each.subject in strict else each for each in live.decisions)
+    return replace(live, decisions=(*drains, *local, *weights), cluster=saved.cluster)
 
 
 def _without(record: Deployed, addresses: Sequence[Address]) -> Deployed:
