@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from balancer.admin.authors import Author
 from balancer.admin.changes import LiveWeight, NewBackend, OutOfReachError, RefusedChangeError, UnknownBackendError
 from balancer.config import model
+from balancer.daemon.overrides.decisions import Decision
 from tests.support.daemons.admin_address import backend, file_of
 from tests.support.running.virtual_loop import run_virtually
 from tests.unit.daemon.cluster.deciding_balancer import FILE, Balancer, balancers, file_with
@@ -229,6 +230,17 @@ def test_a_shared_change_applies_to_a_new_backend_before_its_first_request(tmp_p
             assert (held[balancer.slots["web", "d"]].eligible, held[balancer.slots["web", "e"]].weight) == (False, 9)
 
     run(scenario)
+
+
+def test_a_shared_change_waits_until_the_standings_have_its_pool(tmp_path: Path) -> None:
+    async def scenario(balancer: Balancer) -> None:
+        plan = balancer.live.plan(file_of(*FILE.pools, model.Pool(name="new", backends=(backend("n"),))))
+        balancer.live.configure(plan.config)
+        await balancer.changes.decide([Decision(kind="drain", pool="new", name="n")], Author("ann", ""))
+        balancer.use(plan)
+        assert balancer.standings.weight("new", "n") == 0
+
+    in_cluster(tmp_path, scenario)
 
 
 def test_the_list_of_differences_includes_shared_changes(tmp_path: Path) -> None:

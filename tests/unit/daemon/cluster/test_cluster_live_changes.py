@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from balancer.admin.authors import Author
@@ -16,15 +17,16 @@ from balancer.client.http import Headers
 from balancer.client.kv import TXN
 from balancer.clock import wall
 from balancer.daemon.cluster import cluster_live_changes
-from balancer.daemon.cluster.cluster_live_changes import ANSWER_WITHIN
+from balancer.daemon.cluster.cluster_live_changes import ANSWER_WITHIN, VALUE_MAX
 from balancer.daemon.overrides import upkeep
 from balancer.daemon.overrides.shared_values import CHANGES, OTHERS, Change
 from balancer.daemon.privileges.runtime_dir import LIVE_CHANGES, SHARED_CHANGES
 from balancer.telemetry import events
 from balancer.transport.api.http_client import ExchangeError, Response
+from tests.support.daemons.admin_address import file_of
 from tests.support.etcd import etcd_memory_service
 from tests.support.running.virtual_loop import loop_time
-from tests.unit.daemon.cluster.deciding_balancer import Balancer, balancers, file_with
+from tests.unit.daemon.cluster.deciding_balancer import FILE, Balancer, balancers, file_with
 from tests.unit.daemon.cluster.virtual_store import Store, Wire, run, until
 
 KEY_A = f"{CHANGES}web/a"
@@ -130,6 +132,35 @@ def test_a_decision_ends_when_all_balancers_have_removed_its_backend(tmp_path: P
             second.load(file_with(b=1))
             await asyncio.sleep(30)
             assert await at_key(store) is None
+
+    run(scenario)
+
+
+def test_a_drain_follows_a_rename_that_reaches_one_balancer_after_the_other(tmp_path: Path) -> None:
+    renamed = file_of(replace(FILE.pools[0], backends=(replace(FILE.pools[0].backends[0], name="z", was="a"),)))
+
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1", "n2") as (first, second):
+            await first.drain()
+            first.load(renamed)
+            await asyncio.sleep(30)
+            assert (first.in_use("z"), second.in_use("a")) == (0, 0)
+            assert (await at_key(store), (await fields_at(store, f"{CHANGES}web/z"))["drained"]) == (None, True)
+            await second.drain(False)
+            await until(lambda: first.in_use("z") == 3)
+
+    run(scenario)
+
+
+def test_a_backend_that_returns_before_all_have_removed_it_keeps_its_drain(tmp_path: Path) -> None:
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1", "n2") as (first, second):
+            await first.drain()
+            for balancer, file in ((first, file_with(b=1)), (first, FILE), (second, file_with(b=1))):
+                await asyncio.sleep(30)
+                balancer.load(file)
+            await asyncio.sleep(30)
+            assert first.in_use() == 0
 
     run(scenario)
 
@@ -249,6 +280,44 @@ def test_an_unreadable_value_is_reported_once_and_not_overwritten(tmp_path: Path
             await client.delete(KEY_A)
             await only.drain()
             assert only.says() == (None, True)
+
+    run(scenario)
+
+
+INVALID_VALUES = [
+    b"",
+    b"drain",
+    b"[]",
+    b"\xff",
+    b'{"drained": true}',
+    b'{"version": 2, "drained": true}',
+    b'{"version": "1", "drained": true}',
+    b'{"version": 1, "weight": -1}',
+    b'{"version": 1, "weight": 65536}',
+    b'{"version": 1, "weight": 1.5}',
+    b'{"version": 1, "weight": "3"}',
+    b'{"version": 1, "drained": 1}',
+    b'{"version": 1, "by": 7}',
+    b'{"version": 1, "by": "%s"}' % (b"x" * VALUE_MAX),
+    b"[" * VALUE_MAX,
+    b'{"version": 1, "a": %s' % (b"[" * (VALUE_MAX - 100)),
+]
+
+
+def test_invalid_keys_and_values_are_reported_and_affect_no_other_key(tmp_path: Path) -> None:
+    valid = b'{"version": 1, "weight": 0, "new": {"later": 1}}'
+    invalid = {f"{CHANGES}web/n{number}".encode(): value for number, value in enumerate(INVALID_VALUES)}
+    invalid[f"{CHANGES}web/".encode() + b"\xff"] = valid
+
+    async def scenario(store: Store) -> None:
+        client, _ = store.client()
+        for key, value in (*invalid.items(), (KEY_A.encode(), valid), (f"{CHANGES}web/b".encode(), b'{"version": 1}')):
+            await client.put(key, value)
+        with capture_logs() as logged:
+            async with balancers(store, tmp_path, "n1") as (only,):
+                assert (only.says(), len(only.live.changes)) == ((0, False), 1)
+        ignored = [each["key"] for each in logged if each["event"] == events.KEY_IGNORED]
+        assert ignored == [key.decode("utf-8", "replace") for key in invalid]
 
     run(scenario)
 
