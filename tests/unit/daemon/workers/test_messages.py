@@ -76,6 +76,7 @@ MESSAGES: list[messages.Message] = [
     messages.Drain("finish", 30.0, 60.0),
     messages.EndTunnels(frozenset({3, 5})),
     messages.ChallengeAnswers({"token": "token.key"}, {"a.example": "PEM"}),
+    messages.Restrict({"192.0.2.0/24": 1.5}, {"shop": 2.5}),
     messages.SessionTickets(b"\0" * 32),
     messages.UseCache(1),
     messages.PredecessorLoads({3: 2}),
