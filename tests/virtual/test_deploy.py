@@ -524,11 +524,13 @@ def test_the_last_wait_keeps_sessions_after_a_restart(tmp_path: Path, monkeypatc
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_deployment_stays_in_the_parts_of_its_pool_but_goes_to_no_other(
+def test_a_deployment_follows_its_renamed_pool_but_goes_to_no_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, restarts: bool
 ) -> None:
     def site(*pools: str) -> str:
-        backends = ", ".join(f"{name}: {{backends: [{BLUE}]}}" for name in pools)
+        backends = ", ".join(f"{name}: {{backends: [{BLUE}]}}" for name in pools).replace(
+            "shop: {", "shop: {was: app, "
+        )
         return f"pools: {{{backends}}}\nroutes: [{{name: all, pool: {pools[0]}}}]"
 
     with ExitStack() as stack:
@@ -540,10 +542,10 @@ def test_a_deployment_stays_in_the_parts_of_its_pool_but_goes_to_no_other(
         if restarts:
             stack.close()
             virtual = stack.enter_context(virtual_daemon(tmp_path))
-        (virtual.start if restarts else virtual.reload)(site("shop", "blog", "other"))
+        (virtual.start if restarts else virtual.reload)(site("shop", "other"))
         pools = virtual.admin("/api/v1/pools")["pools"]
         addresses = {pool["name"]: [each["address"] for each in pool["backends"]] for pool in pools}
-        assert addresses == {"shop": [GREEN], "blog": [GREEN], "other": [BLUE]}
+        assert addresses == {"shop": [GREEN], "other": [BLUE]}
 
 
 def test_a_drain_follows_a_pool_that_is_renamed_at_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -552,5 +554,5 @@ def test_a_drain_follows_a_pool_that_is_renamed_at_a_restart(tmp_path: Path, mon
         assert Terminal(virtual, monkeypatch).deploy(GREEN, RED) == 0
         virtual.admin(f"/api/v1/pools/app/backends/{GREEN}", "PATCH", {"state": "drain"})
     with virtual_daemon(tmp_path) as virtual:
-        virtual.start(file().replace("app", "shop") + "\nroutes: [{name: all, pool: shop}]")
+        virtual.start(file().replace("app: {", "shop: {was: app, ") + "\nroutes: [{name: all, pool: shop}]")
         assert [each["drained"] for each in Terminal(virtual, monkeypatch).pool()["backends"]] == [True, False]

@@ -1,4 +1,4 @@
-"""Random days of an operator. The backends that serve are those that "Which backends serve" in the manual names.
+"""Random days of an operator. The backends that serve are those that "Deployments and the file" in the manual names.
 
 An upgrade is a start that inherits the folders of the last daemon, and has another `runtime_dir`.
 """
@@ -93,7 +93,8 @@ class Site:
         entries = (f"{{address: {each}, max_connections: {self.limit}}}" for each in sorted(self.written))
         text = file(", ".join(entries)) + "\nroutes: [{name: all, pool: app}]"
         runtime = "" if self.runtime.name == "run" else f"\nruntime_dir: {self.runtime}"
-        return text.replace("app", self.pool) + runtime
+        was = "" if self.pool == "app" else f"was: {self.pool[:-1]}, "
+        return text.replace("app", self.pool).replace(f"{self.pool}: {{", f"{self.pool}: {{{was}") + runtime
 
     def run_only(self, servers: set[str]) -> None:
         self.running = servers

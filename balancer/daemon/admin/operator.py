@@ -332,7 +332,7 @@ class Operator:
         what = f"add {pool} {entry.name} at {spec.address}"
         saving_notes = await self._store([decision], author, what, is_shared=is_shared)
         notes = [] if settings.health_check is None else [f"it gets no work {_WITHOUT_WORK[State.CHECKING]}"]
-        if slow := slow_start_of(settings, [entry.name], [entry.name]):
+        if slow := slow_start_of(replace(settings, backends=(*settings.backends, entry)), [entry.name], [entry.name]):
             notes.append(f"it gets less than its share at first ({slow})")
         return Outcome(is_shared, notes + saving_notes)
 

@@ -11,6 +11,7 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
+from balancer.admin.status import address_text
 from balancer.config.model import Backend, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import address_of
@@ -78,8 +79,9 @@ def placed_at(decision: Decision, pool: Pool, entry: Backend) -> Decision:
         pool.was or (former_pool if decision.pool == pool.name else decision.pool),
         entry.was or (former_name if decision.name == entry.name else decision.name),
     )
-    is_told = entry.was == decision.name  # then a new address is another spelling of the same server
-    has_moved = decision.entry is not None and address_of(decision.entry) != address_of(entry) and not is_told
+    former_address = address_of(decision.entry or entry)
+    is_told = entry.was in (decision.name, address_text(*former_address))  # another spelling of the same server
+    has_moved = former_address != address_of(entry) and not is_told
     return replace(
         decision,
         pool=pool.name,

@@ -240,8 +240,9 @@ def test_status_shows_which_changes_are_shared(three: Three) -> None:
     assert everywhere(three, weight=3, drained=True), three.said()
     found = of_backend(second)
     assert (found["weight_by"], found["drained_by"], found["file_weight"]) == ("cluster", ["cluster"], 1)
-    (words,) = shown(second, "/api/v1/config")["differs"]
-    assert words.startswith("pool web: backend a: weight 3 instead of 1, drained in the whole cluster, set at `n1` (20")
+    weight, drain = shown(second, "/api/v1/config")["differs"]
+    assert weight.startswith("pool web: backend a: weight 3 instead of 1 in the whole cluster, set by `")
+    assert drain.startswith("pool web: backend a: drained in the whole cluster, set by `")
     told = done(second, "status")
     assert "3 (cluster, file 1)" in told
     assert "drained in the whole cluster" in told

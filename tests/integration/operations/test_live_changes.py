@@ -106,10 +106,14 @@ def test_a_drain_applies_to_all_workers_and_survives_kills_reloads_and_restarts(
         assert set(served(daemon)) == {"a", "b"}
 
 
-def renamed(configured: dict[str, Any], prefix: str) -> dict[str, Any]:
-    """Put `prefix` before the names of all pools and backends."""
-    for pool in configured["pools"].values():
+def renamed(configured: dict[str, Any], prefix: str, was: str | None = "") -> dict[str, Any]:
+    """Put `prefix` before the names of all pools and backends. `was` is their former prefix, if the file tells it."""
+    for name, pool in configured["pools"].items():
+        if was is not None:
+            pool["was"] = was + name
         for backend in pool["backends"]:
+            if was is not None:
+                backend["was"] = was + backend["name"]
             backend["name"] = prefix + backend["name"]
     pools = {prefix + name: pool for name, pool in configured["pools"].items()}
     return {**configured, "pools": pools, "routes": [{"name": "all", "pool": f"{prefix}web"}]}
@@ -122,6 +126,8 @@ def test_live_changes_follow_new_names_in_a_reload_and_a_restart(ports: dict[str
         set_live(daemon, "b", weight=3)
         spec = {"name": "c", "address": f"127.0.0.1:{ports['c']}"}
         assert call(daemon, "POST", "/api/v1/pools/web/backends", spec)[0] in (200, 201)
+        daemon.write(renamed(configuration(ports, "a", "b"), "x-", was=None))
+        assert '`was: "web"` to pool x-web' in str(call(daemon, "POST", "/api/v1/reload")[1]["problems"])
         daemon.write(renamed(configuration(ports, "a", "b"), "x-"))
         assert call(daemon, "POST", "/api/v1/reload")[1]["changes"] == [
             "route all: now leads to pool x-web",
@@ -130,8 +136,8 @@ def test_live_changes_follow_new_names_in_a_reload_and_a_restart(ports: dict[str
         assert set(served(daemon)) == {"b", "c"}
         assert call(daemon, "GET", "/api/v1/pools")[1]["pools"][0]["backends"][1]["weight"] == 3
         assert eventually(lambda: scrape(daemon.admin, "balancer_upstream_connects_total", pool="web") == 0)
-    with Daemon(renamed(configuration(ports, "a", "b"), "y-"), tmp_path) as daemon:
-        assert served(daemon) == {"b": 24}
+    with Daemon(renamed(configuration(ports, "a", "b"), "y-", was="x-"), tmp_path) as daemon:
+        assert set(served(daemon)) == {"b", "c"}
 
 
 @pytest.mark.ci
@@ -165,7 +171,7 @@ def test_a_request_under_the_old_name_counts_for_the_limit_and_the_queue_stays(s
         assert eventually(lambda: origin.seen("/slow"))
         early.request("GET", "/")
         assert eventually(lambda: scrape(daemon.admin, "balancer_queued_total", pool="web") == 1)
-        daemon.write(renamed(configured, "x-"))
+        daemon.write(renamed(configured, "x-", was=None))
         assert call(daemon, "POST", "/api/v1/reload")[1]["ok"]
         late.request("GET", "/")
         assert eventually(lambda: scrape(daemon.admin, "balancer_queued_total", pool="x-web") == 1)

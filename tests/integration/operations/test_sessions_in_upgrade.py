@@ -95,9 +95,10 @@ def test_nobody_is_logged_out_and_drains_and_deployments_stay(tmp_path, servers)
             log_in()
             visit()
         for daemon in balancers:
-            daemon.write(
-                file("shop", [{"name": name, "address": each} for name, each in zip("abcd", servers, strict=False)])
-            )
+            named = [{"name": name, "was": each, "address": each} for name, each in zip("abcd", servers, strict=False)]
+            renamed = file("shop", named)
+            renamed["pools"]["shop"]["was"] = "web"
+            daemon.write(renamed)
             run(daemon, "reload")
             visit()
         log_in()

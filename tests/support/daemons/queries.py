@@ -4,6 +4,7 @@ import http.client
 import json
 import os
 import re
+import subprocess
 from contextlib import closing
 from datetime import datetime
 from pathlib import Path
@@ -120,7 +121,11 @@ def client_ports_of(pid: int, port: int) -> set[int]:
     """The clients' ports of the connections to `port` that a process serves."""
     inodes = inodes_of(pid)
     found = set()
-    for line in Path("/proc/net/tcp").read_text().splitlines()[1:]:
+    # Here each page of the table would wait for the other threads, and a paused worker is ended after a few seconds.
+    table = subprocess.run(
+        ["grep", "-F", f":{port:04X} ", "/proc/net/tcp"], capture_output=True, text=True, check=False
+    )
+    for line in table.stdout.splitlines():
         fields = line.split()
         if fields[9] in inodes and int(fields[1].partition(":")[2], 16) == port and fields[3] == "01":
             found.add(int(fields[2].partition(":")[2], 16))

@@ -35,6 +35,7 @@ class Page:
         self.answered: list[str] = []  # the URLs that got a response since `visit`
         self._site = ""
         self._open: dict[str, str] = {}  # the URLs of requests that are under way
+        self._favicons: set[str] = set()  # the ids of the browser's own requests for /favicon.ico
         self._count = self._loads = 0
         self._open_socket = ExitStack()
         port = folder / "DevToolsActivePort"
@@ -189,6 +190,10 @@ class Page:
                 self._loads += 1
             case "Network.requestWillBeSent" if found.get("type") != "Other":  # the end of a favicon is not reported
                 self._open[found["requestId"]] = found["request"]["url"]
+            case "Network.requestWillBeSent" if found["request"]["url"] == f"{self._site}/favicon.ico":
+                self._favicons.add(found["requestId"])
+            case "Network.responseReceived" if found["requestId"] in self._favicons:
+                pass  # an application may redirect it to a page that fails during its installation
             case "Network.responseReceived" if found["response"]["status"] >= 400:
                 self._failed(found["response"]["url"], str(found["response"]["status"]))
             case "Network.loadingFinished":

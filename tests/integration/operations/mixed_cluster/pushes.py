@@ -14,7 +14,7 @@ from tests.integration.operations.mixed_cluster.cluster_site import Site
 from tests.integration.operations.mixed_cluster.journal import Violation
 
 _ATTEMPTS = 12
-_PUSH = ("config", "push", "site.yaml")
+_PUSH = ("config", "push", "site.yaml", "--base", "any")  # each edition is written anew, as by a pipeline
 _NOT_STORED = ("nothing was changed", "no version was stored", "; rolled back at", "does not reach its cluster")
 
 

@@ -30,6 +30,8 @@ class Pool:
     check_interval: str = "5s"
     cookie: str = ""
     absent_port: int = 0
+    was: str = ""
+    former_spelling: tuple[str, str] | None = None  # `backend_prefix` and `host` before their last edit
 
     def edited(self, rng: Random) -> Pool:
         """Change two settings. Each has few values, so that former names return."""
@@ -48,6 +50,10 @@ class Pool:
         changes = {}
         for key in rng.sample(list(values), 2):
             changes[key] = rng.choice([value for value in values[key] if value != getattr(self, key)])
+        if "name" in changes:
+            changes["was"] = self.name
+        if changes.keys() & {"backend_prefix", "host"}:
+            changes["former_spelling"] = (self.backend_prefix, self.host)
         return replace(self, **changes)
 
     def settings(self, servers: Sequence[Server]) -> dict[str, Any]:
@@ -59,6 +65,8 @@ class Pool:
             "slow_start": self.slow_start,
             "health_check": {"path": "/healthz", "interval": self.check_interval},
         }
+        if self.was:
+            settings["was"] = self.was
         if self.cookie:
             settings["sticky"] = {"cookie": self.cookie, "ends_after": f"{SESSION_SECONDS}s"}
         return settings
@@ -67,6 +75,10 @@ class Pool:
         backend = {"address": f"{self.host}:{server.port}"}
         if self.backend_prefix:
             backend["name"] = f"{self.backend_prefix}{server.port}"
+        if self.former_spelling:
+            prefix, host = self.former_spelling
+            is_renamed = prefix and prefix != self.backend_prefix
+            backend["was"] = f"{prefix}{server.port}" if is_renamed else f"{host}:{server.port}"
         return backend
 
 
