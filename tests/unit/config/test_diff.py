@@ -335,3 +335,8 @@ def test_a_reload_accepts_other_members_but_no_other_address_for_this_one() -> N
     assert grown.needs_restart == ()
     assert ["only the first start" in change for change in grown.changes] == [True, True]
     assert difference(listing(n1="a:1"), listing(n1="c:1")).needs_restart == ("coordination.embedded.members",)
+
+
+def test_a_pool_that_only_moves_into_a_shared_configuration_is_a_change() -> None:
+    moved = difference(BASE, with_(shared_pools=frozenset({"api"})))
+    assert moved.changes == ("pools move into or out of a shared configuration",)
