@@ -9,7 +9,7 @@ Invariant: each write compares the revisions of its keys, so it loses no decisio
 import asyncio
 import secrets
 import shlex
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -76,6 +76,7 @@ class ClusterLiveChanges:
         self._taking = asyncio.Lock()
         self._stale_pools: set[str] = set()  # their added backends have changed
         self._unsigned: set[str] = set()  # the ids that were logged
+        self._reported: Mapping[str, Decision] = {}  # the cluster needs no news of these names
         self._signed_with = ""  # the token for which the signatures were checked
         self.is_read = asyncio.Event()
 
@@ -191,17 +192,22 @@ class ClusterLiveChanges:
         await self.is_read.wait()
         while True:
             self._live.changed.clear()
-            live, pause = self._live.changes, _UPKEEP_EVERY
-            writes = list(upkeep.upkeep(live, self._link.name, self._balancers(), wall()))
-            if writes or any(each.left for each in live.decisions):
-                pause = _UPKEEP_AGAIN_AFTER
-            with suppress(CoordinationError, RefusedChangeError):  # the parts that follow the keys report both
-                for write in writes:
-                    if not self._live.is_on_trial and self._live.changes is live:
-                        await self._write(write, [])
-                await self._sign_again()
+            pause = _UPKEEP_EVERY if await self._write_upkeep() else _UPKEEP_AGAIN_AFTER
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._live.changed.wait(), pause)
+
+    async def _write_upkeep(self) -> bool:
+        """Return whether nothing was left to do."""
+        live = self._live.changes
+        writes = list(upkeep.upkeep(live, self._reported, self._link.name, self._balancers(), wall()))
+        if not writes and not self._live.is_on_trial:
+            self._reported = live.placed
+        with suppress(CoordinationError, RefusedChangeError):  # the parts that follow the keys report both
+            for write in writes:
+                if not self._live.is_on_trial and self._live.changes is live:
+                    await self._write(write, [])
+            await self._sign_again()
+        return not writes and not any(each.left for each in live.decisions)
 
     async def _sign_again(self) -> None:
         """A new balancer must accept the known backends. Once per token, because others may still have the old one."""

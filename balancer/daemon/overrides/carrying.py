@@ -149,7 +149,8 @@ class _Carrier:
         self._removed.add(decision.id)
         if decision.is_on and decision.id not in self.live.removed:
             when = " when that is so at all balancers" if decision.is_shared else ""
-            self.ended.append(f"{decision.title}: {reason}, so this setting ends{when}: {decision}")
+            title = self.live.placed.get(decision.id, decision).title
+            self.ended.append(f"{title}: {reason}, so this setting ends{when}: {decision}")
 
 
 def _entries_of(live: LiveChanges, pool: Pool) -> tuple[Backend, ...]:

@@ -71,6 +71,7 @@ def untold_spellings(before: LiveChanges, after: Site, old: Resolved, new: Resol
 
 def _against_deployment(record: Deployed, before: Site, after: Site) -> str:
     is_followed = any(each.was == record.pool for each in after.pools.values())
+    is_followed |= record.was in after.live.deployed and after.live.deployed[record.was].was == record.pool
     pool = after.pools.get(record.pool)
     if not record.in_use or record.is_absent or is_followed or (pool is not None and not record.is_contested(pool)):
         return ""
@@ -96,7 +97,8 @@ def _against_decision(decision: Decision, before: Site, after: Site) -> str:
     if heir is not None and heir.entry is not None:
         if address_of(heir.entry) == address:
             twin = after.new_place(address, before) if decision.kind == "backend" else None
-            return _about_rename(decision, twin, after) if twin is not None and twin[0] == heir.pool else ""
+            is_twin = twin is not None and twin[0] == heir.pool and twin != heir.place
+            return _about_rename(decision, twin, after) if twin is not None and is_twin else ""
         owners = (decision.pool, after.pools[heir.pool].was)
         if any(pool in owners for pool, _ in before.places.get(address_of(heir.entry), ())):
             return _about_other_server(decision, after)
@@ -130,7 +132,8 @@ def _about_rename(decision: Decision, place: Place, site: Site, *, can_follow: b
         f"{decision.title} is {_state(decision)}, and its address {address_text(*address_of(decision.entry))} "
         f"is now backend {name} of pool {pool}"
     )
-    if not can_follow or (decision.pool != pool and decision.pool in site.pools):
+    names = {each.name for each in site.pools[pool].backends} - {name}
+    if not can_follow or decision.name in names or (decision.pool != pool and decision.pool in site.pools):
         return f"{text}. First run {way_back(decision, site.live)}, and repeat your command after the edit"
     lines = []
     if decision.pool not in (pool, site.pools[pool].was):

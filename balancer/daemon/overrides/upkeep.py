@@ -5,12 +5,14 @@ An edit gets the decisions that the cluster has at some places, and returns thos
 Invariant: upkeep never changes what applies at a balancer that has the subject under the present or the former name.
 """
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from balancer.admin.status import address_text
+from balancer.config.renames import address_of
 from balancer.daemon.overrides.decisions import Decision
 from balancer.daemon.overrides.live_changes import DECISIONS_MAX, LiveChanges
 
@@ -47,8 +49,13 @@ def copying(decision: Decision) -> Write:
     return Write([decision], edit)
 
 
-def upkeep(live: LiveChanges, own_name: str, balancers: Collection[str], now: float) -> Iterator[Write]:
-    """Yield what this balancer should write. Its file must not be on trial."""
+def upkeep(
+    live: LiveChanges, earlier: Mapping[str, Decision], own_name: str, balancers: Collection[str], now: float
+) -> Iterator[Write]:
+    """Yield what this balancer should write. `earlier` is `live.placed` of the last time that this was nothing.
+
+    Its file must not be on trial.
+    """
     shared = [each for each in live.decisions if each.is_shared]
     last = {live.placed.get(each.id, each).subject: each.id for each in shared}
     ends = (each.id for each in shared if not each.is_on)
@@ -65,8 +72,18 @@ def upkeep(live: LiveChanges, own_name: str, balancers: Collection[str], now: fl
                 yield replacing(decision, replace(decision, left=left))
         elif own_name in decision.left:
             yield replacing(decision, replace(decision, left=decision.left - {own_name}))
-        elif present.place not in (decision.place, decision.was):
-            yield replacing(decision, replace(present, has_moved=False, entry=decision.entry or present.entry))
+        elif _has_renamed(decision, earlier.get(decision.id), present):
+            # A balancer with the older file looks for the former name at this address.
+            is_unnamed = decision.entry is not None and decision.name == address_text(*address_of(decision.entry))
+            yield replacing(decision, replace(present, entry=decision.entry) if is_unnamed else present)
+
+
+def _has_renamed(stored: Decision, earlier: Decision | None, present: Decision) -> bool:
+    """A balancer reports each of its names once, so that two with different files do not keep renaming a decision."""
+    if earlier is not None and earlier.place in (present.place, stored.place):
+        return earlier.place != present.place
+    former_pool, former_name = stored.was or stored.place
+    return present.pool not in (stored.pool, former_pool) or present.name not in (stored.name, former_name)
 
 
 def replacing(old: Decision, new: Decision | None) -> Write:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from collections.abc import Awaitable, Callable
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from balancer.admin.changes import NewBackend, OutOfReachError, RefusedChangeErr
 from balancer.client.http import Headers
 from balancer.client.kv import TXN
 from balancer.clock import wall
+from balancer.config import model
 from balancer.daemon.cluster import cluster_live_changes
 from balancer.daemon.cluster.cluster_live_changes import ANSWER_WITHIN, VALUE_MAX
 from balancer.daemon.overrides import upkeep
@@ -148,6 +150,50 @@ def test_a_drain_follows_a_rename_that_reaches_one_balancer_after_the_other(tmp_
             assert (await at_key(store), (await fields_at(store, f"{CHANGES}web/z"))["drained"]) == (None, True)
             await second.drain(False)
             await until(lambda: first.in_use("z") == 3)
+
+    run(scenario)
+
+
+def file_named(name: str, was: str = "", port: int = ord("a")) -> model.Config:
+    """Return FILE with only its backend a, under this name and at this port."""
+    entry = replace(FILE.pools[0].backends[0], name=name, was=was, port=port)
+    return file_of(replace(FILE.pools[0], backends=(entry,)))
+
+
+@pytest.mark.parametrize(
+    "edits",
+    [
+        [("a", "", 1), ("z", "a", 1)],
+        [("z", "a"), ("a",), ("a", "", 1)],
+    ],
+    ids=["new address, then rename", "rename, rollback, then new address"],
+)
+def test_a_drain_outlasts_edits_that_reach_one_balancer_after_the_other(tmp_path: Path, edits: list[Any]) -> None:
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1", "n2") as both:
+            await both[0].drain()
+            await asyncio.sleep(30)
+            for edit, balancer in product(edits, both):
+                assert not balancer.load(file_named(*edit)).refusals
+                await asyncio.sleep(30)
+                assert [len(each.live.changes.changes) for each in both] == [1, 1]
+
+    run(scenario)
+
+
+def test_balancers_with_different_names_for_a_backend_do_not_keep_renaming_its_drain(tmp_path: Path) -> None:
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1", "n2") as (first, second):
+            await first.drain()
+            for balancer, name in ((first, "y"), (second, "z")):
+                await asyncio.sleep(30)
+                balancer.load(file_named(name, "a"))
+            await asyncio.sleep(30)
+            client, _ = store.client()
+            before = await client.get(f"{CHANGES}web/z")
+            await asyncio.sleep(30)
+            assert before is not None
+            assert (await client.get(f"{CHANGES}web/z"), first.in_use("y"), second.in_use("z")) == (before, 0, 0)
 
     run(scenario)
 

@@ -12,6 +12,7 @@ from balancer.config import model
 from balancer.daemon.overrides import live_changes, untold_renames
 from balancer.daemon.overrides.carrying import ABSENCE_MAX, carried_to, settled
 from balancer.daemon.overrides.decisions import Decision
+from balancer.daemon.overrides.deployed import Deployed
 from balancer.daemon.overrides.descriptions import words
 from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.overrides.live_changes import LiveChanges
@@ -359,7 +360,7 @@ def test_a_drain_follows_its_name_and_a_told_rename(new: list[str], wanted: str)
         (["q a1 b2", "o a1"], 'add `was: "p"` to pool q'),
         (["q c1 b2", "o a1"], 'add `was: "p"` to pool q and `was: "a"` to backend c'),
         (["p a3 c1", "o a1"], "is now backend c of pool p"),
-        (["p b1 a2", "o a1"], "is now backend b of pool p"),
+        (["p b1 a2", "o a1"], "is now backend b of pool p. First run"),
         (["p a2", "o a1"], "its name would go to another server"),
         (["p b2", "r c1", "o a1"], "First run `balancer undrain p a`"),
     ],
@@ -383,6 +384,21 @@ def test_a_drain_stays_when_the_was_line_is_deleted_and_when_the_older_file_retu
     for pool, wanted in (("q<p c1<a", "qc"), ("q c1", "qc"), ("p a1", "pa")):
         live, ended = reloaded(live, pools_of(pool))
         assert (drained(live), ended) == (wanted, [])
+
+
+def test_the_rollback_of_a_renamed_pool_keeps_its_added_backend_and_its_deployment() -> None:
+    old, new = pools_of("p a1"), pools_of("q<p a1")
+    deployed = Deployed(pool="q", was="p", backends=(backend("d"),), file=(), written=new.pools[0].backends)
+    live = decided(new, added("q", backend("c", port=3)), after=LiveChanges(deployed={"q": deployed}))
+    assert refusals(live, new, old) == []
+    assert names(reloaded(live, old)[0].apply(old), "p") == ["d", "c"]
+
+
+def test_a_reload_names_a_removed_backend_as_its_file_did() -> None:
+    renamed, _ = reloaded(drained_in(OLD), pools_of("p c1<a"))
+    live, _ = reloaded(LiveChanges(decisions=(replace(renamed.decisions[0], is_shared=True),)), OLD)
+    (ended,) = reloaded(live, pools_of("p b2"))[1]
+    assert ended.startswith("pool p: backend a: it was removed")
 
 
 def test_the_drain_of_a_discovered_backend_waits_an_hour_and_goes_to_no_other_name() -> None:
