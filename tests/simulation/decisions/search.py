@@ -1,0 +1,30 @@
+"""Plays the sequences of many seeds."""
+
+from collections import Counter
+from collections.abc import AsyncGenerator
+from contextlib import ExitStack
+from types import SimpleNamespace
+from unittest.mock import patch
+
+from balancer.daemon.admin import cluster_deployments, deployments
+from balancer.daemon.cluster import cluster_live_changes
+from balancer.daemon.saved_state import applied_live_changes
+from tests.simulation.decisions.sequence import Sequence
+
+_SILENT = SimpleNamespace(info=lambda *_, **__: None, warning=lambda *_, **__: None)
+
+
+async def failures(seeds: range, seen: Counter[str]) -> AsyncGenerator[str]:
+    """Yield the story of each sequence that breaks a rule."""
+    with ExitStack() as stack:
+        for module in (cluster_deployments, deployments, cluster_live_changes, applied_live_changes):
+            stack.enter_context(patch.object(module, "log", _SILENT))
+        for seed in seeds:
+            sequence = Sequence(seed, seen)
+            try:
+                await sequence.play()
+            except AssertionError as error:
+                yield "\n".join([f"seed {seed}", *sequence.log, f"FAILED: {error}"])
+            except Exception as error:
+                error.add_note("\n".join([f"seed {seed}", *sequence.log]))
+                raise

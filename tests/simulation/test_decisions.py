@@ -1,0 +1,82 @@
+"""Connected balancers end equal, and no decision is lost or applied to another server. Planted bugs are found."""
+
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import aclosing
+
+import pytest
+from msgspec.structs import replace
+
+from balancer.config.model import Backend, Pool
+from balancer.daemon.overrides import untold_renames
+from balancer.daemon.overrides.decisions import Decision
+from balancer.daemon.overrides.identity import Names
+from balancer.daemon.overrides.live_changes import LiveChanges
+from balancer.daemon.saved_state import saved_changes
+from tests.simulation.decisions.search import failures
+from tests.support.running.tiers import scaled
+
+CHUNK = 100  # sequences per test
+HAPPENINGS = {
+    *("drain", "weight", "backend", "block", "deploy", "back", "discard", "out of reach"),
+    *("edit", "rollback", "written down", "refusal", "was added", "push stored", "push rolled back"),
+    *("start", "stop", "cut", "mend", "new machine"),
+}
+
+
+async def first_failure(seeds: range, seen: Counter[str] | None = None) -> str:
+    async with aclosing(failures(seeds, Counter() if seen is None else seen)) as stories:
+        return await anext(stories, "")
+
+
+async def check(seeds: range) -> Counter[str]:
+    seen: Counter[str] = Counter()
+    story = await first_failure(seeds, seen)
+    assert not story, f"{story}\nreplay: python -m tests.simulation.decisions SEED"
+    assert seen["servers judged to the end"] > 0.85 * seen["servers"], "the oracle has given up on too many servers"
+    return seen
+
+
+@pytest.mark.ci
+async def test_decisions_hold_under_random_events() -> None:
+    seen = await check(range(CHUNK))
+    assert seen.keys() >= HAPPENINGS
+
+
+@pytest.mark.full(small="test_decisions_hold_under_random_events")
+@pytest.mark.parametrize("first", range(0, scaled(10_000), CHUNK))
+async def test_decisions_hold_under_many_more_random_events(first: int) -> None:
+    await check(range(first, first + CHUNK))
+
+
+async def test_a_local_decision_that_outlasts_a_later_one_of_the_cluster_is_found(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def local_ones_last(live: LiveChanges, shared: Sequence[Decision], cluster: int) -> LiveChanges:
+        local = (each for each in live.decisions if not each.is_shared)
+        return replace(live, decisions=(*shared, *local), cluster=cluster)
+
+    monkeypatch.setattr(LiveChanges, "with_shared", local_ones_last)
+    assert "is_shared=True" in (await first_failure(range(CHUNK))).rpartition("FAILED")[2]
+
+
+@pytest.mark.ci
+async def test_a_restart_that_loses_local_decisions_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    to_bytes = saved_changes.to_bytes
+    monkeypatch.setattr(saved_changes, "to_bytes", lambda live: to_bytes(live.discarded()))
+    assert "\nstart " in await first_failure(range(CHUNK))
+
+
+@pytest.mark.ci
+async def test_a_decision_that_follows_its_name_to_another_server_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    find = Names.find
+
+    def by_name_alone(names: Names, decision: Decision) -> tuple[Pool, Backend] | None:
+        pool = names.pool(decision.pool)
+        entry = None if pool is None else names.entries(pool).get(decision.name)
+        return find(names, decision) if pool is None or entry is None else (pool, entry)
+
+    monkeypatch.setattr(Names, "find", by_name_alone)
+    monkeypatch.setattr(untold_renames, "_against_decision", lambda *_: "")
+    story = await first_failure(range(CHUNK))
+    assert "FAILED" in story
