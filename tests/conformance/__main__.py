@@ -1,8 +1,8 @@
 """`python -m tests.conformance`: run all cases with our daemon, nginx and HAProxy, and write
 docs/reference/conformance.md.
 
-The file build/conformance-cases.md shows what each target did in the cases in which a target differs. It is not
-committed.
+The file build/conformance-cases.md has the results of each rule, and shows what each target did in the cases in which
+a target differs. It is not committed.
 
 Exit codes: 0 if our daemon passes all cases and the page is written, 1 if it fails a case, and 2 if a target cannot
 run.
@@ -16,7 +16,7 @@ import click
 from tests.conformance.catalogue import CASES
 from tests.conformance.http2.catalogue import HTTP2_CASES
 from tests.conformance.session import AnyCase, Session
-from tests.conformance.table import TargetResult, render, render_cases
+from tests.conformance.table import TargetResult, render, render_cases, render_rules
 from tests.support.real_parts.peers import TARGETS, TargetError
 
 PROJECT = Path(__file__).resolve().parents[2]
@@ -56,7 +56,7 @@ def main(names: tuple[str, ...], cases: str) -> None:
     if not names and not cases:
         PAGE.write_text(render(results, chosen), encoding="utf-8")
         DETAILS.parent.mkdir(exist_ok=True)
-        DETAILS.write_text(render_cases(results, chosen), encoding="utf-8")
+        DETAILS.write_text(f"{render_rules(results, chosen)}\n{render_cases(results, chosen)}", encoding="utf-8")
         click.echo(f"written: {PAGE.relative_to(PROJECT)}, {DETAILS.relative_to(PROJECT)}")
     failed = any(o.problems for result in results if result.name == "balancer" for o in result.outcomes.values())
     sys.exit(1 if failed else 0)

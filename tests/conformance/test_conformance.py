@@ -22,6 +22,7 @@ from tests.conformance.session import (
     report,
     sampled_modes,
 )
+from tests.conformance.table import HEADER, render_rules
 from tests.support.running.tiers import others_in_ci
 
 ALL_CASES: tuple[AnyCase, ...] = (*CASES, *HTTP2_CASES)
@@ -48,10 +49,17 @@ def test_case_names_are_unique() -> None:
     assert not [name for name, count in Counter(case.name for case in ALL_CASES).items() if count > 1]
 
 
-def test_the_page_shows_every_rule(project: Path) -> None:
+def test_the_page_counts_every_rule(project: Path) -> None:
     page = (project / "docs/reference/conformance.md").read_text(encoding="utf-8")
-    missing = [row for row in ROWS if f"| {row} |" not in page]
+    counts = Counter(row.group for row in ROWS.values())
+    missing = [title for group, title in GROUPS.items() if f"| {title} | {counts[group]} |" not in page]
     assert not missing, "run `python -m tests.conformance` to write the page anew"
+    assert page.startswith(HEADER)
+
+
+def test_the_details_show_every_rule() -> None:
+    details = render_rules([], [])
+    assert not [row for row in ROWS if f"| {row} |" not in details]
 
 
 def test_the_full_tier_can_split_each_case_at_every_byte_over_tcp_and_tls() -> None:
