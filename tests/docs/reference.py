@@ -25,6 +25,7 @@ FOLDER = Path(__file__).resolve().parents[2] / "docs" / "reference"
 MARK = "<!-- Written by `python -m tests.docs.reference`. Change the code, not this page. -->\n"
 
 _SHARED_BY = 4  # an option that so many commands have is described once
+_SHORT_REMEDY = 50  # a remedy with fewer characters is repeated in each row
 
 _METRICS = """# Metrics
 
@@ -55,8 +56,8 @@ Each request, attempt and connection ends with one of these reasons. You find it
 
 - **Status** is what the client gets if its response has not begun. Otherwise, and with `-`, the connection or stream
   is closed. The status 499 is only logged.
-- **Retry** says whether another backend can get the request: always, because nothing of it was sent, only if its
-  method is idempotent, or only if it is safe (GET, HEAD, OPTIONS), because the backend may still carry it out.
+- **Retry**, in brackets, says whether another backend can get the request: always, only if its method is idempotent,
+  or only if it is safe (GET, HEAD, OPTIONS). Without brackets, it cannot.
 
 The metric `balancer_request_errors_total` has one more reason, `{error_response}`: {words}.
 
@@ -106,22 +107,32 @@ def events() -> str:
     return f"{_EVENTS}\n{_table(('Event', 'Fields', 'Meaning'), rows)}"
 
 
-def _reason_row(outcome: Outcome) -> tuple[str, str, str, str]:
+def _remedy(outcome: Outcome, table: Sequence[Outcome]) -> str:
+    """Return the remedy, or name the first reason of the table that has the same."""
+    first = next(each for each in table if each.remedy == outcome.remedy)
+    if first is outcome or len(outcome.remedy) < _SHORT_REMEDY:
+        return outcome.remedy
+    return f"See `{first.reason}`."
+
+
+def _reason_row(outcome: Outcome, table: Sequence[Outcome]) -> tuple[str, str, str]:
     status = str(outcome.status or "-")
-    retry = "-" if outcome.retryable is Retryable.NEVER else outcome.retryable.value
     meaning = outcome.meaning
     if outcome is BACKEND_UNHEALTHY:  # it ends attempts, but no request
         status = "that of the retry"
         meaning += " This ends a UDP session, or an attempt whose copy another backend has answered."
         meaning += " A request without any answer ends with its timeout, such as `first_byte_timeout`."
-    return f"`{outcome.reason}`", status, retry, f"{meaning} {outcome.remedy}"
+    if outcome.retryable is not Retryable.NEVER:
+        status += f" ({outcome.retryable.value})"
+    return f"`{outcome.reason}`", status, f"{meaning} {_remedy(outcome, table)}"
 
 
 def reasons() -> str:
     parts = [_REASONS.format(error_response=ERROR_RESPONSE, words=CAUSES[ERROR_RESPONSE].words)]
     for source, heading in _ENDED_BY.items():
-        rows = (_reason_row(each) for each in OUTCOMES.values() if each.source is source)
-        parts += [f"## {heading}\n", _table(("Reason", "Status", "Retry", "Cause and remedy"), rows)]
+        outcomes = [each for each in OUTCOMES.values() if each.source is source]
+        rows = (_reason_row(each, outcomes) for each in outcomes)
+        parts += [f"## {heading}\n", _table(("Reason", "Status (retry)", "Cause and remedy"), rows)]
     drops = ((f"`{drop}`", cause.words, cause.remedy) for drop, cause in DROPS.items())
     parts += [_DROPS, _table(("Reason", "Datagrams are dropped because", "Remedy"), drops)]
     return "\n".join(parts)
