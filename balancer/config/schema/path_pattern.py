@@ -1,4 +1,4 @@
-"""Compiles the patterns of `path_regex` with RE2, which matches in linear time (decision 0013).
+"""Compiles the patterns of `path_regex` with RE2, which matches in linear time.
 
 Clients choose the paths. An engine that backtracks, like Python's, can spend minutes on a path of 8 KB.
 """

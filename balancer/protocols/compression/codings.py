@@ -11,7 +11,7 @@ from functools import cache, partial
 from importlib import import_module
 from typing import Any, Final
 
-# Above these levels, the time grows much faster than the size shrinks. Decision 0021 has figures.
+# Above these levels, the time grows much faster than the size shrinks.
 ZLIB_LEVEL: Final = 4
 ZLIB_NG_LEVEL: Final = 3
 BROTLI_QUALITY: Final = 4
