@@ -180,9 +180,7 @@ MIXES = {
 @pytest.mark.parametrize("name", others_in_ci(MIXES))
 def test_slow_pages_delay_as_few_fast_pages_of_their_route_as_with_least_connections(name: str) -> None:
     ours, theirs = MIXES[name].run("adaptive")[0], MIXES[name].run("least_connections")[0]
-    print(
-        f"{name}: {ours:.1f} % with adaptive, {theirs:.1f} % with least_connections"
-    )  # for docs/concepts/balancing.md
+    print(f"{name}: {ours:.1f} % with adaptive, {theirs:.1f} % with least_connections")
     assert ours <= 1.2 * theirs + 0.2
 
 
