@@ -99,6 +99,25 @@ def test_without_the_cluster_a_machine_gets_ready_with_its_saved_state_and_catch
         assert first.addresses() == [RED]
 
 
+def test_a_slow_command_finishes_at_a_balancer_that_has_taken_its_result(tmp_path: Path) -> None:
+    def order(machine: Machine, action: str, **more: object) -> dict[str, object]:
+        body = {"action": action, "owner": "slow", **more}
+        return machine.virtual.admin("/api/v1/pools/app/deployment?cluster=true", "POST", body)
+
+    with Fleet(tmp_path).machine("n1") as first:
+        order(first, "begin", addresses=[GREEN])
+        order(first, "commit")
+        order(first, "finish")
+        result = first.virtual.components.coordination.deployments.verified(TOKEN)[0]["app"]
+    with Fleet(tmp_path).machine("n2") as second:
+        order(second, "begin", addresses=[GREEN])
+        order(second, "commit")
+        second.virtual.run(second.virtual.components.coordination.deployments.update("app", TOKEN, lambda _: result))
+        second.virtual.until(lambda: second.virtual.events("live.deployment_taken"), 30)
+        finished = order(second, "finish")
+        assert (finished["is_stored"], finished["old"], second.addresses()) == (True, [BLUE], [GREEN])
+
+
 def test_a_rollback_and_a_killed_command_store_nothing(fleet: Fleet) -> None:
     with fleet.machine("n1") as first:
         first.virtual.backend(RED).reply = Reply(status=500)

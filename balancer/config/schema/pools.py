@@ -281,7 +281,8 @@ class Pool(Base):
         "backends, the less loaded of two random ones. consistent_hash sends requests with the same `hash_by` to the "
         "same backend. first uses the first usable backend in the order of the file, and the next one only while that "
         "is at its `max_connections`. It also changes three defaults, so that no guess moves its traffic: `retry.when` "
-        "is connect_failure, `outlier_detection` only observes, and `panic_threshold` is off.",
+        "is connect_failure, `outlier_detection` ejects only an HTTP backend that fails all requests, and "
+        "`panic_threshold` is off.",
     )
     hash_by: Text = key(
         "{client}",

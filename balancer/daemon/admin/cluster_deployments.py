@@ -179,6 +179,9 @@ class ClusterDeployments:
     def _stored(self) -> dict[str, StoredDeployment]:
         return by_pool(self._valid.values(), self._live.written_pools) if self._valid else {}
 
+    def known_id(self, pool: str) -> str:
+        return self._known[pool].id if pool in self._known else ""
+
     def stored_addresses(self, pool: str) -> str:
         """Return what a new balancer would apply, or ""."""
         stored = self._stored().get(pool)

@@ -90,7 +90,7 @@ class Deployments:
         self._state = state
         self._relay = relay
         self._stored = stored
-        self._driven: set[str] = set()  # the pools for which this daemon has got an order
+        self._driven: dict[str, Deployment] = {}  # as the last order has left it, by pool
         self._started = monotonic()
         self._had_secret = state.session_secret.content is not None
         self._ordered_at = dict.fromkeys(live.changes.deployments, monotonic())  # by pool
@@ -234,10 +234,12 @@ class Deployments:
         if finished is not None and finished[0] == order and pool not in self._live.changes.deployments:
             return finished[1]
         on_disk = await self._reloader.file_on_disk() if order.action == "finish" else None
+        if order.action == "finish" and (taken := self._taken_meanwhile(pool, order.owner)):
+            return replace(await self._progress(order, taken, self._other_pools(taken), on_disk), is_stored=True)
         deployment = self._after(order, everywhere, self._live.changes, self._live.written(pool))
         if order.action != "plan":
             self._ordered_at[pool] = monotonic()
-            self._driven.add(pool)
+            self._driven[pool] = deployment
         if order.action == "shift" and not order.percent and self._live.changes.deployments[pool].percent:
             await self._refuse_outage(deployment)
         other_pools = self._other_pools(deployment) if order.action in ("plan", "check", "finish") else []
@@ -260,14 +262,19 @@ class Deployments:
         self._finished = {pool: (order, progress)}
         return progress
 
+    def _taken_meanwhile(self, pool: str, owner: str) -> Deployment | None:
+        """A slow command has finished at another balancer, and this one has already taken the stored result."""
+        last = self._driven.get(pool)
+        if last is None or last.owner != owner or self._stored is None or pool in self._live.changes.deployments:
+            return None
+        return last if self._stored.known_id(pool) == _id_of(last) else None
+
     async def _share(self, deployment: Deployment, author: Author) -> tuple[bool, list[str]]:
         """Return whether the cluster has the finished deployment, and notes for the operator."""
         pool = self._live.written(deployment.pool)
         is_stored, notes = False, []
         if self._stored is not None and deployment.everywhere:
-            # All balancers of one command get the same id.
-            facts = msgspec.json.encode((deployment.owner, deployment.version))
-            failure = await self._stored.finished(pool, sha256(facts).hexdigest()[:16], author)
+            failure = await self._stored.finished(pool, _id_of(deployment), author)
             is_stored = not failure
             notes = [f"the deployment could not be stored in the cluster: {failure}"] if failure else []
         elif self._stored is not None:
@@ -516,6 +523,11 @@ class Deployments:
 
     def _is_http(self, pool: Pool) -> bool:
         return not self._is_udp(pool) and pool.name not in pools_of_tcp(self._view.config.listeners)
+
+
+def _id_of(deployment: Deployment) -> str:
+    """All balancers of one command get the same id."""
+    return sha256(msgspec.json.encode((deployment.owner, deployment.version))).hexdigest()[:16]
 
 
 def _entries(addresses: Iterable[str]) -> list[Backend]:

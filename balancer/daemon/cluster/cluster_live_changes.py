@@ -142,7 +142,7 @@ class ClusterLiveChanges:
             if each.is_shared and each.is_on and key_of(each).startswith(prefix):
                 with suppress(RefusedChangeError):  # an invalid value has no effect, and the mirror logs it
                     if await self._write(upkeep.copying(each), []):
-                        log.warning(events.CHANGE_COPIED, **_fields(each, self._live.changes))
+                        _log(each, self._live.changes, is_copied=True)
 
     async def _take_all(self) -> None:
         self._stirred.set()  # also if this task was restarted
@@ -336,19 +336,19 @@ def _log_changes(known: dict[str, Decision], live: LiveChanges) -> None:
     subjects = {each.subject for each in shared.values()}
     for each in known.values():
         if each.is_on and each.id not in shared and each.subject not in subjects:
-            log.info(events.CHANGE_TAKEN, by="", **_fields(replace(each, is_on=False), live))
+            _log(replace(each, is_on=False, by=""), live)
     for each in shared.values():
         if each.id not in known:
-            log.info(events.CHANGE_TAKEN, by=each.by, **_fields(each, live))
+            _log(each, live)
 
 
-def _fields(decision: Decision, live: LiveChanges) -> dict[str, object]:
+def _log(decision: Decision, live: LiveChanges, *, is_copied: bool = False) -> None:
     pool, name = live.placed.get(decision.id, decision).place
-    weight = live.of_cluster.get(("weight", pool, name, None))
-    return {
-        "pool": pool,
-        "backend": name,
-        "weight": None if weight is None else weight.weight,
-        "drained": ("drain", pool, name, None) in live.of_cluster,
-        "decision": str(decision) if decision.is_on else f"{decision.kind} ended",
-    }
+    weighed = live.of_cluster.get(("weight", pool, name, None))
+    weight = None if weighed is None else weighed.weight
+    drained = ("drain", pool, name, None) in live.of_cluster
+    text, by = str(decision) if decision.is_on else f"{decision.kind} ended", decision.by
+    if is_copied:
+        log.warning(events.CHANGE_COPIED, pool=pool, backend=name, weight=weight, drained=drained, decision=text)
+    else:
+        log.info(events.CHANGE_TAKEN, pool=pool, backend=name, weight=weight, drained=drained, decision=text, by=by)

@@ -93,13 +93,13 @@ def upgrade_again(site: Site, rng: Random) -> None:
 def _kill(site: Site, balancer: Balancer, role: str, rng: Random, number: signal.Signals = signal.SIGKILL) -> None:
     """Returns when the process has ended. With SIGSTOP, the daemon must end it."""
     pid = _pause_one(balancer, role, rng.random())
-    site.journal.note(f"  {balancer.name}: {number.name} for the {role} {pid}")
     balancer.kills[role] += 1
     balancer.killed_pids.add(pid)
     if role == "worker":  # it is paused, so the list of its connections is exact
         ports = frozenset(client_ports_of(pid, balancer.port))
         balancer.cuts.append(Cut(time.monotonic(), ports))
-    os.kill(pid, number)
+    os.kill(pid, number)  # at once, because the supervisor ends a paused worker after 5 s
+    site.journal.note(f"  {balancer.name}: {number.name} for the {role} {pid}")
     assert wait_until(lambda: not is_alive(pid), PATIENCE), f"the {role} {pid} stays"
     site.journal.count(f"killed: {role}")
 
