@@ -67,7 +67,7 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         deployed = addresses_of(self.backends)
         # A replaced server stays replaced in its former spelling, to which a rollback of the file may return.
         replaced = (replace(entry, name="") for entry in self.written if address_of(entry) not in deployed)
-        written = {address_of(entry): entry for entry in (*replaced, *_respelled(self.written, pool))}
+        written = {address_of(entry): entry for entry in (*replaced, *_respelled_former(self.written, pool))}
         return replace(
             self,
             pool=pool.name,
@@ -75,7 +75,7 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             is_absent=False,
             backends=_respelled(self.backends, pool),
             written=tuple(written.values()),
-            former=_respelled(self.former, pool),
+            former=_respelled_former(self.former, pool),
         )
 
     def reviewed(self, pool: Pool, answering: Collection[Address]) -> Deployed:
@@ -204,6 +204,17 @@ def _respelled(entries: Sequence[Backend], pool: Pool) -> tuple[Backend, ...]:
     heirs = heirs_of(entries, pool.backends)
     respelled = (replace(without_settings(heirs.get(entry, entry)), weight=entry.weight) for entry in entries)
     return tuple(dict.fromkeys(respelled))
+
+
+def _respelled_former(entries: Sequence[Backend], pool: Pool) -> tuple[Backend, ...]:
+    """An entry gives up a name that the file has given to another server, because a later `was` means that one."""
+    addresses = {entry.name: address_of(entry) for entry in pool.backends}
+    return tuple(
+        replace(each, name=address_text(*address_of(each)))
+        if addresses.get(each.name) not in (None, address_of(each))
+        else each
+        for each in _respelled(entries, pool)
+    )
 
 
 def without_settings(entry: Backend) -> Backend:

@@ -46,7 +46,7 @@ class Site:
 def untold_renames(before: Site, after: Site) -> dict[str, str]:
     """Return the reasons against the edit, by the id of a decision or the name of a deployed pool."""
     reasons = {name: _against_deployment(record, before, after) for name, record in before.live.deployed.items()}
-    kept = {each.id for each in after.live.decisions}
+    kept = after.live.removed.union(each.id for each in after.live.decisions)
     for decision in before.live.last.values():
         applied = decision.is_on and decision.id in before.live.placed
         if applied and decision.id in kept and not is_discovered(decision, before.pools.get(decision.pool)):
@@ -102,6 +102,14 @@ def _against_decision(decision: Decision, before: Site, after: Site) -> str:
         owners = (decision.pool, after.pools[heir.pool].was)
         if any(pool in owners for pool, _ in before.places.get(address_of(heir.entry), ())):
             return _about_other_server(decision, after)
+    elif decision.kind == "backend" and decision.pool not in after.pools:
+        places = (after.new_place(each, before) for each in addresses_of(before.pools[decision.pool].backends))
+        if renamed := next((place[0] for place in places if place and place[0] not in before.pools), ""):
+            return (
+                f"{decision.title} is {decision}, and the servers of its pool are now in pool {renamed}. "
+                f"To keep that, add `was: {json.dumps(decision.pool)}` to pool {renamed}. "
+                f"Or end it with {way_back(decision, after.live)}"
+            )
     place = after.new_place(address, before)
     if place is not None and (heir is None or place[0] == heir.pool or place[0] not in before.pools):
         return _about_rename(decision, place, after)

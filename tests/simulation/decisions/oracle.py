@@ -162,6 +162,9 @@ class Oracle:
             return
         if not _continues(release.pool, pool) and not (is_checked and release.after_edit(pool).in_use):
             self.blurred.add(identity)
+        if any(entry.weight != 1 for entry in release.pool.entries + pool.entries):
+            # Deployed servers inherit weights from the file, and a change of these ends a local weight.
+            self.doubtful |= {entry.server for entry in release.backends if self.values["weight", entry.server]}
         ports = {entry.server: entry.port for entry in (*release.pool.entries, *release.backends, *release.former)}
         if any(entry.was and ports.get(entry.server, entry.port) != entry.port for entry in pool.entries):
             self.blurred.add(identity)  # with `was`, a new address is another spelling
@@ -209,9 +212,10 @@ class Oracle:
 
         view.record = [fact for fact in view.record if not ends(fact)]
 
-    def end_added(self, pool: int) -> None:
+    def end_added(self, pool: int, views: list[View]) -> None:
         for fact in list(self.cluster.values()):
-            if fact.kind == "backend" and self.anchors[fact].pool.identity == pool:
+            is_applied = any(fact in view.applied for view in views)
+            if fact.kind == "backend" and is_applied and self.anchors[fact].pool.identity == pool:
                 del self.cluster[fact.subject]
 
     # ---- what follows from it

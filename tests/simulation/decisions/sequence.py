@@ -240,6 +240,9 @@ class Sequence:
         own, stored = view.releases.get(pool.identity), oracle.releases.get(pool.identity)
         is_current = own is not None and (not everywhere or (stored is not None and stored.number == own.number))
         back = own is not None and is_current and bool(own.former) and self._rng.random() < 0.6
+        ports = {entry.server: entry.port for entry in pool.entries}
+        if own is not None and any(ports.get(entry.server, entry.port) != entry.port for entry in own.former):
+            back = False  # the server would be in the pool twice
         target = own.former if own and back else tuple(self._editor.new_entry() for _ in range(self._rng.randint(1, 2)))
         number = self._editor.number()
         addresses = [address(entry.port) for entry in target]
@@ -272,7 +275,7 @@ class Sequence:
                 )
             oracle.releases[pool.identity] = replace(release, in_use=True, former=())
             oracle.replaced[pool.identity] |= {entry.port for entry in pool.entries + release.former}
-            oracle.end_added(pool.identity)
+            oracle.end_added(pool.identity, views)
 
     def _places_in(self, view: View, pool: Pool) -> list[Place]:
         return [place for place in self._oracle.places(view).values() if place.pool.identity == pool.identity]
@@ -334,6 +337,8 @@ class Sequence:
         oracle.use_file(view, file, is_checked=not is_ordered)
         for place in oracle.review(view, is_checked=not is_ordered):
             is_said = any(f"backend {place.entry.name}" in text for text in plan.ended)
+            if any(address(place.entry.port) in text for text in plan.refusals):
+                oracle.doubtful.add(place.entry.server)  # its address has moved, so the decision waits
             assert is_said or is_ordered, f"a decision about {place.entry} ends, and the reload does not say so"
         return ()
 

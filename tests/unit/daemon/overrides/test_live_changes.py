@@ -394,6 +394,30 @@ def test_the_rollback_of_a_renamed_pool_keeps_its_added_backend_and_its_deployme
     assert names(reloaded(live, old)[0].apply(old), "p") == ["d", "c"]
 
 
+def test_a_pool_with_an_added_backend_needs_was_for_a_rename() -> None:
+    live = decided(OLD, added("p", backend("c", port=3)))
+    (refusal,) = refusals(live, OLD, pools_of("q a1 b2", "o a1"))
+    assert 'add `was: "p"` to pool q' in refusal
+    assert refusals(live, OLD, pools_of("o a1")) == []
+
+
+def test_a_drain_is_not_lost_when_another_drained_backend_takes_its_name() -> None:
+    old = pools_of("p a1 c2<b")
+    drain = Decision(kind="drain", pool="p", name="c", entry=old.pools[0].backends[1])
+    (refusal,) = refusals(decided(old, drain, after=drained_in(old)), old, pools_of("p c1 a2<b"))
+    assert refusal.startswith("pool p: backend a is drained")
+
+
+def test_a_server_that_has_got_the_name_of_a_replaced_one_still_serves_after_a_rename() -> None:
+    written = OLD.pools[0].backends
+    record = Deployed(pool="p", backends=(backend("d"),), file=(), written=written, former=written)
+    live, _ = reloaded(LiveChanges(deployed={"p": record}), pools_of("p a3 b2"))
+    renamed = pools_of("p c3<a b2")
+    live, _ = reloaded(live, renamed)
+    assert names(live.apply(renamed), "p") == ["c", "d"]
+    assert [entry.port for entry in live.deployed["p"].former] == [1, 2]
+
+
 def test_a_reload_names_a_removed_backend_as_its_file_did() -> None:
     renamed, _ = reloaded(drained_in(OLD), pools_of("p c1<a"))
     live, _ = reloaded(LiveChanges(decisions=(replace(renamed.decisions[0], is_shared=True),)), OLD)
