@@ -200,7 +200,10 @@ class ClusterLiveChanges:
         """Return whether nothing was left to do."""
         live = self._live.changes
         writes = list(upkeep.upkeep(live, self._reported, self._link.name, self._balancers(), wall()))
-        if not writes and not self._live.is_on_trial:
+        if self._live.is_on_trial:  # a rollback renames the decisions that were made meanwhile
+            made = {each.id: each for each in live.decisions if live.placed.get(each.id, each).place == each.place}
+            self._reported = {**made, **self._reported}
+        elif not writes:
             self._reported = live.placed
         with suppress(CoordinationError, RefusedChangeError):  # the parts that follow the keys report both
             for write in writes:

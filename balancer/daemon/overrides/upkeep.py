@@ -72,18 +72,22 @@ def upkeep(
                 yield replacing(decision, replace(decision, left=left))
         elif own_name in decision.left:
             yield replacing(decision, replace(decision, left=decision.left - {own_name}))
-        elif _has_renamed(decision, earlier.get(decision.id), present):
+        elif _is_news(decision, earlier.get(decision.id), present):
             # A balancer with the older file looks for the former name at this address.
             is_unnamed = decision.entry is not None and decision.name == address_text(*address_of(decision.entry))
             yield replacing(decision, replace(present, entry=decision.entry) if is_unnamed else present)
 
 
-def _has_renamed(stored: Decision, earlier: Decision | None, present: Decision) -> bool:
-    """A balancer reports each of its names once, so that two with different files do not keep renaming a decision."""
-    if earlier is not None and earlier.place in (present.place, stored.place):
-        return earlier.place != present.place
+def _is_news(stored: Decision, earlier: Decision | None, present: Decision) -> bool:
+    """A balancer reports each name and address once, so that two with different files do not keep rewriting them."""
+    if earlier is not None and _server(earlier) in (_server(present), _server(stored)):
+        return _server(earlier) != _server(present)
     former_pool, former_name = stored.was or stored.place
     return present.pool not in (stored.pool, former_pool) or present.name not in (stored.name, former_name)
+
+
+def _server(decision: Decision) -> object:
+    return decision.place, decision.entry and address_of(decision.entry)
 
 
 def replacing(old: Decision, new: Decision | None) -> Write:

@@ -139,7 +139,10 @@ class Oracle:
             pool = file.pool(identity)
             self._doubt_release(release, file, is_checked=is_checked)
             if pool is not None:
-                view.releases[identity] = release.after_edit(pool)
+                after = view.releases[identity] = release.after_edit(pool)
+                servers = [entry.server for entry in after.entries_in(pool)]
+                if len(servers) != len(set(servers)):  # the last deployed server stays also at its former address
+                    self.blurred.add(identity)
             elif is_checked:
                 del view.releases[identity]
         view.file = file

@@ -70,6 +70,7 @@ class Sequence:
             await self._rest()
         if self._pushed is not None:
             await self._end_push()
+            await self._rest()
         for name in NAMES:
             await self._bring_back(name)
         await self._rest()
@@ -250,18 +251,9 @@ class Sequence:
         if back and everywhere:
             addresses = machine.deployments.former_in_cluster(pool.name)
         owner = f"deploy {number}"
-        given = tuple(addresses) if everywhere or not back else ()
-        plan, begin = Order("plan", owner, given, back=back), Order("begin", owner, given, back=back)
-        try:
-            for each in names:
-                await self._machines[each].deployments.order(pool.name, plan, everywhere=everywhere)
-        except RefusedChangeError as error:
-            assert "in the whole cluster" in str(error)  # noqa: PT017
-            self._note("deployment refused")
+        begin = Order("begin", owner, tuple(addresses) if everywhere or not back else (), back=back)
+        if not await self._order_deployment(names, pool.name, begin, everywhere=everywhere):
             return
-        for order in (begin, Order("commit", owner), Order("finish", owner)):
-            for each in names:
-                await self._machines[each].deployments.order(pool.name, order, everywhere=everywhere)
         release = Release(number=number, pool=pool, backends=target, written=frozenset(), is_shared=everywhere)
         for each in views:
             self._finish(each, pool, release, back=back)
@@ -276,6 +268,23 @@ class Sequence:
             oracle.releases[pool.identity] = replace(release, in_use=True, former=())
             oracle.replaced[pool.identity] |= {entry.port for entry in pool.entries + release.former}
             oracle.end_added(pool.identity, views)
+
+    async def _order_deployment(self, names: list[str], pool: str, begin: Order, *, everywhere: bool) -> bool:
+        """Return False if a drain of the cluster prevents it."""
+        machines = [self._machines[name] for name in names]
+        try:
+            for order in (begin, Order("commit", begin.owner), Order("finish", begin.owner)):
+                for machine in machines:
+                    await machine.deployments.order(pool, order, everywhere=everywhere)
+        except RefusedChangeError as error:
+            if "in the whole cluster" not in str(error):
+                raise
+            self._note("deployment refused")
+            for machine in machines:
+                if pool in machine.live.changes.deployments:
+                    await machine.deployments.order(pool, Order("undo", begin.owner), everywhere=everywhere)
+            return False
+        return True
 
     def _places_in(self, view: View, pool: Pool) -> list[Place]:
         return [place for place in self._oracle.places(view).values() if place.pool.identity == pool.identity]

@@ -181,6 +181,38 @@ def test_a_drain_outlasts_edits_that_reach_one_balancer_after_the_other(tmp_path
     run(scenario)
 
 
+def test_a_new_balancer_knows_the_present_address_of_a_drained_backend(tmp_path: Path) -> None:
+    other = replace(FILE.pools[0].backends[0], port=2)
+    swapped = file_of(replace(FILE.pools[0], backends=(other, replace(other, name="z", port=1))))
+
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1") as (first,):
+            await first.drain()
+            await asyncio.sleep(30)
+            first.load(file_named("a", port=1))
+            await asyncio.sleep(30)
+        async with balancers(store, tmp_path, "n2", file=swapped) as (second,):
+            assert second.in_use("a") == 3
+
+    run(scenario)
+
+
+def test_a_drain_that_is_made_during_a_trial_gets_its_name_back_with_the_rollback(tmp_path: Path) -> None:
+    async def scenario(store: Store) -> None:
+        async with balancers(store, tmp_path, "n1") as (first,):
+            first.live.begin_trial()
+            first.load(file_named("z", "a"))
+            await first.operator.change("web", "z", weight=None, drained=True, everywhere=True, author=Author())
+            await asyncio.sleep(30)
+            first.load(file_named("a"))
+            first.live.end_trial()
+            await asyncio.sleep(30)
+            first.load(file_named("a", port=1))
+            assert first.in_use("a") == 0
+
+    run(scenario)
+
+
 def test_balancers_with_different_names_for_a_backend_do_not_keep_renaming_its_drain(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         async with balancers(store, tmp_path, "n1", "n2") as (first, second):
