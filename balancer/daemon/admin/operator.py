@@ -258,6 +258,8 @@ class Operator:
             self._refuse_during_upgrade()
             self._live.changes.refuse_during_deployment(decisions[0].pool)
             if decisions[0].kind == "backend":
+                if decisions[0].is_on and (entry := decisions[0].entry):  # an earlier command may have taken the name
+                    self._live.changes.check_new_backend(self._live.written(decisions[0].pool), entry)
                 await self._edit(decisions[0].pool, lambda live, _: live.with_decisions(decisions))
                 notes = []
             else:
@@ -330,7 +332,7 @@ class Operator:
         what = f"add {pool} {entry.name} at {spec.address}"
         saving_notes = await self._store([decision], author, what, is_shared=is_shared)
         notes = [] if settings.health_check is None else [f"it gets no work {_WITHOUT_WORK[State.CHECKING]}"]
-        if slow := slow_start_of(settings, [entry.name], [entry.name]):
+        if slow := slow_start_of(replace(settings, backends=(*settings.backends, entry)), [entry.name], [entry.name]):
             notes.append(f"it gets less than its share at first ({slow})")
         return Outcome(is_shared, notes + saving_notes)
 

@@ -9,7 +9,7 @@ Invariant: each write compares the revisions of its keys, so it loses no decisio
 import asyncio
 import secrets
 import shlex
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -76,6 +76,8 @@ class ClusterLiveChanges:
         self._taking = asyncio.Lock()
         self._stale_pools: set[str] = set()  # their added backends have changed
         self._unsigned: set[str] = set()  # the ids that were logged
+        self._reported: Mapping[str, Decision] = {}  # the cluster needs no news of these names
+        self._signed_with = ""  # the token for which the signatures were checked
         self.is_read = asyncio.Event()
 
     def _mirror(self, prefix: str) -> KeyMirror[str, list[Decision]]:
@@ -143,7 +145,7 @@ class ClusterLiveChanges:
             if each.is_shared and each.is_on and key_of(each).startswith(prefix):
                 with suppress(RefusedChangeError):  # an invalid value has no effect, and the mirror logs it
                     if await self._write(upkeep.copying(each), []):
-                        log.warning(events.CHANGE_COPIED, **_fields(each, self._live.changes))
+                        _log(each, self._live.changes, is_copied=True)
 
     async def _take_all(self) -> None:
         self._stirred.set()  # also if this task was restarted
@@ -192,16 +194,34 @@ class ClusterLiveChanges:
         await self.is_read.wait()
         while True:
             self._live.changed.clear()
-            live, pause = self._live.changes, _UPKEEP_EVERY
-            writes = list(upkeep.upkeep(live, self._link.name, self._balancers(), wall()))
-            if writes or any(each.left for each in live.decisions):
-                pause = _UPKEEP_AGAIN_AFTER
-            with suppress(CoordinationError, RefusedChangeError):  # the parts that follow the keys report both
-                for write in writes:
-                    if not self._live.is_on_trial and self._live.changes is live:
-                        await self._write(write, [])
+            pause = _UPKEEP_EVERY if await self._write_upkeep() else _UPKEEP_AGAIN_AFTER
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._live.changed.wait(), pause)
+
+    async def _write_upkeep(self) -> bool:
+        """Return whether nothing was left to do."""
+        live = self._live.changes
+        writes = list(upkeep.upkeep(live, self._reported, self._link.name, self._balancers(), wall()))
+        if self._live.is_on_trial:  # a rollback renames the decisions that were made meanwhile
+            made = {each.id: each for each in live.decisions if live.placed.get(each.id, each).place == each.place}
+            self._reported = {**made, **self._reported}
+        elif not writes:
+            self._reported = live.placed
+        with suppress(CoordinationError, RefusedChangeError):  # the parts that follow the keys report both
+            for write in writes:
+                if not self._live.is_on_trial and self._live.changes is live:
+                    await self._write(write, [])
+            await self._sign_again()
+        return not writes and not any(each.left for each in live.decisions)
+
+    async def _sign_again(self) -> None:
+        """A new balancer must accept the known backends. Once per token, because others may still have the old one."""
+        token = (await self._tokens()).full
+        if token and token != self._signed_with:
+            for each in self._live.changes.decisions:
+                if each.is_shared and each.is_on and (signed := _signed(each, token)) != each:
+                    await self._write(upkeep.replacing(each, signed), [])
+            self._signed_with = token
 
     # ---- writing
 
@@ -335,19 +355,19 @@ def _log_changes(known: dict[str, Decision], live: LiveChanges) -> None:
     subjects = {each.subject for each in shared.values()}
     for each in known.values():
         if each.is_on and each.id not in shared and each.subject not in subjects:
-            log.info(events.CHANGE_TAKEN, by="", **_fields(replace(each, is_on=False), live))
+            _log(replace(each, is_on=False, by=""), live)
     for each in shared.values():
         if each.id not in known:
-            log.info(events.CHANGE_TAKEN, by=each.by, **_fields(each, live))
+            _log(each, live)
 
 
-def _fields(decision: Decision, live: LiveChanges) -> dict[str, object]:
+def _log(decision: Decision, live: LiveChanges, *, is_copied: bool = False) -> None:
     pool, name = live.placed.get(decision.id, decision).place
-    weight = live.of_cluster.get(("weight", pool, name, None))
-    return {
-        "pool": pool,
-        "backend": name,
-        "weight": None if weight is None else weight.weight,
-        "drained": ("drain", pool, name, None) in live.of_cluster,
-        "decision": str(decision) if decision.is_on else f"{decision.kind} ended",
-    }
+    weighed = live.of_cluster.get(("weight", pool, name, None))
+    weight = None if weighed is None else weighed.weight
+    drained = ("drain", pool, name, None) in live.of_cluster
+    text, by = str(decision) if decision.is_on else f"{decision.kind} ended", decision.by
+    if is_copied:
+        log.warning(events.CHANGE_COPIED, pool=pool, backend=name, weight=weight, drained=drained, decision=text)
+    else:
+        log.info(events.CHANGE_TAKEN, pool=pool, backend=name, weight=weight, drained=drained, decision=text, by=by)

@@ -46,7 +46,7 @@ class Site:
 def untold_renames(before: Site, after: Site) -> dict[str, str]:
     """Return the reasons against the edit, by the id of a decision or the name of a deployed pool."""
     reasons = {name: _against_deployment(record, before, after) for name, record in before.live.deployed.items()}
-    kept = {each.id for each in after.live.decisions}
+    kept = after.live.removed.union(each.id for each in after.live.decisions)
     for decision in before.live.last.values():
         applied = decision.is_on and decision.id in before.live.placed
         if applied and decision.id in kept and not is_discovered(decision, before.pools.get(decision.pool)):
@@ -71,6 +71,7 @@ def untold_spellings(before: LiveChanges, after: Site, old: Resolved, new: Resol
 
 def _against_deployment(record: Deployed, before: Site, after: Site) -> str:
     is_followed = any(each.was == record.pool for each in after.pools.values())
+    is_followed |= record.was in after.live.deployed and after.live.deployed[record.was].was == record.pool
     pool = after.pools.get(record.pool)
     if not record.in_use or record.is_absent or is_followed or (pool is not None and not record.is_contested(pool)):
         return ""
@@ -96,10 +97,19 @@ def _against_decision(decision: Decision, before: Site, after: Site) -> str:
     if heir is not None and heir.entry is not None:
         if address_of(heir.entry) == address:
             twin = after.new_place(address, before) if decision.kind == "backend" else None
-            return _about_rename(decision, twin, after) if twin is not None and twin[0] == heir.pool else ""
+            is_twin = twin is not None and twin[0] == heir.pool and twin != heir.place
+            return _about_rename(decision, twin, after) if twin is not None and is_twin else ""
         owners = (decision.pool, after.pools[heir.pool].was)
         if any(pool in owners for pool, _ in before.places.get(address_of(heir.entry), ())):
             return _about_other_server(decision, after)
+    elif decision.kind == "backend" and decision.pool not in after.pools:
+        places = (after.new_place(each, before) for each in addresses_of(before.pools[decision.pool].backends))
+        if renamed := next((place[0] for place in places if place and place[0] not in before.pools), ""):
+            return (
+                f"{decision.title} is {decision}, and the servers of its pool are now in pool {renamed}. "
+                f"To keep that, add `was: {json.dumps(decision.pool)}` to pool {renamed}. "
+                f"Or end it with {way_back(decision, after.live)}"
+            )
     place = after.new_place(address, before)
     if place is not None and (heir is None or place[0] == heir.pool or place[0] not in before.pools):
         return _about_rename(decision, place, after)
@@ -130,7 +140,8 @@ def _about_rename(decision: Decision, place: Place, site: Site, *, can_follow: b
         f"{decision.title} is {_state(decision)}, and its address {address_text(*address_of(decision.entry))} "
         f"is now backend {name} of pool {pool}"
     )
-    if not can_follow or (decision.pool != pool and decision.pool in site.pools):
+    names = {each.name for each in site.pools[pool].backends} - {name}
+    if not can_follow or decision.name in names or (decision.pool != pool and decision.pool in site.pools):
         return f"{text}. First run {way_back(decision, site.live)}, and repeat your command after the edit"
     lines = []
     if decision.pool not in (pool, site.pools[pool].was):
