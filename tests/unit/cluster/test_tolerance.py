@@ -8,7 +8,7 @@ from balancer.cluster.store.responses import Member, PeerState
 from balancer.cluster.tolerance import BEHIND_MAX, Tolerance, tolerance_of
 
 
-def cluster(size: int, *, learners=(), cut=(), down=(), frozen=(), behind=(), old=()) -> Tolerance:
+def cluster(size: int, *, learners=(), cut=(), down=(), frozen=(), behind=(), old=(), automatic=False) -> Tolerance:
     numbers = range(1, size + 1)
 
     def state(number: int) -> PeerState:
@@ -18,7 +18,8 @@ def cluster(size: int, *, learners=(), cut=(), down=(), frozen=(), behind=(), ol
         applied = 1 if number in behind else 2 * BEHIND_MAX
         return PeerState(number, applied) if number in old else PeerState(number, applied, "", links, True)
 
-    return tolerance_of([Member(n, f"n{n}", isLearner=n in learners) for n in numbers], [*map(state, numbers)])
+    members = [Member(n, f"n{n}", isLearner=n in learners) for n in numbers]
+    return tolerance_of(members, [*map(state, numbers)], automatic=automatic)
 
 
 @pytest.mark.parametrize(
@@ -30,6 +31,8 @@ def cluster(size: int, *, learners=(), cut=(), down=(), frozen=(), behind=(), ol
         (5, {}, 2, False, []),
         (3, {"learners": [3]}, 0, True, ["n3 has no vote"]),
         (4, {"learners": [4]}, 1, False, ["n4 has no vote"]),
+        (20, {"learners": range(6, 21), "automatic": True}, 2, False, []),
+        (3, {"learners": [3], "automatic": True}, 0, True, ["n3 has no vote"]),
         (3, {"cut": [{2, 3}]}, 0, True, ["n2 and n3 are not connected"]),
         (3, {"cut": [{2, 3}], "old": [3]}, 0, True, ["n2 and n3 are not connected"]),
         (3, {"cut": [{2, 3}], "frozen": [3]}, 0, True, ["n2 and n3 are not connected"]),

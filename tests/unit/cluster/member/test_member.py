@@ -11,10 +11,13 @@ from structlog.testing import capture_logs
 
 from balancer.cluster.engine.refusals import RestoreError, SafetyBrokenError
 from balancer.cluster.member import member
+from balancer.cluster.member.bootstrap_rules import Begin, Origin
 from balancer.cluster.member.member import MemberSettings, RunningMember
 from balancer.cluster.member.replica import Replica
-from balancer.cluster.storage.disk import Disk
+from balancer.cluster.storage.disk import Disk, OsDisk
 from balancer.cluster.storage.errors import EXIT_SUSPECT, EXIT_TRANSIENT
+from balancer.cluster.storage.identity import read_identity
+from balancer.cluster.storage.wal_record import Identity
 from balancer.config.model import ClusterTls
 from balancer.errors import BalancerError
 
@@ -56,3 +59,18 @@ def test_a_member_logs_an_unusable_certificate_and_exits_with_a_temporary_error(
         code = asyncio.run(RunningMember(settings, peer, client).run(asyncio.Event()))
     assert code == EXIT_TRANSIENT
     assert said[-1]["error"].startswith(f"coordination.embedded.tls: {tls.ca} cannot be read: No such file")
+
+
+def test_a_member_that_has_crashed_while_joining_discards_the_unused_log(tmp_path: Path) -> None:
+    """It joins again with a new uuid, so that log has another identity."""
+    settings = MemberSettings(name="n1", members={}, data_dir=str(tmp_path))
+
+    async def make_log(node_id: int) -> Identity | None:
+        with socket.socket() as peer, socket.socket() as client:
+            origin = Origin("n1", bytes([node_id]) * 16, cluster_id=7, node_id=node_id, joined=True)
+            storage, _ = RunningMember(settings, peer, client)._make_log(Begin(origin))
+        storage.close()
+        return read_identity(OsDisk(str(tmp_path)))
+
+    for node_id in (1, 2):
+        assert asyncio.run(make_log(node_id)) == Identity(7, node_id, bytes([node_id]) * 16)

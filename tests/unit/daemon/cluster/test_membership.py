@@ -45,6 +45,9 @@ def test_a_state_reported_by_the_member_becomes_a_problem_only_if_it_lasts() -> 
         assert (await after(2 * RESTART, None))[0].startswith("cut_off: the member of this balancer does not serve")
         assert await after(2, report()) == []
         assert (await after(2, report(slow_sync=1.5)))[0].startswith("disk_slow")
+        assert await after(2, report(foreign=("10.0.0.1:7001",))) == [
+            "other_cluster: members of another cluster run at 10.0.0.1:7001, and this member refuses them"
+        ]
         forgotten = report(tolerance=Tolerance(failures=0, members=3, learners=("n3",)))
         assert await after(RESTART - 1, forgotten) == []
         assert await after(3, forgotten) == [
