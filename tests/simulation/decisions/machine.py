@@ -235,7 +235,7 @@ class _StoredDeployments(ClusterDeployments):
             self._keys.changed.clear()
             self._valid, self._invalid = self._keys.verified(Tokens(TOKEN))
         if self._valid or self._known:
-            await self._follow_all(TOKEN, lambda *_: False)
+            await self._follow_all(Tokens(TOKEN), lambda *_: False)
 
 
 class _Progress(Struct):
