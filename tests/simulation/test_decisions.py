@@ -43,6 +43,11 @@ async def test_decisions_hold_under_random_events() -> None:
     assert seen.keys() >= HAPPENINGS
 
 
+@pytest.mark.ci
+async def test_a_drain_that_a_rolled_back_deployment_restores_knows_its_former_name() -> None:
+    assert not await first_failure(range(574, 575))
+
+
 @pytest.mark.full(small="test_decisions_hold_under_random_events")
 @pytest.mark.parametrize("first", range(0, scaled(10_000), CHUNK))
 async def test_decisions_hold_under_many_more_random_events(first: int) -> None:

@@ -219,8 +219,9 @@ class Operator:
         try:
             for decision in decisions:
                 is_local = not decision.is_on and decision.subject not in self._live.changes.of_cluster
-                if not is_local and decision.address is None:
-                    await self.cluster.decide(_authored([decision], author), author)
+                pool = self._live.written_pools.get(decision.pool)
+                if not is_local and decision.address is None and pool is not None and decision.entry is not None:
+                    await self.cluster.decide(_authored([placed_at(decision, pool, decision.entry)], author), author)
         except (OutOfReachError, RefusedChangeError, UncertainChangeError) as error:
             return [f"a new balancer will miss what the deployment has done to drains and added backends: {error}"]
         return []

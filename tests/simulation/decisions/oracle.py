@@ -130,8 +130,12 @@ class Oracle:
             self._names[fact.server].add(place.entry.name)
             (self.anchors if fact.is_shared else view.anchors)[fact] = place
 
-    def use_file(self, view: View, file: File, *, is_checked: bool) -> None:
+    def use_file(self, view: View, file: File, *, is_checked: bool, is_start: bool = False) -> None:
         """`is_checked`: the balancer could have refused the file."""
+        for identity in self.releases:
+            old, new = view.file.pool(identity), file.pool(identity)
+            if old and new and identity not in view.releases and not _continues(old, new):
+                self.blurred.add(identity)  # for this balancer it is a new pool, which has missed the deployment
         for pool in file.pools:
             for each, identity in ((pool, pool.identity), *((entry, entry.server) for entry in pool.entries)):
                 self._names[identity] |= {each.name, each.was}
@@ -143,7 +147,7 @@ class Oracle:
                 servers = [entry.server for entry in after.entries_in(pool)]
                 if len(servers) != len(set(servers)):  # the last deployed server stays also at its former address
                     self.blurred.add(identity)
-            elif is_checked:
+            elif is_checked or (not is_start and view.file.pool(identity)):
                 del view.releases[identity]
         view.file = file
         if is_checked:
@@ -188,7 +192,8 @@ class Oracle:
             if release.number in view.taken:
                 continue
             self._doubt_release(release, view.file, is_checked=False)
-            if pool is None:
+            if pool is None:  # the balancer will never serve the replaced servers, so it cannot remove them
+                self.doubtful |= {entry.server for entry in release.pool.entries}
                 continue
             view.taken.add(release.number)
             if identity in ended:
@@ -326,7 +331,7 @@ class Oracle:
             others = [pool for pool in file.pools if pool.identity != identity or not _continues(release.pool, pool)]
             if release.in_use and any(entry.port in release.written for pool in others for entry in pool.entries):
                 return True
-        return any(pool.identity in self.blurred for pool in view.file.pools)
+        return not all(map(self.is_certain, view.file.places.values()))
 
     def _is_parted(self, view: View, fact: Fact, file: File) -> bool:
         anchor = view.anchors[fact]

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import AsyncGenerator
 from contextlib import ExitStack
+from traceback import format_exc
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -25,6 +26,5 @@ async def failures(seeds: range, seen: Counter[str]) -> AsyncGenerator[str]:
                 await sequence.play()
             except AssertionError as error:
                 yield "\n".join([f"seed {seed}", *sequence.log, f"FAILED: {error}"])
-            except Exception as error:
-                error.add_note("\n".join([f"seed {seed}", *sequence.log]))
-                raise
+            except Exception:  # noqa: BLE001 - the story has the traceback
+                yield "\n".join([f"seed {seed}", *sequence.log, f"FAILED: {format_exc()}"])

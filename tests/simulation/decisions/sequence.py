@@ -38,6 +38,7 @@ class Sequence:
         self.log: list[str] = []
         self._seen = seen
         self._rng = Random(seed)
+        self._turns = Random(seed)  # apart, so that the product's number of rounds does not change the steps
         self._editor = Editor(self._rng)
         self._is_shared = self._rng.random() < 0.5
         self._versions = [self._editor.first_file()]
@@ -93,7 +94,7 @@ class Sequence:
     async def _settle(self) -> None:
         connected = sorted(self._connected)
         for _ in range(_ROUNDS_MAX):
-            self._rng.shuffle(connected)
+            self._turns.shuffle(connected)
             if not any([await self._machines[name].work() for name in connected]):
                 return
         raise AssertionError("the balancers do not come to rest")
@@ -520,7 +521,7 @@ class Sequence:
         if view.before_trial is not None:
             view.releases, view.before_trial = view.before_trial, None
         view.holding.clear()
-        self._oracle.use_file(view, file, is_checked=False)
+        self._oracle.use_file(view, file, is_checked=False, is_start=True)
         self._oracle.review(view)
         if connects:
             await self._connect(name)
