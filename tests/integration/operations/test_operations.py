@@ -1,8 +1,10 @@
 """The instructions in docs/how-to/operations.md work as they are written."""
 
 import re
+import shlex
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -19,12 +21,10 @@ PROJECT = Path(balancer.__file__).parent.parent
 PAGE = (PROJECT / "docs/how-to/operations.md").read_text(encoding="utf-8")
 
 
-def block(heading: str, language: str = "") -> str:
-    """The first code block after a heading."""
+def block(heading: str, language: str = "", number: int = 0) -> str:
+    """A code block after a heading."""
     section = PAGE.split(f"# {heading}\n")[1].split("\n##")[0]
-    found = re.search(rf"^```{language}\n(.*?)^```", section, re.DOTALL | re.MULTILINE)
-    assert found is not None, heading
-    return found[1]
+    return re.findall(rf"^```{language}\n(.*?)^```", section, re.DOTALL | re.MULTILINE)[number]
 
 
 def test_keepalived_accepts_the_configuration_of_the_page(tmp_path: Path) -> None:
@@ -44,11 +44,14 @@ def test_logrotate_accepts_the_configuration_of_the_page(tmp_path: Path) -> None
 
 
 # The machine that the commands change: its accounts, /opt, /run and the units, none of which is the real one.
-MACHINE = """
+MACHINE = f"""
 mount -t tmpfs -o mode=755 tmpfs /run && mkdir /run/systemd &&
 mkdir "$HOME/upper" && mount -t tmpfs tmpfs "$HOME/upper" && mkdir "$HOME/upper/etc" "$HOME/upper/work" &&
 mount -t overlay overlay -o "lowerdir=/etc,upperdir=$HOME/upper/etc,workdir=$HOME/upper/work" /etc &&
-mount -t tmpfs tmpfs /opt && mkdir -p /etc/systemd/system && mount --bind "$UNITS" /etc/systemd/system
+mkdir "$HOME/upper/opt" "$HOME/upper/opt-work" &&
+mount -t overlay overlay -o "lowerdir=/opt,upperdir=$HOME/upper/opt,workdir=$HOME/upper/opt-work" /opt &&
+{{ [ -e /opt/python3.15 ] || ln -s {shlex.quote(sys.base_prefix)} /opt/python3.15; }} &&
+mkdir -p /etc/systemd/system && mount --bind "$UNITS" /etc/systemd/system
 """
 INTERPRETED = "export BALANCER_COMPILE=no\n"  # each compilation takes minutes, and the release files test it
 
@@ -74,7 +77,7 @@ def test_a_balancer_is_installed_upgraded_and_restarted_by_the_commands_of_the_p
     path = f"{programs}:/usr/sbin:/usr/bin:/sbin:/bin"  # Python of the system: an account has to reach it
 
     with RealSystemd(MACHINE) as systemd:
-        systemd.shell(INTERPRETED + block("From a clone", "sh"), clone, path)
+        systemd.shell(INTERPRETED + block("From a clone", "sh", 1), clone, path)
         assert get(("127.0.0.1", port), "/") == (200, b"hello")
         before = systemd.shell("/opt/balancer/bin/balancer --version", clone, path)
         with SteadyLoad(("127.0.0.1", port), clients=4) as load:

@@ -97,8 +97,7 @@ class _LocalLoader(Loader):
         if not question:
             return loader_main.read(self._path)
         wanted = loader_main._WANTED.decode(question)
-        assert isinstance(wanted, list), "a virtual daemon has no shared configuration"
-        return read_replaced(wanted)
+        return read_replaced(wanted) if isinstance(wanted, list) else loader_main.read(self._path, wanted)
 
 
 class _MemoryLog:
