@@ -329,7 +329,7 @@ def _operation(key: str, decisions: Sequence[Decision]) -> Operation:
 def signed_again(key: str, value: bytes, tokens: Tokens) -> bytes | None:
     """Return the value of an added backend with the signature of `tokens.full`, if one of the others has signed it."""
     try:
-        (decision,) = _decisions_at(key, value) or ()
+        (decision,) = _decisions_at(key, value) or []
     except UnreadableJsonError, ValueError:  # the mirror reports this
         return None
     signer = signer_of(decision.signature, tokens, *_signed_parts(decision))
