@@ -317,6 +317,15 @@ def test_a_deployment_lasts_while_the_file_lists_a_replaced_server(virtual, monk
     assert bool(logouts(virtual, users)) == is_warned == (4 not in expected)
 
 
+def test_a_deployment_follows_a_renamed_pool_and_the_return_of_the_older_file(virtual, monkeypatch):
+    start(virtual, app=pool())
+    assert Terminal(virtual, monkeypatch).deploy(ip(4), "--move-sessions") == 0
+    assert 'add `was: "app"` to pool shop' in refusal(virtual, shop=pool())
+    for pools in ({"shop": pool(was="app")}, {"shop": pool()}, {"app": pool()}):
+        assert (reload(virtual, **pools), serving(virtual)) == ("", {4})
+    assert 'add `was: "app"` to pool store' in refusal(virtual, store=pool())
+
+
 @pytest.mark.parametrize(("written", "deployed"), [(HOSTS, IPS), (IPS, HOSTS)])
 def test_a_deployed_server_outlasts_each_spelling_in_the_file(virtual, monkeypatch, written, deployed):
     start(virtual, app=pool(written))
