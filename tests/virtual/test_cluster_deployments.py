@@ -228,6 +228,14 @@ def test_one_balancer_that_returns_to_its_file_does_not_decide_for_the_others(fl
     assert at_new_machine(fleet) == [GREEN]
 
 
+def test_a_balancer_does_not_decide_for_members_that_have_not_announced_themselves(fleet: Fleet, monkeypatch) -> None:
+    with fleet.machine("n1") as first:
+        monkeypatch.setattr(first.virtual.components.coordination.membership, "balancers", lambda: {"n1", "n2"})
+        discard(first)
+        first.virtual.advance(3)
+    assert at_new_machine(fleet) == [GREEN]
+
+
 def test_traffic_does_not_move_to_stopped_servers(fleet: Fleet) -> None:
     with fleet.machine("new", stopped=[GREEN]) as new:
         assert (new.problems(), new.addresses()) == (["deployment_not_applied"], [BLUE])

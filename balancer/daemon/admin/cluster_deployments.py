@@ -334,11 +334,13 @@ class ClusterDeployments:
             return
         if nodes.name not in nodes.live:
             raise OutOfReachError("the running balancers are not known yet")
+        # Members count too: when a majority returns, their balancers may announce themselves after this one.
+        balancers = self._cluster.membership.balancers()
 
         def edit(present: StoredDeployment | None) -> StoredDeployment | None:
             if present is None or present.id != stored.id:
                 return None
-            return present.with_balancer(nodes.name, nodes.live, has_left=has_left)
+            return present.with_balancer(nodes.name, balancers, has_left=has_left)
 
         await self._keys.update(stored.record.pool, token, edit)
 

@@ -37,7 +37,7 @@ class StoredDeployment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     earlier: tuple[str, ...] = ()  # the oldest id comes first
     replaced: tuple[Address, ...] = ()  # by this deployment or earlier ones, at any balancer; the oldest come first
     left: frozenset[str] = frozenset()  # the balancers that have since gone over to other backends of their files
-    has_ended: bool = False  # all running balancers have left, so no further one takes it
+    has_ended: bool = False  # all running balancers and all members have left, so no further one takes it
 
     def is_older_than(self, other: StoredDeployment) -> bool:
         return self.id in other.earlier and other.id not in self.earlier
@@ -85,9 +85,9 @@ class StoredDeployment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
         deployed = addresses_of(self.record.following(pool).backends)
         return not set(deployed).issubset(addresses_of(regular(pool.backends)))
 
-    def with_balancer(self, name: str, running: Collection[str], *, has_left: bool) -> StoredDeployment:
+    def with_balancer(self, name: str, balancers: Collection[str], *, has_left: bool) -> StoredDeployment:
         left = self.left | {name} if has_left else self.left - {name}
-        return replace(self, left=left, has_ended=has_left and left.issuperset(running))
+        return replace(self, left=left, has_ended=has_left and left.issuperset(balancers))
 
 
 def by_pool(deployments: Iterable[StoredDeployment], file: Mapping[str, Pool]) -> dict[str, StoredDeployment]:

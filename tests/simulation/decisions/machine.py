@@ -296,7 +296,9 @@ class Machine:
             reopen_logs=unused,
         )
         nodes = SimpleNamespace(name=name, live=running)
-        parts: Any = SimpleNamespace(deployments=deployment_keys.DeploymentKeys(link), nodes=nodes, link=link)
+        membership = SimpleNamespace(balancers=lambda: members)
+        keys = deployment_keys.DeploymentKeys(link)
+        parts: Any = SimpleNamespace(deployments=keys, nodes=nodes, link=link, membership=membership)
         common = {"reloader": reloader, "health": unused, "state": state}
         self._stored = _StoredDeployments(parts, self.live, self.operator, names=unused, tokens=_tokens, **common)
         self.deployments = _Deployments(
