@@ -7,7 +7,7 @@ import click
 
 from balancer.admin.changes import ReloadResult
 from balancer.cli.decision_options import message_option
-from balancer.cli.running_daemon import REFUSED, RunningDaemon, with_daemon
+from balancer.cli.running_daemon import REFUSED, RunningDaemon, for_same_daemon, with_daemon
 from balancer.cli.terminal import printable
 
 # The time limit for a reload in seconds. Every worker builds the configuration, which can need minutes.
@@ -35,15 +35,15 @@ def command(daemon: RunningDaemon, dry_run: bool, discard_live: bool, message: s
     answer = daemon.ask(path, "POST", good=(200, 422), timeout=_TIMEOUT, message=message)
     result = daemon.decoded(answer, ReloadResult)
     for problem in result.problems:
-        click.echo(problem, err=True)
+        click.echo(for_same_daemon(problem), err=True)
     if not result.ok:
         click.echo(f"refused: nothing was changed, generation {result.generation} stays in use", err=True)
         sys.exit(REFUSED)
     unchanged = "nothing changes" if result.overrides else "nothing differs from the configuration in use"
     for change in result.changes or [unchanged]:
-        click.echo(change)
+        click.echo(for_same_daemon(change))
     for override in result.overrides:
-        click.echo(printable(str(override)))
+        click.echo(printable(for_same_daemon(str(override))))
     if dry_run:
         click.echo(f"dry run: nothing was changed, generation {result.generation} is in use")
     else:

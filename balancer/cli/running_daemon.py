@@ -3,6 +3,8 @@
 import functools
 import getpass
 import os
+import re
+import shlex
 import socket
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -13,6 +15,7 @@ from urllib.parse import quote, urlsplit
 
 import click
 import msgspec
+from click.core import ParameterSource
 
 from balancer.admin.authors import Author
 from balancer.cli.generated_token import Lookup, look_up
@@ -30,6 +33,11 @@ _WHEN_FOUND = (
     "first address of `admin.bind`"
 )
 _TIMEOUT = 10.0
+_DAEMON_OPTIONS = {"url": "--admin", "token_file": "--token-file"}
+# A whole command that changes a daemon, in backticks. Without its arguments, `balancer drain` is only a name.
+_ADVISED_CHANGE = re.compile(
+    r"`(balancer (?:reload\b|(?:deploy|drain|undrain|weight|block|maintenance|config push) )[^`]*)`"
+)
 
 
 class RefusedError(BalancerError):
@@ -210,13 +218,22 @@ def backend_path(pool: str, backend: str) -> str:
 def daemon_options() -> list[str]:
     """Return the options with which another command reaches the same daemon as the running command."""
     settings = click.get_current_context().params
-    given = {"--admin": settings.get("url"), "--token-file": settings.get("token_file")}
+    given = {option: settings.get(name) for name, option in _DAEMON_OPTIONS.items()}
     return [word for option, value in given.items() if value for word in (option, str(value))]
+
+
+def for_same_daemon(text: str) -> str:
+    """Add the options that the user has typed to the commands that `text` advises, so they change no other daemon."""
+    context = click.get_current_context(silent=True)
+    if context is None or ParameterSource.COMMANDLINE not in map(context.get_parameter_source, _DAEMON_OPTIONS):
+        return text
+    options = shlex.join(daemon_options())
+    return _ADVISED_CHANGE.sub(lambda found: found[0] if options in found[1] else f"`{found[1]} {options}`", text)
 
 
 def print_notes(notes: Iterable[str]) -> None:
     for note in notes:
-        click.echo(f"note: {note}", err=True)
+        click.echo(f"note: {for_same_daemon(note)}", err=True)
 
 
 token_option = click.option(
@@ -276,7 +293,7 @@ def daemon_at(
         raise _NotReachedError(f"{error}\nOr {instead}." if instead else str(error)) from None
     except RefusedError as error:
         kind = OutOfReachExit if error.code == "out_of_reach" else click.ClickException
-        raise kind(str(error)) from None
+        raise kind(for_same_daemon(str(error))) from None
 
 
 def _token_of(file: Path | None) -> str | None:

@@ -36,6 +36,8 @@ from balancer.cli.running_daemon import (
     REFUSED,
     RefusedError,
     RunningDaemon,
+    daemon_options,
+    for_same_daemon,
     print_notes,
     with_daemon,
     with_daemon_to_read,
@@ -133,7 +135,7 @@ def rollback(daemon: RunningDaemon, words: tuple[str, ...], message: str, dry_ru
     ended = _push(daemon, request, f"version {number}", message, base=base)
     if ended.summary.startswith("refused by"):
         file = f"{current.name}.yaml"
-        show = f"balancer config show {current.name} {number} > {file}"
+        show = shlex.join(["balancer", "config", "show", current.name, str(number), *daemon_options()]) + f" > {file}"
         print_notes([f"to edit that version, run `{show}`. Then push {file} with --base {current.number}"])
     _exit_unless_done(ended)
 
@@ -268,8 +270,9 @@ def _record_base(file: Path, name: str, version: Version) -> bool:
 
 def _way_out(conflict: Conflict, name: str, file: Path) -> str:
     compared = f"{name} {conflict.base}" if conflict.base else shlex.join([str(file), "--name", name])
+    command = " ".join(["balancer config diff", compared, *map(shlex.quote, daemon_options())])
     return printable(
-        f"`balancer config diff {compared}` shows the changes that this push could undo. "
+        f"`{command}` shows the changes that this push could undo. "
         f"Add those that should stay to the file, and push it with --base {conflict.current}."
     )
 
@@ -334,7 +337,9 @@ def _push(daemon: RunningDaemon, request: PushRequest, source: str, message: str
                 click.echo("interrupted; rolling back", err=True)
             push = _progress(daemon, push)
             for line in push.lines[printed:]:
-                click.echo(printable(place.sub(lambda _: source, line)))
+                is_for_one = " --local`" in line  # the command is for the balancer that the line names
+                advice = line if is_for_one else for_same_daemon(line)
+                click.echo(printable(place.sub(lambda _: source, advice)))
             printed = len(push.lines)
     click.echo(printable(push.summary), err=push.result != "done")
     return push

@@ -26,7 +26,13 @@ from balancer.admin.status import (
 from balancer.cli.build_summary import in_words
 from balancer.cli.other_balancers import show_balancers
 from balancer.cli.pool_lines import clients_text, pool_lines
-from balancer.cli.running_daemon import RefusedError, RunningDaemon, daemon_options, with_daemon_to_read
+from balancer.cli.running_daemon import (
+    RefusedError,
+    RunningDaemon,
+    daemon_options,
+    for_same_daemon,
+    with_daemon_to_read,
+)
 from balancer.cli.terminal import printable, styled
 lazy from balancer.cli.status_tables import show_certificates, show_pools
 
@@ -166,7 +172,7 @@ def _show_json(body: bytes, pools: Sequence[str], problems: Sequence[Problem]) -
 
 def _show_problems(problems: Sequence[Problem], *, every: bool, margin: str = "  ") -> None:
     for line in problem_lines(problems if every else problems[:_PROBLEMS_MAX]):
-        click.echo(f"{margin}{printable(line)}")
+        click.echo(f"{margin}{printable(for_same_daemon(line))}")
     if len(problems) > _PROBLEMS_MAX and not every:
         click.echo(f"{margin}and {len(problems) - _PROBLEMS_MAX:,} more; --all shows them")
 
@@ -176,7 +182,7 @@ def _show_overrides(overrides: Sequence[Override], *, every: bool) -> None:
     if shown:
         click.echo()
     for override in shown:
-        click.echo(printable(str(override)))
+        click.echo(printable(for_same_daemon(str(override))))
     if len(shown) < len(overrides):
         click.echo(f"and {len(overrides) - len(shown):,} more; --all shows them")
 

@@ -7,6 +7,7 @@ import sys
 
 import click
 
+from balancer.cli.running_daemon import for_same_daemon
 from balancer.cli.terminal import printable
 from balancer.clock import monotonic
 
@@ -20,6 +21,7 @@ class Output:
         self._printed_at = monotonic()
 
     def event(self, event: str, text: str, **facts: object) -> None:
+        text = for_same_daemon(text)
         line = json.dumps({"event": event, "text": text, **facts}) if self._as_json else printable(text)
         self._write(f"{line}\n")
         self._printed_at = monotonic()

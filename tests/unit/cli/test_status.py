@@ -320,6 +320,20 @@ def test_the_json_output_is_the_answer_of_the_daemon(admin: str, token_file: str
     assert [pool["name"] for pool in known["pools"]] == ["web", "troubled", "big", "none", "dead"]
 
 
+def test_an_advised_change_gets_the_typed_address_of_the_daemon(token_file: str) -> None:
+    class Advising(View):
+        async def problems(self) -> list[Problem]:
+            remedy = "Run `balancer undrain web a --local` or `balancer reload`; see `balancer drain`."
+            return [FILE_NEEDS_CARE.problem("wrong", remedy=remedy)]
+
+    with served(AdminApi(Advising(), Tokens("s3cret"), frozenset(), Supervisor())) as url:
+        typed = run("--admin", url, "--token-file", token_file).output
+        inherited = run(BALANCER_ADMIN=url, BALANCER_ADMIN_TOKEN_FILE=token_file).output
+    advice = "Run `balancer undrain web a --local{0}` or `balancer reload{0}`; see `balancer drain`."
+    assert advice.format(f" --admin {url} --token-file {token_file}") in typed
+    assert advice.format("") in inherited
+
+
 def test_the_status_shows_problems_first(admin: str, token_file: str) -> None:
     output = run("--admin", admin, "--token-file", token_file).output
     above, _, _ = output.partition("\nweb ")
