@@ -19,7 +19,7 @@ _TIMEOUT = 900.0
 @click.option(
     "--discard-live",
     is_flag=True,
-    help="Also end this balancer's deployments, weights, drains and added backends. Those of the cluster stay.",
+    help="Also end this balancer's local decisions, and all its deployments, even cluster-wide ones.",
 )
 @message_option
 @with_daemon

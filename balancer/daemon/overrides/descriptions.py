@@ -1,10 +1,11 @@
 """Tells operators how the record differs from the file. `file` has its pools by name."""
 
+import math
 from collections.abc import Iterable, Iterator, Mapping
 from urllib.parse import quote
 
 from balancer.admin.deployments import scope_words
-from balancer.admin.overrides import DISCARD_ALL, Override, command
+from balancer.admin.overrides import Override, command
 from balancer.admin.status import address_text, time_text
 from balancer.config import model
 from balancer.config.schema.scalars import shown
@@ -47,7 +48,8 @@ def overrides(live: LiveChanges, file: Mapping[str, model.Pool], now: float) -> 
         yield live.deployed[pool].override_of(file[pool])
     for decision in _listed(live, now):
         title = f"backend {decision.name}" if decision.pool else decision.title
-        yield Override(decision.pool, f"{title}: {_described(decision, live)}", way_back(decision, live))
+        remedy = way_back(decision, live) if decision.is_on else _repetition(live.of_cluster[decision.subject], now)
+        yield Override(decision.pool, f"{title}: {_described(decision, live)}", remedy)
 
 
 def _listed(live: LiveChanges, now: float) -> Iterator[Decision]:
@@ -75,20 +77,35 @@ def origin(decision: Decision) -> str:
 
 
 def way_back(decision: Decision, live: LiveChanges) -> str:
-    """Return the command that ends `decision`."""
-    if not decision.is_on:
-        return DISCARD_ALL
+    """Return the command that ends `decision`, which is in force."""
     scope = ["--cluster" if decision.is_shared else "--local"] if decision.is_shared or live.cluster else []
     match decision.kind:
         case "backend":
             query = f"?cluster={str(decision.is_shared).lower()}" if scope else ""
             return f"`DELETE /api/v1/pools/{decision.pool}/backends/{quote(decision.name, ':')}{query}`"
         case "drain":
-            name = decision.name if decision.address is None else address_text(*decision.address)
-            return command("undrain", decision.pool, name, *scope)
+            return command("undrain", decision.pool, _drained_name(decision), *scope)
         case "weight":
             return command("weight", decision.pool, decision.name, "file", *scope)
     return command(decision.kind, decision.name, "--end", *scope)
+
+
+def _repetition(shared: Decision, now: float) -> str:
+    """Return the command that ends a local exception from `shared`. `--discard-live` would also end deployments."""
+    match shared.kind:
+        case "backend":
+            return f"add it again with `POST /api/v1/pools/{shared.pool}/backends`"
+        case "drain":
+            sessions = ["--keep-sessions"] if shared.keep_sessions else []
+            return command("drain", shared.pool, _drained_name(shared), *sessions, "--cluster")
+        case "weight":
+            return command("weight", shared.pool, shared.name, str(shared.weight), "--cluster")
+    duration = "DURATION" if shared.until is None else f"{math.ceil(shared.until - now)}s"
+    return command(shared.kind, shared.name, "--for", duration, "--cluster")
+
+
+def _drained_name(drain: Decision) -> str:
+    return drain.name if drain.address is None else address_text(*drain.address)
 
 
 def silent_servers(live: LiveChanges) -> list[str]:

@@ -13,7 +13,7 @@ from balancer.daemon.overrides import live_changes, untold_renames
 from balancer.daemon.overrides.carrying import ABSENCE_MAX, carried_to, settled
 from balancer.daemon.overrides.decisions import Decision
 from balancer.daemon.overrides.deployed import Deployed
-from balancer.daemon.overrides.descriptions import words
+from balancer.daemon.overrides.descriptions import overrides, words
 from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.overrides.untold_renames import Site
@@ -299,6 +299,21 @@ def test_the_last_weight_counts(decisions: list[Decision], weight: int, by: str 
 def test_the_last_drain_or_undrain_counts(decisions: list[Decision], by: tuple[str, ...]) -> None:
     layers = Layers(in_order(*decisions))
     assert (layers.in_use("api", FILE.pools[0].backends[0]), layers.drained_by("api", "a")) == ((3, bool(by)), by)
+
+
+@pytest.mark.parametrize(
+    ("decision", "wanted"),
+    [
+        (replace(DRAIN, keep_sessions=True), "drain api a --keep-sessions"),
+        (WEIGHT, "weight api a 7"),
+        (Decision(kind="block", name="192.0.2.1", until=160.0), "block 192.0.2.1 --for 60s"),
+    ],
+)
+def test_the_way_back_from_a_local_exception_ends_nothing_else(decision: Decision, wanted: str) -> None:
+    shared = LiveChanges().with_shared([replace(decision, is_shared=True, id="shared")], 1)
+    live = decided(FILE, replace(decision, is_on=False, until=None), after=shared)
+    (override,) = overrides(live, pools_in(FILE), 100.0)
+    assert override.remedy == f"`balancer {wanted} --cluster`"
 
 
 # ---- renames
