@@ -145,6 +145,7 @@ class AppliedLiveChanges:
         refusals: dict[str, str] = {}
         if self._file is not None and not is_part and live:
             refusals = untold_renames.untold_renames(Site(live, self._file.pools), Site(kept, pools))
+            ended += descriptions.lost_maintenance(kept, self._file.config, file, wall())
         may_refuse = edit != self.without_trial
         if not may_refuse:  # the cluster has decided on this file, so such decisions wait, as at a start
             kept = replace(kept, removed=kept.removed.difference(refusals))
