@@ -1,15 +1,17 @@
 """`balancer block` and `balancer maintenance`: refuse a client, or close a route, for some time."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import click
 
 from balancer.admin.restrictions import PATH, Decided
 from balancer.cli.decision_options import message_option, scope_options
-from balancer.cli.other_balancers import note_unaffected
+from balancer.cli.other_balancers import note_unaffected, with_other_version
 from balancer.cli.running_daemon import RunningDaemon, print_notes, with_daemon
 from balancer.cli.terminal import printable
+from balancer.errors import BalancerError
 
 
 def _options(function: Callable[..., None]) -> Callable[..., None]:
@@ -62,5 +64,8 @@ def _decide(
     where = ", in the whole cluster" if decided.everywhere else ""
     click.echo(printable(f"the {kind} of {decided.name} {state}{where}"))
     print_notes(decided.notes)
-    if not decided.everywhere:
-        note_unaffected(daemon)
+    note_unaffected(daemon, everywhere=decided.everywhere)
+    if decided.everywhere and not end:
+        with suppress(BalancerError):  # the change was made, so the command must not fail
+            if names := printable(", ".join(with_other_version(daemon))):
+                print_notes([f"another version runs at balancer {names}. One without `balancer {kind}` ignores this"])

@@ -83,6 +83,13 @@ def missing_balancers(daemon: RunningDaemon) -> list[str]:
     return [each.name for each in _balancers(daemon).balancers if each.state == "missing"]
 
 
+def with_other_version(daemon: RunningDaemon) -> list[str]:
+    """Return the names of the running balancers whose version is not the daemon's."""
+    cluster = _balancers(daemon)
+    versions = {each.name: each.version for each in cluster.balancers if each.version}
+    return [name for name, version in versions.items() if version != versions.get(cluster.name, version)]
+
+
 def _balancers(daemon: RunningDaemon) -> Balancers:
     """A daemon without a cluster knows none."""
     return daemon.decoded(daemon.ask(PATH), Balancers)
