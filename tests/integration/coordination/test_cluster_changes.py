@@ -260,14 +260,11 @@ def test_a_local_command_is_refused_if_a_cluster_setting_would_override_it(three
     for arguments in (["undrain", "web", "a"], ["weight", "web", "a", "5"]):
         refused = command(second, *arguments)
         assert refused.returncode == 1
-        assert "in the whole cluster, set at `n1`" in refused.stderr
+        assert "in the whole cluster, set by `" in refused.stderr
         assert "--cluster" in refused.stderr
-    done(second, "drain", "web", "a")
-    assert "note: here it stays drained" in done(second, "undrain", "web", "a", "--cluster")
-    assert wait_until(lambda: not of_backend(first)["drained"], PATIENCE)
-    assert of_backend(second)["drained_by"] == ["balancer"]
-    done(second, "undrain", "web", "a")
-    assert not of_backend(second)["drained"]
+    done(second, "drain", "web", "a", "--local")
+    done(first, "undrain", "web", "a", "--cluster")  # the last decision wins, also over the local drain
+    assert everywhere(three, weight=3), three.said()
 
 
 def test_a_block_reaches_all_balancers_and_one_can_end_it_locally(three: Three) -> None:
