@@ -43,9 +43,9 @@ async def test_decisions_hold_under_random_events() -> None:
     assert seen.keys() >= HAPPENINGS
 
 
-@pytest.mark.ci
-async def test_a_drain_that_a_rolled_back_deployment_restores_knows_its_former_name() -> None:
-    assert not await first_failure(range(574, 575))
+@pytest.mark.parametrize("seed", [574, 4495], ids=["restored by --back", "rollback while cut off, then a new address"])
+async def test_a_drain_outlasts_the_rollback_of_a_rename(seed: int) -> None:
+    assert not await first_failure(range(seed, seed + 1))
 
 
 @pytest.mark.full(small="test_decisions_hold_under_random_events")

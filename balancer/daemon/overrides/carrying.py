@@ -129,6 +129,8 @@ class _Carrier:
     def _place(self, decision: Decision, names: Names) -> Decision:
         """Place a drain or weight. Returns it as the record keeps it."""
         found = names.find(decision)
+        if found is None and decision.is_shared and decision.id in self.live.placed:  # under its former name, perhaps
+            found = names.find(self.live.placed[decision.id])
         if found is None and is_discovered(decision, names.pool(decision.pool)):
             if not decision.is_shared:
                 return replace(decision, until=decision.until or self._now + ABSENCE_MAX)

@@ -343,6 +343,8 @@ class Oracle:
         pool = file.pool(before.pool.identity)
         if pool is not None and not (_continues(anchor.pool, pool) and _continues(before.pool, pool)):
             return True
+        if pool is not None and fact.kind == "backend" and before.pool.name not in (pool.name, pool.was):
+            return True  # it may have been added while the file had no `was`
         for place in file.places.values():
             if place.entry.server == fact.server:
                 is_reweighed = place.names != before.names and place.entry.weight != before.entry.weight
