@@ -10,7 +10,7 @@ import contextlib
 import os
 import re
 import subprocess
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import count, permutations
 from pathlib import Path
 from random import SystemRandom
@@ -21,6 +21,8 @@ from tests.support.real_parts.programs import find_program
 
 DESK = "desk"
 """The name for the place of the clients in the network."""
+HUB = "hub"
+"""The name for the place of the bridge."""
 
 type Link = tuple[str, str]
 """One direction of a link: the names of the sender and the receiver."""
@@ -108,6 +110,16 @@ class Namespaces:
     def command(self, name: str) -> Sequence[str]:
         return (self._ip, "netns", "exec", self._space(name))
 
+    @contextlib.contextmanager
+    def inside(self, name: str) -> Iterator[None]:
+        """Sockets that this thread creates in the block belong to the place of this member. Do not await in it."""
+        with open("/proc/thread-self/ns/net", "rb") as own, open(f"/run/netns/{self._space(name)}", "rb") as other:
+            os.setns(other, os.CLONE_NEWNET)
+            try:
+                yield
+            finally:
+                os.setns(own, os.CLONE_NEWNET)
+
     async def cut(self, links: Iterable[Link]) -> None:
         self._point(links, to_nobody=True)
 
@@ -122,8 +134,8 @@ class Namespaces:
 
     def _make(self, net: str) -> None:
         members = [name for name in self._numbers if name != DESK]
-        hub = self._space("hub")
-        for name in ("hub", *members):
+        hub = self._space(HUB)
+        for name in (HUB, *members):
             self._run([f"netns add {self._space(name)}"])
         self._run(["link add hub0 type bridge", "link set hub0 up"], hub)
         for name, number in self._numbers.items():
@@ -160,7 +172,7 @@ class Namespaces:
 
     def _remove(self) -> None:
         subprocess.run([self._ip, "link", "del", self._desk_device], capture_output=True, check=False)
-        for name in ("hub", *self._numbers):
+        for name in (HUB, *self._numbers):
             subprocess.run([self._ip, "netns", "del", self._space(name)], capture_output=True, check=False)
 
 

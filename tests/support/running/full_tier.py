@@ -16,6 +16,7 @@ ALONE = (
     "tests/integration/cache/test_cache_crowds.py",
     "tests/integration/coordination/test_cluster_upgrade.py::test_daemons_become_an_encrypted_cluster",
     "tests/integration/coordination/test_duties.py",
+    "tests/integration/coordination/test_one_file.py::test_machines_that_are_not_listed",
     "tests/integration/coordination/test_partitioned_leader.py",
     "tests/integration/coordination/test_patroni.py::test_no_more_writes_are_lost",
     "tests/integration/coordination/test_patroni.py::test_the_primary_stays_while_all_members_restart",
