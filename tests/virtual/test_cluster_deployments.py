@@ -483,10 +483,12 @@ def test_a_new_machine_has_what_a_deployment_did_to_added_backends_drains_and_we
         first.virtual.admin("/api/v1/pools/app/backends", "POST", {"address": SPARE, "cluster": True})
         first.virtual.admin(f"/api/v1/pools/app/backends/{RED}", "PATCH", {"state": "drain", "cluster": True})
         first.virtual.admin(f"/api/v1/pools/app/backends/{BLUE}", "PATCH", {"weight": 3, "cluster": True})
+        first.virtual.admin(f"/api/v1/pools/app/backends/{RED}", "PATCH", {"weight": 2, "cluster": False})
         assert first.deploy(GREEN, "--cluster") == 0
     assert at_new_machine(fleet, both) == [GREEN]
     with fleet.machine("n1", file(both)) as first:
         assert first.deploy("--back") == 0
+        assert {each["name"]: each["weight"] for each in first.pool()["backends"]}[RED] == 2
     with fleet.machine("newer", file(both)) as new:
         backends = {each["name"]: (each["weight"], each["drained_by"]) for each in new.pool()["backends"]}
         assert backends == {BLUE: (3, []), RED: (1, ["cluster"]), SPARE: (1, [])}

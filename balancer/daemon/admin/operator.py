@@ -218,9 +218,9 @@ class Operator:
         assert self.cluster is not None, "the cluster has stored the deployment"
         try:
             for decision in decisions:
-                is_local = not decision.is_on and decision.subject not in self._live.changes.of_cluster
+                is_shared = decision.is_shared if decision.is_on else decision.subject in self._live.changes.of_cluster
                 pool = self._live.written_pools.get(decision.pool)
-                if not is_local and decision.address is None and pool is not None and decision.entry is not None:
+                if is_shared and pool is not None and decision.entry is not None:
                     await self.cluster.decide(_authored([placed_at(decision, pool, decision.entry)], author), author)
         except (OutOfReachError, RefusedChangeError, UncertainChangeError) as error:
             return [f"a new balancer will miss what the deployment has done to drains and added backends: {error}"]

@@ -266,6 +266,9 @@ def test_a_rollback_keeps_the_live_changes_of_a_pool_that_was_renamed_during_the
     def write(name: str, pool: str, host: str) -> None:
         backends = [{"name": f"{pool}{port}", "address": f"{host}:{port}"} for port in (stopped, drained)]
         pools = {f"{pool}-deployed": {"backends": backends[:1]}, f"{pool}-drained": {"backends": backends[1:]}}
+        if pool == "new":
+            for new_name, settings in (*pools.items(), *((each["name"], each) for each in backends)):
+                settings["was"] = new_name.replace("new", "old")
         three.daemons[name].write({"pools": pools} | three.configuration(name))
 
     def run(name: str, *words: str) -> None:
