@@ -16,6 +16,7 @@ from balancer.config.schema.file import File
 from balancer.config.schema.headers import HeaderEdits, RouteHeaders
 from balancer.config.schema.listeners import BindForm
 from balancer.config.schema.match import Match
+from balancer.config.schema.tokens import Jwt, Oidc
 
 _HEAD = """# Configuration
 
@@ -56,8 +57,9 @@ _VALUES = """
 - **Paths.** A relative path starts from the directory of the main file, also in the files that `include` names. This
   also applies to Unix sockets.
 
-In the tables, *required* means that the key is required if its section exists. *unset* means that there is no default.
-*see its keys* means that a section without a value has the defaults of its keys.
+In the tables, the column *default* has a value, or says what happens without the key. *required* means that the key is
+required if its section exists. *see its keys* means that a section without a value has the defaults of its keys. In a
+description, a text such as "5s:" begins the reason for that default.
 """
 
 _SPELLINGS = """
@@ -107,6 +109,12 @@ _DESCRIBED_AT: dict[type[Base], str] = {
     HeaderEdits: "listeners.NAME.headers.request",
 }
 
+# These sections list only the keys in which they differ from another section, like those that inherit from it.
+_SIBLINGS: dict[type[Base], type[Base]] = {Oidc: Jwt}
+
+# The last sentence of a description, if it says what happens without the key.
+_WITHOUT_KEY = re.compile(r" (?:Unset|Empty): (?!only possible)((?:(?!\. ).)+)\.$")
+
 
 def _label(annotation: Any, metadata: list[Any]) -> str:
     """Return the type of a value in the form that docs/reference/configuration.md uses."""
@@ -149,6 +157,20 @@ def _default(field: FieldInfo) -> str:
     return f"`{field.default}`" if field.default != "" else '`""`'
 
 
+def _default_and_description(field: FieldInfo) -> tuple[str, str]:
+    """Return both cells. For a key without a default value, the first says what happens without the key."""
+    default, description = _default(field), field.description or ""
+    note = _WITHOUT_KEY.search(description)
+    if note is None or default not in ("*unset*", "*empty*"):
+        return default, description
+    return note[1], description[: note.start()]
+
+
+def _choices(label: str) -> str:
+    """Write "a or b or c" as "a, b or c"."""
+    return label.replace(" or ", ", ", max(label.count(" or ") - 1, 0)) if "," not in label else label
+
+
 def _cell(text: str) -> str:
     return text.replace("|", "\\|")
 
@@ -184,13 +206,26 @@ def _places(path: str, model: type[Base], described_at: dict[type[Base], str]) -
 
 
 def _list(places: list[tuple[str, type[Base]]], described_at: dict[type[Base], str]) -> Iterator[str]:
-    yield "| section | content | sections inside it |"
-    yield "|---|---|---|"
-    for top, group in groupby(places, key=lambda one: one[0].partition(".")[0]):
+    yield "| section | sections inside it |"
+    yield "|---|---|"
+    for _, group in groupby(places, key=lambda one: one[0].partition(".")[0]):
         (first, model), *others = group
-        content = (File.model_fields[top.removesuffix("[]")].description or "").partition(". ")[0].rstrip(".")
         links = [_link(f"`{place.removeprefix(f'{first}.')}`", described_at[inner]) for place, inner in others]
-        yield f"| {_link(f'`{first}`', described_at[model])} | {content} | {', '.join(links) or '-'} |"
+        yield f"| {_link(f'`{first}`', described_at[model])} | {', '.join(links) or '-'} |"
+
+
+def _shared_keys(model: type[Base], described_at: dict[type[Base], str]) -> tuple[list[str], str]:
+    """Return the keys of `model` that another section describes, and a sentence that links to it."""
+    if sibling := _SIBLINGS.get(model):
+        theirs = {name: field.description for name, field in sibling.model_fields.items()}
+        names = [name for name, field in model.model_fields.items() if theirs.get(name) == field.description]
+        keys = ", ".join(f"`{name}`" for name in names)
+        place = described_at[sibling]
+        return names, f"The keys {keys} are as in {_link(f'`{place}`', place)}. The others are:"
+    if parent := next((each for each in model.__mro__[1:] if each in described_at), None):
+        place = described_at[parent]
+        return list(parent.model_fields), f"This section has all keys of {_link(f'`{place}`', place)}, and these:"
+    return [], ""
 
 
 def _section(path: str, model: type[Base], described_at: dict[type[Base], str]) -> Iterator[str]:
@@ -198,33 +233,35 @@ def _section(path: str, model: type[Base], described_at: dict[type[Base], str]) 
     yield " ".join((model.__doc__ or "").split())
     if example := BY_PLACE.get(path.removesuffix("[]").removesuffix(".NAME")):
         yield f"\nFor example: `{example}`"
-    shared = next((parent for parent in model.__mro__[1:] if parent in described_at), None)
-    if shared is not None:
-        place = described_at[shared]
-        yield f"\nThis section has all keys of {_link(f'`{place}`', place)}, and these:"
-    yield "\n| key | type | default | description, and the reason for the default |"
+    shared, sentence = _shared_keys(model, described_at)
+    if shared:
+        yield f"\n{sentence}"
+    yield "\n| key | type | default | description |"
     yield "|---|---|---|---|"
     for name, field in model.model_fields.items():
-        if shared is not None and name in shared.model_fields:
+        if name in shared:
             continue
-        label = _cell(_label(field.annotation, field.metadata))
+        label = _cell(_choices(_label(field.annotation, field.metadata)))
         inside = _inside(f"{path}." if path else "", name, field)
         if inside is not None:
             place = described_at[inside[1]]
             label = _link(label, place) if place == inside[0] else f"{label}, as in {_link(f'`{place}`', place)}"
-        yield f"| `{name}` | {label} | {_default(field)} | {_cell(field.description or '')} |"
+        default, description = _default_and_description(field)
+        yield f"| `{name}` | {label} | {_cell(default)} | {_cell(description)} |"
 
 
 def _aliases(described_at: dict[type[Base], str]) -> Iterator[str]:
+    yield "\nThese keys have other names, which follow in brackets:\n"
     for model, keys in ALIASES.items():
-        place = f"`{described_at[model]}`" if model is not File else "the file"
-        for name, aliases in keys.items():
-            words = ", ".join(f"`{alias}`" for alias in aliases)
-            yield f"| {place} | {words} | `{name}` |"
+        place = f"`{described_at[model]}`" if model is not File else "The file"
+        names = {name: list(aliases) for name, aliases in keys.items()}
         for word, (outer, inner) in NESTED.get(model, {}).items():
-            yield f"| {place} | `{word}` | `{outer}.{inner}` |"
-        for word in WRAPPERS.get(model, ()):
-            yield f"| {place} | `{word}: {{...}}` | the keys inside it |"
+            names.setdefault(f"{outer}.{inner}", []).append(word)
+        entries = (f"`{name}` ({', '.join(f'`{word}`' for word in words)})" for name, words in names.items())
+        line = f"- {place}: {', '.join(entries)}."
+        if wrappers := WRAPPERS.get(model):
+            line += f" Its keys may also be inside {' or '.join(f'`{word}`' for word in wrappers)}."
+        yield line
 
 
 def reference() -> str:

@@ -17,7 +17,7 @@ from balancer.admin.udp_listeners import DROPS
 from balancer.cli.main import main
 from balancer.errors import BACKEND_UNHEALTHY, OUTCOMES, Outcome, Retryable, Source
 from balancer.telemetry.events import EVENTS
-from balancer.telemetry.metrics import ERROR_RESPONSE, FAMILIES, SHOWN_BOUNDS, Kind
+from balancer.telemetry.metrics import ERROR_RESPONSE, FAMILIES, SHOWN_BOUNDS, Family, Kind
 from tests.docs.code_links import repair_pages
 from tests.docs.config_reference import reference as configuration
 
@@ -26,27 +26,41 @@ MARK = "<!-- Written by `python -m tests.docs.reference`. Change the code, not t
 
 _SHARED_BY = 4  # an option that so many commands have is described once
 _SHORT_REMEDY = 50  # a remedy with fewer characters is repeated in each row
+_SHORT_PARAGRAPH = 150  # a paragraph of help with fewer characters is repeated for each command
+
+_USUAL_EXIT = re.compile(r"\s*Exit\s+status:\s+0\s+(done|shown),\s+1\s+refused,\s+2\s+no\s+daemon\s+reached\.")
+_VALUE_RANGE = re.compile(r"; [\d<=]*x[<>=\d]+(?=\])|\s+\[[\d<=]*x[<>=\d]+\]")  # as click prints it: [1<=x<=9]
+
+_COMMANDS = """# Commands
+
+With `--help`, each command prints its part of this page, and the ranges of its numbers. A command that asks the daemon
+exits with 0 if it is done, 1 if it was refused, and 2 if it reached no daemon, unless its section says otherwise.
+"""
 
 _METRICS = """# Metrics
 
 `GET /metrics` at the metrics port or the admin address returns these metrics. \
 [Monitoring](../how-to/monitoring.md) shows how to use them.
 
-- The values are sums over all workers. When a worker ends, the supervisor keeps its counts, so counters never decrease.
-  A worker that crashes or is killed loses what it has counted since its last report, which it sends every second.
-- The values of labels are names from the configuration or words from a fixed list, never text from traffic. So the
-  number of series depends only on the configuration. The value `-` means "none".
+- Metrics that end in `_total` are counters. The others are gauges, unless they are marked as histograms.
+- The values are sums over all workers, and counters never decrease. A worker that crashes loses the counts of its last
+  second.
+- Labels, in braces, have names from the configuration or fixed words, so traffic cannot add series without limit. The
+  value `-` means "none".
 - The label `code` is the class of a status (`1xx` to `5xx`), or `none` if there was no status.
 - The request counters of routes and backends begin at 0, so `rate` does not miss the first increase. Histograms and
-  other series can appear with their first event, which keeps the text short if there are many routes.
+  other series can appear with their first event.
 - The buckets of histograms end at {bounds} seconds.
 """
 
 _EVENTS = """# Events
 
 The balancer writes these events to standard error ([logs](../how-to/logs.md)). Each has the fields `time`, `level`,
-`event` and `process`. Events of workers also have `worker`, and internal errors have `exception`. The table shows the
-other fields. A field whose value is not known is left out.
+`event` and `process`. Events of workers also have `worker`, and internal errors have `exception`. The other fields
+follow the event's name in brackets. A field whose value is not known is left out.
+
+An event with the field `unlogged` is logged at most once a minute for each cause, unless its entry says otherwise.
+`unlogged` counts the cases in between.
 """
 
 _REASONS = """# Reasons
@@ -75,10 +89,11 @@ _ENDED_BY = {
 _DROPS = "## Dropped datagrams\n\nThese are the values of `reason` in `balancer_udp_dropped_total`.\n"
 _PROBLEMS = """# Problems
 
-`balancer status`, `balancer top` and the dashboard list problems in the order of this table: those that make most
+`balancer status`, `balancer top` and the dashboard list problems in the order of this page: those that make most
 requests fail come first. Numbers of requests and clients refer to the last minute. A drained backend has no problems.
-A problem names a more exact remedy if its cause is known. [Troubleshooting](../how-to/troubleshooting.md) shows how to
-go on.
+
+Each entry has the cause, and then the usual remedy. A problem names a more exact one if it can. After you change the
+configuration, run `balancer reload`. [Troubleshooting](../how-to/troubleshooting.md) shows how to go on.
 """
 
 
@@ -87,24 +102,31 @@ def _table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "".join(f"| {' | '.join(row)} |\n" for row in (headings, ["---"] * len(headings), *cells))
 
 
+def _definitions(entries: Iterable[tuple[str, str]]) -> str:
+    return "".join(f"- {term}: {' '.join(text.split())}\n" for term, text in entries)
+
+
 def _names(names: Iterable[str]) -> str:
-    return ", ".join(f"`{name}`" for name in names) or "-"
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def _metric(family: Family) -> str:
+    labels = (*family.labels, "code") if family.kind is Kind.CODES else family.labels
+    name = f"`{family.name}{{{', '.join(labels)}}}`" if labels else f"`{family.name}`"
+    return f"{name} (histogram)" if family.kind is Kind.HISTOGRAM else name
 
 
 def metrics() -> str:
-    rows = (
-        (f"`{each.name}`", "counter", _names((*each.labels, "code")), each.help)
-        if each.kind is Kind.CODES
-        else (f"`{each.name}`", each.kind.value, _names(each.labels), each.help)
-        for each in FAMILIES.values()
-    )
     head = _METRICS.format(bounds=", ".join(f"{bound:g}" for bound in SHOWN_BOUNDS))
-    return f"{head}\n{_table(('Metric', 'Type', 'Labels', 'Meaning'), rows)}"
+    return f"{head}\n## All metrics\n\n{_definitions((_metric(each), each.help) for each in FAMILIES.values())}"
 
 
 def events() -> str:
-    rows = ((f"`{name}`", _names(each.fields), each.help) for name, each in sorted(EVENTS.items()))
-    return f"{_EVENTS}\n{_table(('Event', 'Fields', 'Meaning'), rows)}"
+    entries = (
+        (f"**`{name}`** ({_names(each.fields)})" if each.fields else f"**`{name}`**", each.help)
+        for name, each in sorted(EVENTS.items())
+    )
+    return f"{_EVENTS}\n{_definitions(entries)}"
 
 
 def _remedy(outcome: Outcome, table: Sequence[Outcome]) -> str:
@@ -138,9 +160,15 @@ def reasons() -> str:
     return "\n".join(parts)
 
 
+def _problem_remedy(remedy: str) -> str:
+    """Return the remedy without the reload, which the page names once, and with links in place of paths."""
+    remedy = re.sub(r"(, then|\. Then) run `balancer reload`\.$", ".", remedy)
+    return re.sub(r"docs/([\w-]+/([\w-]+\.md))", r"[\2](../\1)", remedy)
+
+
 def problems() -> str:
-    rows = ((f"`{each.name}`", each.meaning, each.remedy) for each in KINDS.values())
-    return f"{_PROBLEMS}\n{_table(('Kind', 'Problem', 'Remedy'), rows)}"
+    entries = ((f"**`{each.name}`**", f"{each.meaning} {_problem_remedy(each.remedy)}") for each in KINDS.values())
+    return f"{_PROBLEMS}\n{_definitions(entries)}"
 
 
 def _contexts(group: click.Context) -> Iterator[click.Context]:
@@ -156,32 +184,48 @@ def _contexts(group: click.Context) -> Iterator[click.Context]:
 
 def _options(context: click.Context) -> list[tuple[str, str]]:
     records = (each.get_help_record(context) for each in context.command.params if isinstance(each, click.Option))
-    return [(f"`{record[0]}`", record[1]) for record in records if record is not None]
+    return [(f"`{record[0]}`", _VALUE_RANGE.sub("", record[1])) for record in records if record is not None]
 
 
 def _description(command: click.Command) -> Iterator[str]:
     """Yield the paragraphs of a command's help. In click, a paragraph that begins with \\b keeps its lines."""
     text = "\n\n".join(inspect.cleandoc(part) for part in (command.help, command.epilog) if part)
-    for paragraph in re.split(r"\n\s*\n", text.partition("\f")[0]):
+    text = _USUAL_EXIT.sub("", text.partition("\f")[0])
+    for paragraph in re.split(r"\n\s*\n", text):
         lines = paragraph.removeprefix("\b\n")
         yield f"{paragraph}\n" if lines == paragraph else f"```text\n{lines}\n```\n"
+
+
+def _new_paragraphs(context: click.Context, printed_at: dict[str, str]) -> Iterator[str]:
+    """Yield the help of a command. A link replaces the long paragraphs that `printed_at` has for another command."""
+    linked = set()
+    for paragraph in _description(context.command):
+        first = printed_at.setdefault(paragraph, context.command_path)
+        if first == context.command_path or len(paragraph) < _SHORT_PARAGRAPH:
+            yield paragraph
+        elif first not in linked:
+            linked.add(first)
+            yield f"It behaves and exits like [`{first}`](#{first.replace(' ', '-')}).\n"
 
 
 def commands() -> str:
     contexts = list(_contexts(click.Context(main, info_name="balancer", **main.context_settings)))
     uses = Counter(option for context in contexts for option in _options(context))
     shared = [option for option, count in uses.items() if count >= _SHARED_BY]
-    parts = ["# Commands\n", "Each command prints its part of this page with `--help`.\n", "## Shared options\n"]
-    parts.append(_table(("Option", "Meaning"), shared))
+    parts = [_COMMANDS, "## Shared options\n", _definitions(shared)]
+    printed_at: dict[str, str] = {}
     for context in contexts:
-        usage = " ".join([context.command_path, *context.command.collect_usage_pieces(context)])
         level = "##" if context.command_path.count(" ") == 1 else "###"
-        parts += [f"{level} {context.command_path}\n", f"```text\n{usage}\n```\n", *_description(context.command)]
+        parts.append(f"{level} {context.command_path}\n")
+        arguments = [piece for piece in context.command.collect_usage_pieces(context) if piece != "[OPTIONS]"]
+        if arguments and not isinstance(context.command, click.Group):
+            parts.append(f"`{context.command_path} {' '.join(arguments)}`\n")
+        parts += _new_paragraphs(context, printed_at)
         options = _options(context)
         if own := [option for option in options if option not in shared]:
-            parts.append(_table(("Option", "Meaning"), own))
-        if names := [option[0] for option in options if option in shared]:
-            parts.append(f"[Shared options](#shared-options): {', '.join(names)}\n")
+            parts.append(_definitions(own))
+        if names := [re.findall(r"--[\w-]+", option[0])[0] for option in options if option in shared]:
+            parts.append(f"[Shared options](#shared-options): {_names(names)}\n")
     return "\n".join(parts)
 
 
