@@ -29,8 +29,7 @@ def _event(name: str, help_text: str, *fields: str) -> str:
 
 DAEMON_STARTED = _event(
     "daemon.started",
-    "All workers are ready. `compiled_parts` shows for each optional compiled part whether it is in use, for example "
-    "`data_path`.",
+    "All workers are ready. `compiled_parts` shows which compiled parts are in use.",
     *("version", "compiled_parts", "workers", "generation"),
 )
 DAEMON_STOPPING = _event(
@@ -57,20 +56,17 @@ UDP_LOOP = _event(
 )
 HANDSHAKE_FAILED = _event(
     "listener.handshake_failed",
-    "A TLS handshake with a client failed. Each reason is logged at most once a minute; `unlogged` counts "
-    "the failures in between.",
+    "A TLS handshake with a client failed.",
     *("listener", "client", "reason", "detail", "unlogged"),
 )
 PROXY_HEADER_REFUSED = _event(
     "listener.proxy_header_refused",
-    "A connection was closed because it did not begin with a valid header of the PROXY protocol. Each reason is logged "
-    "at most once a minute; `unlogged` counts the connections in between.",
+    "A connection was closed because it did not begin with a valid header of the PROXY protocol.",
     *("listener", "client", "reason", "detail", "unlogged"),
 )
 FLOOD_STOPPED = _event(
     "listener.flood_stopped",
-    "A client sent a flood over HTTP/2 or HTTP/3, so its connection was closed or a stream was reset. Each reason is "
-    "logged at most once a minute for each client; `unlogged` counts the cases in between.",
+    "A client sent a flood over HTTP/2 or HTTP/3, so its connection was closed or a stream was reset.",
     *("listener", "client", "reason", "detail", "unlogged"),
 )
 CLIENT_FLOODS = _event(
@@ -82,7 +78,7 @@ CLIENT_FLOODS = _event(
 CONNECTIONS_FULL = _event(
     "listener.connections_full",
     "A limit of client connections is reached. Idle connections are closed to make room. If none is idle, new clients "
-    "are `refused`. Each limit is logged at most once a minute; `unlogged` counts the cases in between.",
+    "are `refused`.",
     *("listener", "limit", "refused", "unlogged"),
 )
 
@@ -126,7 +122,7 @@ DAEMON_RECOVERED = _event("daemon.recovered", "The daemon has started after a cr
 TASK_FAILED = _event(
     "task.failed",
     "An internal error interrupted a task, which starts again, or a report. Please report it, with the field "
-    "`exception`. Each error is logged at most once a minute; `unlogged` counts the cases in between.",
+    "`exception`.",
     *("task", "error", "unlogged"),
 )
 UPGRADE_BEGAN = _event("daemon.upgrade_began", "The installed version was started beside the running one.", "version")
@@ -361,14 +357,14 @@ BACKEND_HANGS = _event(
 )
 HANG_ENDED = _event(
     "backend.hang_ended",
-    "A backend that hung has answered, refused or closed a connection. A worker also logs this if the backend is "
-    "removed, or `outlier_detection` changes.",
+    "A backend that hung has answered, refused or closed a connection. Or it was removed, or `outlier_detection` "
+    "changed.",
     *("pool", "backend", "address"),
 )
 BACKEND_RESTS = _event(
     "backend.rests",
-    "The backend answered `status` with Retry-After, so it gets no requests for `duration_ms`. Only pools with "
-    "`respect_retry_after` log this.",
+    "The backend answered `status` with Retry-After, so it gets no requests for `duration_ms`. This needs "
+    "`respect_retry_after`.",
     *("pool", "backend", "address", "status", "duration_ms"),
 )
 BACKEND_SILENT = _event(
@@ -569,21 +565,19 @@ TRACES_LOST = _event(
 
 REQUEST_REFUSED = _event(
     "request.refused",
-    "A request of a client was refused for the reason in `detail`. Each client and reason is logged at "
-    "most once a minute; `unlogged` counts the requests in between.",
+    "A request of a client was refused for the reason in `detail`.",
     *("listener", "client", "method", "target", "reason", "detail", "unlogged"),
 )
 REQUEST_FAILED = _event(
     "request.failed",
     "An internal error ended a request, and its client got 500. The field `exception` shows the place. Please report "
-    "it. The same error is logged at most once a minute.",
+    "it.",
     *("request_id", "unlogged"),
 )
 RATE_LIMIT_EXCEEDED = _event(
     "request.over_rate_limit",
-    "A client exceeded a rate limit. `result` is refused, or observed if the limit only observes. Each limit and "
-    "client is logged at most once a minute; `unlogged` counts the requests in between. `proxied` is true if the "
-    "client looks like a proxy that is missing in `trusted_proxies`.",
+    "A client exceeded a rate limit. `result` is refused, or observed if the limit only observes. `proxied` is true "
+    "if the client looks like a proxy that is missing in `trusted_proxies`.",
     *("listener", "client", "rate_limit", "result", "unlogged", "proxied"),
 )
 REDIRECT_LOOP = _event(
@@ -594,16 +588,13 @@ REDIRECT_LOOP = _event(
 )
 FILE_NOT_SENT = _event(
     "file.not_sent",
-    "A file exists, but the balancer may not read or send it. Clients get 403, 404 or 500, or the answer of the pool "
-    "for requests without a file. If only its compressed copy is too old, they get the file itself. Or a backend asked "
-    "the balancer to send a file, and `internal_files` does not allow it. Or the folder of a route is missing. Each "
-    "path is logged at most once a minute.",
+    "A file exists, but the balancer may not read or send it. Or its compressed copy is too old, `internal_files` "
+    "does not allow it, or the folder of a route is missing.",
     *("path", "detail", "unlogged"),
 )
 ATTEMPT_FAILED = _event(
     "attempt.failed",
-    "An attempt at a backend failed. This event has the level debug. The access log has the final result "
-    "of each request.",
+    "An attempt at a backend failed. This event has the level debug.",
     "request_id",
     "pool",
     "backend",
@@ -612,8 +603,7 @@ ATTEMPT_FAILED = _event(
 )
 SCRIPT_REPORTED_ERRORS = _event(
     "script.reported_errors",
-    "A script of a FastCGI backend wrote to its error stream. The same errors of a backend are logged at most once a "
-    "minute; `unlogged` counts the requests in between.",
+    "A script of a FastCGI backend wrote to its error stream.",
     *("pool", "backend", "request_id", "message", "unlogged"),
 )
 FUNCTION_STARTED = _event("function.started", "A process has imported the function of a route.", "function", "pid")
@@ -630,8 +620,7 @@ FUNCTION_PRINTED = _event(
 )
 UPLOAD_NOT_STORED = _event(
     "upload.not_stored",
-    "The body of a request could not be stored on the disk, so its backend gets it directly from the client. This is "
-    "logged at most once a minute; `unlogged` counts the requests in between.",
+    "The body of a request could not be stored on the disk, so its backend gets it directly from the client.",
     *("folder", "error", "unlogged"),
 )
 UPLOAD_NOT_BUFFERED = _event(
@@ -642,8 +631,7 @@ UPLOAD_NOT_BUFFERED = _event(
 )
 RESPONSE_NOT_STORED = _event(
     "response.not_stored",
-    "A response for a slow client could not be stored on the disk, so its backend waits for the client. This is logged "
-    "at most once a minute; `unlogged` counts the responses in between.",
+    "A response for a slow client could not be stored on the disk, so its backend waits for the client.",
     *("folder", "error", "unlogged"),
 )
 

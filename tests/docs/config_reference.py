@@ -57,9 +57,8 @@ _VALUES = """
 - **Paths.** A relative path starts from the directory of the main file, also in the files that `include` names. This
   also applies to Unix sockets.
 
-In the tables, the column *default* has a value, or says what happens without the key. *required* means that the key is
-required if its section exists. *see its keys* means that a section without a value has the defaults of its keys. In a
-description, a text such as "5s:" begins the reason for that default.
+In the tables, the column *default* has a value and its reason, or says what happens without the key. *required* means
+that the key is required if its section exists. *see its keys* means that a section has the defaults of its keys.
 """
 
 _SPELLINGS = """
@@ -112,8 +111,7 @@ _DESCRIBED_AT: dict[type[Base], str] = {
 # These sections list only the keys in which they differ from another section, like those that inherit from it.
 _SIBLINGS: dict[type[Base], type[Base]] = {Oidc: Jwt}
 
-# The last sentence of a description, if it says what happens without the key.
-_WITHOUT_KEY = re.compile(r" (?:Unset|Empty): (?!only possible)((?:(?!\. ).)+)\.$")
+_LAST_SENTENCE = r"((?:(?!\. ).)+)\.$"
 
 
 def _label(annotation: Any, metadata: list[Any]) -> str:
@@ -158,16 +156,21 @@ def _default(field: FieldInfo) -> str:
 
 
 def _default_and_description(field: FieldInfo) -> tuple[str, str]:
-    """Return both cells. For a key without a default value, the first says what happens without the key."""
-    default, description = _default(field), field.description or ""
-    note = _WITHOUT_KEY.search(description)
-    if note is None or default not in ("*unset*", "*empty*"):
-        return default, description
-    return note[1], description[: note.start()]
+    """Return both cells. A last sentence about the default, such as "Unset: ..." or "5s: ...", moves to the first."""
+    default = _default(field)
+    description = re.sub(r"\(see docs/([\w-]+/[\w-]+\.md)\)", r"([details](../\1))", field.description or "")
+    if default in ("*unset*", "*empty*"):
+        if note := re.search(f" (?:Unset|Empty): (?!only possible){_LAST_SENTENCE}", description):
+            return note[1], description[: note.start()]
+    elif reason := re.search(rf"(?<=\.) (?:These|{re.escape(default.strip('`'))}): {_LAST_SENTENCE}", description):
+        return f"{default}: {reason[1]}", description[: reason.start()]
+    return default, description
 
 
-def _choices(label: str) -> str:
-    """Write "a or b or c" as "a, b or c"."""
+def _short_label(label: str) -> str:
+    """Return the short form of a type, such as "a, b or c" for "a or b or c"."""
+    if label == "true or false":
+        return "boolean"
     return label.replace(" or ", ", ", max(label.count(" or ") - 1, 0)) if "," not in label else label
 
 
@@ -241,11 +244,10 @@ def _section(path: str, model: type[Base], described_at: dict[type[Base], str]) 
     for name, field in model.model_fields.items():
         if name in shared:
             continue
-        label = _cell(_choices(_label(field.annotation, field.metadata)))
+        label = _cell(_short_label(_label(field.annotation, field.metadata)))
         inside = _inside(f"{path}." if path else "", name, field)
         if inside is not None:
-            place = described_at[inside[1]]
-            label = _link(label, place) if place == inside[0] else f"{label}, as in {_link(f'`{place}`', place)}"
+            label = _link(label, described_at[inside[1]])
         default, description = _default_and_description(field)
         yield f"| `{name}` | {label} | {_cell(default)} | {_cell(description)} |"
 

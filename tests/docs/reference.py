@@ -59,8 +59,8 @@ The balancer writes these events to standard error ([logs](../how-to/logs.md)). 
 `event` and `process`. Events of workers also have `worker`, and internal errors have `exception`. The other fields
 follow the event's name in brackets. A field whose value is not known is left out.
 
-An event with the field `unlogged` is logged at most once a minute for each cause, unless its entry says otherwise.
-`unlogged` counts the cases in between.
+An event with the field `unlogged` is logged at most once a minute for each cause, or for each client and cause, unless
+its entry says otherwise. `unlogged` counts the cases in between.
 """
 
 _REASONS = """# Reasons

@@ -126,8 +126,8 @@ POOL_DOWN = _kind(
 POOL_EMPTY = _kind(
     "pool_empty",
     "pool",
-    "The pool has no backends, or all its backends are drained or have the weight 0. This is reported only if a TCP "
-    "or UDP listener, or a route without `fallback`, uses the pool.",
+    "The pool has no backends, or all its backends are drained or have the weight 0. A TCP or UDP listener, or a "
+    "route without `fallback`, needs it.",
     "Put a backend into use (`balancer undrain`, `balancer weight`), or give the route a `fallback` pool.",
 )
 
@@ -135,9 +135,8 @@ POOL_EMPTY = _kind(
 CLIENT_FLOODS = _kind(
     "client_floods",
     "client",
-    "For 6 s, one client has sent at least 100 requests per second and 80 % of the requests of a listener. Each "
-    "worker counts separately. The worker must also have seen another client at this listener in the last minute, so "
-    "that a benchmark alone is not reported.",
+    "For 6 s, one client has sent at least 100 requests per second and 80 % of the requests of a listener. A client "
+    "that is alone, such as a benchmark, does not count.",
     "Limit the client with `rate_limits` of the listener, or block it with `deny`, unless many users share its "
     "address. If it is a proxy, add it to `trusted_proxies`. Then run `balancer reload`.",
 )
@@ -171,15 +170,15 @@ ROLE_CONFLICT = _kind(
 POOL_REJECTS = _kind(
     "pool_rejects",
     "pool",
-    "The backends answered at least 20 requests in the last minute, and 90 % of all, with 400, 421 or 426.",
+    "The backends answered at least 20 requests, and 90 % of all, with 400, 421 or 426.",
     "If the backends expect HTTPS at this port, give the pool `tls`. If they serve only certain names, check the Host "
     "that they get (`host` of the pool). Their log has the reason.",
 )
 POOL_ONLY_REFUSES = _kind(
     "pool_only_refuses",
     "pool",
-    "The backends answered at least 20 requests in the last minute, all with 403, all with 404 or all with 429. No "
-    "request to the pool has succeeded since the start. With 404, one of them must have asked for `/`.",
+    "The backends answered at least 20 requests, all with the same 403, 404 or 429, and none has succeeded since the "
+    "start.",
     "Check the Host that the backends get (`host` of the pool), the path (`rewrite` of the route), and whether they "
     "admit the address of the balancer. `balancer why` lists the requests.",
 )
@@ -193,8 +192,8 @@ REDIRECT_LOOP = _kind(
 LOGIN_BROKEN = _kind(
     "login_broken",
     "requests",
-    "The service of `forward_auth` answered at least 5 requests of a route in the last minute, and 90 % of all, with a "
-    "4xx other than 401, 403, 407 and 429.",
+    "The service of `forward_auth` answered at least 5 requests of a route, and 90 % of all, with a 4xx other than "
+    "401, 403, 407 and 429.",
     "Check `path` of `forward_auth`, and `tls` and `host` of its pool. The log of the login service has the reason.",
 )
 FUNCTION_DOWN = _kind(
@@ -240,15 +239,13 @@ EMAILS_IGNORED = _kind(
 LOGINS_FAIL = _kind(
     "logins_fail",
     "logins",
-    "A login of `oidc` failed for another cause in the last 2 minutes. What strangers can provoke counts from the "
-    "third time, and only if no login has succeeded for 10 minutes.",
+    "A login of `oidc` failed for another cause in the last 2 minutes.",
     "Check the settings of the client at the provider, and look into its log. `balancer why` lists the requests.",
 )
 ERROR_RESPONSES = _kind(
     "error_responses",
     "requests",
-    "At least half of the requests of the pool or route failed, because backends answered with 5xx. The pool or route "
-    "had at least 10 requests.",
+    "Backends answered at least half of 10 or more requests of the pool or route with 5xx.",
     "Look into the log of the application.",
 )
 REQUESTS_FAIL = _kind(
@@ -266,16 +263,14 @@ CONNECTIONS_FULL = _kind(
 STREAMS_FULL = _kind(
     "streams_full",
     "connections",
-    "In the last minute, a connection of a client was at its `max_streams` for a second in which none of its requests "
-    "ended. Its client holds further requests back, so they are in no log.",
+    "A client's connection was stuck at its `max_streams` for a second. The requests that it holds back are in no log.",
     "Raise `http2.max_streams` or `http3.max_streams` of the listener, then run `balancer reload`; new connections get "
     "the new limit. Or let the client open more connections.",
 )
 SESSIONS_FULL = _kind(
     "sessions_full",
     "udp",
-    "A UDP listener had no room for another session in the last minute. It dropped datagrams of new clients, or "
-    "evicted sessions without an answer. With `mode: datagram`, an eviction loses nothing and does not count.",
+    "A UDP listener had no room for another session, so it dropped new clients or evicted unanswered sessions.",
     "Raise `udp.max_sessions` of the listener or lower `udp.idle`, then run `balancer reload`. If this limit is not "
     "reached, raise the limit of open files. Block unwanted clients with `allow` or `deny`.",
 )
@@ -284,8 +279,7 @@ SESSIONS_FULL = _kind(
 BACKEND_FLAPPING = _kind(
     "backend_flapping",
     "pool",
-    "The backend went down 3 times in 5 minutes, not counting drains. The problem ends after 2 minutes without a "
-    "further outage.",
+    "The backend went down 3 times in 5 minutes.",
     "Look into the log of the backend for crashes and restarts, and drain it (`balancer drain`) until it is stable.",
 )
 BY_STATE = {
@@ -335,41 +329,35 @@ BACKEND_KEPT = _kind(
 BACKEND_FAILING = _kind(
     "backend_failing",
     "pool",
-    "The backend fails, but is not ejected. The problem is reported after 2 failed attempts in a row if the last "
-    "attempt got no answer, and after 5 if it got an error status.",
+    "The backend is not ejected, but 2 attempts in a row failed, or 5 if the last got an error status.",
     "Look into the log of the backend.",
 )
 BACKEND_HANGS = _kind(
     "backend_hangs",
     "pool",
-    "At least 5 requests of a worker have waited at the backend, and it has answered none for 5 s. This needs "
-    "`silent_after`, which is on by default. Long polling looks the same at first. So the silence must also last 1.5 "
-    "times as long as the slowest successful request of the pool in the last 10 minutes. In a pool that has never "
-    "answered, it takes 15 s unless clients leave. The problem ends when the backend answers, or after 10 minutes "
-    "without waiting requests.",
+    "At least 5 requests of a worker wait at the backend. It has answered none for 5 s, and for longer than the "
+    "pool's slowest recent response. This needs `silent_after`.",
     "If it hangs, look for what the application waits for, or restart it. Long polls look the same until one is "
     "answered. For them, set `outlier_detection.silent_after` of the pool to more than their time.",
 )
 BACKEND_SILENT = _kind(
     "backend_silent",
     "pool",
-    "A UDP backend has sent nothing during its last sessions, at least 3 in the last minute. The other backends answer "
-    "so many of theirs that chance does not explain it (0.2 %). The backend stays in use.",
+    "A UDP backend has answered none of its last 3 or more sessions, while the others answer. It stays in use.",
     "Check that the backend runs, and that no firewall drops its datagrams. Drain it until then (`balancer drain "
     "--end-tunnels`). A `health_check` of the type udp or dns takes such a backend out of use.",
 )
 BACKEND_RESTS = _kind(
     "backend_rests",
     "pool",
-    "The backend answered 429 or 503 with Retry-After, and its pool has `respect_retry_after`. The problem is listed "
-    "until 45 s after the end of the rest.",
+    "The backend answered 429 or 503 with Retry-After, and its pool has `respect_retry_after`.",
     RESTING.remedy,
 )
 BACKEND_REJECTS = _kind(
     "backend_rejects",
     "pool",
-    "The backend answered 90 % of its requests with 4xx, while another backend answered 90 % of its requests "
-    "successfully. Both had at least 20 requests. Pools with `sticky` or `consistent_hash` never have this problem.",
+    "The backend answered 90 % of its requests with 4xx, while another one served 90 %. Pools with `sticky` or "
+    "`consistent_hash` are exempt.",
     "Compare the version, the files and the settings of the backend with the others, and drain it (`balancer drain`) "
     "until it is correct. `balancer why` lists the rejected requests.",
 )
@@ -378,9 +366,8 @@ BACKEND_REJECTS = _kind(
 POOL_OVERLOADED = _kind(
     "pool_overloaded",
     "pool",
-    "The pool limits its requests, because its health checks timed out, or by `adaptive_concurrency`. For at "
-    "least 1 s, more requests have arrived than the pool can serve. The text has both rates, and the number of missing "
-    "backends. The problem is listed for 75 s after the last event `pool.overload_measured`.",
+    "More requests arrive than the pool can serve, so it limits them. The text has both rates, and the number of "
+    "missing backends.",
     "Set `max_connections` of each backend to the requests that it can work on at once, so that no backlog forms. "
     "Then add backends, or look for what slows the application down, such as its database. `priority` and "
     "`fair_by` choose which requests are served first.",
@@ -395,48 +382,42 @@ CLIENT_OVERLOADS = _kind(
 ATTEMPTS_WASTED = _kind(
     "attempts_wasted",
     "pool",
-    "For at least 5 s, more than half of the attempts were wasted: the client left, or a timeout ended them, before "
-    "the response began. The backends are overloaded, or wait for something slow. The problem ends with the waste. "
-    "If the pool has a limit already, the remedy says so.",
+    "For 5 s, most attempts ended before their response, because the client left or a timeout passed.",
     "Look for what the application waits for, such as a database. If the backends are overloaded instead, give them "
     "`max_connections`, or add `adaptive_concurrency: true` to the pool: then they serve what they can in time.",
 )
 POOL_FULL = _kind(
     "pool_full",
     "pool",
-    "The backends are at their `max_connections`. Requests were refused, or many had to wait: at least 10, and at "
-    "least a quarter of all requests.",
+    "The backends are at their `max_connections`. Requests were refused, or a quarter of them had to wait.",
     FULL.remedy,
 )
 POOL_SLOW = _kind(
     "pool_slow",
     "pool",
-    "The pool's protections are suspended. Or: for at least 10 s, most backends of the pool have needed 5 times"
-    " as long as before, and at least 150 ms more. More traffic on a slow route does not cause this problem while "
-    "most answers stay fast. If the longer response time lasts for some minutes, it counts as normal.",
+    "For 10 s, most backends have needed 5 times as long as before, and 150 ms more. After some minutes, this counts "
+    "as normal. Or the pool's protections are suspended.",
     "Look for what has changed at the application, its database and its load, or add backends. Long polls look the "
     "same if nearly all requests are such polls. Give their route its own `pool`.",
 )
 BACKEND_SLOW = _kind(
     "backend_slow",
     "pool",
-    "One backend is slow by the rule of `pool_slow`, compared with its own past or with its pool. The problem "
-    "is also reported if outlier detection has reduced the backend's share. If the pool does not avoid slow backends, "
-    "the remedy names the settings for that.",
+    "One backend is slow by the rule of `pool_slow`, compared with its past or its pool. Or outlier detection has "
+    "reduced its share.",
     "Check the load and the log of the backend, or drain it (`balancer drain`).",
 )
 CLIENTS_GIVE_UP = _kind(
     "clients_give_up",
     "requests",
-    "Clients cancelled many requests before the answer began: at least 10, and at least half of all requests. Event "
-    "streams and long polls do not count: pages that have waited for 5 s, while others were answered much sooner.",
+    "Clients cancelled at least 10 requests, and half of all, before the answer began. Event streams and long polls "
+    "do not count.",
     "Look for what the application waits for, such as a database, or restart it.",
 )
 POOL_LIMITED = _kind(
     "pool_limited",
     "pool",
-    "Like `pool_full`, but the pool has set the limit itself. Usually this is an effect of "
-    "`pool_overloaded`. It stands alone if the limit has not proven to help.",
+    "Like `pool_full`, but the pool has set the limit itself. Usually this is an effect of `pool_overloaded`.",
     LIMITED.remedy,
 )
 MANY_RETRIES = _kind(
@@ -451,8 +432,7 @@ SOME_REQUESTS_FAIL = _kind(
 DATAGRAMS_LOST = _kind(
     "datagrams_lost",
     "udp",
-    "A UDP listener or the kernel dropped datagrams in the last minute. Clients that `allow`, `deny` or a rate limit "
-    "refuses do not count, and a full table of sessions is `sessions_full`.",
+    "A UDP listener or the kernel dropped datagrams. Refused clients do not count.",
     _LOOK_UP,
 )
 RATE_LIMITED = _kind(
@@ -655,9 +635,8 @@ KUBERNETES_SERVICE = _kind(
 CLIENTS_REFUSED = _kind(
     "clients_refused",
     "requests",
-    "A listener refused many requests or TLS handshakes for one reason: 100 and 90 % of its traffic for logins, 100 "
-    "and 50 % for reasons that scanners cause too, otherwise 20 and 5 %. Invalid or oversized heads, and handshakes "
-    "that scanners fail too, must also come from 5 addresses.",
+    "A listener refused many requests or TLS handshakes for one reason: 20 and 5 % of its traffic, or more for logins "
+    "and for what scanners cause too.",
     _LOOK_UP,
 )
 FILE_NOT_SENT = _kind(

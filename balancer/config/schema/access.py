@@ -69,8 +69,8 @@ class BasicAuth(Base):
     )
     realm: HeaderValue = key(
         "Restricted",
-        description="Name of the protected part. Browsers send a password again for the same name. Restricted: "
-        "clients learn nothing about the application.",
+        description="Name of the protected part. Browsers send a password again for the same name. Restricted: it "
+        "reveals nothing.",
     )
 
     @classmethod

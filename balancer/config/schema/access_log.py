@@ -135,14 +135,13 @@ class AccessLog(Base):
 
     path: Annotated[str, of("stdout, off or a path", _path)] | None = key(
         None,
-        description="stdout, off or the path of a file. Several logs may have the same path. Unset: the path of the "
-        "next level, and at last stdout, which service managers collect. off costs nothing per request.",
+        description="Where the lines go. Several logs may have the same path. Unset: that of the next level, or else "
+        "stdout.",
     )
     format: Annotated[str, of("json, logfmt, common, combined, or a text with values", _format)] | None = key(
         None,
-        description="json, logfmt, common, combined, or a text with values such as {client} and {status} (see "
-        "docs/how-to/logs.md). Unset: the format of the next level, and at last json, which programs read without "
-        "a pattern.",
+        description="Format of the lines, which may be a text with values such as {client} and {status} (see "
+        "docs/how-to/logs.md). Unset: that of the next level, or else json.",
     )
     fields: Annotated[
         list[Annotated[tuple[tuple[str, str], ...], _Field("a name, or NAME: TEXT", str, _FIELD_SCHEMA)]], OneOrMany()

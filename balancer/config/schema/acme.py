@@ -52,8 +52,8 @@ class Acme(Base):
 
     hosts: Annotated[list[Host], OneOrMany()] = key(
         list,
-        description="The host names. Each one gets its own certificate, so a name whose DNS records are wrong does not "
-        "affect the others. Empty: all public names in `match.hosts` of the routes that this listener serves.",
+        description="The host names. Each gets its own certificate, so one with wrong DNS records does not affect the "
+        "others. Empty: all public names in `match.hosts` of the routes that this listener serves.",
     )
     agree_to_terms: Boolean = key(
         False,
@@ -65,8 +65,8 @@ class Acme(Base):
     )
     authority: Annotated[str, of("letsencrypt, letsencrypt-staging, zerossl, google or URL", _authority)] = key(
         "letsencrypt",
-        description="The CA: a name, or the URL of its ACME directory. Use letsencrypt-staging for tests: it has high "
-        "limits, but browsers do not trust its certificates. letsencrypt: it is free, and browsers trust it.",
+        description="The CA: a name, or the URL of its ACME directory. Use letsencrypt-staging for tests. "
+        "letsencrypt: it is free, and browsers trust it.",
     )
     authority_ca: FilePath | None = key(
         None,
@@ -78,25 +78,23 @@ class Acme(Base):
     )
     key_type: Annotated[str, choice("ecdsa", "rsa")] = key(
         "ecdsa",
-        description="Type of the keys: ECDSA with P-256, or RSA with 2048 bits. ecdsa: handshakes are faster, and all "
-        "clients of the last ten years support it.",
+        description="Type of the keys: ECDSA with P-256, or RSA with 2048 bits. ecdsa: handshakes are faster.",
     )
     challenge: Annotated[str, choice("auto", "http", "tls", "dns")] = key(
         "auto",
-        description="How the CA validates that the names are yours. http: it sends a request to port 80. tls: it "
-        "connects to port 443. dns: it looks up a DNS record, which `dns_provider` or `dns_program` creates; this "
-        "also works for wildcards. auto: http if a listener serves plain HTTP, and otherwise tls. If http fails, the "
-        "next order uses tls. With `coordination`, it uses http again, because other balancers can only answer http.",
+        description="How the CA validates the names: at port 80 (http), at port 443 (tls), or by a record that "
+        "`dns_provider` or `dns_program` creates (dns). auto: http if a listener serves plain HTTP, and otherwise "
+        "tls. If http fails, the next order uses tls, except with `coordination`, because other balancers can only "
+        "answer http.",
     )
     dns_provider: DnsProvider | None = key(
         None,
-        description="Provider at which the balancer creates a DNS record, for `challenge: dns`. Unset: the other "
-        "challenges need none.",
+        description="Provider at which the balancer creates a DNS record, for `challenge: dns`. Unset: none.",
     )
     dns_program: FilePath | None = key(
         None,
         description="Program that creates a DNS record, in place of `dns_provider`. It is called as `PROGRAM present "
-        "NAME VALUE`, and later with `cleanup` in place of `present`. Unset: the other challenges need none.",
+        "NAME VALUE`, and later with `cleanup` in place of `present`. Unset: none.",
     )
     storage: FilePath = key(
         STORAGE,

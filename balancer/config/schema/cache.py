@@ -47,8 +47,8 @@ class Cache(Base):
     time: Annotated[float | None, _TIME] = key(
         "off",
         description="Time for which a response is fresh if it has no time in Cache-Control or Expires. It applies to "
-        "the statuses 200, 203, 204, 301 and 308, and only to requests without cookies or credentials. off: such "
-        "responses are not stored, because only the application knows which pages are the same for all clients.",
+        "the statuses 200, 203, 204, 301 and 308, and only to requests without cookies or credentials. off: only the "
+        "application knows which pages are the same for all clients.",
     )
     times: dict[Annotated[int, of("status", _status)], Annotated[float | None, _TIME]] = key(
         dict,
@@ -72,14 +72,12 @@ class Cache(Base):
     stale_while_revalidate: Annotated[float | None, _TIME] = key(
         "off",
         description="Time after its expiry for which clients get a response at once, while the balancer fetches a new "
-        "one. The directive stale-while-revalidate of a response replaces it. off: while the backends work, clients "
-        "get no response that is older than the application allows.",
+        "one. The directive stale-while-revalidate of a response replaces it. off: the application decides.",
     )
     stale_if_error: Annotated[float | None, _TIME] = key(
         "1h",
         description="Time after its expiry for which clients get a response if the backends fail. The directive "
-        "stale-if-error of a response replaces it. 1h: an old page is better than an error, and most outages are "
-        "shorter.",
+        "stale-if-error of a response replaces it. 1h: an old page is better than an error.",
     )
     wait: Annotated[float, duration("1ms", "10m")] = key(
         "5s",
@@ -113,7 +111,7 @@ class CacheStore(Base):
     size: Annotated[int, fields.size("1MiB", "1TiB")] = key(
         "256MiB",
         description="Memory for all stored responses. It is taken only when responses need it. 256MiB: enough for "
-        "thousands of pages, and small machines can spare it.",
+        "thousands of pages.",
     )
     max_response: Annotated[int, fields.size("1KiB", "1TiB")] | None = key(
         None,

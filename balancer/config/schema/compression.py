@@ -50,13 +50,13 @@ class Compression(Base):
 
     algorithms: Annotated[list[Algorithm], OneOrMany()] = key(
         list(ALGORITHMS),
-        description="The algorithms that clients may get. If a client accepts several of them equally, the first one "
-        "is used. These: zstd takes the least CPU time, and every client knows gzip.",
+        description="The algorithms that clients may get. The first one wins a tie. These: zstd takes the least CPU "
+        "time, and every client knows gzip.",
     )
     types: Annotated[list[MediaType], OneOrMany()] = key(
         list(DEFAULT_TYPES),
-        description="Media types that are compressed; `*` matches any text. Types that are compressed already, such "
-        "as image/png, are never compressed again. These: they become much smaller.",
+        description="Media types that are compressed; `*` matches any text. Compressed types, such as image/png, "
+        "never are. These: they become much smaller.",
     )
     min_size: Annotated[int, size("1B", "1GiB")] = key(
         "1KiB",

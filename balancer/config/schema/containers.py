@@ -73,8 +73,7 @@ class Containers(Base):
     defaults: Annotated[str, choice("balancer", "traefik")] = key(
         "balancer",
         description="Whose defaults the pools of containers have. With traefik, responses and tunnels have no time "
-        "limits, and only requests that were not sent are repeated. balancer: as in the pools of this file, so that a "
-        "container that hangs is noticed.",
+        "limits, and only requests that were not sent are repeated. balancer: a hung container is noticed.",
     )
     file_labels: dict[Annotated[str, of("label", _middleware_label)], Text] = key(
         dict,
@@ -84,13 +83,12 @@ class Containers(Base):
     network: Text | None = key(
         None,
         description="Network through which containers are reached, if they have several. The label "
-        "traefik.docker.network replaces this setting. Unset: the first one by name, because most containers have only "
-        "one.",
+        "traefik.docker.network replaces this setting. Unset: the first one by name.",
     )
     published_ports: Boolean = key(
         False,
         description="Reach containers by their published ports on the machine, for a balancer that is not in their "
-        "network. false: a balancer on the machine or in the same network needs no published ports.",
+        "network. false: most balancers reach that network.",
     )
     host: Annotated[str, of("host or IP address", addresses.server_name)] | None = key(
         None,

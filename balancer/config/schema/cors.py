@@ -59,12 +59,11 @@ class Cors(Base):
         example="https://app.example",
     )
     methods: Annotated[list[Annotated[str, of("method or *", _method)]], OneOrMany()] = key(
-        list, description="Methods that pages may use. Empty: all, because the routes decide which ones exist."
+        list, description="Methods that pages may use. Empty: all."
     )
     headers: Annotated[list[HeaderName], OneOrMany()] = key(
         list,
-        description="Request headers that pages may set. Empty: all, because the origins already limit who can send "
-        "them. Content-Type also allows the headers of gRPC-Web.",
+        description="Request headers that pages may set. Content-Type also allows the headers of gRPC-Web. Empty: all.",
     )
     expose: Annotated[list[HeaderName], OneOrMany()] = key(
         list,
@@ -74,12 +73,12 @@ class Cors(Base):
     credentials: Boolean = key(
         False,
         description="Whether pages may send cookies and other credentials, and read the responses. false: a foreign "
-        "page could otherwise act as the user who is logged in.",
+        "page could act as the user.",
     )
     max_age: Annotated[float | None, duration_or_off("1s", "24h")] = key(
         "10m",
-        description="Time for which browsers remember the answer to a preflight request. off: they ask each time. 10m: "
-        "a changed setting soon applies, and most requests need no question before them.",
+        description="Time for which browsers remember the answer to a preflight request. off: they ask each time. "
+        "10m: a changed setting soon applies.",
     )
 
     @model_validator(mode="before")

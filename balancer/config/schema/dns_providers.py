@@ -40,10 +40,10 @@ class Setting(Base):
 
     short: ClassVar[str] = "value"
 
-    value: Text | None = key(None, description="The value, if it is no secret. Unset: `env` or `file` has it.")
+    value: Text | None = key(None, description="The value, if it is no secret. Unset: none.")
     env: Annotated[str, of("name of a variable", _variable)] | None = key(
         None,
-        description="Variable in the environment of the daemon that has the value. Unset: `value` or `file` has it.",
+        description="Variable in the environment of the daemon that has the value. Unset: none.",
         example="DNS_TOKEN",
     )
     file: FilePath | None = key(
@@ -61,7 +61,7 @@ class DnsProvider(Base):
     settings: dict[Text, Setting] = key(
         dict,
         description="Credentials and other settings; the manual on HTTPS lists those of each provider. Secrets need "
-        "`file` or `env`. Empty: none, so `balancer check` names those that are missing.",
+        "`file` or `env`. Empty: none.",
     )
     resolvers: Servers = key(
         list,
@@ -76,5 +76,5 @@ class DnsProvider(Base):
     delay: Annotated[float, duration("0s", "5m")] = key(
         "10s",
         description="Time to wait after the name servers have the record. 10s: large providers have many servers at "
-        "one address, and the CA may reach a later one.",
+        "one address.",
     )

@@ -37,8 +37,7 @@ class FastCgi(Base):
     )
     index: Text = key(
         "index.php",
-        description="Script for paths that name no script. index.php: the usual entry of PHP applications, which "
-        "reads the path from REQUEST_URI.",
+        description="Script for paths that name no script. index.php: the usual entry of PHP applications.",
     )
     params: dict[Annotated[str, of("parameter", _param)], Text] = key(
         dict,

@@ -75,8 +75,8 @@ class Log(Base):
     )
     access: AccessLog = key(
         "stdout",
-        description="The access log, which has one line per request: stdout, off, a file, or a mapping with `path`, "
-        "`format`, `fields` and `skip`. stdout: service managers collect it. off costs nothing per request.",
+        description="The access log, which has one line per request. stdout: service managers collect it. off costs "
+        "nothing per request.",
     )
 
 
@@ -123,24 +123,20 @@ class Dns(Base):
 
     refresh: Annotated[float | None, duration_or_off("1s", "24h")] = key(
         "10s",
-        description="Time between two DNS lookups of a name. off: a name keeps its addresses until a reload. A name "
-        "without an address is looked up every second in any case. There are at most 50 lookups per "
-        "second, so with many names (more than 500 at 10s) the time is longer. 10s: containers and "
-        "cloud servers move within seconds, and six queries per minute are little work for a DNS "
-        "server.",
+        description="Time between two DNS lookups of a name. With off, a name keeps its addresses until a reload. A "
+        "name without an address is looked up every second. There are at most 50 lookups per second. 10s: containers "
+        "and cloud servers move within seconds.",
     )
     grace: Annotated[float, duration("0s", "24h")] = key(
         "30s",
-        description="Time for which a name keeps its addresses after DNS servers report that it has none. 30s: a "
-        "DNS server may report this for some seconds while it restarts. If no DNS server answers, a "
-        "name keeps its addresses without limit.",
+        description="Time for which a name keeps its addresses after DNS servers report that it has none. If no "
+        "server answers, it keeps them without limit. 30s: a restarting DNS server may report this briefly.",
     )
     servers: list[Annotated[str, of("name server", _name_server)]] = key(
         list,
-        description="IP addresses of DNS servers, with a port if it is not 53, such as 127.0.0.1:8600. They are "
-        "used for SRV records (see the address of a backend) and for the hosts in them. Empty: the "
-        "servers in /etc/resolv.conf. For all other names the system's resolver is used, which also "
-        "reads /etc/hosts.",
+        description="IP addresses of DNS servers, with a port if it is not 53, such as 127.0.0.1:8600. They are used "
+        "for SRV records and the hosts in them; other names use the system's resolver. Empty: the servers in "
+        "/etc/resolv.conf.",
     )
 
 
@@ -149,9 +145,8 @@ class File(Base):
 
     workers: Annotated[int | str, Kind("1 to 256, or auto", _workers, _WORKERS_SCHEMA)] = key(
         1,
-        description="Number of processes that handle traffic. auto means one per CPU core that the daemon may use; "
-        "it respects CPU affinity and the quotas of control groups. 1: enough for thousands of requests "
-        "per second, with the least memory.",
+        description="Number of processes that handle traffic. auto means one per CPU core, within CPU affinity and "
+        "cgroup quotas. 1: this needs the least memory.",
     )
     user: Annotated[str, of("account", addresses.account)] | None = key(
         None,
@@ -170,13 +165,13 @@ class File(Base):
     )
     via: Annotated[str | None, of("pseudonym, auto or off", _via)] = key(
         "off",
-        description="Name for the Via header of requests to backends; auto derives it from this machine. off: nginx "
-        "and others do not compress responses to requests with a Via header. Loops are detected without it.",
+        description="Name for the Via header to backends; auto derives it from this machine. Loops are detected "
+        "without it. off: nginx does not compress responses to requests with Via.",
     )
     max_connections: Annotated[int | None, integer_or_off(1, 10_000_000)] = key(
         "off",
-        description="Client connections in all workers together. Further ones replace idle ones, or get 503. off: only "
-        "the limit by the number of file descriptors applies, which always exists.",
+        description="Client connections in all workers together. Further ones replace idle ones, or get 503. off: "
+        "only the file descriptors limit them.",
     )
     log: Log = key(Log, description="Event log and access log.")
     tracing: Annotated[Tracing | None, OrOff()] = key(
@@ -192,21 +187,20 @@ class File(Base):
     admin: Admin = key(Admin, description="The admin API.")
     metrics: Annotated[Metrics | None, OrOff()] = key(
         "off",
-        description="A port for Prometheus and for probes from other machines. off: only the admin API serves the "
-        "metrics, because they reveal the structure of the site.",
+        description="A port for Prometheus and for probes from other machines. off: metrics reveal the structure of "
+        "the site.",
     )
     dns: Dns = key(Dns, description="DNS lookups of backends.")
     watch: Boolean = key(
         False,
-        description="Reload automatically when the file has changed and then stayed the same for half a second. "
-        "This also works for replaced files and changed links. false: a half-finished edit could be "
-        "loaded. Use SIGHUP to reload.",
+        description="Reload when the file has been changed or replaced, and then stayed the same for half a second. "
+        "false: a half-finished edit could be loaded.",
     )
     shutdown_delay: Annotated[float, duration("0s", "1h")] = key(
         "5s",
-        description="At a stop, time during which connections are still accepted while the readiness check reports "
-        "503. 5s: enough for a load balancer in front to notice. If nothing has checked `/readyz` in the last "
-        "minute, it ends early after 2 s without a new connection.",
+        description="At a stop, time for which connections are still accepted while `/readyz` reports 503. If nothing "
+        "has checked that for a minute, 2 s without a new connection end it. 5s: enough for a load balancer in front "
+        "to notice.",
     )
     shutdown_grace: Annotated[float, duration("1ms", "24h")] = key(
         "30s", description="At a stop, time for requests in progress. 30s: longer than almost all requests take."
@@ -214,7 +208,7 @@ class File(Base):
     tunnel_grace: Annotated[float, duration("1ms", "24h")] = key(
         "60s",
         description="At a stop or an upgrade, time until WebSockets and TCP connections are closed. 60s: they may "
-        "live for hours, so a longer time would only delay their end.",
+        "live for hours anyway.",
     )
     coordination: Coordination | None = key(
         None,
@@ -233,27 +227,25 @@ class File(Base):
     )
     hosts: dict[Host, HostSettings] = key(
         dict,
-        description="Settings for single hosts, by name. The names are written as in `match.hosts`. If several cover a "
-        "host, the exact name is used, or else the longest wildcard. Empty: none.",
+        description="Settings for single hosts, by name. Names are written as in `match.hosts`, and the most specific "
+        "one counts. Empty: none.",
     )
     conditions: dict[Name, Match] = key(
         dict, description="Conditions that several routes use by name (`match.conditions`). Empty: none."
     )
     maps: dict[Name, LookupTable] = key(
         dict,
-        description="Lookup tables, which turn one value of a request into another. Texts can contain the result as "
-        "{map.NAME}. Empty: none.",
+        description="Lookup tables for values of a request. Texts use them as {map.NAME}. Empty: none.",
     )
     rate_limits: dict[Name, RateLimit] = key(
         dict,
-        description="Limits for requests or new connections per time, which listeners and routes use by name. "
-        "Empty: no limits, because the usual rate depends on the application.",
+        description="Rate limits, which listeners and routes use by name. Empty: no limits.",
         example="{usual: 100/s}",
     )
     rate_limit_clients: Annotated[int, integer(1000, 10_000_000)] = key(
         100_000,
-        description="Clients that each worker can count at the same time for all `rate_limits`. If there are more, "
-        "those that have used the least of their limits are not counted. 100000: this needs 4 MiB per worker.",
+        description="Clients that each worker can count for all `rate_limits`. Beyond that, the least active are not "
+        "counted. 100000: this needs 4 MiB per worker.",
     )
     buffer_space: Annotated[int | str, or_auto(size("1MiB", "100TiB"))] = key(
         "auto",
@@ -269,21 +261,19 @@ class File(Base):
     )
     listeners: dict[Name, Listener] = key(
         dict,
-        description="Addresses to listen on, by name. Empty: only possible if the file also has no `routes`, `pools` "
-        "and `containers`, but `coordination.embedded`. Then the machine is only a member of the cluster, and "
-        "`workers` has no effect.",
+        description="Addresses to listen on, by name. Empty: only possible for a mere member of the cluster, without "
+        "`routes`, `pools` and `containers`.",
         example='{web: {bind: "0.0.0.0:8080"}}',
     )
     routes: list[Route] = key(
         list,
-        description="Rules for requests. The first route that matches a request is used. A request without a "
-        "matching route goes to `pool` of its listener, or gets 404. Empty: enough if the listeners name their pools, "
-        "or with `containers`.",
+        description="Rules for requests. The first route that matches is used. Other requests go to `pool` of their "
+        "listener, or get 404. Empty: none.",
         example="[{name: everything, pool: web}]",
     )
     pools: dict[Name, Pool] = key(
         dict,
-        description="Groups of backends, by name. Empty: enough if all routes only redirect or respond.",
+        description="Groups of backends, by name. Empty: none.",
         example='{app: {backends: ["127.0.0.1:9001", "127.0.0.1:9002"]}}',
     )
 

@@ -42,30 +42,30 @@ class ForwardAuth(Base):
     pool: Reference | None = key(None, description="Pool of the service. Unset: no service is asked.")
     path: Annotated[str, of("path", check_target)] = key(
         "/",
-        description="Path that the service gets, with a query if needed. /: only the service knows a better one, such "
-        "as /api/authz/forward-auth of Authelia.",
+        description="Path that the service gets, with a query if needed. /: services differ; Authelia has "
+        "/api/authz/forward-auth.",
     )
     copy_headers: Annotated[list[Annotated[str, of("header name", _copied)]], OneOrMany()] = key(
         list,
         description="Headers of the service's response that backends get, such as Remote-User. FROM>TO renames a "
-        "header. Clients cannot send these headers to backends. Empty: backends learn nothing about the user.",
+        "header. Clients cannot send these headers to backends. Empty: none.",
     )
     user: HeaderName | None = key(
         None,
         description="Header of the service's response with the name of the user, for the value {user}. Unset: the "
-        "first one in `copy_headers`, because that is usually the name.",
+        "first one in `copy_headers`.",
     )
     sign_in: Annotated[str, of("path or URL", _sign_in)] | None = key(
         None,
         description="Where to redirect clients for which the service answers 401. {url} is the requested URL, and "
         "other values of the request are possible behind the question mark. {location} alone is the Location of the "
-        "answer. Unset: clients get the answer of the service, which usually contains a redirect.",
+        "answer. Unset: clients get the answer of the service.",
     )
     headers: HeaderEdits = key(HeaderEdits, description="Changes to the headers that the service gets. Empty: none.")
     timeout: Annotated[float, duration("1ms", "10m")] = key(
         "10s",
-        description="Time for the answer of the service, including waiting and retries. After this time, clients "
-        "get 504. 10s: such services usually answer within milliseconds, and a page needs many answers.",
+        description="Time for the answer of the service, including waiting and retries. Then clients get 504. 10s: "
+        "such services usually answer within milliseconds.",
     )
 
     @classmethod

@@ -34,7 +34,7 @@ class Function(Base):
         description="File and name of a plain or async function.", example="rules.py:check"
     )
     pools: Annotated[list[Reference], OneOrMany()] = key(
-        list, description="Pools among which the function may choose. Empty: the action of the route always applies."
+        list, description="Pools among which the function may choose. Empty: none."
     )
     values: dict[Text, Text] = key(
         dict,
@@ -43,13 +43,13 @@ class Function(Base):
     )
     body: Annotated[int | None, size_or_off("1B", "16MiB")] = key(
         "off",
-        description="Give the function the body of the request, up to this size. Larger bodies get 413. off: the "
-        "function gets no body, so that uploads and streams are not held back.",
+        description="Give the function the body of the request, up to this size. Larger bodies get 413. off: uploads "
+        "and streams are not held back.",
     )
     timeout: Annotated[float, duration("1ms", "10m")] = key(
         "5s",
         description="Time for one call, after which the client gets 504. A request may wait as long again for its "
-        "turn. 5s: enough for a lookup over the network, and for the replacement of a process.",
+        "turn. 5s: enough for a lookup over the network.",
     )
     concurrency: Annotated[int, integer(1, 1000)] = key(
         32,

@@ -27,8 +27,7 @@ class RouteHeaders(Base):
     request: HeaderEdits = key(
         HeaderEdits,
         description="Changes of requests to backends. They also apply to the balancer's own headers, such as "
-        "X-Forwarded-For: `set` replaces them, `remove` omits them, and `add` adds a second line. The balancer's Via "
-        "header always stays.",
+        "X-Forwarded-For, but not to its Via.",
     )
     response: HeaderEdits = key(
         HeaderEdits,
@@ -42,6 +41,6 @@ class HostSettings(Base):
 
     headers: RouteHeaders = key(
         RouteHeaders,
-        description="Changes to headers for all requests and responses of this host. They come after those of the "
-        "listener and before those of the route, and also apply to responses without a route.",
+        description="Changes to headers, between those of the listener and of the route. They also apply to responses "
+        "without a route.",
     )

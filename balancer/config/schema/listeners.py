@@ -93,20 +93,19 @@ class Tcp(Base):
     pool: Reference | None = key(
         None,
         description="Pool for all connections that have no entry in `server_names`. Unset: these connections are "
-        "closed, because they are meant for no known server.",
+        "closed.",
         example="postgres",
     )
     server_names: dict[Annotated[str, of("host", _server_name)], Reference] = key(
         dict,
         description="Pools by the server name that a TLS client sends (SNI). *.example.com matches all names below "
-        "example.com, and the most specific entry counts. Without `tls`, the balancer forwards the connection without "
-        "decrypting it. With `tls`, it decrypts it first. Empty: most protocols have one pool per port.",
+        "example.com, and the most specific entry counts. The connection is decrypted only with `tls`. Empty: none.",
         example="{db.example.com: postgres}",
     )
     alpn: Annotated[list[Annotated[str, of("protocol", _protocol)]], OneOrMany()] = key(
         list,
         description="Protocols that TLS clients can choose in the handshake (ALPN), such as postgresql or h2. Only "
-        "possible with `tls`. Empty: most protocols do not need it.",
+        "possible with `tls`. Empty: none.",
         example="h2",
     )
 
@@ -122,8 +121,8 @@ class BindForm(Base):
     path: FilePath | None = key(None, description="Path of a Unix socket. Unset: `address` is used instead.")
     mode: Mode | None = key(
         None,
-        description="File mode of the Unix socket, in octal. Unset: 0666, because clients need write permission, and "
-        "the mode of the directory can restrict access; 0600 for the admin API.",
+        description="File mode of the Unix socket, in octal. Unset: 0666, because clients need write permission; 0600 "
+        "for the admin API.",
     )
 
     @classmethod
@@ -150,22 +149,18 @@ class ListenerTls(Base):
     certificates: list[Certificate] = key(
         list,
         description=(
-            "The certificate is chosen by the server name that the client sends. Clients with an unknown "
-            "name get the first one. A name may have several certificates with different types of keys, "
-            "such as RSA and ECDSA: each client gets one that it supports. If the files are replaced, the "
-            "new ones are used without a reload. Empty: only possible with `acme`."
+            "The client's server name (SNI) chooses the certificate, and an unknown name gets the first. A name may "
+            "have both RSA and ECDSA. Replaced files are used without a reload. Empty: only possible with `acme`."
         ),
         example="[{cert: site.pem, key: site.key}]",
     )
     acme: Acme | None = key(
         None,
-        description="Get a certificate automatically, for example from Let's Encrypt. Unset: only `certificates`, "
-        "because a CA gives certificates only to those who agree to its terms.",
+        description="Get a certificate automatically, for example from Let's Encrypt. Unset: only `certificates`.",
     )
     min_version: Annotated[str, choice("1.2", "1.3")] = key(
         "1.2",
-        description="The oldest accepted version of TLS. 1.2: older versions are insecure, and some clients do not "
-        "support newer ones.",
+        description="The oldest accepted version of TLS. 1.2: some clients lack 1.3.",
     )
     client_ca: FilePath | None = key(
         None,
@@ -180,9 +175,8 @@ class ListenerTls(Base):
     )
     passthrough: dict[Host, Reference] = key(
         dict,
-        description="Pools for clients that send these server names (SNI). The balancer forwards their connections "
-        "without decrypting them, so the backends have the certificates. *.example.com matches all names below "
-        "example.com. Empty: all connections are decrypted, because routes need the requests.",
+        description="Pools that get the connections for these server names (SNI) undecrypted. *.example.com matches "
+        "all names below example.com. Empty: all connections are decrypted.",
         example="{vpn.example.com: vpn}",
     )
 
@@ -217,20 +211,17 @@ class ListenerLimits(Base):
     )
     max_connections_per_client: Annotated[int | None, integer_or_off(1, 10_000_000)] = key(
         "off",
-        description="Connections per client address. Further ones get 429. Each worker counts its own connections. "
-        "A connection of a trusted proxy counts for the client whose request it carries, and the proxy "
-        "itself has no limit. off: many users may share one address.",
+        description="Connections per client address, in each worker. Further ones get 429. A trusted proxy's "
+        "connection counts for the client whose request it carries. off: many users may share one address.",
     )
     max_requests_per_connection: Annotated[int, integer(1, 1_000_000_000)] = key(
         10_000,
-        description="Requests after which a connection is closed. 10000: this costs almost nothing, and lets "
-        "clients spread over the workers again.",
+        description="Requests after which a connection is closed. 10000: clients then spread over the workers again.",
     )
     extra_methods: Annotated[list[AnyMethod], OneOrMany()] = key(
         list,
-        description="Further methods that count as known. An unknown method, such as BAN, gets 501 only if it is not "
-        "in capitals, or if an access rule protects the same URL for GET or POST. CONNECT and TRACE are always "
-        "refused. Empty: nearly no site needs an entry.",
+        description="Further methods that count as known, such as BAN (see docs/how-to/routing.md). CONNECT and TRACE "
+        "are always refused. Empty: none.",
     )
 
 
@@ -239,25 +230,21 @@ class ListenerTimeouts(Base):
 
     head: Annotated[float, duration("1ms", "1h")] = key(
         "10s",
-        description="Time from the first byte of a request to the end of its head. The TLS handshake has two "
-        "separate limits of the same length: one for its first byte, and one for the rest. 10s: this limits the total "
-        "time, so a client that sends one byte at a time (slowloris) gains nothing.",
+        description="Time from the first byte of a request to the end of its head. A TLS handshake has this time for "
+        "its first byte, and again for the rest. 10s: a total limit stops slowloris attacks.",
     )
     body_idle: Annotated[float, duration("1ms", "24h")] = key(
         "30s",
-        description="Time without data inside a request body. 30s: this is not a limit for the total time, so slow "
-        "uploads work.",
+        description="Time without data inside a request body. 30s: slow uploads still work.",
     )
     keepalive_idle: Annotated[float, duration("1ms", "24h")] = key(
         "75s",
         description="Time after which an idle connection is closed. 75s: longer than the 60 s of common load "
-        "balancers in front, so they close connections first, and no request arrives at a closing "
-        "connection.",
+        "balancers in front, so that they close first.",
     )
     send: Annotated[float, duration("1ms", "24h")] = key(
         "60s",
-        description="Time during which a client accepts no data of a response. 60s: as in nginx, a download survives "
-        "a short pause, and clients without progress give their memory back.",
+        description="Time during which a client accepts no data of a response. 60s: as in nginx.",
     )
 
 
@@ -266,14 +253,13 @@ class Http2(Base):
 
     max_streams: Annotated[int, integer(1, 1000)] = key(
         100,
-        description="Requests that a client may have under way on one connection. Clients keep further ones back until "
-        "a response has ended. 100: RFC 9113 recommends at least 100, and each request can occupy memory.",
+        description="Requests that a client may have under way on one connection. Further ones wait at the client. "
+        "100: the least that RFC 9113 recommends.",
     )
     max_age: Annotated[float | None, duration_or_off("1s", "24h")] = key(
         "1h",
-        description="Age at which a connection gets no further requests. The client opens a new one, and no request "
-        "fails. 1h: clients that never disconnect would otherwise stay at the same worker, and at the same balancer "
-        "behind a load balancer for TCP.",
+        description="Age at which a connection gets no further requests. No request fails. 1h: clients that never "
+        "disconnect would otherwise stay at one worker and balancer.",
     )
 
     @model_validator(mode="before")
@@ -312,16 +298,15 @@ class Listener(Base):
     )
     pool: Reference | None = key(
         None,
-        description="Pool for the HTTP requests that no route matches. Logs and metrics show them with the route "
-        "LISTENER-default. Unset: such requests get 404.",
+        description="Pool for the HTTP requests that no route matches. Their route is named LISTENER-default. Unset: "
+        "such requests get 404.",
         example="app",
     )
     tls: ListenerTls | None = key(None, description="Serve HTTPS (TLS termination). Unset: plain HTTP.")
     trusted_proxies: Annotated[list[Annotated[str, networks("CIDR, unix", _proxy)]], OneOrMany()] = key(
         list,
-        description="Proxies in front of the balancer whose reports about clients are trusted: X-Forwarded-*, "
-        "Forwarded and X-Real-IP. The values are networks; `unix` means all connections by Unix sockets. Empty: these "
-        "headers are removed, because any client could send them.",
+        description="Networks of proxies whose X-Forwarded-*, Forwarded and X-Real-IP are trusted; `unix` means all "
+        "Unix sockets. Empty: these headers are removed, because any client could send them.",
     )
     trusted_for: Annotated[list[Annotated[str, choice("address", "scheme", "host")]], OneOrMany()] = key(
         ["address", "scheme"],
@@ -331,22 +316,19 @@ class Listener(Base):
     )
     routes: list[Reference] | None = key(
         None,
-        description="Names of the routes that this listener serves. Unset: all routes in the order of the file, which "
-        "is an error if a listener with more access rules names one of them. If "
-        "`redirect_to_https` is on, unset means that no route is served over plain http.",
+        description="Names of the routes that this listener serves. Unset: all routes, or none with "
+        "`redirect_to_https`. It is an error if a listener with more access rules names one of them.",
     )
     redirect_to_https: Annotated[int | None, Kind("true, false or a port", _https_port, _HTTPS_PORT_SCHEMA)] = key(
         False,
-        description="Redirect requests to the same URL with https. Requests for the routes in `routes` of this "
-        "listener are not redirected, and neither are requests that a trusted proxy received over "
-        "https. true: redirect to port 443. A number: redirect to this port, at which clients reach the "
-        "HTTPS listener. false: only the operator knows whether there is an HTTPS listener.",
+        description="Redirect requests to the same URL with https, at port 443 or the given port. This spares the "
+        "listener's `routes`, and requests that a trusted proxy received over https. false: there may be no HTTPS "
+        "listener.",
     )
     half_close: Annotated[str, choice("cancel", "allow")] = key(
         "cancel",
-        description="What it means if a client closes its side of the connection after a complete request. cancel: "
-        "the client is gone, as in other proxies. allow: the client still reads the response. With TLS, this "
-        "needs the socket layer.",
+        description="What a client's half-close after a complete request means. cancel: the client is gone, as in "
+        "other proxies. allow: the client still reads the response. With TLS, this needs the socket layer.",
     )
     request_id: Annotated[str, choice("keep", "replace")] = key(
         "keep",
@@ -355,96 +337,83 @@ class Listener(Base):
     )
     ambiguous_path: Annotated[str, choice("reject", "keep")] = key(
         "reject",
-        description="What to do with a path that backends may read in several ways, such as /admin%2Fx. reject: the "
-        "request must pass the access rules of each reading, and gets 400 if no route has them all. keep: only the "
-        "path as it was sent counts, so other spellings bypass the access rules of a path. In both cases "
-        "/login;jsessionid=1 uses the route of /login. Parameters count only for a route whose own path contains a "
-        "semicolon.",
+        description="What to do with a path that backends may read in several ways, such as /admin%2Fx (see "
+        "docs/reference/guards.md). reject: it must pass the access rules of each reading. keep: only the path as it "
+        "was sent counts, so other spellings bypass access rules.",
     )
     http10_keepalive: Boolean = key(
         False,
         description="Keep connections of HTTP/1.0 clients open if they ask for it. false: some old proxies forward "
-        "this wish without understanding it, and then wait for ever.",
+        "this wish blindly, and then hang.",
     )
     http2: Annotated[Http2 | None, OrOff()] = key(
         None,
-        description="Let clients use HTTP/2: on, off or a mapping. With TLS, clients choose it in the handshake. "
-        "Without TLS, they must know that the listener speaks it. HTTP/1.1 always stays possible. Unset: on with "
-        "`tls`, or if a route leads to a pool with `protocol: http2`. Otherwise off, because browsers use HTTP/2 only "
-        "with TLS.",
+        description="Let clients use HTTP/2 beside HTTP/1.1. Without TLS, they need prior knowledge. Unset: on with "
+        "`tls`, or if a route leads to a pool with `protocol: http2`.",
     )
     http3: Annotated[Http3 | None, OrOff()] = key(
         None,
-        description="Let clients use HTTP/3: on, off or a mapping. It needs `tls`, and uses the addresses of `bind` "
-        "with UDP. Responses announce it in `Alt-Svc`. Unset: off, because firewalls and containers often let only "
-        "TCP through.",
+        description="Let clients use HTTP/3. It needs `tls`, and uses the addresses of `bind` with UDP. Responses "
+        "announce it in `Alt-Svc`. Unset: off, because firewalls and containers often let only TCP through.",
     )
     forwarded: Boolean = key(
         False,
-        description="Also send the Forwarded header (RFC 7239). false: X-Forwarded-* has the same information, and "
-        "most backends read that.",
+        description="Also send the Forwarded header (RFC 7239). false: most backends read X-Forwarded-*.",
     )
     tcp: Tcp | None = key(
         None,
-        description="Forward TCP connections instead of HTTP requests: the name of the pool, or a mapping. Unset: the "
-        "listener serves HTTP.",
+        description="Forward TCP connections instead of HTTP requests. Unset: the listener serves HTTP.",
     )
     udp: Udp | None = key(
         None,
-        description="Forward UDP datagrams: the name of the pool, or a mapping. Another listener may use the same "
-        "address for TCP. Unset: the listener uses TCP.",
+        description="Forward UDP datagrams. Another listener may use the same address for TCP. Unset: the listener "
+        "uses TCP.",
     )
     proxy_protocol: Annotated[list[Annotated[str, of("CIDR, or unix", _reporting)]], OneOrMany()] = key(
         list,
-        description="Load balancers in front that report the client's address with the PROXY protocol, version 1 or 2. "
-        "Their connections must begin with it. unix means all peers on a Unix socket. Empty: only load balancers "
-        "that forward TCP need it, and others report the client in X-Forwarded-For (`trusted_proxies`).",
+        description="Load balancers in front that report the client's address with the PROXY protocol, version 1 or "
+        "2. Their connections must begin with it. unix means all peers on a Unix socket. Empty: none.",
         example="10.0.0.0/8",
     )
     allow: Annotated[list[Clients], OneOrMany()] = key(
         list,
         description="IP allowlist: networks whose clients are allowed; `all` means every client, and `unix` those of "
         "Unix sockets. The most specific network in `allow` and `deny` that contains the client decides. Other "
-        "clients get 403, unless `allow` is empty. Empty: all clients are allowed, because most sites are public.",
+        "clients get 403, unless `allow` is empty. Empty: all clients are allowed.",
     )
     deny: Annotated[list[Clients], OneOrMany()] = key(
         list,
-        description="IP denylist: networks whose clients get 403, as in `allow`. Empty: all clients are allowed, "
-        "because most sites are public.",
+        description="IP denylist: networks whose clients get 403, as in `allow`. Empty: all clients are allowed.",
     )
     rate_limits: Annotated[list[Reference], OneOrMany()] = key(
         list,
-        description="Names of limits in `rate_limits` of the file. Empty: no limits, because the usual rate depends on "
-        "the application.",
+        description="Names of limits in `rate_limits` of the file. Empty: no limits.",
     )
     basic_auth: BasicAuth | None = key(
         None,
-        description="Basic authentication: the file with users and password hashes, or a mapping. Unset: no "
-        "authentication, because most sites are public.",
+        description="Basic authentication. Unset: no authentication.",
     )
     forward_auth: Services = key(
         list,
-        description="Let another service authenticate requests: its pool, or a mapping. With a list of these, all "
-        "services must agree, one after the other. Empty: no authentication, because most sites are public.",
+        description="Let other services authenticate requests. All must agree, one after the other. Empty: no "
+        "authentication.",
     )
     jwt: Issuers = key(
-        list, description="Accept only valid tokens. Empty: no authentication, because most sites are public."
+        list, description="Accept only valid tokens. Empty: no authentication."
     )
     oidc: Oidc | None = key(
         None,
         description="Single sign-on with OpenID Connect. Beside `jwt`, it applies to requests without a token. Unset: "
-        "no authentication, because most sites are public.",
+        "no authentication.",
     )
     satisfy: Annotated[str, choice("all", "any")] = key(
         "all",
-        description="Whether clients need both an allowed address and authentication, or only one of them. any: "
-        "clients in an allowed network skip authentication, and all others must authenticate. all: each of the two "
-        "protects on its own.",
+        description="With any, clients in an allowed network skip authentication, and all others must authenticate. "
+        "all: clients need both an allowed address and authentication.",
     )
     headers: RouteHeaders = key(
         RouteHeaders,
-        description="Changes to headers for all requests and responses of this listener, before those of the route. "
-        "They also apply to responses without a route, such as 400 and 404.",
+        description="Changes to headers, before those of the route. They also apply to responses without a route.",
     )
     cors: Cors | None = key(None, description="Origins whose pages may read responses (CORS). Unset: none.")
     compress: Compression | None = key(None, description="Compress responses: on, off or a mapping. Unset: none.")

@@ -63,46 +63,44 @@ class _Conditions(Base):
     )
     headers: dict[HeaderName, HeaderValue] = key(
         dict,
-        description='Headers with their exact values. "*" means that the header is present. Empty: no condition.',
+        description="Headers with their exact values. \"*\" means that the header is present. Empty: none.",
     )
     headers_regex: dict[HeaderName, Text] = key(
         dict,
         description="Headers with regular expressions (RE2 syntax) that must match their whole values. A value of "
-        "more than 8 KiB matches none. Empty: no condition.",
+        "more than 8 KiB matches none. Empty: none.",
     )
     query: dict[Text, Text] = key(
         dict,
-        description='Query parameters with their exact values. "*" means that the parameter is present. Empty: no '
-        "condition.",
+        description="Query parameters with their exact values. \"*\" means that the parameter is present. Empty: none.",
     )
     query_regex: dict[Text, Text] = key(
-        dict, description="Query parameters with regular expressions, as in `headers_regex`. Empty: no condition."
+        dict, description="Query parameters with regular expressions, as in `headers_regex`. Empty: none."
     )
     cookies: dict[_CookieName, Text] = key(
         dict,
-        description='Cookies with their exact values. "*" means that the cookie is present. Empty: no condition.',
+        description="Cookies with their exact values. \"*\" means that the cookie is present. Empty: none.",
     )
     cookies_regex: dict[_CookieName, Text] = key(
-        dict, description="Cookies with regular expressions, as in `headers_regex`. Empty: no condition."
+        dict, description="Cookies with regular expressions, as in `headers_regex`. Empty: none."
     )
     client: Annotated[list[Network], OneOrMany()] = key(
         list, description="Networks of client addresses. Empty: any client."
     )
     values: dict[Text, Text] = key(
         dict,
-        description='Texts with values of the request, and what they must be, such as {"{map.tenant}": acme}. "*" '
-        "means that the text is not empty. Empty: no condition.",
+        description="Texts with values of the request, and what they must be, such as {\"{map.tenant}\": acme}. \"*\" "
+        "means that the text is not empty. Empty: none.",
     )
     values_regex: dict[Text, Text] = key(
         dict,
-        description="Texts with values of the request, and regular expressions, as in `headers_regex`. Empty: no "
-        "condition.",
+        description="Texts with values of the request, and regular expressions, as in `headers_regex`. Empty: none.",
     )
     conditions: Annotated[list[Reference], OneOrMany()] = key(
         list, description="Names of `conditions` of the file that must be true as well. Empty: none."
     )
     any: list[Match] = key(
-        list, description="List of mappings with the keys of this section. One of them must match. Empty: no condition."
+        list, description="List of mappings with the keys of this section. One of them must match. Empty: none."
     )
 
     @property

@@ -37,8 +37,7 @@ class PoolTls(Base):
     )
     verify: Boolean = key(
         True,
-        description="Check the certificate and the name of the backend. true: otherwise any machine in between "
-        "could impersonate the backend.",
+        description="Check the certificate and the name of the backend. true: this prevents impersonation.",
     )
     ciphers: Annotated[str, of("cipher list of OpenSSL", cipher_list)] | None = key(
         None,
@@ -48,13 +47,13 @@ class PoolTls(Base):
     )
     renegotiation: Boolean = key(
         False,
-        description="Let backends renegotiate TLS 1.2, as IIS does to ask for a client certificate. false: few "
-        "backends need it, and it has caused flaws of security.",
+        description="Let backends renegotiate TLS 1.2, as IIS does to ask for a client certificate. false: it has "
+        "caused security flaws.",
     )
     require_close_notify: Boolean = key(
         True,
         description="A response with neither a length nor chunks is complete only if the backend ends TLS with a "
-        "close_notify. true: otherwise any machine in between could cut such a response short unnoticed.",
+        "close_notify. true: this detects truncation.",
     )
     cert: FilePath | None = key(
         None,

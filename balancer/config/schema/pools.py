@@ -110,19 +110,18 @@ class PoolTimeouts(Base):
 
     connect: Annotated[float, duration("1ms", "10m")] = key(
         "3.5s",
-        description="Time for the TCP connection. With TLS the handshake may take 5 s more. 3.5s: enough for two "
-        "lost SYN packets, which are repeated after 1 s and 3 s. A longer time would only delay the "
-        "error.",
+        description="Time for the TCP connection. With TLS the handshake may take 5 s more. 3.5s: enough for two lost "
+        "SYN packets.",
     )
     first_byte: Annotated[float | None, duration_or_off("1ms", "24h")] = key(
         "60s",
-        description="Time from the end of the request to the first byte of the response, or off. It applies to each "
-        "attempt, even if the route's `timeout` is longer. 60s: the usual value of other proxies.",
+        description="Time from the end of the request to the first byte of the response. It applies to each attempt, "
+        "even if the route's `timeout` is longer. 60s: the usual value of other proxies.",
     )
     body_idle: Annotated[float | None, duration_or_off("1ms", "24h")] = key(
         "60s",
-        description="Time without data inside a response body, or off. 60s: a stream may last for ever, but a dead "
-        "backend must be noticed. Without this key, event streams get `tunnel_idle` if that is longer.",
+        description="Time without data inside a response body. 60s: a dead backend must be noticed. Without this key, "
+        "event streams get `tunnel_idle` if that is longer.",
     )
     attempt: Annotated[float | None, duration_or_off("1ms", "24h")] = key(
         "off",
@@ -137,15 +136,14 @@ class Keepalive(Base):
 
     idle: Annotated[float, duration("1ms", "24h")] = key(
         "4s",
-        description="Time after which an idle connection is closed. 4s: common application servers close theirs "
-        "after 5 s, so a request seldom arrives at a closing connection. A connection is closed earlier if its "
-        "backend announces a shorter time with `Keep-Alive: timeout=N`.",
+        description="Time after which an idle connection is closed. 4s: common application servers close theirs after "
+        "5 s. A shorter `Keep-Alive: timeout=N` of the backend is followed.",
     )
     max_idle: Annotated[int, integer_or_off(1, 100_000, off=0)] = key(
         100,
         description="Number of idle connections to keep, or off for none. 100: a client of HTTP/2 can send so many "
-        "requests at once, for example for the parts of a page. Write off if each open connection occupies a process "
-        "of the backend, as with Apache's prefork.",
+        "requests at once. Write off if each open connection occupies a process of the backend, as with Apache's "
+        "prefork.",
     )
     max_requests: Annotated[int, integer(1, 1_000_000_000)] = key(
         1000,
@@ -154,8 +152,8 @@ class Keepalive(Base):
     )
     max_age: Annotated[float, duration("1ms", "720h")] = key(
         "1h",
-        description="Age at which a connection is replaced as soon as it is idle. 1h: new connections notice "
-        "changes behind the address, even if a backend gets few requests.",
+        description="Age at which a connection is replaced as soon as it is idle. 1h: like `max_requests`, for quiet "
+        "backends.",
     )
 
 
@@ -164,9 +162,8 @@ class PoolHttp2(Base):
 
     share: Boolean = key(
         False,
-        description="Let one connection carry the requests of several clients at the same time. This needs fewer "
-        "connections and less memory. false: servers limit or end a connection as a whole, so one client could "
-        "stall or cut the requests of others.",
+        description="Let one connection carry the requests of several clients, which saves memory. false: one client "
+        "could stall or cut the requests of others.",
     )
     max_streams: Annotated[int, integer(1, 1000)] = key(
         1000,
@@ -189,21 +186,19 @@ class Backend(Base):
 
     name: Name | None = key(
         None,
-        description="Name in metrics, logs and the admin API. It must be unique in the pool. Unset: the address as "
-        "in the file, which is usually unique.",
+        description="Name in metrics, logs and the admin API. It must be unique in the pool. Unset: the address as in "
+        "the file.",
     )
     was: Annotated[str, of("name or address", _former_name)] | None = key(
         None,
         description="The former name of a renamed backend, or its former address if it had no name. Its drain and "
-        "live weight then continue here. Unset: the backend has not been renamed.",
+        "live weight then continue here. Unset: none.",
     )
     address: Annotated[str, of("address", _backend_address)] = key(
-        description="host:port, [v6]:port or unix:/path. A host name is looked up regularly (see dns), and each of "
-        "its addresses is one server. If a name has IPv4 and IPv6 addresses, the balancer assumes that "
-        "they lead to the same servers, and uses the kind that accepts connections. With a dot at the "
-        "end of the name, no search domains are tried. srv:NAME means the servers in the SRV records of "
-        "NAME, with their ports and weights. A written strategy round_robin or random ignores these "
-        "weights. The servers with the lowest priority value are used, and the others are backups.",
+        description="host:port, [v6]:port or unix:/path. Each address of a host name is one server (see "
+        "docs/reference/failure-rules.md). With a trailing dot, no search domains are tried. srv:NAME means the "
+        "servers in the SRV records of NAME, with their ports and weights. Those with the lowest priority value are "
+        "used, and the others are backups.",
         example='"127.0.0.1:9001"',
     )
     weight: Annotated[int, integer(0, 65535)] = key(
@@ -218,13 +213,12 @@ class Backend(Base):
     )
     backup: Boolean = key(
         False,
-        description="Use this backend only if no other backend of the pool is usable, or for a request that failed "
-        "at all others. false: a backend that gets no traffic does not show whether it works.",
+        description="Use this backend only if no other backend of the pool is usable, or for a request that failed at "
+        "all others. false: an idle backend hides its failures.",
     )
     check_port: Annotated[int, integer(1, 65535)] | None = key(
         None,
-        description="Port for health checks of this backend. Unset: `health_check.port`, or the port of the backend. "
-        "At another port, the type http speaks HTTP/1.1, unless `health_check.protocol` is http2.",
+        description="Port for health checks of this backend. Unset: `health_check.port`, or the port of the backend.",
     )
 
 
@@ -269,51 +263,43 @@ class Pool(Base):
     was: Name | None = key(
         None,
         description="The former name of a renamed pool. Its deployment, drains, live weights and added backends then "
-        "continue here. Unset: the pool has not been renamed.",
+        "continue here. Unset: none.",
     )
     strategy: Annotated[str, Kind(" or ".join(STRATEGY_NAMES), _strategy, {"enum": list(STRATEGY_NAMES)})] = key(
         "round_robin",
-        description="How a backend is chosen. round_robin: each backend in turn, which is the simplest to predict. "
-        "Without this key, the turns follow the weights. A written round_robin or random ignores all weights except 0. "
-        "adaptive uses the backend that will probably answer first, and needs no weights; it also switches "
-        "`adaptive_concurrency` on. "
-        "least_connections uses the backend with the fewest requests per weight; with more than 64 "
-        "backends, the less loaded of two random ones. consistent_hash sends requests with the same `hash_by` to the "
-        "same backend. first uses the first usable backend in the order of the file, and the next one only while that "
-        "is at its `max_connections`. It also changes three defaults, so that no guess moves its traffic: `retry.when` "
-        "is connect_failure, `outlier_detection` ejects only an HTTP backend that fails all requests, and "
-        "`panic_threshold` is off.",
+        description="How a backend is chosen (see docs/concepts/balancing.md). round_robin: each backend in turn, "
+        "which is the simplest to predict. Without this key, the turns follow the weights. A written round_robin or "
+        "random ignores all weights except 0. adaptive also switches `adaptive_concurrency` on. first changes the "
+        "defaults of `retry`, `outlier_detection` and `panic_threshold` (see docs/reference/failure-rules.md).",
     )
     hash_by: Text = key(
         "{client}",
         description="Text with values of the request, for the strategy consistent_hash, such as {path} or "
-        "{header.X-User}. Requests with the same text go to the same backend. {client}: the address of the client, as "
-        "other balancers do. Of an IPv6 address, only the first 64 bits count, because clients change the others.",
+        "{header.X-User}. Requests with the same text go to the same backend. {client}: as in other balancers. An "
+        "IPv6 /64 is one client.",
     )
     hash_balance_factor: Annotated[int | None, integer_or_off(100, 10_000)] = key(
         "off",
         description="Bound on the load of a backend with consistent_hash, in percent of its share of the requests in "
-        "flight, such as 125 for caches. Further requests go to another backend, but tunnels never do. off: load "
-        "moves no request, because the users of one document or room must meet at one backend.",
+        "flight, such as 125 for caches. Further requests go to another backend, but tunnels never do. off: the users "
+        "of one document or room must meet at one backend.",
     )
     sticky: Annotated[Sticky | None, OrOff()] = key(
         "off",
-        description="Session affinity, which sends all requests of a client to the same backend: cookie, address, off "
-        "or a section. off: requests are spread evenly, and applications that keep their sessions in a database need "
-        "no more.",
+        description="Session affinity: all requests of a client go to the same backend. off: requests are spread "
+        "evenly.",
     )
     protocol: Annotated[str, Kind(" or ".join(_PROTOCOLS), _protocol, {"enum": list(_PROTOCOLS)})] = key(
         "http1",
-        description="The protocol of the backends: http1, or http2, which gRPC needs. With `tls`, ALPN announces "
-        "http2. Without, it is spoken at once (h2c). Clients can use either protocol, and WebSockets always use "
-        "HTTP/1.1. http1: all servers speak it.",
+        description="The protocol of the backends, whatever clients use. gRPC needs http2, which is h2c without "
+        "`tls`. WebSockets always use HTTP/1.1. http1: all servers speak it.",
     )
     http2: PoolHttp2 = key(PoolHttp2, description="How requests share connections, with `protocol: http2`.")
     proxy_protocol: Annotated[str, choice("off", "v1", "v2")] = key(
         "off",
         description="Report the client's address to the backends with the PROXY protocol: v1 (text) or v2 (binary). "
-        "Each client then has its own connections to the backends. off: a backend that does not expect the protocol "
-        "would refuse all requests, and HTTP backends get the address in X-Forwarded-For.",
+        "Each client then has its own connections to the backends. off: a backend that does not expect it would "
+        "refuse all requests.",
     )
     host: Annotated[str, of("keep, backend or a host", _host)] = key(
         "keep",
@@ -322,8 +308,7 @@ class Pool(Base):
     )
     tls: PoolTls | None = key(
         None,
-        description="Use TLS for connections to the backends; {} uses all defaults. Unset: plain TCP, as in most "
-        "internal networks.",
+        description="Use TLS for connections to the backends; {} uses all defaults. Unset: plain TCP.",
     )
     backends: list[Backend] = key(
         list,
@@ -354,12 +339,11 @@ class Pool(Base):
     tunnel_idle: Annotated[float | None, duration_or_off("1ms", "720h")] = key(
         "1h",
         description="Time without data after which a tunnel (WebSocket), a TCP connection or an event stream is "
-        "closed, or off. 1h: users of other proxies often complain that 60 s close quiet sessions.",
+        "closed. 1h: quiet sessions survive.",
     )
     health_check: Annotated[HealthCheck | None, OrOff()] = key(
         "off",
-        description="Check all backends regularly: a section, or only the path. off: only the application knows "
-        "which path proves that it works. {} checks / with all defaults.",
+        description="Check all backends regularly. off: only the application knows which path proves that it works.",
     )
     outlier_detection: Annotated[OutlierDetection | None, OrOff()] = key(
         OutlierDetection,
@@ -373,16 +357,14 @@ class Pool(Base):
     )
     hedge: Annotated[str | float | None, on_off_or_duration("1ms", "1h")] = key(
         "off",
-        description="Hedged requests: if a response is late, send the request to a second backend, and use the first "
-        "good response. With on, the slowest 5% of each route count as late. With a duration, a response is late "
-        "after this time. Only GET, HEAD and OPTIONS are copied, unless the route has `retry_non_idempotent`. Each "
-        "hedged request counts in `retry.budget`. off: hedged requests are additional work for the backends.",
+        description="Hedged requests: if a response is late, send the request to a second backend too (see "
+        "docs/concepts/balancing.md). With on, the slowest 5% of each route count as late. off: hedging is additional "
+        "work for the backends.",
     )
     slow_start: Annotated[float | None, duration_or_off("1ms", "24h")] = key(
         "off",
-        description="Time in which the traffic of a new or recovered backend grows to its full share, or off. It "
-        "does not apply when the balancer starts. 30s is usually enough to fill caches and warm up code. off: the "
-        "other backends carry the rest meanwhile, and may have no room for it.",
+        description="Time in which the traffic of a new or recovered backend grows to its full share, such as 30s. It "
+        "does not apply when the balancer starts. off: the other backends may have no room for the rest.",
     )
     panic_threshold: Annotated[float | str, or_auto(share_or_off("1%", "100%", off=0.0))] = key(
         "auto",
@@ -392,46 +374,40 @@ class Pool(Base):
     )
     queue_timeout: Annotated[float | None, duration_or_off("1ms", "1h")] = key(
         "5s",
-        description="Time that a request waits if all backends have reached their `max_connections`, or the limit of "
-        "an overloaded pool. Then it gets 503. With off it gets 503 at once. 5s: enough for short peaks, and most "
-        "clients do not wait longer. If this key is not written, a request that waits because health checks time out "
-        "may wait for `timeouts.first_byte`, as it could at the backend.",
+        description="Time that a request waits at full backends or an overloaded pool, before it gets 503. With off, "
+        "it does not wait. 5s: enough for short peaks. Unless this key is written, `timeouts.first_byte` applies "
+        "while health checks time out.",
     )
     queue_max: Annotated[int, integer(1, 1_000_000)] = key(
         1000,
         description="Number of waiting requests per worker. Further ones get 503, unless `priority` or `fair_by` lets "
-        "them replace other requests. 1000: this limits the memory, and a longer queue could not be served in time. "
-        "If this key is not written, 10,000 may wait while health checks time out.",
+        "them replace other requests. Unless this key is written, 10,000 may wait while health checks time out. 1000: "
+        "this limits the memory.",
     )
     adaptive_concurrency: Boolean | None = key(
         None,
-        description="If the backends work mostly on requests whose clients have left, limit the requests that they "
-        "get at once, and let the others wait in the queue. Has no effect if a backend has `max_connections`, or if "
-        "`queue_timeout` is off. Unset: true with `strategy: adaptive`, and otherwise false, because backends that "
-        "wait for a slow dependency look like overloaded ones. A written false also switches off the limit for "
-        "backends whose health checks time out.",
+        description="Limit the concurrent requests of backends that work mostly for clients that have left (see "
+        "docs/concepts/balancing.md). A written false also switches off the limit for backends whose health checks "
+        "time out. Unset: true only with `strategy: adaptive`, because a slow dependency looks like an overload.",
     )
     fair_by: Text | None = key(
         None,
         description="Text with values of the request that names its client, such as {client}, {user} or "
-        "{header.X-Api-Key}. Waiting clients take turns, so one client with many requests does not delay the others. "
-        "Unset: requests are served in the order of their arrival.",
+        "{header.X-Api-Key}. Waiting clients take turns. Unset: first in, first out.",
     )
     respect_retry_after: Annotated[float | None, duration_or_off("1s", "1h")] = key(
         "off",
-        description="If a backend answers 429 or 503 with Retry-After, it gets no requests for that time, but at most "
-        "for this duration. off: many applications send these answers to one client, and still serve all others.",
+        description="Longest pause for a backend that answers 429 or 503 with Retry-After. off: many applications "
+        "mean only one client by these answers.",
     )
     fastcgi: FastCgi | None = key(
         None, description="Speak FastCGI with the backends, such as php-fpm; {} uses all defaults. Unset: HTTP."
     )
     buffer_requests: Annotated[int | str | None, buffer_size("1B", "1TiB", on=REQUEST_BUFFER)] = key(
         "auto",
-        description="Buffer request bodies of at most this size before a backend gets them, so that slow clients "
-        "occupy no backend. Larger bodies are sent as they arrive. on means 64MiB. auto: all that fit into "
-        "`buffer_space`, for `fastcgi`, gunicorn and backends that close each connection, such as uWSGI. off: the "
-        "application can show progress, or refuse an upload early. With `fastcgi`, bodies of unknown length are "
-        "always buffered, because PHP needs the length.",
+        description="Buffer request bodies of at most this size, so that slow clients occupy no backend (see "
+        "docs/reference/buffering.md). on means 64MiB. auto: all that fit into `buffer_space`, for `fastcgi`, "
+        "gunicorn and backends that close each connection.",
     )
     buffer_responses: Annotated[int | str | None, buffer_size("64KiB", "1TiB", on=RESPONSE_BUFFER)] = key(
         "auto",

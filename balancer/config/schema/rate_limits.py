@@ -51,32 +51,31 @@ class RateLimit(Base):
 
     requests: Annotated[Rate, of("rate, such as 10/s", rate)] | None = key(
         None,
-        description="Requests per time, such as 10/s, 600/m or 100/10s. Unset: the limit is of another kind.",
+        description="Requests per time, such as 10/s, 600/m or 100/10s. Unset: none.",
     )
     connections: Annotated[Rate, of("rate, such as 10/s", rate)] | None = key(
         None,
-        description="New connections per time. Only listeners can use such a limit. Unset: the limit is for requests.",
+        description="New connections per time. Only listeners can use such a limit. Unset: none.",
     )
     concurrent: Annotated[int, integer(1, COUNT_MAX)] | None = key(
         None,
-        description="Requests that may be in flight at the same time, also WebSockets. Unset: the limit is a rate.",
+        description="Requests that may be in flight at the same time, also WebSockets. Unset: none.",
     )
     burst: Annotated[int, integer(1, 1_000_000)] | None = key(
         None,
-        description="Requests or connections that may come at once. After that, the client may send the next one as "
-        "soon as the rate allows it. Unset: the number of the rate, so that 600/m also allows 600 requests at once.",
+        description="Requests or connections that may come at once. Unset: the number of the rate, so that 600/m also "
+        "allows 600 requests at once.",
     )
     by: Text = key(
         "{client}",
         description="Text with values of the request. Requests with the same text share a limit, and requests for "
-        "which the text is empty are not limited. {client}: each client has its own limit. All addresses "
-        "of an IPv6 network of the size /64 are one client, because providers give each customer such a network.",
+        "which the text is empty are not limited. {client}: each client has its own limit. An IPv6 /64 is one client, "
+        "because each customer gets such a network.",
     )
     wait: Annotated[float | None, duration_or_off("1ms", "1m")] = key(
         "off",
         description="Time for which a request over the limit may wait until the limit allows it. A request that would "
-        "have to wait longer gets 429 at once. off: requests over the limit get 429, because most programs can "
-        "handle this, and waiting requests keep connections busy.",
+        "have to wait longer gets 429 at once. off: waiting requests keep connections busy.",
     )
     mode: Annotated[str, choice("enforce", "observe")] = key(
         "enforce",
@@ -84,8 +83,8 @@ class RateLimit(Base):
     )
     share: Annotated[str, choice("machine", "cluster")] = key(
         "machine",
-        description="cluster: all balancers of the cluster count together. machine: each balancer counts for itself, "
-        "and all its workers count together. This is exact, and needs no cluster.",
+        description="cluster: all balancers count together. machine: the workers of each balancer count together, "
+        "which is exact.",
     )
 
 

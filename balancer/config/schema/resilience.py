@@ -191,8 +191,7 @@ class HealthCheck(Base):
     )
     path: Annotated[str, of("path", check_target)] = key(
         "/",
-        description="Path to request, with a query if needed. /: every site has it, but a special path for health "
-        "checks is better.",
+        description="Path to request, with a query if needed. /: every site has it.",
     )
     method: Annotated[str, of("method", check_method)] = key(
         "GET",
@@ -213,8 +212,8 @@ class HealthCheck(Base):
     )
     expect_status: Annotated[list[StatusRange], OneOrMany()] = key(
         "200-399",
-        description="Statuses of healthy backends: 204, 200-299, or a list. 200-399: a redirect also comes from a "
-        "working application. It is not followed.",
+        description="Statuses of healthy backends: 204, 200-299, or a list. Redirects are not followed. 200-399: a "
+        "redirect comes from a working application.",
     )
     expect_text: Annotated[str, of("text", _expected_text)] | None = key(
         None,
@@ -240,7 +239,7 @@ class HealthCheck(Base):
     name: Annotated[str, of("DNS name", _dns_name)] | None = key(
         None,
         description="For the type dns: a name whose A record is asked for. The answer must have the code NOERROR. "
-        "Unset: the check asks about the root, and any answer passes, because many servers know only their own zones.",
+        "Unset: the check asks about the root, and any answer passes.",
         example="www.example.com",
     )
     service: Annotated[str, of("name of a service", _service)] = key(
@@ -252,24 +251,22 @@ class HealthCheck(Base):
     protocol: Annotated[str, choice("http1", "http2")] | None = key(
         None,
         description="Protocol for the type http. Unset: `protocol` of the pool at the port of the backend, and http1 "
-        "at another port, which usually belongs to a separate server for operators.",
+        "at another port.",
     )
     port: Annotated[int, integer(1, 65535)] | None = key(
         None,
-        description="Port to check. Unset: the port of the backend, so that the check tests what clients use. "
-        "`check_port` of a backend has precedence. At another port, the type http speaks HTTP/1.1, unless "
-        "`health_check.protocol` is http2.",
+        description="Port to check. `check_port` of a backend has precedence. Unset: the port of the backend.",
     )
     tls: Annotated[PoolTls | None, OrOff()] = key(
         None,
         description="TLS for the checks alone, or off for checks without TLS. The section takes nothing from `tls` of "
-        "the pool; {} uses all defaults. Unset: as the pool, so that the check tests what clients use.",
+        "the pool; {} uses all defaults. Unset: as the pool.",
     )
     role: Annotated[str, of("name of a role", _role)] | None = key(
         None,
-        description="Name of the role that a backend has while its check passes, such as primary for `GET /primary` of "
-        "Patroni. Only backends with the role then serve, and all connections to a backend end when it loses the role. "
-        "Without such a backend, clients are refused. Unset: the check measures health, and can be wrong.",
+        description="Name of the role that a backend has while its check passes, such as primary for `GET /primary` "
+        "of Patroni. Only such backends serve, and their connections end when they lose it. Unset: the check measures "
+        "health.",
         example="primary",
     )
     interval: Annotated[float, duration("10ms", "24h")] = key(
@@ -279,20 +276,19 @@ class HealthCheck(Base):
     )
     fast_interval: Annotated[float, duration("10ms", "24h")] = key(
         "1s",
-        description="Time between two checks before the first result, while results differ from the present "
-        "state, and while the backend does not respond. It is never longer than `interval`. 1s: a change is "
-        "confirmed within seconds, and costs more only then.",
+        description="Time between two checks before the first result, while results differ from the present state, "
+        "and while the backend does not respond. It is never longer than `interval`. 1s: a change is confirmed within "
+        "seconds.",
     )
     timeout: Annotated[float, duration("1ms", "10m")] = key(
         "2s",
-        description="Time for the whole check, including the connection. 2s: a backend that needs longer is not "
-        "healthy.",
+        description="Time for the whole check, including the connection. 2s: a healthy backend is faster.",
     )
     healthy_after: Annotated[int, integer(1, 100)] = key(
         2,
         description="Successful checks in a row until an unhealthy backend is used again. The first check of a new "
-        "backend decides alone. 2: a single success may be chance. With `role`, the default is 1, because only a "
-        "backend that has the role passes; a higher value also applies to a backend that joins the pool.",
+        "backend decides alone. 2: a single success may be chance. With `role`, the default is 1; a higher value also "
+        "applies to a backend that joins the pool.",
     )
     unhealthy_after: Annotated[int, integer(1, 100)] = key(
         3,
@@ -306,13 +302,12 @@ class OutlierDetection(Base):
 
     mode: Annotated[str, Kind("observe or enforce", _mode, {"enum": ["observe", "enforce"]})] = key(
         "enforce",
-        description="enforce: failing backends are ejected. observe: the balancer only counts and logs what it "
-        "would do. enforce is the default, because waiting for a health check costs requests.",
+        description="observe only counts and logs ejections. enforce: waiting for a health check costs requests.",
     )
     consecutive_failures: Annotated[int | None, integer_or_off(1, 1000)] = key(
         5,
-        description="Failures in a row, in all workers together, that eject a backend, or off. 5: single failures "
-        "do no harm, and a dead backend is ejected after five requests.",
+        description="Failures in a row, in all workers together, that eject a backend, or off. 5: single failures do "
+        "no harm.",
     )
     failure_rate: Boolean = key(
         True,
@@ -321,15 +316,14 @@ class OutlierDetection(Base):
     )
     latency: Boolean = key(
         False,
-        description="Lower the weight of a backend that is much slower than the rest of the pool. false: a backend "
-        "can be slow because of the requests that it gets, and the others may have no room for them.",
+        description="Lower the weight of a backend that is much slower than the rest of the pool. false: its requests "
+        "may be the cause, and the others may have no room.",
     )
     silent_after: Annotated[float | None, duration_or_off("10ms", "1h")] = key(
         "100ms",
-        description="If five or more requests wait at a backend for this time without any response, while the other "
-        "backends answer theirs, it gets only single requests until it responds; or off. This affects at most 75 % of "
-        "the weight of a pool. 100ms: it is unusual that none of five requests is answered within this time, and it "
-        "is much shorter than any timeout.",
+        description="If five requests wait at a backend for this time without any response, while the others answer "
+        "theirs, it gets only single requests until it responds. 100ms: such a silence is unusual, and much shorter "
+        "than any timeout.",
     )
     window: Annotated[float, duration("100ms", "1h")] = key(
         "10s",
@@ -358,20 +352,16 @@ class Retry(Base):
     attempts: Annotated[int, integer(1, 10)] | None = key(
         None,
         description="Most attempts for one request, including the first one. 1 means no retries. Attempts that sent "
-        "nothing do not count. Without this key, each backend is tried at most once, up to seven backends that do not "
-        "refuse the connection. But no attempt follows when two backends have "
-        "dropped the request, because it may crash them.",
+        "nothing do not count. Without this key, each backend is tried once, up to seven, or until two have dropped "
+        "the request.",
     )
     when: Annotated[list[Retried], OneOrMany()] = key(
         [*FAILURES, 502, 503, 504],
-        description="Failures after which a request is repeated. connect_failure: the connection or its TLS "
-        "handshake failed or took too long. reset: the connection ended, or the response was invalid. "
-        "timeout: `first_byte` or `attempt` was exceeded, or the health checks of the backend get no "
-        "answer. Statuses from 400 to 599 are possible as well. If a part of the request was sent, only idempotent "
-        "methods are repeated, and after a timeout or 504 only GET, HEAD and OPTIONS, unless the route has "
-        "`retry_non_idempotent`. These: all of them are failures of the backend. A 500 is "
-        "not in the list, because it is usually the application's answer to this request. A request that the "
-        "backend of its sticky session has received is repeated only if you write this key.",
+        description="Failures after which a request is repeated. connect_failure: TCP or TLS failed or took too long. "
+        "reset: the connection ended, or the response was invalid. timeout: `first_byte` or `attempt` was exceeded, "
+        "or the health checks of the backend get no answer. Statuses from 400 to 599 are possible as well. Some "
+        "requests are never retried (see docs/reference/failure-rules.md), and those of sticky sessions only if you "
+        "write this key. These: a 500 is usually the application's answer to this request.",
     )
     budget: Annotated[float | None, share_or_off("0.1%", "100%")] = key(
         "15%",
@@ -381,13 +371,12 @@ class Retry(Base):
     )
     budget_min: Annotated[int, integer_or_off(1, 100_000, off=0)] = key(
         3,
-        description="Retries per second that may fail in addition to the budget, or off for none. Unused ones "
-        "remain for about 10 s, so 30 are possible at once after a quiet time. 3: with little traffic, 15% would be "
-        "almost nothing.",
+        description="Retries per second that may fail in addition to the budget, or off for none. Unused ones remain "
+        "for about 10 s. 3: with little traffic, 15% would be almost nothing.",
     )
     wait: Annotated[float | None, duration_or_off("100ms", "1m")] = key(
         "3s",
         description="Time for which each request waits if no backend accepts a connection or passes its checks. New "
-        "requests no longer wait when the outage has lasted for 10 s and for this time. At most 1,000 wait in a "
-        "worker. off means no wait. 3s: enough for most restarts, and as long as HAProxy tries.",
+        "requests do not wait once the outage has lasted for 10 s and for this time. At most 1,000 wait in a worker. "
+        "3s: enough for most restarts, and as long as HAProxy tries.",
     )

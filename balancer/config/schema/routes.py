@@ -97,11 +97,11 @@ class Split(Base):
 
     read: Reference | None = key(
         None,
-        description="Pool for safe methods: GET, HEAD and OPTIONS. Unset: the split has `weights`.",
+        description="Pool for safe methods: GET, HEAD and OPTIONS. Unset: none.",
         example="replicas",
     )
     write: Reference | None = key(
-        None, description="Pool for all other methods. Unset: the split has `weights`.", example="primary"
+        None, description="Pool for all other methods. Unset: none.", example="primary"
     )
     weights: dict[Reference, Annotated[float, of("number", _weight)]] = key(
         dict,
@@ -112,9 +112,9 @@ class Split(Base):
     )
     by: Text | None = key(
         None,
-        description="Text with values of the request, such as {client} or {cookie.user}. With `weights`, requests with "
-        "the same text get the same pool, at all workers and balancers. A sticky session comes first. Unset: each "
-        "request is assigned alone, which gives the most exact shares; {client} if a pool has `sticky: address`.",
+        description="Text with values of the request, such as {client} or {cookie.user}. With `weights`, requests "
+        "with the same text get the same pool, at all workers and balancers. A sticky session comes first. Unset: "
+        "each request is assigned alone; {client} if a pool has `sticky: address`.",
     )
 
     @model_validator(mode="before")
@@ -172,7 +172,7 @@ class Listing(Base):
     hide: Annotated[list[Text], OneOrMany()] = key(
         list,
         description="Names that listings leave out, with * for any text and ? for any character, such as '*.log'. "
-        "Clients that know such a name still get the file. Empty: all files that clients can get are listed.",
+        "Clients that know such a name still get the file. Empty: none.",
     )
 
 
@@ -184,24 +184,23 @@ class Files(Base):
     root: FilePath = key(description="Directory with the files.", example="./public")
     index: Annotated[list[Text], OneOrMany()] = key(
         "index.html",
-        description="Files that answer requests for a directory; the first one that exists is used. index.html: "
-        "nearly all programs that build web pages use this name.",
+        description="Files that answer requests for a directory; the first one that exists is used. index.html: the "
+        "usual name.",
     )
     default_extension: Text | None = key(
         None,
-        description="Extension that paths may leave out. With .html, /about is answered with about.html, as many "
-        "programs that export web pages expect it. Unset: a path is the name of its file.",
+        description="Extension that paths may leave out. With .html, /about is answered with about.html. Unset: none.",
         example=".html",
     )
     fallback_root: FilePath | None = key(
         None,
         description="Second directory, for files that `root` lacks. It comes before `fallback_file` and the `pool`, "
-        "and has no index files and no scripts. Unset: there is one directory.",
+        "and has no index files and no scripts. Unset: none.",
     )
     fallback_file: UrlPath | None = key(
         None,
         description="Path of the file that answers requests for which there is no file, such as /index.html of a "
-        "single-page application. Unset: such requests go to the `pool` of the route, or get 404.",
+        "single-page application. Unset: the route's `pool`, or 404.",
     )
     listing: Annotated[Listing | None, OrOff()] = key(
         "off",
@@ -273,8 +272,8 @@ class Mirror(Base):
     )
     max_in_flight: Annotated[int, integer(1, 1000)] = key(
         100,
-        description="No request is copied while a worker has this number of copies for the pool. 100: each copy needs "
-        "a connection, and a pool that hangs must not use them up.",
+        description="No request is copied while a worker has this number of copies for the pool. 100: a hung pool "
+        "must not use up the connections.",
     )
     timeout: Annotated[float, duration("1ms", "10m")] = key(
         "10s",
@@ -288,21 +287,18 @@ class RouteTimeouts(Base):
 
     connect: Annotated[float, duration("1ms", "10m")] | None = key(
         None,
-        description="Time for the TCP connection. With TLS the handshake may take 5 s more. Unset: the value of the "
-        "pool.",
+        description="Time for the TCP connection. Unset: the pool's.",
     )
     first_byte: Annotated[float | None, duration_or_off("1ms", "24h")] | None = key(
         None,
-        description="Time from the end of the request to the first byte of the response, or off. Unset: the value "
-        "of the pool.",
+        description="Time from the end of the request to the first byte of the response. Unset: the pool's.",
     )
     body_idle: Annotated[float | None, duration_or_off("1ms", "24h")] | None = key(
-        None, description="Time without data inside a response body, or off. Unset: the value of the pool."
+        None, description="Time without data inside a response body. Unset: the pool's."
     )
     attempt: Annotated[float | None, duration_or_off("1ms", "24h")] | None = key(
         None,
-        description="Time from the choice of a backend, or from the end of the request if that is later, to the "
-        "head of the response, or off. Unset: the value of the pool.",
+        description="Time for one attempt, up to the head of the response. Unset: the pool's.",
     )
 
 
@@ -312,100 +308,95 @@ class Route(Base):
     """
 
     name: Annotated[Name, DERIVED] = key(
-        description="Unique name for metrics, logs and the lists of listeners. Unset: it is made from the first host "
-        "and path of `match`, or else from `pool`, such as shop.example-api. Equal names get a number.",
+        description="Unique name for metrics, logs and the lists of listeners. Unset: made from `match` or `pool`, "
+        "such as shop.example-api.",
         example="api",
     )
     enabled: Boolean = key(
         True,
         description="false: the route takes no requests, and later routes get them. It is still checked, and "
-        "listeners may name it. true: a route in the file is normally in use.",
+        "listeners may name it. true: it is in use.",
     )
     match: Match = key(Match, description="Conditions for requests. Without it, the route takes all requests.")
     pool: Reference | None = key(
-        None, description="Action: send requests to this pool. Unset: the route has another action."
+        None, description="Action: send requests to this pool. Unset: none."
     )
     split: Split | None = key(
         None,
         description="Action: divide the requests among pools by weights, or send reads to one pool and writes to "
-        "another. Unset: the route has another action.",
+        "another. Unset: none.",
     )
     redirect: Redirect | None = key(
-        None, description="Action: answer with a redirect. Unset: the route has another action."
+        None, description="Action: answer with a redirect. Unset: none."
     )
     respond: Respond | None = key(
-        None, description="Action: answer with a fixed response. Unset: the route has another action."
+        None, description="Action: answer with a fixed response. Unset: none."
     )
     files: Files | None = key(
-        None, description="Action: answer with the files of a directory. Unset: the route has another action."
+        None, description="Action: answer with the files of a directory. Unset: none."
     )
     timeout: Annotated[float | None, duration_or_off("1ms", "24h")] = key(
         "off",
-        description="Time for the whole request, including waiting and retries. It can only end requests earlier: "
-        "each attempt also has the limits of `timeouts`. off: only the application knows how long its "
-        "requests may take.",
+        description="Time for the whole request, including waiting and retries. Each attempt also has the limits of "
+        "`timeouts`. off: only the application knows how long its requests may take.",
     )
     timeouts: RouteTimeouts = key(
         RouteTimeouts, description="Time limits for backends on this route. They replace the `timeouts` of the pool."
     )
     priority: Annotated[str, of(f"-{PRIORITY_MAX} to {PRIORITY_MAX}, or text", _priority)] = key(
         "0",
-        description="If requests wait for a pool, those with a higher number go first. Every tenth turn goes to a "
-        "lower priority, so that no request starves. A text with values of the request, such as {map.plan}, counts as "
-        "0 if its result is no number (see docs/concepts/balancing.md). 0: other routes can be above or below.",
+        description="If requests wait for a pool, those with a higher number go first. A text with values of the "
+        "request, such as {map.plan}, counts as 0 if its result is no number (see docs/concepts/balancing.md). 0: "
+        "other routes can be above or below.",
     )
     max_body: Annotated[int, size("1B", "1024TiB")] | None = key(
-        None, description="Size of the request body on this route. Unset: the limit of the listener applies."
+        None, description="Size of the request body on this route. Unset: the listener's."
     )
     allow: Annotated[list[RouteClients], OneOrMany()] = key(
         list,
         description="IP allowlist: networks whose clients are allowed; `all` means every client, and `unix` those of "
         "Unix sockets. The most specific network in `allow` and `deny` that contains the client decides. Other "
         "clients get 403, unless `allow` is empty. Clients must pass the lists of the listener too. `all` or `off` "
-        "lifts its `allow`, but not its `deny`: [off, 192.0.2.0/24] admits this network instead. Empty: only the "
-        "listener's lists apply.",
+        "lifts its `allow`, but not its `deny`: [off, 192.0.2.0/24] admits this network instead. Empty: the "
+        "listener's.",
     )
     deny: Annotated[list[RouteClients], OneOrMany()] = key(
         list,
         description="IP denylist: networks whose clients get 403, as in `allow`. They add to the `deny` of the "
-        "listener. `off` lifts that list, and so does [] beside `allow`. Empty: only the listener's lists apply.",
+        "listener. `off` lifts that list, and so does [] beside `allow`. Empty: the listener's.",
     )
     rate_limits: Annotated[list[Reference], OneOrMany()] = key(
         list,
         description="Names of limits in `rate_limits` of the file. They apply in addition to those of the listener. "
-        "off: no limit applies, not even those of the listener, for example for health checks. Empty: only "
-        "those of the listener.",
+        "off lifts those too. Empty: the listener's.",
     )
     basic_auth: BasicAuth | None = key(
         None,
-        description="Basic authentication: the file with users and password hashes, or a mapping, or off. Unset: the "
-        "setting of the listener.",
+        description="Basic authentication, or off. Unset: the listener's.",
     )
     forward_auth: Services = key(
         list,
-        description="Let another service authenticate requests: its pool, or a mapping, or off. With a list, all "
-        "services must agree, one after the other. The services of the listener are asked first, unless `off` lifts "
-        "them: [off, POOL] asks only this service. Empty: only those of the listener.",
+        description="Let other services authenticate requests. Those of the listener are asked first, unless `off` "
+        "lifts them: [off, POOL] asks only this service. Empty: the listener's.",
     )
     jwt: Issuers = key(
         list,
         description="Accept only valid tokens, or off. A mapping replaces both `jwt` and `oidc` of the listener. "
-        "Empty: the setting of the listener.",
+        "Empty: the listener's.",
     )
     oidc: Oidc | None = key(
         None,
         description="Single sign-on with OpenID Connect, or off. A mapping replaces both `jwt` and `oidc` of the "
-        "listener. Unset: the setting of the listener.",
+        "listener. Unset: the listener's.",
     )
     satisfy: Annotated[str, choice("all", "any")] | None = key(
         None,
-        description="Whether clients need both an allowed address and authentication (all), or only one of them "
-        "(any). Unset: the setting of the listener.",
+        description="Like `satisfy` of a listener. Unset: the listener's.",
     )
     python: Function | None = key(
         None,
         description="Python function that decides about each request after authentication and rate limits: "
-        "FILE.py:NAME, or a mapping (see docs/how-to/python-rules.md). Unset: no function, and no process for it.",
+        "FILE.py:NAME, or a mapping (see docs/how-to/python-rules.md). Unset: none.",
     )
     fallback: Reference | None = key(
         None,
@@ -426,18 +417,17 @@ class Route(Base):
         dict,
         description="Directories whose files backends may let the balancer send, by internal path. With `/private: "
         "/srv/files`, the response header `X-Accel-Redirect: /private/a.pdf` sends /srv/files/a.pdf, and so does "
-        "`X-Sendfile: /srv/files/a.pdf`. Clients cannot request internal paths. Empty: clients get such responses "
-        "without these headers, because only you know which files an application may publish.",
+        "`X-Sendfile: /srv/files/a.pdf`. Clients cannot request internal paths. Empty: these headers are removed.",
     )
     internal_deny: Annotated[list[Text], OneOrMany()] = key(
         list,
         description="Regular expressions (RE2 syntax) for whole internal paths. If a backend names such a file, the "
-        "client gets 403. Empty: backends may release every file in the directories of `internal_files`.",
+        "client gets 403. Empty: none.",
     )
     retry_non_idempotent: Boolean = key(
         False,
         description="Retry all methods like GET: also POST, and also a PUT or DELETE that timed out. false: a backend "
-        "may have processed the request before it failed (RFC 9110 section 9.2.2), or may do so later.",
+        "that failed may still have processed the request.",
     )
     upgrades: Annotated[list[Annotated[str, of("protocol", _upgrade)]], OneOrMany()] = key(
         list,
@@ -452,31 +442,27 @@ class Route(Base):
     )
     headers: RouteHeaders = key(
         RouteHeaders,
-        description="Changes to headers. They follow those of the listener, so `set` of the route replaces the "
-        "listener's.",
+        description="Changes to headers, after those of the listener.",
     )
     rewrite: Rewrite | None = key(
-        None, description="Changes of the path before the request is sent to a backend. Unset: the path is not changed."
+        None, description="Changes of the path before the request is sent to a backend. Unset: none."
     )
     rewrite_responses: Annotated[str, choice("auto", "on", "off", "https")] = key(
         "auto",
-        description="Whether redirects and cookies of backends are translated into URLs of the client, if `rewrite` or "
-        "the `host` of the pool changed the request. off: never. auto: a path gets the removed prefix back, unless "
-        "another route serves the path without it. Cookies with the path / stay unchanged. on: each path gets the "
-        "removed prefix back, unless it has it, and redirects to the address of a backend are translated on every "
-        "route. https: as auto, and redirects to the client's host use https, for applications that write "
-        "http:// although their clients use https. Unless it is off, WebDAV backends get a `Destination` with their "
-        "own scheme, host and path.",
+        description="Whether redirects, cookies and WebDAV's `Destination` are translated if `rewrite` or the pool's "
+        "`host` changed the request (see docs/how-to/sites.md). auto: a path gets the removed prefix back, unless "
+        "another route serves it or it is a cookie's path /. on: every path gets it, and redirects to a backend's "
+        "address are translated on every route. https: as auto, and redirects to the client's host use https.",
     )
     cors: Cors | None = key(
-        None, description="Origins whose pages may read responses (CORS), or off. Unset: the setting of the listener."
+        None, description="Origins whose pages may read responses (CORS), or off. Unset: the listener's."
     )
     compress: Compression | None = key(
-        None, description="Compress responses: on, off or a mapping. Unset: the setting of the listener."
+        None, description="Compress responses: on, off or a mapping. Unset: the listener's."
     )
-    error_pages: ErrorPages | None = key(None, description="Pages for errors. Unset: the setting of the listener.")
+    error_pages: ErrorPages | None = key(None, description="Pages for errors. Unset: the listener's.")
     access_log: AccessLog | None = key(
-        None, description="Where and how requests are logged. Unset: the setting of the listener."
+        None, description="Where and how requests are logged. Unset: the listener's."
     )
 
     @property

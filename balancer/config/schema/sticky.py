@@ -65,9 +65,8 @@ class Sticky(Base):
 
     by: Annotated[str, Kind(" or ".join(BY), _by, {"enum": list(BY)})] = key(
         "cookie",
-        description="How clients are recognised. cookie: by a signed cookie that the balancer sets. address: by their "
-        "address; the rest of the section then has no effect. header: by the header named in `header`, which implies "
-        "it. cookie: many clients can have the same address, and a client can change its address.",
+        description="How clients are recognised: by the balancer's signed cookie, by their address, which ignores the "
+        "other keys, or by `header`, which implies this value. cookie: clients share and change addresses.",
     )
     header: HeaderName | None = key(
         None,
@@ -77,16 +76,14 @@ class Sticky(Base):
     )
     application_cookie: CookieName | None = key(
         None,
-        description="Name of the cookie with which the application recognises its own sessions. Only clients with this "
-        "cookie then stay at one backend, which is the backend that set the cookie. Unset: all clients stay at "
-        "one backend.",
+        description="The application's session cookie. Only clients that have it then stay, at the backend that set "
+        "it. Unset: all clients stay at one backend.",
         example="JSESSIONID",
     )
     cookie: CookieName | None = key(
         None,
-        description="Name of the balancer's cookie. Unset: `balancer-` and six hexadecimal digits that depend on the "
-        "name of the pool, because two pools of one site need two cookies. Pools that name the same cookie share "
-        "the sessions at the servers that they share.",
+        description="Name of the balancer's cookie. Pools that name the same cookie share the sessions at their "
+        "common servers. Unset: `balancer-` and six hexadecimal digits, which differ for each pool.",
     )
     path: Annotated[str, of("URL path", _path)] = key(
         "/", description="Path below which browsers send the cookie. /: they send it with all requests."
@@ -94,18 +91,16 @@ class Sticky(Base):
     domain: CookieDomain | None = key(
         None,
         description="Domain whose hosts get the cookie, such as example.com for a.example.com and b.example.com. "
-        "Unset: only the host that set it, which is what most sites need.",
+        "Unset: only the host that set it.",
     )
     same_site: Annotated[str, choice("auto", "lax", "strict", "none", "off")] = key(
         "auto",
         description="The attribute SameSite of the cookie, or off to leave it out. auto: none with https, so that a "
-        "POST from another site keeps its session; otherwise lax, because browsers accept none only with https. "
-        "A written none always adds Secure, so it also works if TLS ends at a proxy in front.",
+        "POST from another site keeps its session, and otherwise lax. A written none always adds Secure.",
     )
     max_age: Annotated[float | None, duration_or_off("1s", "8760h")] = key(
         "off",
-        description="Time after which browsers forget the cookie, or off. off: they forget it when they are closed, "
-        "like the session cookies of most applications.",
+        description="Time after which browsers forget the cookie. off: they forget it when they are closed.",
     )
     secret_file: FilePath | None = key(
         None,
@@ -120,10 +115,8 @@ class Sticky(Base):
     )
     start_grace: Annotated[float, duration("1s", "10m")] | None = key(
         None,
-        description="Time for which a silent backend keeps its sessions if it has timed out in every health check "
-        "since the balancer started. It may be frozen, or have a backlog. Unset: 60s, as long as a request waits by "
-        "default; but 5s after a restart, if the backend was idle or counted as frozen at the stop. A written time "
-        "applies to each start.",
+        description="Time for which a backend keeps its sessions if all its health checks have timed out since the "
+        "balancer started. Unset: 60s, or 5s if it was idle or frozen when the balancer stopped.",
     )
 
     @model_validator(mode="before")

@@ -16,9 +16,8 @@ class LookupTable(Base):
     )
     values: dict[Text, Text] = key(
         dict,
-        description="The results for known texts. Upper and lower case do not matter. *.example.com matches all "
-        "names below example.com; the longest such name counts. Results can contain values of the request. Empty: "
-        "only `values_regex` and `default` count.",
+        description="The results for known texts. Upper and lower case do not matter. *.example.com matches all names "
+        "below example.com; the longest such name counts. Results can contain values of the request. Empty: none.",
     )
     values_regex: dict[Text, Text] = key(
         dict,

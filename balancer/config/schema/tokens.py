@@ -124,8 +124,8 @@ class TokenLogin(Base):
     )
     pool: Reference | None = key(
         None,
-        description="Pool through which the balancer reaches the provider, if that has an inner address. Unset: the "
-        "balancer connects to the host of each URL.",
+        description="Pool through which the balancer reaches the provider, if that has an inner address. Unset: "
+        "direct connections.",
     )
     ca: FilePath | None = key(
         None, description="PEM file with the CAs for the provider's certificate. Unset: those of the system."

@@ -17,15 +17,14 @@ class Udp(Base):
     pool: Reference = key(description="Pool that gets the datagrams.", example="dns")
     mode: Annotated[str, choice("session", "query", "datagram")] = key(
         "session",
-        description="What gets a backend. query: each datagram is a question, as in DNS, and goes to another backend "
-        "if no answer comes. datagram: each datagram is balanced and needs no answer, as with syslog. Both separate "
-        "datagrams that belong together, as in RADIUS. session: a client's address and port keep their backend and "
-        "source port until they are idle. If a client changes its port, the pool also needs `sticky: address`.",
+        description="What gets a backend (see docs/how-to/udp.md). session: a client's address and port keep their "
+        "backend until they are idle. query: each datagram is a question, as in DNS, and goes to another backend if "
+        "no answer comes. datagram: each is balanced and needs no answer, as with syslog.",
     )
     idle: Annotated[float, duration("1s", "24h")] | None = key(
         None,
-        description="Time without datagrams after which a session ends, or a query is given up. Unset: 60s, which is "
-        "longer than the pings of common VPNs; for queries 10s, after which DNS clients have given up.",
+        description="Time without datagrams after which a session ends, or a query is given up. Unset: 60s, which "
+        "outlasts the pings of VPNs; for queries 10s.",
     )
     answers: Annotated[int, integer(1, 1000)] = key(
         1, description="Datagrams with which a backend answers a query. 1: as in DNS and NTP."
