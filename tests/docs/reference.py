@@ -219,7 +219,7 @@ def commands() -> str:
         parts.append(f"{level} {context.command_path}\n")
         arguments = [piece for piece in context.command.collect_usage_pieces(context) if piece != "[OPTIONS]"]
         if arguments and not isinstance(context.command, click.Group):
-            parts.append(f"`{context.command_path} {' '.join(arguments)}`\n")
+            parts.append(f"Arguments: `{' '.join(arguments)}`\n")
         parts += _new_paragraphs(context, printed_at)
         options = _options(context)
         if own := [option for option in options if option not in shared]:

@@ -61,7 +61,7 @@ class Acme(Base):
         "agree to them.",
     )
     email: Annotated[str, of("address for mail", _email)] | None = key(
-        None, description="Address at which the CA can reach you. Unset: Let's Encrypt does not need it."
+        None, description="Address at which the CA can reach you. Unset: none."
     )
     authority: Annotated[str, of("letsencrypt, letsencrypt-staging, zerossl, google or URL", _authority)] = key(
         "letsencrypt",
@@ -74,7 +74,7 @@ class Acme(Base):
         "such as step-ca. Unset: the system's CAs.",
     )
     external_account: ExternalAccount | None = key(
-        None, description="Your account at the CA. ZeroSSL and Google need it. Unset: Let's Encrypt needs none."
+        None, description="Your account at the CA. ZeroSSL and Google need it. Unset: none."
     )
     key_type: Annotated[str, choice("ecdsa", "rsa")] = key(
         "ecdsa",

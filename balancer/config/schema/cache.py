@@ -52,7 +52,7 @@ class Cache(Base):
     )
     times: dict[Annotated[int, of("status", _status)], Annotated[float | None, _TIME]] = key(
         dict,
-        description="Like `time`, for single statuses, such as `404: 1m`. Empty: only `time` applies.",
+        description="Like `time`, for single statuses, such as `404: 1m`. Empty: none.",
     )
     bypass: Annotated[list[Text], OneOrMany()] = key(
         list,
@@ -81,8 +81,8 @@ class Cache(Base):
     )
     wait: Annotated[float, duration("1ms", "10m")] = key(
         "5s",
-        description="Longest time for which a request waits for the response to an equal request. Then it gets a stale "
-        "response, or is sent to a backend itself. 5s: most pages take less, and most clients wait longer.",
+        description="Longest time for which a request waits for the response to an equal request. Then it gets a "
+        "stale response, or is sent to a backend itself. 5s: most pages take less.",
     )
     key: Text = key(
         "{target}",

@@ -60,8 +60,7 @@ class Compression(Base):
     )
     min_size: Annotated[int, size("1B", "1GiB")] = key(
         "1KiB",
-        description="Responses with less content are not compressed. 1KiB: a smaller response fits into one packet "
-        "anyway.",
+        description="Responses with less content are not compressed. 1KiB: less fits into one packet.",
     )
 
     @model_validator(mode="before")

@@ -78,7 +78,7 @@ class Containers(Base):
     file_labels: dict[Annotated[str, of("label", _middleware_label)], Text] = key(
         dict,
         description="Middlewares that labels name with @file, such as auth@file. They are written as labels: "
-        "traefik.http.middlewares.auth.basicauth.users. Empty: containers define their middlewares themselves.",
+        "traefik.http.middlewares.auth.basicauth.users. Empty: none.",
     )
     network: Text | None = key(
         None,

@@ -65,8 +65,8 @@ class DnsProvider(Base):
     )
     resolvers: Servers = key(
         list,
-        description="IP addresses of DNS servers that find the zone of a name, with a port if it is not 53. Name "
-        "public ones if your network has its own version of the zone. Empty: the servers in /etc/resolv.conf.",
+        description="DNS servers that find the zone of a name, as IP or IP:PORT. Name public ones if your network has "
+        "its own version of the zone. Empty: the servers in /etc/resolv.conf.",
     )
     name_servers: Servers = key(
         list,

@@ -134,9 +134,8 @@ class Dns(Base):
     )
     servers: list[Annotated[str, of("name server", _name_server)]] = key(
         list,
-        description="IP addresses of DNS servers, with a port if it is not 53, such as 127.0.0.1:8600. They are used "
-        "for SRV records and the hosts in them; other names use the system's resolver. Empty: the servers in "
-        "/etc/resolv.conf.",
+        description="DNS servers, as IP or IP:PORT. They are used for SRV records and the hosts in them; other names "
+        "use the system's resolver. Empty: the servers in /etc/resolv.conf.",
     )
 
 
@@ -256,8 +255,7 @@ class File(Base):
     cache: CacheStore = key(CacheStore, description="The memory for routes with `cache`.")
     containers: Containers | None = key(
         None,
-        description="Add routes and pools from the labels of containers; {} uses all defaults. Unset: only this file "
-        "counts.",
+        description="Add routes and pools from the labels of containers; {} uses all defaults. Unset: none.",
     )
     listeners: dict[Name, Listener] = key(
         dict,

@@ -39,7 +39,7 @@ class ForwardAuth(Base):
 
     short: ClassVar[str] = "pool"
 
-    pool: Reference | None = key(None, description="Pool of the service. Unset: no service is asked.")
+    pool: Reference | None = key(None, description="Pool of the service. Unset: none.")
     path: Annotated[str, of("path", check_target)] = key(
         "/",
         description="Path that the service gets, with a query if needed. /: services differ; Authelia has "

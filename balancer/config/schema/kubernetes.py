@@ -63,6 +63,5 @@ class KubernetesService(Base):
     context: Text | None = key(None, description="Context in `kubeconfig`. Unset: its `current-context`.")
     max_connections: Annotated[int | None, integer_or_off(1, 1_000_000)] = key(
         "off",
-        description="`max_connections` of each pod, as for an entry of `backends`. off: only you know how many "
-        "requests a pod can take.",
+        description="`max_connections` of each pod, as for an entry of `backends`. off: its capacity is unknown.",
     )

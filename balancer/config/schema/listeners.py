@@ -115,10 +115,8 @@ class BindForm(Base):
 
     short: ClassVar[str] = "address"
 
-    address: Annotated[str, of("address", _tcp)] | None = key(
-        None, description="IP address and port. Unset: `path` is used instead."
-    )
-    path: FilePath | None = key(None, description="Path of a Unix socket. Unset: `address` is used instead.")
+    address: Annotated[str, of("address", _tcp)] | None = key(None, description="IP address and port. Unset: none.")
+    path: FilePath | None = key(None, description="Path of a Unix socket. Unset: none.")
     mode: Mode | None = key(
         None,
         description="File mode of the Unix socket, in octal. Unset: 0666, because clients need write permission; 0600 "
@@ -156,7 +154,7 @@ class ListenerTls(Base):
     )
     acme: Acme | None = key(
         None,
-        description="Get a certificate automatically, for example from Let's Encrypt. Unset: only `certificates`.",
+        description="Get a certificate automatically, for example from Let's Encrypt. Unset: none.",
     )
     min_version: Annotated[str, choice("1.2", "1.3")] = key(
         "1.2",
@@ -176,7 +174,7 @@ class ListenerTls(Base):
     passthrough: dict[Host, Reference] = key(
         dict,
         description="Pools that get the connections for these server names (SNI) undecrypted. *.example.com matches "
-        "all names below example.com. Empty: all connections are decrypted.",
+        "all names below example.com. Empty: none.",
         example="{vpn.example.com: vpn}",
     )
 
@@ -201,8 +199,7 @@ class ListenerLimits(Base):
     )
     max_body: Annotated[int | None, size_or_off("1B", "1024TiB")] = key(
         "off",
-        description="Size of the request body. Larger requests get 413. off: bodies are streamed, so they need no "
-        "memory here.",
+        description="Size of the request body. Larger requests get 413. off: bodies need no memory here.",
     )
     max_connections: Annotated[int | None, integer_or_off(1, 10_000_000)] = key(
         "off",
@@ -398,9 +395,7 @@ class Listener(Base):
         description="Let other services authenticate requests. All must agree, one after the other. Empty: no "
         "authentication.",
     )
-    jwt: Issuers = key(
-        list, description="Accept only valid tokens. Empty: no authentication."
-    )
+    jwt: Issuers = key(list, description="Accept only valid tokens. Empty: no authentication.")
     oidc: Oidc | None = key(
         None,
         description="Single sign-on with OpenID Connect. Beside `jwt`, it applies to requests without a token. Unset: "

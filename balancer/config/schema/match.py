@@ -63,7 +63,7 @@ class _Conditions(Base):
     )
     headers: dict[HeaderName, HeaderValue] = key(
         dict,
-        description="Headers with their exact values. \"*\" means that the header is present. Empty: none.",
+        description='Headers with their exact values. "*" means that the header is present. Empty: none.',
     )
     headers_regex: dict[HeaderName, Text] = key(
         dict,
@@ -72,14 +72,14 @@ class _Conditions(Base):
     )
     query: dict[Text, Text] = key(
         dict,
-        description="Query parameters with their exact values. \"*\" means that the parameter is present. Empty: none.",
+        description='Query parameters with their exact values. "*" means that the parameter is present. Empty: none.',
     )
     query_regex: dict[Text, Text] = key(
         dict, description="Query parameters with regular expressions, as in `headers_regex`. Empty: none."
     )
     cookies: dict[_CookieName, Text] = key(
         dict,
-        description="Cookies with their exact values. \"*\" means that the cookie is present. Empty: none.",
+        description='Cookies with their exact values. "*" means that the cookie is present. Empty: none.',
     )
     cookies_regex: dict[_CookieName, Text] = key(
         dict, description="Cookies with regular expressions, as in `headers_regex`. Empty: none."
@@ -89,7 +89,7 @@ class _Conditions(Base):
     )
     values: dict[Text, Text] = key(
         dict,
-        description="Texts with values of the request, and what they must be, such as {\"{map.tenant}\": acme}. \"*\" "
+        description='Texts with values of the request, and what they must be, such as {"{map.tenant}": acme}. "*" '
         "means that the text is not empty. Empty: none.",
     )
     values_regex: dict[Text, Text] = key(

@@ -125,9 +125,8 @@ class PoolTimeouts(Base):
     )
     attempt: Annotated[float | None, duration_or_off("1ms", "24h")] = key(
         "off",
-        description="Time from the choice of a backend, or from the end of the request if that is later, to the "
-        "head of the response. off: connect and first_byte already limit it. A value here leaves time "
-        "for another attempt.",
+        description="Time from the choice of a backend, or from the end of the request if that is later, to the head "
+        "of the response. off: connect and first_byte already limit it.",
     )
 
 
@@ -168,7 +167,7 @@ class PoolHttp2(Base):
     max_streams: Annotated[int, integer(1, 1000)] = key(
         1000,
         description="Requests under way on one connection, if the backend allows so many. Further ones get another "
-        "connection. 1000: servers of gRPC announce no limit, and a lost connection ends all its requests.",
+        "connection. 1000: gRPC servers announce no limit.",
     )
 
     @model_validator(mode="before")
@@ -208,8 +207,8 @@ class Backend(Base):
     )
     max_connections: Annotated[int | None, integer_or_off(1, 10_000_000)] = key(
         "off",
-        description="Requests and tunnels in progress from this machine, in all workers together. off: only the "
-        "operator knows the capacity of a backend.",
+        description="Requests and tunnels in progress from this machine, in all workers together. off: its capacity "
+        "is unknown.",
     )
     backup: Boolean = key(
         False,
@@ -316,7 +315,7 @@ class Pool(Base):
     )
     backends_from: BackendsFrom | None = key(
         None,
-        description="A source of more backends: keys of the cluster, or Kubernetes. Unset: only `backends` are used.",
+        description="A source of more backends: keys of the cluster, or Kubernetes. Unset: none.",
     )
     ordered_backups: Boolean = key(
         False,
@@ -326,8 +325,7 @@ class Pool(Base):
     close_on_failback: Boolean = key(
         False,
         description="Close the connections to standbys when an earlier backend returns, so that only one server has "
-        "clients. Standbys are backups, and the later backends of `strategy: first`. false: open connections stay, "
-        "so no client is interrupted.",
+        "clients. Standbys are backups, and the later backends of `strategy: first`. false: no client is interrupted.",
     )
     timeouts: PoolTimeouts = key(PoolTimeouts, description="Time limits for backends.")
     keepalive: Keepalive = key(
@@ -352,8 +350,7 @@ class Pool(Base):
     )
     retry: Annotated[Retry | None, OrOff()] = key(
         Retry,
-        description="Repeat a request if a backend fails, or off. On by default, with a budget: clients need not "
-        "notice most single failures.",
+        description="Repeat a request if a backend fails, or off. On by default, with a budget.",
     )
     hedge: Annotated[str | float | None, on_off_or_duration("1ms", "1h")] = key(
         "off",

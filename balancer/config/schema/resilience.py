@@ -233,7 +233,7 @@ class HealthCheck(Base):
     )
     expect_hex: Annotated[str, of("bytes in hex", _hex)] | None = key(
         None,
-        description="For the types udp and tcp: bytes that the answer must contain. Unset: only `expect_text` counts.",
+        description="For the types udp and tcp: bytes that the answer must contain. Unset: none.",
         example="01 ff",
     )
     name: Annotated[str, of("DNS name", _dns_name)] | None = key(
@@ -276,9 +276,8 @@ class HealthCheck(Base):
     )
     fast_interval: Annotated[float, duration("10ms", "24h")] = key(
         "1s",
-        description="Time between two checks before the first result, while results differ from the present state, "
-        "and while the backend does not respond. It is never longer than `interval`. 1s: a change is confirmed within "
-        "seconds.",
+        description="Time between checks while a backend is new, does not respond, or is about to change its state. "
+        "It never exceeds `interval`. 1s: a change is confirmed within seconds.",
     )
     timeout: Annotated[float, duration("1ms", "10m")] = key(
         "2s",
@@ -336,7 +335,7 @@ class OutlierDetection(Base):
         "longer, and become shorter again if the backend works. 10s: long enough for most restarts.",
     )
     max_ejection: Annotated[float, duration("10ms", "24h")] = key(
-        "5m", description="Longest duration of an ejection. 5m: a repaired backend is used again without an operator."
+        "5m", description="Longest duration of an ejection. 5m: a repaired backend returns soon."
     )
     max_ejected: Annotated[float, share("1%", "100%")] = key(
         "50%",
@@ -378,5 +377,5 @@ class Retry(Base):
         "3s",
         description="Time for which each request waits if no backend accepts a connection or passes its checks. New "
         "requests do not wait once the outage has lasted for 10 s and for this time. At most 1,000 wait in a worker. "
-        "3s: enough for most restarts, and as long as HAProxy tries.",
+        "3s: enough for most restarts.",
     )

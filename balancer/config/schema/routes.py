@@ -100,9 +100,7 @@ class Split(Base):
         description="Pool for safe methods: GET, HEAD and OPTIONS. Unset: none.",
         example="replicas",
     )
-    write: Reference | None = key(
-        None, description="Pool for all other methods. Unset: none.", example="primary"
-    )
+    write: Reference | None = key(None, description="Pool for all other methods. Unset: none.", example="primary")
     weights: dict[Reference, Annotated[float, of("number", _weight)]] = key(
         dict,
         description=f"Up to {SHARES_MAX} pools, each with its part of the requests. A pool without a usable backend "
@@ -205,7 +203,7 @@ class Files(Base):
     listing: Annotated[Listing | None, OrOff()] = key(
         "off",
         description="Answer requests for a directory without an index with the list of its files: on or a mapping. "
-        "off: clients get only the files whose names they know.",
+        "off: clients must know the names.",
     )
     links: Annotated[str, choice("inside", "owner")] = key(
         "inside",
@@ -215,8 +213,8 @@ class Files(Base):
     )
     php: Reference | None = key(
         None,
-        description="Pool with `fastcgi` that runs the PHP scripts in the directory. Unset: PHP scripts count as "
-        "missing, so that their source is never sent.",
+        description="Pool with `fastcgi` that runs the PHP scripts in the directory. Unset: scripts count as missing, "
+        "which hides their source.",
     )
     sendfile: Boolean = key(
         False,
@@ -263,8 +261,8 @@ class Mirror(Base):
     )
     unsafe_methods: Boolean = key(
         False,
-        description="Also copy POST and all other methods besides GET, HEAD and OPTIONS. false: a copy could send an "
-        "order or an email a second time.",
+        description="Also copy POST and all other methods besides GET, HEAD and OPTIONS. false: a copy could repeat "
+        "an order.",
     )
     body: Boolean = key(True, description="Whether copies have the body of the request. true: they equal the original.")
     max_body: Annotated[int, size("1B", "16MiB")] = key(
@@ -315,30 +313,22 @@ class Route(Base):
     enabled: Boolean = key(
         True,
         description="false: the route takes no requests, and later routes get them. It is still checked, and "
-        "listeners may name it. true: it is in use.",
+        "listeners may name it. true: the usual case.",
     )
     match: Match = key(Match, description="Conditions for requests. Without it, the route takes all requests.")
-    pool: Reference | None = key(
-        None, description="Action: send requests to this pool. Unset: none."
-    )
+    pool: Reference | None = key(None, description="Action: send requests to this pool. Unset: none.")
     split: Split | None = key(
         None,
         description="Action: divide the requests among pools by weights, or send reads to one pool and writes to "
         "another. Unset: none.",
     )
-    redirect: Redirect | None = key(
-        None, description="Action: answer with a redirect. Unset: none."
-    )
-    respond: Respond | None = key(
-        None, description="Action: answer with a fixed response. Unset: none."
-    )
-    files: Files | None = key(
-        None, description="Action: answer with the files of a directory. Unset: none."
-    )
+    redirect: Redirect | None = key(None, description="Action: answer with a redirect. Unset: none.")
+    respond: Respond | None = key(None, description="Action: answer with a fixed response. Unset: none.")
+    files: Files | None = key(None, description="Action: answer with the files of a directory. Unset: none.")
     timeout: Annotated[float | None, duration_or_off("1ms", "24h")] = key(
         "off",
         description="Time for the whole request, including waiting and retries. Each attempt also has the limits of "
-        "`timeouts`. off: only the application knows how long its requests may take.",
+        "`timeouts`. off: this depends on the application.",
     )
     timeouts: RouteTimeouts = key(
         RouteTimeouts, description="Time limits for backends on this route. They replace the `timeouts` of the pool."
@@ -461,9 +451,7 @@ class Route(Base):
         None, description="Compress responses: on, off or a mapping. Unset: the listener's."
     )
     error_pages: ErrorPages | None = key(None, description="Pages for errors. Unset: the listener's.")
-    access_log: AccessLog | None = key(
-        None, description="Where and how requests are logged. Unset: the listener's."
-    )
+    access_log: AccessLog | None = key(None, description="Where and how requests are logged. Unset: the listener's.")
 
     @property
     def function_pools(self) -> list[str]:

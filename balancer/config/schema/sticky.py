@@ -83,7 +83,7 @@ class Sticky(Base):
     cookie: CookieName | None = key(
         None,
         description="Name of the balancer's cookie. Pools that name the same cookie share the sessions at their "
-        "common servers. Unset: `balancer-` and six hexadecimal digits, which differ for each pool.",
+        "common servers. Unset: `balancer-` and a code of the pool.",
     )
     path: Annotated[str, of("URL path", _path)] = key(
         "/", description="Path below which browsers send the cookie. /: they send it with all requests."

@@ -145,8 +145,7 @@ class TokenLogin(Base):
     groups_claim: Claim = key("groups", description="Claim with the groups of a user. groups: the usual name.")
     unverified_emails: Boolean = key(
         False,
-        description="Trust every address, even if `email_verified` is false. false: at many providers, users can "
-        "enter any address.",
+        description="Trust every address, even if `email_verified` is false. false: users could enter any address.",
     )
     user: Claim = key("sub", description="Claim for the value {user}. sub: only this claim is unique and stable.")
     leeway: Annotated[float, duration("0s", "1h")] = key(

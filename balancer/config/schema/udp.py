@@ -32,13 +32,13 @@ class Udp(Base):
     retry_after: Annotated[float, duration("10ms", "1h")] = key(
         "1s",
         description="Time without an answer after which a query also goes to the next backend, as far as `retry` of "
-        "the pool allows. The first answer wins. 1s: several attempts fit into the 5 s that DNS clients wait.",
+        "the pool allows. The first answer wins. 1s: DNS clients wait for 5 s.",
     )
     max_sessions: Annotated[int, integer(1, 60_000)] = key(
         10_000,
         description="Sessions and waiting queries in all workers. At the limit, the oldest that never got an answer "
-        "ends; if there is none, datagrams of new clients are dropped. 10000: each needs one of the about 28,000 "
-        "local ports of the machine.",
+        "ends; if there is none, datagrams of new clients are dropped. 10000: each needs one of about 28,000 local "
+        "ports.",
     )
 
     @property
