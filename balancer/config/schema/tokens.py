@@ -133,8 +133,8 @@ class TokenLogin(Base):
     )
     pool: Reference | None = key(
         None,
-        description="Pool through which the balancer reaches the provider, if that has an inner address. Unset: the "
-        "balancer connects to the host of each URL.",
+        description="Pool through which the balancer reaches the provider, if that has an inner address. Unset: "
+        "direct connections.",
     )
     ca: FileOrSecret | None = key(
         None, description="PEM file with the CAs for the provider's certificate. Unset: those of the system."
@@ -154,8 +154,7 @@ class TokenLogin(Base):
     groups_claim: Claim = key("groups", description="Claim with the groups of a user. groups: the usual name.")
     unverified_emails: Boolean = key(
         False,
-        description="Trust every address, even if `email_verified` is false. false: at many providers, users can "
-        "enter any address.",
+        description="Trust every address, even if `email_verified` is false. false: users could enter any address.",
     )
     user: Claim = key("sub", description="Claim for the value {user}. sub: only this claim is unique and stable.")
     leeway: Annotated[float, duration("0s", "1h")] = key(

@@ -17,15 +17,14 @@ class Udp(Base):
     pool: Reference = key(description="Pool that gets the datagrams.", example="dns")
     mode: Annotated[str, choice("session", "query", "datagram")] = key(
         "session",
-        description="What gets a backend. query: each datagram is a question, as in DNS, and goes to another backend "
-        "if no answer comes. datagram: each datagram is balanced and needs no answer, as with syslog. Both separate "
-        "datagrams that belong together, as in RADIUS. session: a client's address and port keep their backend and "
-        "source port until they are idle. If a client changes its port, the pool also needs `sticky: address`.",
+        description="What gets a backend (see docs/how-to/udp.md). session: a client's address and port keep their "
+        "backend until they are idle. query: each datagram is a question, as in DNS, and goes to another backend if "
+        "no answer comes. datagram: each is balanced and needs no answer, as with syslog.",
     )
     idle: Annotated[float, duration("1s", "24h")] | None = key(
         None,
-        description="Time without datagrams after which a session ends, or a query is given up. Unset: 60s, which is "
-        "longer than the pings of common VPNs; for queries 10s, after which DNS clients have given up.",
+        description="Time without datagrams after which a session ends, or a query is given up. Unset: 60s, which "
+        "outlasts the pings of VPNs; for queries 10s.",
     )
     answers: Annotated[int, integer(1, 1000)] = key(
         1, description="Datagrams with which a backend answers a query. 1: as in DNS and NTP."
@@ -33,13 +32,13 @@ class Udp(Base):
     retry_after: Annotated[float, duration("10ms", "1h")] = key(
         "1s",
         description="Time without an answer after which a query also goes to the next backend, as far as `retry` of "
-        "the pool allows. The first answer wins. 1s: several attempts fit into the 5 s that DNS clients wait.",
+        "the pool allows. The first answer wins. 1s: DNS clients wait for 5 s.",
     )
     max_sessions: Annotated[int, integer(1, 60_000)] = key(
         10_000,
         description="Sessions and waiting queries in all workers. At the limit, the oldest that never got an answer "
-        "ends; if there is none, datagrams of new clients are dropped. 10000: each needs one of the about 28,000 "
-        "local ports of the machine.",
+        "ends; if there is none, datagrams of new clients are dropped. 10000: each needs one of about 28,000 local "
+        "ports.",
     )
 
     @property
