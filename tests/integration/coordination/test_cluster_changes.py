@@ -186,9 +186,9 @@ def test_a_deployment_changes_one_balancer_or_all(three: Three, origins: Origins
     assert [set(served(each)) for each in three.daemons.values()] == [{"a", "b"}] * 3
     change(second, "a", weight=3, cluster=True)
     assert everywhere(three, weight=3), three.said()
-    assert "in the whole cluster; end that first" in command(first, "deploy", "web", b).stdout
     change(second, "a", state="drain", cluster=True)
     assert everywhere(three, weight=3, drained=True), three.said()
+    assert "is drained in the whole cluster; first run" in command(first, "deploy", "web", a).stdout
     done(first, "deploy", "web", a, b, "--cluster")  # only stores the result again
     assert everywhere(three, weight=3, drained=True), three.said()
     assert set(served(second)) == {"b"}
@@ -323,7 +323,7 @@ def test_a_restarted_balancer_applies_saved_changes_before_the_cluster_answers(t
     done(three.daemons["n2"], "drain", "web", "a", "--cluster")
     done(three.daemons["n2"], "weight", "web", "b", "7", "--cluster")
     assert everywhere(three, drained=True), three.said()
-    saved = [three.folder / name / "run" / "cluster-changes.json" for name in NAMES]
+    saved = [three.folder / name / "run" / "live-changes.json" for name in NAMES]
     assert wait_until(lambda: all(path.exists() and b'"b"' in path.read_bytes() for path in saved), PATIENCE)
     for daemon in three.daemons.values():
         daemon.kill()
@@ -337,7 +337,7 @@ def test_a_restarted_balancer_applies_saved_changes_before_the_cluster_answers(t
     assert [served(daemon) for daemon in three.daemons.values()] == [{"b": 20}] * 3
     for name in ("a", "b"):
         change(alone, name, weight="file", state="active", cluster=True)
-    assert wait_until(lambda: not any(path.exists() for path in saved), PATIENCE)
+    assert everywhere(three), three.said()
 
 
 def test_without_a_quorum_shared_changes_are_refused_and_requests_are_served(three: Three) -> None:
