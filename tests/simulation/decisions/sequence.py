@@ -316,7 +316,9 @@ class Sequence:
                         restored.append((fact, now))
         oracle.end_with_deployment(view, pool.identity, {*present, *(each.server for each in backends.values())} - kept)
         for fact, entry in restored:
-            oracle.decide(view, replace(fact, is_shared=release.is_shared, author=""), Place(pool, entry))
+            oracle.decide(
+                view, replace(fact, is_shared=fact.is_shared and release.is_shared, author=""), Place(pool, entry)
+            )
         for fact in view.last().values():
             is_added_here = fact.kind == "backend" and fact in view.applied and view.applied[fact].pool == pool
             if is_added_here and fact.is_shared and not release.is_shared:
