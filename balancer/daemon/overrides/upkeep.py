@@ -81,7 +81,7 @@ def upkeep(
 def _is_news(stored: Decision, earlier: Decision | None, present: Decision) -> bool:
     """A balancer reports each name and address once, so that two with different files do not keep rewriting them."""
     if earlier is not None and (earlier.place == present.place or _server(earlier) == _server(stored)):
-        return _server(earlier) != _server(present)
+        return _server(present) not in (_server(earlier), _server(stored))
     former_pool, former_name = stored.was or stored.place
     return present.pool not in (stored.pool, former_pool) or present.name not in (stored.name, former_name)
 

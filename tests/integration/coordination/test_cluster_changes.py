@@ -415,10 +415,13 @@ def test_a_backend_that_all_balancers_drain_stays_drained_under_a_new_name(three
     renamed["pools"]["web"]["backends"][0]["name"] = "x"
     daemon.write(renamed)
     try:
-        assert "now a setting of this balancer: drained" in done(daemon, "reload")
-        assert served(daemon) == {"b": 20}
-        change(daemon, "x", state="active")
-        assert wait_until(lambda: "a" in served(daemon), PATIENCE)
+        assert '`was: "a"` to backend x' in command(daemon, "reload").stderr
+        renamed["pools"]["web"]["backends"][0]["was"] = "a"
+        daemon.write(renamed)
+        done(daemon, "reload")
+        assert [served(each) for each in three.daemons.values()] == [{"b": 20}] * 3
+        change(daemon, "x", state="active", cluster=True)
+        assert wait_until(lambda: all("a" in served(each) for each in three.daemons.values()), PATIENCE)
     finally:
         daemon.write(three.configuration("n1"))
         done(daemon, "reload")

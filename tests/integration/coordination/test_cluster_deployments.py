@@ -4,7 +4,10 @@ import base64
 import http.client
 import shutil
 import sys
-from contextlib import ExitStack, closing
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -79,6 +82,31 @@ def releases(daemon: Daemon) -> str:
     return "".join(sorted(served(daemon, 4)))
 
 
+@contextmanager
+def without_member(daemon: Daemon) -> Iterator[None]:
+    """Also pause each member with which the supervisor replaces a frozen one."""
+    is_over = threading.Event()
+
+    def signal_members(action: Callable[[int], None]) -> None:
+        for member in members_of(daemon):
+            with suppress(ProcessLookupError):
+                action(member)
+
+    def keep_paused() -> None:
+        while not is_over.wait(0.05):
+            signal_members(pause)
+
+    with ThreadPoolExecutor(1) as threads:
+        pausing = threads.submit(keep_paused)
+        try:
+            yield
+        finally:
+            is_over.set()
+            pausing.result()
+            signal_members(resume)
+
+
+@pytest.mark.timeout(400)
 def test_a_member_that_was_off_catches_up_and_one_that_still_serves_is_not_left_out(tmp_path: Path) -> None:
     with ExitStack() as stack:
         site = Site(stack, tmp_path)
@@ -94,17 +122,13 @@ def test_a_member_that_was_off_catches_up_and_one_that_still_serves_is_not_left_
         assert third.events("live.deployment_taken"), "it was ready before it had applied the deployment"
         assert releases(third) == "b"
 
-        [member] = members_of(third)
         with SteadyLoad(third.address("web"), clients=2) as load:
-            pause(member)
-            try:
+            with without_member(third):
                 assert wait_until(lambda: "n3" not in shown(first, "/api/v1/cluster")["balancers"], PATIENCE)
                 refused = command(first, "deploy", "web", site.address("c"), "--cluster", "--allow-absent")
                 assert refused.returncode == 1
                 assert "running, but not reached through the cluster: n3" in refused.stdout + refused.stderr
                 assert (releases(first), releases(third)) == ("b", "b")
-            finally:
-                resume(member)
             assert wait_until(lambda: "n3" in shown(first, "/api/v1/cluster")["balancers"], PATIENCE)
             site.deploy("c")
             assert releases(third) == "c"

@@ -81,8 +81,9 @@ def members_below(pid: int) -> list[int]:
     """The process ids of members that this process started from its first thread."""
     found = []
     for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
-        if b"balancer.daemon.member" in Path(f"/proc/{child}/cmdline").read_bytes():
-            found.append(int(child))
+        with suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
+            if b"balancer.daemon.member" in Path(f"/proc/{child}/cmdline").read_bytes():
+                found.append(int(child))
     return found
 
 
