@@ -68,7 +68,7 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
     yield from check_login_files(loaded)
     yield from check_acme_files(config, wall())
     yield from _tokens(config.admin)
-    yield from _cluster_token(config.coordination)
+    yield from _cluster_token(config.coordination, config.admin)
     yield from _kubeconfigs(config)
     yield from ((("notify", "url_file"), problem, False) for problem in check_webhook(config))
     for pool in config.pools:
@@ -158,13 +158,21 @@ def _tokens(admin: model.Admin) -> Iterator[Finding]:
         yield ("admin", "read_token_file"), same, False
 
 
-def _cluster_token(coordination: model.Coordination | None) -> Iterator[Finding]:
+def _cluster_token(coordination: model.Coordination | None, admin: model.Admin) -> Iterator[Finding]:
     if coordination is None or coordination.token_file is None:
         return
     try:
-        read_token(coordination.token_file)
+        tokens = read_token(coordination.token_file).tokens
     except TokenError as error:
         yield ("coordination", "embedded" if coordination.embedded else "etcd", "token_file"), str(error), False
+        return
+    for key, path in (("token_file", admin.token_file), ("read_token_file", admin.read_token_file)):
+        if path is None or unreadable_because(path):  # `_tokens` reports the latter
+            continue
+        content = as_utf8(_first_bytes(path))
+        if any(token.encode() in content for token in tokens):
+            danger = f"{path} has the cluster token, which clients would send without encryption"
+            yield ("admin", key), f"{danger}; remove this key, or give it a token of its own", False
 
 
 def _word(place: Path, path: str, what: str) -> Iterator[Finding]:

@@ -118,6 +118,8 @@ def test_a_rollback_brings_back_the_secrets_that_only_the_old_version_names():
     ("text", "message"),
     [
         (MACHINE.replace("token_file: token", "token_file: 'cluster:a'"), "cannot be a secret of the cluster"),
+        (MACHINE.replace("token_file: token", "token_file: cluster.token"), "has the cluster token"),
+        (MACHINE.replace("file: token", "file: token, read_token_file: cluster.token"), "has the cluster token"),
         (MACHINE + "notify: cluster:../a\n", "is no name of a secret"),
         (MACHINE + "notify: {after: 1s}\n", "notify.url: is missing"),
         (MACHINE + f"notify: {{url: '{URL}', url_file: a}}\n", "url is set too"),
