@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Final
 
 from balancer.admin.problems.kinds import TOKEN_DIFFERS, TOKEN_ROTATION, Problem
@@ -58,7 +59,7 @@ class TokenRotation:
 
     async def _follow(self, reached: Reached) -> None:
         now = asyncio.get_running_loop().time
-        read_at = now()
+        read_at = -inf  # after an interruption, the store may have been restored from a backup
         while True:
             self._changed.clear()
             self._has_several_keys = bool((await self._signers()).others)

@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -11,7 +12,8 @@ from balancer.config.model import Admin, Bind
 from balancer.daemon.admin.generated_token import GeneratedToken
 from balancer.daemon.admin.token_files import TokenFiles
 from balancer.daemon.cluster import token_watch
-from balancer.daemon.cluster.token_rotation import common_token
+from balancer.daemon.cluster.report import Report
+from balancer.daemon.cluster.token_rotation import TokenRotation, common_token
 from balancer.daemon.cluster.token_watch import TokenWatch
 from tests.support.daemons.saved_files import loaded
 
@@ -78,3 +80,19 @@ async def test_a_public_admin_address_is_closed_also_while_the_token_file_is_unu
     assert tokens.access(f"Bearer {NEW}") is tokens.access("") is of_strangers
     unusable = await TokenFiles(admin, Tokens(), generated, watching(tmp_path)).current()
     assert unusable.access("") is of_strangers
+
+
+async def test_the_stored_values_are_read_at_once_after_an_interruption(tmp_path: Path) -> None:
+    watch, reached = watching(tmp_path, NEW, OLD), asyncio.Event()
+    link = Mock(keep=lambda _, life: life(reached.set))
+    link.name = "n1"
+    reports = Mock(of_live=lambda: {"n1": Report(release="", tokens=BOTH.fingerprints)})
+    rotation, renew = TokenRotation(link, reports, watch), AsyncMock(return_value=0)
+    rotation.renewals = [renew]
+    rotation.connect(AsyncMock(return_value=watch.signers(None)))
+    for _ in range(2):
+        reached.clear()
+        running = asyncio.create_task(rotation.run())
+        await asyncio.wait_for(reached.wait(), 10)
+        running.cancel()
+    assert renew.await_count == 2
