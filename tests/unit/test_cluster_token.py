@@ -79,7 +79,8 @@ def test_a_rotation_puts_the_new_token_first_and_keeps_the_mode(tmp_path: Path) 
     def statuses(option: str) -> list[int]:
         return [CliRunner().invoke(command, ["token", str(path), option]).exit_code for _ in range(2)]
 
-    assert statuses("--rotate") == [0, 1]
+    assert "Keep a copy" in CliRunner().invoke(command, ["token", str(path), "--rotate"]).output
+    assert statuses("--rotate") == [1, 1]
     new, old = read_token(str(path)).tokens
     assert old == OLD
     assert statuses("--finish") == [0, 1]

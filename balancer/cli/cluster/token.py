@@ -57,6 +57,7 @@ def _rotate(file: str) -> None:
     new, former = read_token(file).fingerprints
     click.echo(
         f"{file} has the new token {new} and the old token {former}. Copy it to each balancer.\n"
+        "Keep a copy with your backups, because those made so far need the old token.\n"
         "Give programs new credentials. When `balancer status` says that the old token is no longer needed, run this "
         "command with --finish."
     )
