@@ -78,7 +78,7 @@ def test_the_start_reload_and_status_name_ways_back_that_work(tmp_path: Path, mo
         virtual.start(file())
         Terminal(virtual, monkeypatch)
         [event] = virtual.events("live.differs_from_file")
-        lines = event["overrides"]
+        lines = [re.sub("(`balancer [^`]*)`", r"\1 --admin unix:/virtual`", line) for line in event["overrides"]]
         assert len(lines) == 3
         assert "differs from the file" not in run("reload", "--dry-run", "--discard-live")
         while lines:

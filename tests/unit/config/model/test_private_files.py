@@ -13,7 +13,7 @@ PUBLIC = {"authority_ca", "ca", "cert", "client_ca", "interpreter", "root", "fal
 def test_every_file_setting_is_classified_as_private_or_public() -> None:
     """If this test fails after you have added a key, decide whether clients may get the file of this key."""
     texts = [file.read_text() for file in Path(schema.__path__[0]).glob("*.py")]
-    keys = {name for text in texts for name in re.findall(r"^    (\w+): FilePath", text, re.MULTILINE)}
+    keys = set(re.findall(r"^    (\w+): (?:FilePath|FileOrSecret)", "".join(texts), re.MULTILINE))
     source = Path(model.__path__[0], "private_files.py").read_text()
     used = {name for name in keys if re.search(rf"\.{name}\b", source)}
     assert keys - used - {"file", "keys_file", "client_secret_file"} == PUBLIC  # these three have tests below
