@@ -3,7 +3,7 @@
 The leader admits the empty members that apply, and moves votes (autopilot_rules.py). Each member keeps contacting the
 listed addresses where it finds no member. So an empty member there learns of this cluster, and founds no other.
 
-Invariant: silence is counted in looks of the present leader. So a pause or an election never makes a member seem dead.
+Invariant: a lag is counted in looks of the present leader. So a pause or an election never makes a member seem dead.
 """
 
 import asyncio
@@ -52,7 +52,7 @@ class Autopilot:
         self._reign = (0, 0)  # the term and the leader at the last look
         self._commit = 0  # at the last look
         self._received: dict[NodeId, int] = {}
-        self._silent: dict[NodeId, float] = {}
+        self._behind: dict[NodeId, float] = {}  # the seconds since each member has last caught up
         self._heard: set[NodeId] = set()  # since the look before
         self._caught_up: set[NodeId] = set()
         self._start("look", "", self._run)
@@ -129,12 +129,14 @@ class Autopilot:
 
     def _observe(self, status: Status) -> None:
         received = {node_id: self._peers.received_from(node_id) for node_id in self._peers.members}
-        before = self._received if (status.term, status.leader) == self._reign else {}
-        unchanged = [peer.id for peer in status.peers if before.get(peer.id, -1) == received.get(peer.id)]
-        self._silent = {peer: self._silent.get(peer, 0.0) + LOOK for peer in unchanged}
+        is_same_reign = (status.term, status.leader) == self._reign
         self._heard = {peer for peer, count in received.items() if count > self._received.get(peer, 0)}
-        needed = max(self._commit if before else status.commit, 1)  # a busy learner is always a little behind
-        self._caught_up = self._heard & {peer.id for peer in status.peers if peer.match >= needed}
+        needed = max(self._commit if is_same_reign else status.commit, 1)  # a busy learner is always a little behind
+        self._caught_up = self._heard & {peer.id for peer in status.peers if min(peer.match, peer.written) >= needed}
+        # Frames alone prove little: a member with a hung disk sends them, too, and so does one that keeps crashing.
+        before = self._behind if is_same_reign else {}
+        lagging = [peer.id for peer in status.peers if peer.id not in self._caught_up]
+        self._behind = {peer: before.get(peer, 0.0) + LOOK for peer in lagging}
         self._reign = status.term, status.leader
         self._commit = status.commit
         self._received = received
@@ -145,7 +147,7 @@ class Autopilot:
         status = self._node.status()
         if (status.term, status.id) != self._reign:
             return None
-        return next_step(membership, self._silent, self._caught_up)
+        return next_step(membership, self._behind, self._caught_up)
 
     async def _steer(self) -> None:
         while await self._make(self._plan):

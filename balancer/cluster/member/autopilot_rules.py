@@ -25,7 +25,7 @@ from balancer.cluster.peers.frames import Member
 MEMBERS_MAX = 64
 """All members connect to each other, and a member accepts this many links."""
 DEAD_AFTER = 600.0
-"""Seconds of silence after which a member yields its seat. A reboot is shorter."""
+"""A member that has not caught up for this many seconds yields its seat. A reboot is shorter."""
 
 
 class Step(NamedTuple):
@@ -80,8 +80,8 @@ def admission(old: Membership, newcomer: Member, replaces: NodeId) -> Step | Non
     return Step(new, "replaced" if replaces else "added", newcomer.name)
 
 
-def next_step(old: Membership, silent: Mapping[NodeId, float], caught_up: Collection[NodeId]) -> Step | None:
-    """Return the next change of the votes. `silent` has the seconds for which the leader has not heard each member."""
+def next_step(old: Membership, behind: Mapping[NodeId, float], caught_up: Collection[NodeId]) -> Step | None:
+    """Return the next change of the votes. `behind` has the seconds since each member has last caught up."""
     members = decode_published(old.context)
     names = {member.node_id: member.name for member in members}
     voters, heirs = set(old.voters), heirs_of(old)
@@ -93,7 +93,7 @@ def next_step(old: Membership, silent: Mapping[NodeId, float], caught_up: Collec
         return None
     # One at a time: while a vote waits for an heir, no voter yields and the cluster does not grow.
     for holder in sorted(heirs or voters):
-        if silent.get(holder, 0.0) >= DEAD_AFTER:
+        if behind.get(holder, 0.0) >= DEAD_AFTER:
             new = _membership(members, voters - {holder}, (heirs - {holder}) | {ready[0]})
             return Step(new, "demoted", names[holder])
     missing = 2 if len(voters) % 2 else 1
