@@ -18,7 +18,7 @@ from balancer.clock import monotonic
 from balancer.cluster.engine.interface import Engine
 from balancer.cluster.engine.log_entry import Membership, NodeId
 from balancer.cluster.engine.status import Status
-from balancer.cluster.member.autopilot_rules import MEMBERS_MAX, Step, admission, next_step, occupant
+from balancer.cluster.member.autopilot_rules import MEMBERS_MAX, Step, admission, eviction, next_step, occupant
 from balancer.cluster.member.bootstrap_rules import NotAdmittedError, admitted, decode_members
 from balancer.cluster.member.membership_changes import MembershipChanges
 from balancer.cluster.peers.connection import PeerError
@@ -160,8 +160,13 @@ class Autopilot:
             newcomer = admitted(answer, answer.name, address, self._me.cluster_id)
         except PeerError, NotAdmittedError:
             return  # the newcomer reports what it waits for, and applies again
-        if admission(self._node.status().membership, newcomer, replaces) is not None:
-            await self._make(lambda old: admission(old, newcomer, replaces))
+
+        def plan(old: Membership) -> Step | None:
+            """After an eviction, the next application succeeds."""
+            return admission(old, newcomer, replaces) or eviction(old, newcomer, self._behind)
+
+        if plan(self._node.status().membership) is not None:
+            await self._make(plan)
 
     async def _make(self, plan: Callable[[Membership], Step | None]) -> bool:
         """Return whether a step was made. After a failure, the next look or application tries again."""

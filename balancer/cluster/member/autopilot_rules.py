@@ -8,7 +8,7 @@ Invariants:
 
 - No step lowers the number of seats, or raises it to an even number or above VOTERS_MAX.
 - A step changes at most one voter, and only a learner that has caught up gets a vote.
-- A member leaves only when an empty member has answered at its address.
+- A member leaves only when an empty member has answered at its address, or when a full cluster needs its place.
 
 Each step is an ordinary entry of the log. So it needs a majority, and cannot lose a confirmed write.
 """
@@ -32,7 +32,7 @@ class Step(NamedTuple):
     """`name` is the member to which `action` happens."""
 
     membership: Membership
-    action: Literal["added", "replaced", "chosen", "promoted", "demoted"]
+    action: Literal["added", "replaced", "evicted", "chosen", "promoted", "demoted"]
     name: str
 
 
@@ -56,7 +56,10 @@ def obstacle(members: Sequence[Member], name: str, address: str) -> str:
                 "member with `balancer cluster members remove`"
             )
     if len(staying) >= MEMBERS_MAX:
-        return f"it has {MEMBERS_MAX} members already. Remove retired ones with `balancer cluster members remove`"
+        return (
+            f"it has {MEMBERS_MAX} members already. A learner that is dead for ten minutes gives up its place. Or "
+            "remove a member with `balancer cluster members remove`"
+        )
     return ""
 
 
@@ -78,6 +81,20 @@ def admission(old: Membership, newcomer: Member, replaces: NodeId) -> Step | Non
     staying = [member for member in members if member.node_id != replaces]
     new = _membership([*staying, newcomer], set(old.voters) - {replaces}, heirs)
     return Step(new, "replaced" if replaces else "added", newcomer.name)
+
+
+def eviction(old: Membership, newcomer: Member, behind: Mapping[NodeId, float]) -> Step | None:
+    """Make room for `newcomer` in a full cluster: remove the learner without a seat that has been dead the longest."""
+    members = decode_published(old.context)
+    heirs = heirs_of(old)
+    dead = [learner for learner in old.learners if learner not in heirs and behind.get(learner, 0.0) >= DEAD_AFTER]
+    if len(members) < MEMBERS_MAX or not dead:
+        return None
+    evicted = max(dead, key=behind.__getitem__)
+    new = _membership([member for member in members if member.node_id != evicted], old.voters, heirs)
+    if admission(new, newcomer, replaces=0) is None:
+        return None
+    return Step(new, "evicted", next(member.name for member in members if member.node_id == evicted))
 
 
 def next_step(old: Membership, behind: Mapping[NodeId, float], caught_up: Collection[NodeId]) -> Step | None:

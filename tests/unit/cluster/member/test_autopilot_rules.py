@@ -13,7 +13,15 @@ import pytest
 from balancer.cluster.engine.log_entry import Membership
 from balancer.cluster.engine.membership import malformed
 from balancer.cluster.member.auto_bootstrap_rules import Newcomer, Renew, cluster_to_join, decide_automatically
-from balancer.cluster.member.autopilot_rules import MEMBERS_MAX, Step, admission, next_step, obstacle, occupant
+from balancer.cluster.member.autopilot_rules import (
+    MEMBERS_MAX,
+    Step,
+    admission,
+    eviction,
+    next_step,
+    obstacle,
+    occupant,
+)
 from balancer.cluster.member.bootstrap_rules import (
     Agree,
     Begin,
@@ -79,6 +87,24 @@ def test_a_taken_name_and_a_full_cluster_keep_a_member_out() -> None:
     assert "has the name n2" in obstacle(full[:3], "n2", "other:1")
     assert "64 members" in obstacle(full, "new", "new:1")
     assert not obstacle(full, "n2", "n2:1")
+
+
+def test_a_full_cluster_evicts_the_learner_that_has_been_dead_the_longest() -> None:
+    behind = {2: 9e9, 7: TEN_MINUTES, 8: 2 * TEN_MINUTES}
+    step = eviction(cluster(5, MEMBERS_MAX - 5), member(99), behind)
+    assert step is not None
+    assert (step.name, step.membership.voters) == ("n8", (1, 2, 3, 4, 5))
+    assert admission(step.membership, member(99), replaces=0) is not None
+
+
+def test_no_member_is_evicted_early_or_in_vain() -> None:
+    full = cluster(5, MEMBERS_MAX - 5)
+    assert eviction(full, member(99), {2: 9e9, 8: 599.0}) is None
+    assert eviction(cluster(5, MEMBERS_MAX - 6), member(99), {8: 9e9}) is None
+    assert eviction(full, Member(99, "n2", "other:1", b"x" * 16), {8: 9e9}) is None
+    with_heir = admission(full, member(98, at=2), replaces=2)
+    assert with_heir is not None
+    assert eviction(with_heir.membership, member(99), {98: 9e9}) is None
 
 
 def test_an_old_image_of_an_empty_directory_does_not_return_under_its_identity() -> None:
