@@ -119,10 +119,18 @@ class MemberService(CoordinationService):
         return ""
 
     async def peer_states(self) -> responses.PeerStatesResponse:
+        return await self._states_of(self.members())
+
+    async def update_tolerance(self) -> None:
+        """Only voters count for it. If all members asked all others, the handshakes would grow quadratically."""
+        voters = self._running.replica.node.status().membership.voters
+        await self._states_of(tuple(member for member in self.members() if member.node_id in voters))
+
+    async def _states_of(self, asked: tuple[Member, ...]) -> responses.PeerStatesResponse:
         assert self._survey is not None
         members = (await self.member_list(linearizable=False)).members
         own = self._own_state()  # first, or the others would seem to lag behind while a silent one is awaited
-        peers = tuple(await self._survey.states(self.members()))
+        peers = tuple(await self._survey.states(asked))
         self.tolerance = tolerance_of(members, (own, *peers), automatic=self.is_automatic) if members else None
         return responses.PeerStatesResponse(self.header(0), peers, own, self.is_automatic)
 

@@ -183,7 +183,7 @@ class MemberProgram:
         if known != self._surveyed or monotonic() >= self._survey_due:
             self._surveyed = known
             self._survey_due = monotonic() + SURVEY_EVERY
-            self._survey = asyncio.ensure_future(service.peer_states())
+            self._survey = asyncio.ensure_future(service.update_tolerance())
 
     def _send(self, message: MemberMessage) -> None:
         # If the supervisor has ended, the channel fails here, and `lost` stops the member.
