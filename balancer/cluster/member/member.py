@@ -212,6 +212,7 @@ class RunningMember:
             on_ask=lambda _: answer_of(Own(origin, self._listed(), settings.join)),
             security=Security(settings.secret, self._tls, settings.secret_file),
         )
+        peers.is_automatic = bool(settings.seeds)
         peers.start(self._peer_socket)
         try:
             if not origin.begun:
@@ -408,6 +409,9 @@ class RunningMember:
             known = {member.node_id: member for member in decode_members(membership.context)}
         elif origin.members:
             known = {member.node_id: member for member in origin.members}
+        if self._settings.seeds:  # the beginning of the log may name the member that this one has replaced
+            address = self._peers.identity.address
+            known = {key: member for key, member in known.items() if key == origin.node_id or member.address != address}
         self._peers.set_members(known)
 
 

@@ -56,6 +56,7 @@ NONCE_SIZE = 32
 HELLO_MAX = 4096  # a peer may send this many bytes in total before it is accepted
 
 _NO_CLUSTER = "{} belongs to no cluster: its data directory is empty"
+_OTHER_MEMBER = " answers as {0.name} ({0.node_id:x}), not as "  # a part of a reason of `objection`
 
 type Purpose = Literal["link", "ask"]
 """`link` is for frames from the connecting member to the other member, in this direction only.
@@ -161,6 +162,7 @@ class Handshake(msgspec.Struct):
     - `tls` means that this member can use TLS. `tls_required` means that it must use TLS. `tls_key` is the key of the
       configuration from which its TLS comes.
     - `needed_kind`: a peer whose program cannot apply entries of this `EntryKind` is refused.
+    - `automatic` means that the cluster replaces a wiped member by itself.
     - The connection sets `channel` before the first message. The handshake sets `peer`, `purpose` and the two seals.
     """
 
@@ -176,6 +178,7 @@ class Handshake(msgspec.Struct):
     tls_key: str = "tls"
     channel: Channel = Channel()
     needed_kind: int = BASE_KIND
+    automatic: bool = False
     peer: PeerIdentity | None = None
     accepted: bool = False
     outgoing: Seal | None = None
@@ -217,12 +220,16 @@ class Handshake(msgspec.Struct):
         """Whether this refusal is normal during a first start: one side does not belong to the cluster yet, but will.
 
         The refusal is not normal if the peer has lost its data. In that case, the other members know the peer by an
-        older uuid.
+        older uuid. But an automatic membership heals that, and members call the old identity until they learn of it.
         """
         own, peer = self.own, self.peer
-        if peer is None or reason not in (_NO_CLUSTER.format(own.name), _NO_CLUSTER.format(peer.name)):
+        if peer is None:
             return False
-        return not own.cluster_id or peer.uuid in {member.uuid for member in self.known.values()}
+        if self.automatic and _OTHER_MEMBER.format(peer if self.initiator else own) in reason:
+            return True
+        if reason not in (_NO_CLUSTER.format(own.name), _NO_CLUSTER.format(peer.name)):
+            return False
+        return self.automatic or not own.cluster_id or peer.uuid in {member.uuid for member in self.known.values()}
 
     def _own_hello(self) -> bytes:
         own = self.own

@@ -97,6 +97,7 @@ class Peers:
         self.others = PeerCounters()  # for all peers that are not members
         # Returns an `EntryKind`. Peers whose program cannot apply entries of this kind are refused.
         self.needed_kind: Callable[[], int] = lambda: BASE_KIND
+        self.is_automatic = False  # the membership
         self._newest_kinds: dict[NodeId, int] = {}
         self._security = security or Security()
         self._limits = limits or PeerLimits()
@@ -269,6 +270,7 @@ class Peers:
             tls_required=tls is not None and tls.required,
             tls_key="token_file" if isinstance(tls, TokenTls) else "tls",
             needed_kind=self.needed_kind(),
+            automatic=self.is_automatic,
         )
 
     def _has_unsent(self, link: PeerLink) -> None:

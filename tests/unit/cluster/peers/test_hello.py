@@ -149,6 +149,25 @@ def test_a_wrong_peer_is_refused_and_both_sides_get_the_reason(one: Handshake, t
     assert reason in run(one, two)
 
 
+@pytest.mark.parametrize("automatic", [False, True])
+@pytest.mark.parametrize(
+    ("successor", "is_healing"),
+    [
+        (PeerIdentity(0, 0, b"8" * 16, "n2"), True),
+        (PeerIdentity(0xC1, 18, b"8" * 16, "n2"), True),
+        (PeerIdentity(0xC2, 18, b"8" * 16, "n2"), False),
+    ],
+    ids=["wiped", "joined again", "other cluster"],
+)
+def test_the_replacement_of_a_member_is_normal_only_in_an_automatic_membership(
+    successor: PeerIdentity, is_healing: bool, automatic: bool
+) -> None:
+    one, two = caller(automatic=automatic), callee(own=successor, automatic=automatic)
+    reason = run(one, two).removeprefix("n1: ")
+    assert one.is_early(reason) == (automatic and is_healing)
+    assert two.is_early(reason) == ((automatic and is_healing) or not successor.cluster_id)
+
+
 def test_a_member_that_is_not_known_yet_is_accepted() -> None:
     newcomer = PeerIdentity(0xC1, 77, b"7" * 16, "n7")
     assert objection(N1, newcomer, MEMBERS, None) == ""
