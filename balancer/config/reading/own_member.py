@@ -81,6 +81,7 @@ def complete_member(file: File, source: Source, base: str, machine: Machine) -> 
 
 def _find_address(embedded: Embedded, data_dir: str, machine: Machine) -> str:
     """Raises LookupError with a message for the user."""
+    saved = machine.saved_address(data_dir)
     hosts = {address: backend_address(address)[0] for address in embedded.seeds}
     called = [address for address, host in hosts.items() if machine.is_called(host)]
     if len(called) == 1:  # needs no DNS, which may not know a new machine yet
@@ -94,7 +95,7 @@ def _find_address(embedded: Embedded, data_dir: str, machine: Machine) -> str:
         )
     if local:
         return local[0]
-    if len(routes) < len(hosts) and (saved := machine.saved_address(data_dir)):
+    if saved and len(routes) < len(hosts) and _may_be_here(saved, machine):
         return saved
     if not routes:
         raise LookupError(
@@ -106,6 +107,12 @@ def _find_address(embedded: Embedded, data_dir: str, machine: Machine) -> str:
         return host_and_port(route.source, backend_address(seed)[1])
     host, port = bind_address(embedded.bind)
     return host_and_port(route.source if host in ("0.0.0.0", "::") else host, port)
+
+
+def _may_be_here(address: str, machine: Machine) -> bool:
+    """If a saved address leads to another machine, the disk is a copy, or this machine has moved."""
+    route = machine.route_to(backend_address(address)[0])
+    return route is None or route.is_local
 
 
 def _wildcard_for(address: str, seeds: list[str], machine: Machine) -> str | None:

@@ -98,6 +98,11 @@ def test_the_copy_of_a_disk_does_not_give_a_machine_the_address_of_the_original(
     assert member_of(THREE, FakeMachine("10.0.0.4", saved="10.0.0.1:7001")).name == "10.0.0.4"
 
 
+@pytest.mark.parametrize("saved", ["lb1.example:7001", "10.0.0.5:7001"])
+def test_a_listed_name_without_an_address_does_not_give_a_copy_the_address_of_the_original(saved: str) -> None:
+    assert member_of(NAMES, FakeMachine("10.0.0.4", {"lb1.example": "10.0.0.1"}, saved=saved)).name == "10.0.0.4"
+
+
 def test_a_longer_list_does_not_prevent_a_reload() -> None:
     machine = FakeMachine("10.0.0.3")
     assert difference(config_of("members: [10.0.0.1]", machine), config_of(THREE, machine)).needs_restart == ()
