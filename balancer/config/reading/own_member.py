@@ -82,6 +82,8 @@ def complete_member(file: File, source: Source, base: str, machine: Machine) -> 
 def _find_address(embedded: Embedded, data_dir: str, machine: Machine) -> str:
     """Raises LookupError with a message for the user."""
     saved = machine.saved_address(data_dir)
+    if saved and embedded.name is None and _is_own_ip(saved, machine):
+        return saved  # a listed name may lead here by now, but the member is named after this address
     hosts = {address: backend_address(address)[0] for address in embedded.seeds}
     called = [address for address, host in hosts.items() if machine.is_called(host)]
     if len(called) == 1:  # needs no DNS, which may not know a new machine yet
@@ -107,6 +109,15 @@ def _find_address(embedded: Embedded, data_dir: str, machine: Machine) -> str:
         return host_and_port(route.source, backend_address(seed)[1])
     host, port = bind_address(embedded.bind)
     return host_and_port(route.source if host in ("0.0.0.0", "::") else host, port)
+
+
+def _is_own_ip(address: str, machine: Machine) -> bool:
+    """Loopback does not count, because each machine has it."""
+    host, _ = backend_address(address)
+    if not _is_ip(host) or ipaddress.ip_address(host).is_loopback:
+        return False
+    route = machine.route_to(host)
+    return route is not None and route.is_local
 
 
 def _may_be_here(address: str, machine: Machine) -> bool:

@@ -103,6 +103,13 @@ def test_a_listed_name_without_an_address_does_not_give_a_copy_the_address_of_th
     assert member_of(NAMES, FakeMachine("10.0.0.4", {"lb1.example": "10.0.0.1"}, saved=saved)).name == "10.0.0.4"
 
 
+@pytest.mark.parametrize("called", ["", "lb2.example"])
+def test_a_member_that_has_joined_by_its_ip_keeps_it_when_a_listed_name_leads_to_it(called: str) -> None:
+    assert member_of(NAMES, FakeMachine("10.0.0.2", {"lb1.example": "10.0.0.1"})).name == "10.0.0.2"
+    member = member_of(NAMES, FakeMachine("10.0.0.2", called=called, saved="10.0.0.2:7001"))
+    assert (member.name, member.peer) == ("10.0.0.2", Bind(host="10.0.0.2", port=7001))
+
+
 def test_a_longer_list_does_not_prevent_a_reload() -> None:
     machine = FakeMachine("10.0.0.3")
     assert difference(config_of("members: [10.0.0.1]", machine), config_of(THREE, machine)).needs_restart == ()
