@@ -30,6 +30,11 @@ def rejoin_steps(name: str, address: str) -> str:
     )
 
 
+def move_steps(name: str) -> str:
+    """For a member of an automatic membership that gets another address."""
+    return f"run `balancer cluster members remove {shlex.quote(name)}`, {START_EMPTY}"
+
+
 def replace_steps(name: str, address: str) -> str:
     """For a member that has lost its data, and does not know how the others are."""
     return (

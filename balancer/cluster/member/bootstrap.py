@@ -13,6 +13,7 @@ import asyncio
 import contextlib
 import hashlib
 import os
+import shlex
 from collections import deque
 from collections.abc import Awaitable, Callable
 from random import Random
@@ -27,6 +28,7 @@ from balancer.cluster.member.bootstrap_rules import Agree, Begin, Origin, Own, R
 from balancer.cluster.peers.connection import PeerError
 from balancer.cluster.peers.frames import Answer, Ask, Listed, Member
 from balancer.cluster.peers.link import REASONS_KEPT
+from balancer.cluster.procedures import REFOUND, START_EMPTY, move_steps
 from balancer.cluster.storage.disk import Disk, OsDisk
 from balancer.cluster.storage.errors import EXIT_SUSPECT, REJOIN, IdentityError
 from balancer.errors import BalancerError
@@ -126,8 +128,15 @@ def origin_in(folder: str) -> Origin | None:
         return None
 
 
-def check_settings(origin: Origin, name: str, engine: EngineName) -> None:
+def check_settings(origin: Origin, name: str, engine: EngineName, *, automatic: bool = False) -> None:
     """Raise StartRefusedError if a member with this name and this engine may not use the directory of `origin`."""
+    if origin.name != name and automatic:  # the default name follows the address
+        raise StartRefusedError(
+            f"the data directory belongs to member {origin.name}, not to {name}. The data is unchanged. If only the "
+            f"name has changed, write `name: {shlex.quote(origin.name)}`. If this disk is a copy, {START_EMPTY}. If "
+            f"this machine has a new address, {move_steps(origin.name)}. If half of the voters or more have moved, "
+            f"{REFOUND}"
+        )
     if origin.name != name:
         raise StartRefusedError(
             f"the data directory belongs to member {origin.name}, not to {name}. The data is unchanged: write `name: "

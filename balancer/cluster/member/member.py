@@ -160,7 +160,7 @@ class RunningMember:
             if origin is None:
                 origin = new_origin(self._settings.name)
                 save_origin(self._disk, origin)
-            check_settings(origin, self._settings.name, self._settings.engine)
+            check_settings(origin, self._settings.name, self._settings.engine, automatic=bool(self._settings.seeds))
             if origin.removed:
                 raise self._removed()
             if origin.distrusted:

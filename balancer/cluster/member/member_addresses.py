@@ -6,7 +6,6 @@ addresses, and no link restarts when one of them changes.
 """
 
 import ipaddress
-import shlex
 from collections.abc import Collection, Mapping, Sequence
 from urllib.parse import urlsplit
 
@@ -14,7 +13,7 @@ import msgspec
 
 from balancer.cluster.engine.quorum import majority
 from balancer.cluster.peers.frames import Address, Member
-from balancer.cluster.procedures import REFOUND, START_EMPTY, rejoin_steps
+from balancer.cluster.procedures import REFOUND, move_steps, rejoin_steps
 from balancer.config.schema.addresses import split_port
 
 URL_MAX = 300
@@ -96,10 +95,7 @@ def moved(
     )
     if len(in_place.intersection(voters)) < majority(len(voters)):
         return f"{difference}. Or move the cluster, which has no majority at its old addresses: {REFOUND}"
-    if automatic:
-        steps = f"run `balancer cluster members remove {shlex.quote(own.name)}`, {START_EMPTY}"
-    else:
-        steps = rejoin_steps(own.name, in_file)
+    steps = move_steps(own.name) if automatic else rejoin_steps(own.name, in_file)
     return f"{difference}, or, to move the member, {steps}. If half of the members or more have moved, {REFOUND}"
 
 

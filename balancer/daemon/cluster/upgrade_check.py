@@ -45,7 +45,7 @@ def check_member(cluster: EmbeddedCluster, supervisor: int, records: Sequence[st
         check_founding(cluster, records)
         # Unreadable data must not prevent the upgrade of a balancer whose member is down already.
         if origin := origin_in(cluster.data_dir):
-            check_settings(origin, cluster.name, cluster.engine)
+            check_settings(origin, cluster.name, cluster.engine, automatic=cluster.automatic)
     except StartRefusedError as error:
         raise UnableError(f"coordination.embedded: {error}", BAD_CONFIGURATION) from error
 
@@ -73,7 +73,7 @@ def _check_same_member(cluster: EmbeddedCluster, running: PredecessorMember) -> 
             f"a new member could not start with `data_dir` {cluster.data_dir}: its files were deleted, or this user "
             "may not write to it"
         )
-    check_settings(origin, cluster.name, cluster.engine)
+    check_settings(origin, cluster.name, cluster.engine, automatic=cluster.automatic)
     _check_address(cluster, running.cluster, origin)
     if _hangs(cluster.data_dir):
         raise StartRefusedError(

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from balancer.cluster.engine.log_entry import EntryKind
-from balancer.cluster.member.bootstrap import ORIGIN, load_origin, save_origin
+from balancer.cluster.member.bootstrap import ORIGIN, StartRefusedError, check_settings, load_origin, save_origin
 from balancer.cluster.member.bootstrap_rules import Origin
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import IdentityError
@@ -43,3 +43,8 @@ def test_an_origin_with_an_unknown_engine_is_refused() -> None:
     save_origin(disk, msgspec.structs.replace(PAXOS, engine="later"))
     with pytest.raises(IdentityError, match="is of another version"):
         load_origin(disk)
+
+
+def test_a_member_of_an_automatic_membership_learns_what_to_do_with_a_copy_or_a_new_address() -> None:
+    with pytest.raises(StartRefusedError, match=r"is a copy, .* directory away.* new address, .*members remove n1`"):
+        check_settings(PAXOS, "n2", "paxos", automatic=True)
