@@ -11,12 +11,13 @@ _MEMBERS: Final = {
     **dict.fromkeys(("remove", "rm", "delete", "leave"), "Use `balancer cluster members remove NAME`."),
     **dict.fromkeys(
         ("add", "join"),
-        "Start the new member with `join: true`, and run `balancer cluster members add URL` and "
-        "`balancer cluster members promote NAME`.",
+        "If `members` is a list, start the new machine with the same file and token. Otherwise, start it with "
+        "`join: true`, and run `balancer cluster members add URL` and `balancer cluster members promote NAME`.",
     ),
-    "promote": "Use `balancer cluster members promote NAME`.",
+    "promote": "If `members` is a list, votes move by themselves. Otherwise, use "
+    "`balancer cluster members promote NAME`.",
     "update": "Write the new address into the member's file, and restart it. Its log then has the steps "
-    "(`member.address_differs`).",
+    "(`member.address_differs` or `member.failed`).",
 }
 _CLUSTER: Final = {
     **_MEMBERS,
@@ -26,7 +27,7 @@ _CLUSTER: Final = {
     **{word: f"Use `balancer cluster kv {word}`." for word in ("get", "put", "del", "watch")},
     **dict.fromkeys(
         ("init", "create", "bootstrap"),
-        "Members found their cluster at their first start. `balancer example cluster-3/n1` prints a file.",
+        "Members found their cluster at their first start. `balancer example shared/machine` prints a file.",
     ),
     "delete": "Use `balancer cluster kv del KEY`, or `balancer cluster members remove NAME`.",
     **dict.fromkeys(("unlock", "elections"), "Use `balancer cluster locks`."),

@@ -15,7 +15,7 @@ from contextlib import suppress
 from balancer.clock import monotonic
 from balancer.cluster.member.bootstrap import StartRefusedError, check_settings, load_origin, origin_in
 from balancer.cluster.member.bootstrap_rules import Origin
-from balancer.cluster.procedures import REFOUND, rejoin_steps
+from balancer.cluster.procedures import REFOUND, START_EMPTY, move_steps, rejoin_steps
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import HUNG, IdentityError
 from balancer.config.model import EmbeddedCluster
@@ -109,11 +109,12 @@ def _other_folder(cluster: EmbeddedCluster, running: PredecessorMember) -> str:
         )
     else:
         remedy = f"Write `data_dir: {running.folder}`. To move the data, stop the balancer first"
+    manual_steps = f"first run `balancer cluster members remove {name}`, then set `join: true`"
+    steps = START_EMPTY if cluster.automatic else manual_steps
     return (
         f"`data_dir` {cluster.data_dir} is not the directory that the running member {name} uses, so keys could vanish "
-        f"and locks could be granted twice. {remedy}. To replace the member, first run `balancer cluster members "
-        f"remove {name}`, then set `join: true`. To restore a backup or to found an empty cluster, first stop all "
-        "members: remove `coordination` from their files and run `balancer upgrade`"
+        f"and locks could be granted twice. {remedy}. To replace the member, {steps}. To restore a backup or to found "
+        "an empty cluster, first stop all members: remove `coordination` from their files and run `balancer upgrade`"
     )
 
 
@@ -121,9 +122,14 @@ def _check_address(cluster: EmbeddedCluster, before: EmbeddedCluster, origin: Or
     """Refuse a new peer address, unless it is the address that the cluster has for this member."""
     address, running = cluster.members[cluster.name], before.members[before.name]
     known = next((member.address for member in origin.members if member.uuid == origin.uuid), running)
-    if address not in (known, running):
-        raise StartRefusedError(
-            f"`members` has {address} for {cluster.name}, but its cluster knows it at {known}, and other members "
-            f"connect only to that address. Write {known} again. To move one of three or more members, "
-            f"{rejoin_steps(cluster.name, address)}. To move the only member, or half of them or more, {REFOUND}"
-        )
+    if address in (known, running):
+        return
+    if cluster.automatic:
+        change, steps = f"{cluster.name} would have the address {address}", move_steps(cluster.name)
+    else:
+        change, steps = f"`members` has {address} for {cluster.name}", rejoin_steps(cluster.name, address)
+    raise StartRefusedError(
+        f"{change}, but its cluster knows it at {known}, and other members connect only to that address. Write {known} "
+        f"again. To move one of three or more members, {steps}. To move the only member, or half of them or more, "
+        f"{REFOUND}"
+    )
