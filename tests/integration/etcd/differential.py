@@ -53,8 +53,8 @@ class Comparison:
         self.differences = Differences()
         self.faults: list[str] = []
 
-    async def compare(self, kind: str, seed: int) -> None:
-        """Send one sequence to all servers, and compare the answers."""
+    async def compare(self, kind: str, seed: int, attempts: int = 5) -> None:
+        """Send one sequence to all servers, and compare the answers. A starved etcd gets the sequence again."""
         steps = steps_of(kind, seed)
         names = self._urls.keys()
         if any(isinstance(step, Login) for step in steps):
@@ -65,6 +65,10 @@ class Comparison:
             streams = await self._settled(replays)
         finally:
             await asyncio.gather(*(replay.close() for replay in replays.values()))
+        answers = (outcome for name in names - {"ours"} for _, outcome in replays[name].outcomes)
+        if attempts > 1 and any("etcdserver: request timed out" in each.text for each in answers):
+            await self.compare(kind, seed, attempts - 1)
+            return
         for version in names - {"ours"}:
             fault = self._fault(version, replays["ours"], replays[version], streams["ours"], streams[version])
             if fault:
