@@ -95,7 +95,7 @@ def test_a_rename_under_a_drain_needs_the_line_that_the_reload_prints(virtual, n
 @pytest.mark.parametrize(
     ("pools", "advice"),
     [
-        ({"app": pool(named("bac"))}, 'add `was: "a"` to backend b'),
+        ({"app": pool(named("bac"))}, "is now backend b of pool app. First run `balancer undrain app a`"),
         ({"app": pool(named("ac", IPS[1:]))}, "its name would go to another server"),
         ({"app": pool(named("bc", IPS[1:])), "api": pool(named("a"))}, "First run `balancer undrain app a`"),
         ({"app": pool(["all.test:80"])}, "First run `balancer undrain app a`"),

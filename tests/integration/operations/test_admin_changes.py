@@ -70,9 +70,9 @@ def test_an_operator_can_change_backends_and_then_restore_the_configured_state(a
         ("10.0.0.7:80", "up", 1, None, "api"),
     ]
     assert address.ask("GET", "/api/v1/config")[1]["differs"] == [
-        "pool api: backend 10.0.0.7:80: added, 10.0.0.7:80, weight 1",
         "pool api: backend a: live weight 7 instead of 3",
         "pool api: backend b: drained",
+        "pool api: backend 10.0.0.7:80: added, 10.0.0.7:80, weight 1",
     ]
     assert address.run("reload", "--dry-run").stdout.startswith("pool api: +1 backend\n")
     assert address.run("undrain", "api", "b").returncode == 0
