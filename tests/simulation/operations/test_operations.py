@@ -15,7 +15,7 @@ from tests.simulation.operations.world import play
 from tests.support.cluster.engines import ENGINES
 from tests.support.running.tiers import scaled, seeds_in_ci
 
-FEW, MORE = 4, 24
+FEW, MORE = 7, 24
 FULL_SEEDS, FULL_CHUNK = scaled(250), 250
 
 STEPS = (
