@@ -55,4 +55,7 @@ def of_pool(backends: Sequence[Health], *, troubled: bool) -> Health:
         return PROBLEM
     if unknown:
         return Health(f"{up} up, {unknown} {UNCHECKED}" if up else UNCHECKED, "unknown")
-    return Health(f"{up} of {total} up", "warning" if tones["warning"] else "good" if up else "plain")
+    text = f"{up} of {total} up"
+    if tones["warning"]:
+        return Health(text, "warning")
+    return Health(text, "good" if up else "plain")

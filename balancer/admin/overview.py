@@ -235,4 +235,6 @@ def _works(backend: BackendStatus) -> bool:
 def _common_state(entries: Sequence[Entry]) -> str:
     """Return the state of a backend in all of its pools."""
     states = {each.backend.state for each in entries}
-    return states.pop() if len(states) == 1 else PARTLY if UP in states else MIXED
+    if len(states) == 1:
+        return states.pop()
+    return PARTLY if UP in states else MIXED
