@@ -77,7 +77,6 @@ nav:
       - reference/limits.md
       - reference/buffering.md
       - reference/unsupported.md
-      - reference/known-faults.md
       - reference/guards.md
       - reference/sloppy-messages.md
       - reference/reloads.md

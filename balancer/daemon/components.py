@@ -171,7 +171,7 @@ class Components:
         )
         self._connect_coordination(session_secret)
         self._watch = ConfigWatch(config_path, reload, lambda: self.config.watch, lambda: self.config.include)
-        self._replaced_files = ReplacedFiles(self.reloader, loader.read_replaced)
+        self._replaced_files = ReplacedFiles(self.reloader, loader.read_replaced, reread=opened.is_replacement)
         self._network_watch = NetworkWatch(self.reloader, loader.read_replaced)
         self._certificates = CertificatesInUse(counted)
         self.traces = TraceExport(rng)

@@ -31,7 +31,7 @@ from balancer.config.model import Config
 from balancer.config.reading.files import Texts
 from balancer.daemon.admin.servers import AdminServers
 from balancer.daemon.components import Components
-from balancer.daemon.handover.heartbeat import Heartbeat
+from balancer.daemon.handover.heartbeat import Contents, Heartbeat
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.stop_request import ONE_STOP, SIGNALS, StopRequest
 from balancer.daemon.handover.successor_member import final_state
@@ -95,7 +95,9 @@ class Supervisor:
         self._keeper = keeper
         self._predecessor = predecessor
         self._lost_supervisor = replaced
-        self._heartbeat = Heartbeat(keeper, opened.bindings, opened.admin, lambda: self._config, opened.texts)
+        self._heartbeat = Heartbeat(
+            keeper, opened.bindings, opened.admin, lambda: self._config, opened.texts, contents=self._contents
+        )
         self.phase = Phase.STARTING
         self._stop = StopRequest()
         self._replaced: asyncio.Future[tuple[Successor, InFlightReport]] = asyncio.Future()  # when a successor serves
@@ -123,6 +125,9 @@ class Supervisor:
     @property
     def _config(self) -> Config:
         return self._components.config
+
+    def _contents(self) -> Contents:
+        return Contents(self._reloader.in_use.files, self._components.tokens.last_read)
 
     def _keep_texts(self, texts: Texts) -> None:
         self._heartbeat.keep_texts(texts)

@@ -33,6 +33,10 @@ class TokenFiles:
         self._seen: dict[str, Look] = {}
         self.problems: list[str] = []
 
+    @property
+    def last_read(self) -> Tokens:
+        return self._tokens
+
     async def current(self) -> Tokens:
         written = await self._written()
         if self._generated is None:

@@ -2,8 +2,9 @@
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
+from balancer.admin.tokens import Tokens
 from balancer.config.model import Config
 from balancer.config.reading.files import Texts
 from balancer.daemon.handover import held_sockets
@@ -17,6 +18,13 @@ PATIENCE: Final = 15  # seconds; a slow disk or a hanging fork server can block 
 PATIENCE_WITH_ROLES: Final = 4  # meanwhile, workers may write to a former primary
 
 
+class Contents(NamedTuple):
+    """What the daemon has read from the files that its configuration names. These may be gone after a crash."""
+
+    files: dict[str, bytes]
+    tokens: Tokens
+
+
 class Heartbeat:
     """`config()` returns the configuration in use, which was loaded from `texts`."""
 
@@ -27,15 +35,18 @@ class Heartbeat:
         admin: ListeningSockets,
         config: Callable[[], Config],
         texts: Texts,
+        *,
+        contents: Callable[[], Contents],
     ) -> None:
         self._keeper = keeper
         self._listeners = listeners
         self._admin = admin
         self._config = config
         self._texts = texts
+        self._contents = contents
+        self._held: Contents | None = None  # None if the keeper's copy is outdated
         self._patience = START_PATIENCE
         self._is_in_charge = False
-        self._is_outdated = False
         # At once, because the keeper's copy keeps a removed address open.
         listeners.on_change = listeners.http3.on_change = self._update
 
@@ -56,7 +67,7 @@ class Heartbeat:
     async def run(self) -> None:
         try:
             while True:
-                if self._is_outdated:
+                if self._is_in_charge and self._held != self._contents():
                     self._update()
                 self._keeper.beat(self._patience)
                 await sleep_about(EVERY)
@@ -69,8 +80,10 @@ class Heartbeat:
         has_roles = any(pool.health_check and pool.health_check.role for pool in self._config().pools)
         self._patience = PATIENCE_WITH_ROLES if has_roles else PATIENCE
         self._keeper.beat(self._patience)
-        self._is_outdated = True
+        self._held = None
+        contents = self._contents()
+        packing = held_sockets.packed(self._listeners, self._admin, self._texts, contents.files, contents.tokens)
         # Descriptors may be short, or the keeper paused. Each heartbeat then tries again.
-        with suppress(OSError), held_sockets.packed(self._listeners, self._admin, self._texts) as descriptors:
-            self._keeper.hold(descriptors)
-            self._is_outdated = False
+        with suppress(OSError), packing as (descriptors, listening):
+            self._keeper.hold(descriptors, listening)
+            self._held = contents

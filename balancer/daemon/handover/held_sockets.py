@@ -1,7 +1,7 @@
 """The listening sockets and the configuration on their way from a supervisor, through the keeper, to its replacement.
 
 The keeper holds a row of descriptors. The first is a file in memory, with a `_Description` of the others. The
-replacement may have a later version, so fields may only be added.
+replacement may have a later version, so fields may only be added, and a key of `files` keeps its format.
 """
 
 import os
@@ -11,6 +11,7 @@ from contextlib import contextmanager
 
 import msgspec
 
+from balancer.admin.tokens import Tokens
 from balancer.config.model import Bind
 from balancer.config.reading.files import Texts
 from balancer.daemon.handover.takeover import Inheritance, Replaced
@@ -33,6 +34,8 @@ class _Address(msgspec.Struct, frozen=True):
 class _Description(msgspec.Struct, frozen=True):
     addresses: list[_Address]
     texts: Texts
+    files: dict[str, bytes] = {}
+    tokens: tuple[str | None, str | None] | None = None
 
 
 class _Orders(msgspec.Struct, frozen=True):
@@ -42,8 +45,10 @@ class _Orders(msgspec.Struct, frozen=True):
 
 
 @contextmanager
-def packed(listeners: ListeningSockets, admin: ListeningSockets, texts: Texts) -> Iterator[Sequence[int]]:
-    """Yield the descriptors for the keeper. Raises OSError."""
+def packed(
+    listeners: ListeningSockets, admin: ListeningSockets, texts: Texts, files: dict[str, bytes], tokens: Tokens
+) -> Iterator[tuple[Sequence[int], int]]:
+    """Yield the descriptors for the keeper, and the number of the listeners' sockets among them. Raises OSError."""
     addresses = []
     descriptors: list[int] = []
     for bindings in (listeners, admin):
@@ -51,11 +56,11 @@ def packed(listeners: ListeningSockets, admin: ListeningSockets, texts: Texts) -
             count = len(one.sockets)
             addresses.append(_Address(bindings is admin, count, one.bind, one.listener, one.tls, one.file, one.secret))
             descriptors += (sock.fileno() for sock in one.sockets)
-    text = msgspec.json.encode(_Description(addresses, texts))
+    text = msgspec.json.encode(_Description(addresses, texts, files, (tokens.full, tokens.read)))
     with open(memfd.create("balancer-addresses", len(text)), "wb") as description:
         description.write(text)
         description.flush()
-        yield [description.fileno(), *descriptors]
+        yield [description.fileno(), *descriptors], sum(one.count for one in addresses if not one.is_admin)
 
 
 def unpack(text: str) -> Inheritance:
@@ -67,7 +72,8 @@ def unpack(text: str) -> Inheritance:
     with open(next(descriptors), "rb") as description:
         description.seek(0)
         described = msgspec.json.decode(description.read(), type=_Description)
-    inheritance = Inheritance(replaced=Replaced(orders.cause, orders.number, described.texts))
+    tokens = None if described.tokens is None else Tokens(*described.tokens)
+    inheritance = Inheritance(replaced=Replaced(orders.cause, orders.number, described.texts, described.files, tokens))
     for one in described.addresses:
         sockets = [socket.socket(fileno=next(descriptors)) for _ in range(one.count)]
         known = inheritance.admin if one.is_admin else inheritance.addresses

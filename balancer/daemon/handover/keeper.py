@@ -6,6 +6,7 @@ installed code, while the old supervisor still runs. The keeper also forwards si
 orphaned processes if it is PID 1.
 
 If a supervisor that serves dies or freezes, its workers go on, and the keeper starts a replacement with its sockets.
+The replacement gets a SIGHUP that nobody has handled. In a restart, the sockets go to the service manager instead.
 
 Invariant: one supervisor is in charge. All other supervisors only finish the work that they have begun. If it ends and
 is not replaced, the keeper ends with its exit status. In an orderly stop, the keeper first waits until all supervisors
@@ -61,7 +62,9 @@ LEAVE = "leave"
 STOPPING = "stopping"  # the daemon begins to stop, which takes at most `seconds`
 HEARTBEAT = "heartbeat"  # the sender runs; `patience` is as in `Watchdog`
 LIFELINE = "lifeline"  # carries the keeper's end of the lifeline to the sender's workers
-HOLD = "hold"  # carries descriptors for the sender's replacement: those from the index `first` on, of `total`
+# Carries descriptors for the sender's replacement: those from the index `first` on, of `total`. From the index 1 on,
+# `listening` of them are the sockets of listeners.
+HOLD = "hold"
 # Messages of the keeper.
 SUCCESSOR_ENDED = "successor_ended"  # a successor ended before it was in charge; `how` describes the end
 STOP_ASKED = "stop_asked"  # the keeper has got a stop signal, and passes it on next
@@ -160,17 +163,20 @@ class _Supervisor:
         self.watchdog = Watchdog()
         self.lifeline: socket.socket | None = None
         self.held: list[int] = []  # a supervisor without these is not replaced
+        self.listening: list[int] = []  # a part of `held`
         self._arriving: list[int] = []
         channel.setblocking(False)
 
-    def hold(self, descriptors: list[int], first: object, total: object) -> None:
+    def hold(self, descriptors: list[int], message: Mapping[str, object]) -> None:
         """Take the descriptors out of the list. The earlier ones stay until all parts have arrived."""
-        if first == 0:
+        if message.get("first") == 0:
             _close(self._arriving)
         _move(descriptors, self._arriving)
-        if len(self._arriving) == total:
+        if len(self._arriving) == message.get("total"):
             _close(self.held)
             _move(self._arriving, self.held)
+            count = message.get("listening")
+            self.listening = self.held[1 : 1 + count] if isinstance(count, int) else []
 
     def release_sockets(self) -> None:
         _close(self.held)
@@ -189,10 +195,13 @@ class Keeper:
         self._selector = selectors.DefaultSelector()
         self._signals: list[int] = []
         self._stopping = self._left = False
+        self._restarts = False  # the service manager starts the next daemon, and keeps sockets for it
+        self._owes_reload = False  # a SIGHUP has come, and no heartbeat of a serving supervisor since
         self._waits_for_orphans = True
         self._orphans = Orphans()
         self._replacements = Replacements()
         self._vacant_sockets: list[int] = []  # what the lost supervisor had given us to hold
+        self._vacant_listening: list[int] = []  # a part of these
         self._next_tick = 0.0
 
     def run(self) -> int:
@@ -227,6 +236,8 @@ class Keeper:
             self._reap()
             self._tick()
             self._orphans.forget_ended()
+            if self._restarts and self._replacements.cause:
+                self._leave_in_vacancy()
             if self._stopping:
                 _close(self._vacant_sockets)
                 self._orphans.stop_all()
@@ -270,10 +281,11 @@ class Keeper:
             self._begin_vacancy(supervisor, "it was frozen")  # now, because a hanging disk can delay its end
 
     def _begin_vacancy(self, supervisor: _Supervisor, cause: str) -> None:
-        if not supervisor.held or self._stopping:
+        if not supervisor.held or (self._stopping and not self._restarts):
             return
         _close(self._vacant_sockets)
         _move(supervisor.held, self._vacant_sockets)
+        self._vacant_listening = supervisor.listening
         self._replacements.begin_vacancy(cause)
         supervisor.is_lost = True
         self._service.notify(f"STATUS=replacing the supervisor, because {cause}")
@@ -288,11 +300,31 @@ class Keeper:
             replacements.delay_next_start()
         else:
             self._in_charge.watchdog = Watchdog(START_PATIENCE)
+            if self._owes_reload:
+                os.kill(self._in_charge.pid, signal.SIGHUP)
 
     def _end_vacancy(self) -> None:
         _close(self._vacant_sockets)
         self._replacements.end_vacancy()
         self._orphans.dismiss_all()
+
+    def _leave_in_vacancy(self) -> None:
+        """No supervisor can leave the sockets to the next daemon, so the keeper does it."""
+        self._service.store(_STORED_AS, self._vacant_listening)
+        last = self._in_charge
+        self._kill(last)
+        if last.code is None and last.lifeline is not None:  # otherwise, `_ended` has done this
+            self._orphans.adopt(last.lifeline)
+        self._orphans.dismiss_all()
+        self._leave()
+
+    def _leave(self) -> None:
+        """End without waiting for other processes. They finish their work beside the next daemon."""
+        for retired in self._retired:
+            self._send_to(retired, KEEPER_LEAVES)
+        self._orphans.announce_leave()
+        self._service.wait_processed(_PROCESSED_WITHIN)
+        self._left = True
 
     # ---- signals and ends of processes
 
@@ -306,6 +338,9 @@ class Keeper:
                 continue
             if self._successor is not None:
                 self._receive_all(self._successor)  # it may be in charge already
+            if number == signal.SIGHUP:
+                self._receive_all(self._in_charge)  # earlier heartbeats confirm nothing
+                self._owes_reload = True
             supervisors = [self._in_charge, *self._retired]
             for supervisor in supervisors if number in (*_STOPS, signal.SIGUSR1) else [self._in_charge]:
                 if supervisor.code is not None:
@@ -315,6 +350,7 @@ class Keeper:
                 os.kill(supervisor.pid, number)
             if number in _STOPS:
                 self._waits_for_orphans = not self._stopping  # a second signal asks for an end at once
+                self._restarts = not self._stopping and number == signal.SIGPWR and self._service.keeps_sockets
                 self._stopping = True
                 self._stop_successor()
 
@@ -387,10 +423,12 @@ class Keeper:
         kind = message.get("kind")
         if kind == HEARTBEAT and isinstance(patience := message.get("patience"), int | float):
             supervisor.watchdog = Watchdog(patience)
+            if supervisor is self._in_charge and not self._replacements.cause:
+                self._owes_reload = False
         elif kind == LIFELINE and descriptors:
             supervisor.lifeline = socket.socket(fileno=descriptors.pop())
         elif kind == HOLD and supervisor not in self._retired:
-            supervisor.hold(descriptors, message.get("first"), message.get("total"))
+            supervisor.hold(descriptors, message)
         elif kind == IN_CHARGE and self._may_take_charge(supervisor):
             self._in_charge.release_sockets()
             self._retired.append(self._in_charge)
@@ -416,10 +454,7 @@ class Keeper:
         elif kind == OWN_SOCKETS:
             self._service.remove(_STORED_AS)
         elif kind == LEAVE:
-            for retired in self._retired:
-                self._send_to(retired, KEEPER_LEAVES)
-            self._service.wait_processed(_PROCESSED_WITHIN)
-            self._left = True
+            self._leave()
 
     def _may_take_charge(self, supervisor: _Supervisor) -> bool:
         return supervisor is self._successor and not supervisor.is_killed and self._in_charge.code is None

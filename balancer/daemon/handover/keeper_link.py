@@ -62,12 +62,12 @@ class KeeperLink:
             self._send(keeper.LIFELINE, [theirs.fileno()])
         return ours.detach()
 
-    def hold(self, descriptors: Sequence[int]) -> None:
+    def hold(self, descriptors: Sequence[int], listening: int) -> None:
         """Make the keeper hold these descriptors for a replacement, in place of earlier ones. Raises OSError."""
         if self._sock is not None:
             for first in range(0, len(descriptors), keeper.DESCRIPTORS_MAX):
                 part = descriptors[first : first + keeper.DESCRIPTORS_MAX]
-                keeper.send(self._sock, keeper.HOLD, part, first=first, total=len(descriptors))
+                keeper.send(self._sock, keeper.HOLD, part, first=first, total=len(descriptors), listening=listening)
 
     def stopping(self, seconds: float) -> None:
         """Report that the daemon begins to stop, and that this takes at most `seconds`."""

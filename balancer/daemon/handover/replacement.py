@@ -13,7 +13,7 @@ from balancer.daemon.workers import lifeline
 # More deaths than this show a lasting cause. The daemon then exits, so that the service manager sees the trouble.
 DEATHS_MAX: Final = 5
 DEATHS_WITHIN: Final = 600
-# Orphans have no health checks, so they serve alone for at most this long. It is enough to repair a half-edited file.
+# Orphans have no health checks, so they serve alone for at most this long. It is enough for pip to end its work.
 VACANCY_MAX: Final = 300
 _LONGEST_PAUSE: Final = 5
 _FINISHING_MAX: Final = 8  # an endless response keeps the workers of its supervisor for hours
@@ -53,6 +53,10 @@ class Orphans:
         for lines in (self._serving, self._finishing):
             while lines:
                 self._stop(lines.pop())
+
+    def announce_leave(self) -> None:
+        for line in (*self._serving, *self._finishing, *self._stopping):
+            lifeline.order(line, lifeline.KEEPER_LEAVES)
 
     def forget_ended(self) -> None:
         for lines in (self._serving, self._finishing, self._stopping):

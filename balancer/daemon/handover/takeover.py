@@ -15,6 +15,7 @@ from typing import get_args
 import msgspec
 
 from balancer import __version__
+from balancer.admin.tokens import Tokens
 from balancer.cluster.engine.interface import EngineName
 from balancer.cluster.engine.log_entry import EntryKind
 from balancer.config.model import Bind
@@ -56,11 +57,13 @@ class TakeoverError(BalancerError):
 
 
 class Replaced(msgspec.Struct, frozen=True):
-    """Why the keeper has replaced a supervisor. `number` counts its replacements, and `texts` were in use."""
+    """Why the keeper has replaced a supervisor. `number` counts its replacements, and the rest was in use."""
 
     cause: str
     number: int
     texts: Texts
+    files: dict[str, bytes]
+    tokens: Tokens | None
 
 
 class Inheritance(msgspec.Struct):

@@ -47,9 +47,9 @@ def read_networks(entry: str) -> NetworkFile:
         raise UnfitNetworksError(str(error)) from None
 
 
-def read_all_networks(config: Config) -> dict[str, bytes]:
-    """Raises UnfitNetworksError."""
-    return {entry: read_networks(entry).packed for entry in network_files(config)}
+def read_all_networks(config: Config, known: Mapping[str, bytes] = frozendict()) -> dict[str, bytes]:
+    """Those in `known` are not read again. Raises UnfitNetworksError."""
+    return {entry: known[entry] if entry in known else read_networks(entry).packed for entry in network_files(config)}
 
 
 def excess(entry: str, packed: bytes, files: Mapping[str, bytes]) -> str:

@@ -42,10 +42,18 @@ LASTS = 10.0
 
 class ReplacedFiles:
     """Watches the TLS files, error pages and files with passwords of the configuration in use. `read` returns their
-    contents. It asks the process of `loader.Loader`, which has permission to read these files.
+    contents. It asks the process of `loader.Loader`, which has permission to read these files. With `reread`, it does
+    not assume that the contents in use come from the present files.
     """
 
-    def __init__(self, use: Reloader, read: Callable[[Sequence[TlsFiles | str]], Awaitable[FileContents]]) -> None:
+    def __init__(
+        self,
+        use: Reloader,
+        read: Callable[[Sequence[TlsFiles | str]], Awaitable[FileContents]],
+        *,
+        reread: bool = False,
+    ) -> None:
+        self._reread = reread
         self._use = use
         self._read = read
         self._files: dict[str, Debouncer] = {}
@@ -62,7 +70,9 @@ class ReplacedFiles:
     async def run(self) -> None:
         """Check the files regularly, until cancelled."""
         for path, content in self._use.generation.files.items():
-            if content == UNREAD:
+            if self._reread:
+                self._begin(path, None, was_read=False)
+            elif content == UNREAD:
                 self._begin(path, None, was_read=True)  # it counts as changed as soon as it exists
         self._read_again(self._examining)  # an error has interrupted the last run
         config = None

@@ -3,7 +3,7 @@
 Workers get their contents from the supervisor, because they may lack the permission, and must never wait for a disk.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from balancer.config.model import Config, FilesAction
 from balancer.config.model.access import password_files
@@ -65,12 +65,16 @@ def _dispensable_files(config: Config) -> dict[str, bytes]:
     return dict.fromkeys(unread, UNREAD)
 
 
-def read_files(config: Config, *, lenient: bool = False) -> dict[str, bytes]:
-    """Return the contents of all files in `config` that workers need, by path. Raises FilesError."""
+def read_files(config: Config, *, lenient: bool = False, known: Mapping[str, bytes] = frozendict()) -> dict[str, bytes]:
+    """Return the contents of all files in `config` that workers need, by path. Those in `known` are not read again.
+
+    Raises FilesError.
+    """
     files = _dispensable_files(config) if lenient else {}
     failures: list[str] = []
     paths = (*named_files(config), *error_pages(config), *passwords(config), *session_secrets(config))
     of_logins = login_files(config)
+    files |= {path: known[path] for path in (*paths, *of_logins) if path in known}
     for path in dict.fromkeys((*paths, *of_logins)):
         if path in files:
             continue
@@ -79,7 +83,7 @@ def read_files(config: Config, *, lenient: bool = False) -> dict[str, bytes]:
         except OSError as error:
             failures.append(f"{path}: {error.strerror or error}")
     try:
-        files |= read_all_networks(config)
+        files |= read_all_networks(config, known)
     except UnfitNetworksError as error:
         failures.append(str(error))
     if failures:

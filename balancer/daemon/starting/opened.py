@@ -27,3 +27,4 @@ class Opened(msgspec.Struct, frozen=True):
     included: Included = Included()
     texts: Texts = Texts()
     shared: Copies = Copies()
+    is_replacement: bool = False  # `files` then come from the lost supervisor

@@ -142,8 +142,7 @@ def _supervise(
             if inheritance.addresses and (refusals := refusals_of(texts)):
                 raise UnableError(refusals[0], BAD_CONFIGURATION)
         shared = saved_shared.load(saved_shared.directories(config_path, config.runtime_dir), config.token_file)
-        files = read_files(config, lenient=lenient)
-        tokens = Tokens(token_in(config.admin.token_file), token_in(config.admin.read_token_file))
+        files, tokens = _read_named_files(config, inheritance.replaced, lenient=lenient)
         change_user(config, privileges.find_account(config.user, config.group), lenient=lenient)
     except (FilesError, PrivilegeError, OSError, EncodingError, TakeoverError) as error:
         raise UnableError(error, BAD_CONFIGURATION) from error
@@ -173,7 +172,20 @@ def _supervise(
                 Supervisor,
                 config,
                 config_path,
-                Opened(bindings, admin, runtime, state, files, tokens, source, member, included, texts, shared),
+                Opened(
+                    bindings,
+                    admin,
+                    runtime,
+                    state,
+                    files,
+                    tokens,
+                    source,
+                    member,
+                    included,
+                    texts,
+                    shared,
+                    inheritance.replaced is not None,
+                ),
                 keeper=keeper,
                 predecessor=predecessor,
                 replaced=inheritance.replaced,
@@ -182,6 +194,14 @@ def _supervise(
                 return runner.run(_serve(new))
     except BindError as error:
         raise UnableError(error, CANNOT_BIND) from error
+
+
+def _read_named_files(config: Config, replaced: Replaced | None, *, lenient: bool) -> tuple[dict[str, bytes], Tokens]:
+    """A replacement begins with the contents in use. Like any running daemon, it then takes each usable change."""
+    files = read_files(config, lenient=lenient, known={} if replaced is None else replaced.files)
+    if replaced is not None and replaced.tokens is not None:
+        return files, replaced.tokens
+    return files, Tokens(token_in(config.admin.token_file), token_in(config.admin.read_token_file))
 
 
 def _site(config_path: str, loaded: Loaded) -> Site:
@@ -233,10 +253,14 @@ def _read(config_path: str, is_lenient: Callable[[Config], bool], replaced: Repl
 
 def _load(config_path: str, check: Callable[[Loaded], list[Problem]], replaced: Replaced | None) -> Loaded:
     """A crash is no reload: the file may be half edited, or a reload may have refused it."""
+
+    def only_warn(loaded: Loaded) -> list[Problem]:
+        return [replace(problem, warning=True) for problem in check(loaded)]
+
     if replaced is not None:
         try:
-            return load_texts(replaced.texts, config_path, check)
-        except ConfigError as error:  # for example, it names a certificate that was deleted
+            return load_texts(replaced.texts, config_path, only_warn)
+        except ConfigError as error:  # the installed version may be a stricter one
             sys.stderr.write(f"{error}\nbalancer: the configuration in use no longer loads, so the file is read\n")
     return read_config(config_path, check, _saved_texts)
 

@@ -13,6 +13,7 @@ from typing import Final
 
 STEP_DOWN: Final = b"d"  # other workers accept from the sockets now
 STOP: Final = b"s"
+KEEPER_LEAVES: Final = b"l"  # it ends for a restart, so its end is no failure
 _ORDERS_MAX: Final = 64
 
 

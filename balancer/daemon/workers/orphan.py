@@ -3,7 +3,7 @@
     no order     The worker serves with the last configuration and health.
     STEP_DOWN    It accepts no more clients, and finishes its exchanges as after an upgrade.
     STOP         It finishes them within the grace times of a stop.
-    no keeper    It ends within 5 seconds.
+    no keeper    It ends within 5 seconds, unless the keeper has left for a restart.
 
 Invariant: an orphan sends nothing to a pool with a `role`, because nobody would tell it of a new primary.
 """
@@ -67,11 +67,13 @@ class Orphan:
         self._server.hasten(LAST_SECONDS, LAST_SECONDS)
 
     async def _until_ordered(self, *awaited: bytes) -> bytes:
-        """Wait for one of these orders, or for the end of the keeper. Return all orders."""
+        """Wait for one of these orders, or for the loss of the keeper. Return all orders."""
         while self._keeper is not None:
             signal.alarm(ALARM)
+            has_ended = lifeline.is_cut(self._keeper)  # first, so that its last orders are seen
             orders = lifeline.orders(self._keeper)
-            if lifeline.is_cut(self._keeper) or any(each in orders for each in awaited):
+            is_lost = has_ended and lifeline.KEEPER_LEAVES not in orders
+            if is_lost or any(each in orders for each in awaited):
                 return orders
             await asyncio.sleep(_LOOK_EVERY)
         return b""

@@ -1,5 +1,6 @@
 """The keeper replaces a dead or frozen supervisor, and the workers serve meanwhile."""
 
+import fcntl
 import http.client
 import json
 import os
@@ -8,7 +9,7 @@ import socket
 import ssl
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -18,18 +19,21 @@ from click.testing import CliRunner
 from balancer.cli.main import main
 from balancer.daemon.handover.heartbeat import PATIENCE_WITH_ROLES
 from balancer.daemon.handover.replacement import DEATHS_MAX
+from balancer.daemon.privileges.runtime_dir import LOCK
+from balancer.daemon.workers.orphan import LAST_SECONDS
 from tests.integration.operations.test_deploy import HANDSHAKE, gunicorn, run
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.daemons.daemon import Daemon, children_of, is_alive, wait_until
 from tests.support.daemons.pausing import pause, resume
 from tests.support.daemons.queries import HELLO, PATIENCE, configuration, get, in_flight, problems_of
 from tests.support.daemons.reloads import by_request
+from tests.support.daemons.systemd import Systemd
 from tests.support.daemons.upgrades import upgrade
 from tests.support.daemons.usual_site import SHOP, usual_site
 from tests.support.network.ports import free_ports, is_listening
+from tests.support.real_parts.peers import make_certificate
 
 REPLACED = "daemon.supervisor_replaced"
-BANS = "192.0.2.1\n"
 AS_PID_1 = ("unshare", "--pid", "--fork", "--mount-proc", "--kill-child")
 TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
@@ -42,18 +46,24 @@ def lose(daemon: Daemon, number: signal.Signals = signal.SIGKILL, supervisor: in
     assert wait_until(lambda: len(daemon.events(REPLACED)) > before, PATIENCE), daemon.stderr
 
 
-def with_bans(file: dict[str, Any], folder: Path) -> dict[str, Any]:
-    """No supervisor starts without this list."""
-    (folder / "bans").write_text(BANS)
-    file["routes"][0]["deny"] = [{"file": "bans"}]
-    return file
+@contextmanager
+def failing_starts(daemon: Daemon) -> Iterator[None]:
+    """No supervisor starts, because another process seems to use the runtime directory."""
+    path = daemon.runtime_dir / LOCK
+    content = path.read_bytes()
+    path.unlink()
+    with path.open("wb", buffering=0) as lock:
+        lock.write(content)
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
-def lose_for_long(daemon: Daemon) -> None:
-    """Kill the supervisor while the list of `with_bans` is missing."""
-    (daemon.folder / "bans").unlink()
-    os.kill(daemon.pid, signal.SIGKILL)
-    assert wait_until(lambda: "no longer loads" in daemon.stderr, PATIENCE), daemon.stderr
+@contextmanager
+def vacancy(daemon: Daemon) -> Iterator[None]:
+    with failing_starts(daemon):
+        os.kill(daemon.pid, signal.SIGKILL)
+        assert wait_until(lambda: "another balancer uses it" in daemon.stderr, PATIENCE), daemon.stderr
+        yield
 
 
 @contextmanager
@@ -127,7 +137,7 @@ def test_the_replacement_gets_the_sockets_of_the_last_upgrade_and_reload(tmp_pat
     removed, added = free_ports(2)
     path = tmp_path / "web.sock"
     file = configuration(workers=1, listeners={"web": {"bind": [f"127.0.0.1:{removed}", f"unix:{path}"]}})
-    with Daemon(with_bans(file, tmp_path), tmp_path) as daemon:
+    with Daemon(file, tmp_path) as daemon:
         assert upgrade(daemon)[0] == 200
         file["listeners"]["web"]["bind"][0] = f"127.0.0.1:{added}"
         daemon.write(file)
@@ -135,10 +145,8 @@ def test_the_replacement_gets_the_sockets_of_the_last_upgrade_and_reload(tmp_pat
         assert wait_until(lambda: not is_listening(removed), PATIENCE)
         inode = path.stat().st_ino
         with SteadyLoad(("127.0.0.1", added), clients=1, target="/hello", new=True) as load:
-            lose_for_long(daemon)
-            load.go_on(5)
-            del file["routes"][0]["deny"]
-            daemon.write(file)
+            with vacancy(daemon):
+                load.go_on(5)
             assert wait_until(lambda: daemon.events(REPLACED), PATIENCE)
             load.go_on(5)
         assert load.failures == []
@@ -178,12 +186,141 @@ def test_a_replacement_applies_no_edit_unless_the_file_is_watched(tmp_path: Path
         assert wait_until(lambda: get(daemon.address("web"), "/")[1] == b"watched", PATIENCE)
 
 
+def held_by_keeper(daemon: Daemon) -> set[bytes]:
+    descriptions = set()
+    for path in Path(f"/proc/{daemon.process.pid}/fd").iterdir():
+        with suppress(FileNotFoundError):  # the keeper has just closed it
+            if "balancer-addresses" in os.readlink(path):
+                descriptions.add(path.read_bytes())
+    return descriptions
+
+
+def test_a_replacement_needs_no_file_and_takes_each_one_that_returns(tmp_path: Path) -> None:
+    def status_of(target: str, **fields: str) -> int:
+        with response_to(daemon.address("web")[1], target, **fields) as response:
+            return response.status
+
+    def admin_status(token: str) -> int:
+        with closing(http.client.HTTPConnection(*daemon.admin_address, timeout=PATIENCE)) as client:
+            client.request("GET", "/api/v1/status", headers={"Authorization": f"Bearer {token}"})
+            return client.getresponse().status
+
+    files = tmp_path / "files"
+    files.mkdir()
+    cert, key = map(str, make_certificate(files))
+    cluster = {"name": "c", "cluster": {"server": f"http://127.0.0.1:{free_ports(1)[0]}"}}
+    kubeconfig = {
+        "current-context": "c",
+        "clusters": [cluster],
+        "contexts": [{"name": "c", "context": {"cluster": "c"}}],
+    }
+    texts = {
+        "bans": "192.0.2.1\n",
+        "token": "first-token-of-the-admin",
+        "secret": "s" * 32,
+        "users": "ann:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n",
+        "hook": f"http://127.0.0.1:{free_ports(1)[0]}/",
+        "kubeconfig": json.dumps(kubeconfig),
+    }
+    for name, text in texts.items():
+        (files / name).write_text(text)
+    file = configuration(workers=1, notify={"url_file": "files/hook"})
+    file["admin"] = {"bind": "127.0.0.1:0", "token_file": "files/token"}
+    file["listeners"]["web"]["tls"] = {"cert": cert, "key": key}
+    file["routes"][0]["deny"] = [{"file": "files/bans"}]
+    file["routes"].insert(
+        0, {"match": {"path": "/ann"}, "basic_auth": {"file": "files/users"}, "respond": {"body": "in"}}
+    )
+    file["routes"].insert(0, {"match": {"path": "/pods"}, "pool": "pods"})
+    file["pools"]["origins"]["sticky"] = {"cookie": "server", "secret_file": "files/secret"}
+    file["pools"]["pods"] = {"backends_from": {"kubernetes": {"service": "shop", "kubeconfig": "files/kubeconfig"}}}
+    with Daemon(file, tmp_path) as daemon:
+        assert wait_until(lambda: held_by_keeper(daemon), PATIENCE)
+        first = held_by_keeper(daemon)
+        (files / "bans").write_text("127.0.0.1\n")
+        assert wait_until(lambda: status_of("/hello") == 403, PATIENCE)
+        assert wait_until(lambda: held_by_keeper(daemon) - first, PATIENCE)
+        orphan = daemon.workers()[0]
+        away = files.rename(tmp_path / "away")
+        lose(daemon)
+        assert wait_until(lambda: not is_alive(orphan), PATIENCE)
+        assert [status_of("/hello"), status_of("/ann")] == [403, 401]
+        assert status_of("/ann", Authorization="Basic YW5uOnNlY3JldA==") == 200
+        assert [admin_status(""), admin_status(texts["token"])] == [401, 200]
+
+        (away / "bans").write_text(texts["bans"])
+        (away / "users").write_text("")
+        (away / "token").write_text("second-token-of-the-admin")
+        away.rename(files)
+        assert wait_until(lambda: status_of("/hello") == 200, PATIENCE)
+        assert wait_until(lambda: status_of("/ann", Authorization="Basic YW5uOnNlY3JldA==") == 401, PATIENCE)
+        assert [admin_status(texts["token"]), admin_status("second-token-of-the-admin")] == [401, 200]
+
+
+@pytest.mark.parametrize("state", ["frozen", "absent"])
+def test_a_sighup_that_no_supervisor_has_handled_reaches_the_replacement(tmp_path: Path, state: str) -> None:
+    def ask_for_reload() -> None:
+        file["routes"][0]["respond"]["body"] = "edited"
+        daemon.write(file)
+        daemon.process.send_signal(signal.SIGHUP)
+
+    file = configuration(workers=1)
+    with Daemon(file, tmp_path) as daemon:
+        if state == "frozen":
+            pause(daemon.pid)
+            ask_for_reload()
+            assert wait_until(lambda: is_pending(daemon.pid, signal.SIGHUP), PATIENCE)
+            lose(daemon)
+        else:
+            with vacancy(daemon):
+                ask_for_reload()
+        assert wait_until(lambda: get(daemon.address("web"), "/hello")[1] == b"edited", PATIENCE)
+
+
+def is_pending(pid: int, number: signal.Signals) -> bool:
+    mask = Path(f"/proc/{pid}/status").read_text().partition("ShdPnd:")[2].split()[0]
+    return bool(int(mask, 16) >> (number - 1) & 1)
+
+
+@pytest.mark.parametrize("state", ["frozen", "absent"])
+def test_a_restart_without_a_supervisor_refuses_no_connection_and_cuts_no_request(
+    tmp_path: Path, origins: list[int], state: str
+) -> None:
+    [port] = free_ports(1)
+    file = configuration(workers=1, ports=origins, listeners={"web": {"bind": f"127.0.0.1:{port}"}})
+    with Systemd(tmp_path) as systemd, ExitStack() as stack:
+        daemon = stack.enter_context(systemd.start(file, tmp_path))
+        assert wait_until(lambda: "READY=1" in systemd.states, PATIENCE)
+        orphan = daemon.workers()[0]
+        slow = stack.enter_context(closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)))
+        slow.request("POST", "/", b"1", {"Content-Length": "2"})
+        with SteadyLoad(("127.0.0.1", port), clients=1, target="/hello", new=True, pause=0.02) as load:
+            load.go_on(5)
+            if state == "frozen":
+                pause(daemon.pid)
+                daemon.process.send_signal(signal.SIGPWR)
+                assert wait_until(lambda: is_pending(daemon.pid, signal.SIGPWR), PATIENCE)
+                os.kill(daemon.pid, signal.SIGKILL)
+                assert daemon.process.wait(PATIENCE) == 0
+            else:
+                with vacancy(daemon):
+                    daemon.process.send_signal(signal.SIGPWR)
+                    assert daemon.process.wait(PATIENCE) == 0
+            stack.enter_context(systemd.start(file, tmp_path))
+            load.go_on(5)
+        assert load.failures == []
+        assert not wait_until(lambda: not is_alive(orphan), LAST_SECONDS + 1), "it has the grace of a stop"
+        slow.send(b"2")
+        assert slow.getresponse().status == 200
+        assert wait_until(lambda: not is_alive(orphan), PATIENCE)
+
+
 def test_a_pause_is_no_freeze_and_orphans_leave_a_pool_with_a_role(tmp_path: Path, origins: list[int]) -> None:
     file = configuration(workers=1, ports=origins)
     file["listeners"]["database"] = {"bind": "127.0.0.1:0", "tcp": "primary"}
     check = {"path": "/", "role": "primary"}
     file["pools"]["primary"] = {"backends": [f"127.0.0.1:{origins[0]}"], "health_check": check}
-    with Daemon(with_bans(file, tmp_path), tmp_path) as daemon:
+    with Daemon(file, tmp_path) as daemon, ExitStack() as blocked:
         database = daemon.address("database")
         assert wait_until(lambda: daemon.events("backend.became_healthy", pool="primary"), PATIENCE)
         processes = [daemon.process.pid, daemon.pid, *children_of(daemon.pid)]
@@ -195,14 +332,14 @@ def test_a_pause_is_no_freeze_and_orphans_leave_a_pool_with_a_role(tmp_path: Pat
         with socket.create_connection(database, PATIENCE) as session:
             assert wait_until(lambda: in_flight(daemon) == 1, PATIENCE)
             assert all(map(is_alive, processes))
-            (tmp_path / "bans").unlink()
+            blocked.enter_context(failing_starts(daemon))
             pause(daemon.pid)
             with pytest.raises(ConnectionResetError):
                 session.recv(1)
         with pytest.raises(ConnectionError):
             get(database, "/")
         assert get(daemon.address("web"), "/")[0] == 200
-        (tmp_path / "bans").write_text(BANS)
+        blocked.close()
         assert wait_until(lambda: not any(map(is_alive, processes[1:])), PATIENCE)
         assert get(database, "/")[0] == 200
         drain = ["drain", "origins", f"127.0.0.1:{origins[0]}", "--admin", daemon.admin]
@@ -210,13 +347,13 @@ def test_a_pause_is_no_freeze_and_orphans_leave_a_pool_with_a_role(tmp_path: Pat
 
 
 def test_a_stop_without_a_supervisor_waits_for_the_exchanges(tmp_path: Path, origins: list[int]) -> None:
-    with Daemon(with_bans(configuration(workers=1, ports=origins), tmp_path), tmp_path) as daemon:
+    with Daemon(configuration(workers=1, ports=origins), tmp_path) as daemon:
         worker = daemon.workers()[0]
         with socket.create_connection(daemon.address("web"), PATIENCE) as upload:
             upload.sendall(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n1")
-            lose_for_long(daemon)
-            daemon.process.terminate()
-            assert wait_until(lambda: not is_listening(daemon.address("web")[1]), PATIENCE)
+            with vacancy(daemon):
+                daemon.process.terminate()
+                assert wait_until(lambda: not is_listening(daemon.address("web")[1]), PATIENCE)
             assert daemon.process.poll() is None
             upload.sendall(b"2")
             assert upload.recv(12) == b"HTTP/1.1 200"
@@ -228,8 +365,7 @@ def test_commands_say_that_no_supervisor_starts_and_stop_works(tmp_path: Path) -
     def output_of(command: str) -> str:
         return CliRunner().invoke(main, [command, "--admin", daemon.admin], catch_exceptions=False).output
 
-    with Daemon(with_bans(configuration(workers=1), tmp_path), tmp_path) as daemon:
-        lose_for_long(daemon)
+    with Daemon(configuration(workers=1), tmp_path) as daemon, vacancy(daemon):
         assert wait_until(lambda: "no new one can start" in output_of("status"), PATIENCE)
         assert wait_until(lambda: "stopped" in output_of("stop"), PATIENCE)
         assert daemon.process.wait(PATIENCE) == 0
