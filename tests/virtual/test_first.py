@@ -19,6 +19,7 @@ def served_by(site: Site, workers: int = 1) -> set[str]:
     return {site.ask(worker=worker) for worker in range(workers) for _ in range(8)}
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("workers", [1, 4])
 @pytest.mark.parametrize("pool", [FIRST, CHECKED, f"{CHECKED}, slow_start: 1m"])
 def test_one_backend_serves_through_kills_returns_and_reloads(virtual: VirtualDaemon, pool: str, workers: int) -> None:
@@ -37,6 +38,7 @@ def test_one_backend_serves_through_kills_returns_and_reloads(virtual: VirtualDa
         assert served_by(site, workers) == {site.name(returned)}
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("trouble", [Reply(500), Reply(503), RESET, SILENT], ids=["500", "503", "reset", "silent"])
 def test_failing_requests_move_nothing_in_the_mode_observe(virtual: VirtualDaemon, trouble: Reply) -> None:
     site = Site(virtual, 3, f"{CHECKED}, outlier_detection: {{mode: observe}}")
@@ -64,6 +66,7 @@ def failures(site: Site, requests: int, target: str = "/graphql", workers: int =
     return sum(map(str.isdigit, results))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("trouble", [Reply(500), Reply(503), RESET], ids=["500", "503", "reset"])
 @pytest.mark.parametrize(("workers", "backup"), [(1, False), (1, True), (4, False)])
 @pytest.mark.parametrize("served_before", [0, 8])
