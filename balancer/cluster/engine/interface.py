@@ -68,6 +68,12 @@ class Engine(Protocol):
     def read_index(self) -> int:
         """Start a linearizable read. Its id comes back in a Ready, in `reads` or in `refused_reads`."""
 
+    def hurry(self, to: NodeId = 0) -> None:
+        """Send the present entries and their commit to the learner `to`, or to all, without batching (batching.py).
+
+        Call this if a client may wait there. A member that does not lead ignores the call.
+        """
+
     def transfer_leadership(self, to: NodeId) -> None:
         """Start to transfer the leadership to member `to`. Raises RefusedError.
 

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from balancer.cluster.engine.log_entry import Membership
+from balancer.cluster.engine.log_entry import Membership, NodeId
 from balancer.cluster.engine.refusals import SafetyBrokenError
 
 NODE_ID_MAX = 2**63 - 1
@@ -19,6 +19,11 @@ def decode(data: bytes) -> Membership:
         return _decoder.decode(data)
     except msgspec.MsgspecError as error:
         raise SafetyBrokenError(f"a committed membership cannot be read: {error}") from error
+
+
+def peers_of(membership: Membership, own: NodeId) -> list[NodeId]:
+    """Return the other members in the order in which a leader serves them. Writes wait only for the voters."""
+    return [member for member in (*membership.voters, *membership.learners) if member != own]
 
 
 def malformed(membership: Membership) -> str:

@@ -34,11 +34,13 @@ from balancer.cluster.store.command import (
 )
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.lessor import DUE_MAX, Lessor, Renewal
+from balancer.cluster.store.locks import may_pass_on
 from balancer.cluster.store.requests import LeaseRevokeRequest
 from balancer.cluster.store.responses import LeaseGrantResponse
 from balancer.cluster.store.revision_log import Changes
 from balancer.cluster.store.sessions import CLIENTS_FROM
 from balancer.cluster.store.state_machine import Applied, StateMachine
+from balancer.cluster.store.tree.tree import EventType
 
 CHANGES_MAX = 1_000
 """After this many changes of keys, a call of `pump` applies no further entry.
@@ -381,6 +383,8 @@ class Replica:
         self._changes_left -= len(applied.changes) + len(self.machine.tree.events)
         if applied.changes or applied.changed_users or self.machine.tree.has_changes:
             self._outlet.changed(applied.changes, applied.revision)
+            if self._is_leader and self._may_pass_lock(applied.changes):
+                self._node.hurry()  # the next holder may wait at any learner
         command = applied.command
         if command is None:
             return
@@ -396,6 +400,11 @@ class Replica:
             self._proposals.applied(command.session, command.seq, answer, user=command.user)
         elif isinstance(answer, RegisterSessionResponse):
             self._proposals.registered(command.seq, answer.session, self._now)
+
+    def _may_pass_lock(self, changes: Changes) -> bool:
+        """Clients of ZooKeeper have no fixed names for their locks, but each waits for the deletion of a node."""
+        deletes_node = any(event.type is EventType.DELETED for event in self.machine.tree.events)
+        return deletes_node or may_pass_on(self.machine.space, changes)
 
     def _another_leader(self, soft: SoftState) -> None:
         self._leader, self._is_leader = soft.leader, soft.is_leader
@@ -430,6 +439,8 @@ class Replica:
             self._propose(frame.command)
         except RefusedError as why:
             self._outlet.send(sender, ForwardReply(frame.request_id, False, why.leader, str(why)))
+        else:
+            self._node.hurry(sender)
 
     def _propose(self, command: bytes) -> None:
         """Propose a command, unless it is in this leader's log already.

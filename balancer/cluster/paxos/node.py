@@ -130,6 +130,9 @@ class Node:
     def read_index(self) -> int:
         return reads.ask(self._state)
 
+    def hurry(self, to: NodeId = 0) -> None:
+        phase_two.hurry(self._state, to)
+
     def transfer_leadership(self, to: NodeId) -> None:
         state = self._state
         if state.role is not Role.LEADER:

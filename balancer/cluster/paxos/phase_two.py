@@ -1,17 +1,21 @@
 """The leader: phase 2 for one slot after the other ("Paxos Made Simple", 2.2 and 3).
 
 The leader proposes further slots without waiting for answers. It sends only slots that are not chosen yet. A member
-that has missed a chosen slot fetches it (catch_up.py).
+that has missed a chosen slot fetches it (catch_up.py). A batch for a member without a vote has the form of the answer
+to such a request (engine/batching.py).
 
 Invariant: a slot counts as chosen when all earlier slots are chosen, and a majority of its voters has it on disk with
 this leader's ballot.
 """
 
+from collections.abc import Collection
+
 from balancer.cluster.engine.log_entry import Entry, EntryKind, NodeId
+from balancer.cluster.engine.membership import peers_of
 from balancer.cluster.engine.quorum import agreed, majority
 from balancer.cluster.engine.status import Role
 from balancer.cluster.paxos import acceptor, learner
-from balancer.cluster.paxos.message import Accept, Accepted, Heartbeat, HeartbeatReply, TakeOver
+from balancer.cluster.paxos.message import Accept, Accepted, Fetched, Heartbeat, HeartbeatReply, TakeOver
 from balancer.cluster.paxos.state import Peer, State
 
 
@@ -24,8 +28,10 @@ def lead(state: State) -> None:
 
 def follow_membership(state: State) -> None:
     """Update this leader's list of peers from the membership."""
-    proposer, members = state.proposer, {*state.membership.voters, *state.membership.learners}
-    proposer.peers = {id: proposer.peers.get(id) or Peer() for id in sorted(members - {state.id})}
+    proposer = state.proposer
+    proposer.peers = {id: proposer.peers.get(id) or Peer() for id in peers_of(state.membership, state.id)}
+    for peer in proposer.peers.values():
+        peer.batching.hurry(state.chosen)  # a new voter must not stay without credit
     proposer.sending_due = True
 
 
@@ -44,19 +50,51 @@ def propose(state: State, entry: Entry) -> None:
 
 def send_accepts(state: State) -> None:
     """Phase 2a. Called once per Ready, so that one Accept can carry many proposals."""
-    proposer, limits, chosen = state.proposer, state.limits, state.chosen
+    proposer, limits = state.proposer, state.limits
     proposer.sending_due = False
+    end = proposer.proposed + 1
     for id, peer in proposer.peers.items():
-        peer.next = max(peer.next, chosen + 1)
-        while peer.next <= proposer.proposed and not peer.in_flight.is_full(limits):
-            slots, size = acceptor.fitting(state, range(peer.next, proposer.proposed + 1))
-            state.send(Accept, id, tuple([slot.entry for slot in slots]))
-            peer.next += len(slots)
-            peer.in_flight.add(peer.next - 1, size)
-            peer.notified = chosen
-        if peer.notified < chosen:
-            state.send(Accept, id)
-            peer.notified = chosen
+        if not peer.batching.holds(end - peer.next, limits):
+            update(state, id, peer)
+
+
+def update(state: State, id: NodeId, peer: Peer) -> None:
+    """Send a peer the proposals that it lacks, and the news about chosen slots."""
+    proposer, limits, chosen = state.proposer, state.limits, state.chosen
+    before = peer.next, peer.notified
+    is_voter = id in state.membership.voters
+    if not is_voter:
+        _send_batch(state, id, peer)
+    peer.next = max(peer.next, chosen + 1)
+    while peer.next <= proposer.proposed and not peer.in_flight.is_full(limits):
+        slots, size = acceptor.fitting(state, range(peer.next, proposer.proposed + 1))
+        state.send(Accept, id, tuple([slot.entry for slot in slots]))
+        peer.next += len(slots)
+        peer.in_flight.add(peer.next - 1, size)
+        peer.notified = chosen
+    if peer.notified < chosen:
+        state.send(Accept, id)
+        peer.notified = chosen
+    if not is_voter and (peer.next, peer.notified) != before:
+        peer.batching.charge(chosen)
+
+
+def _send_batch(state: State, id: NodeId, peer: Peer) -> None:
+    """Send the slots that were chosen while they were held. The peer fetches those that do not fit."""
+    if state.log.base_index < peer.next <= state.chosen and not peer.in_flight.is_full(state.limits):
+        entries = state.log.take(peer.next, state.chosen, state.limits.append_bytes_max)
+        state.send(Fetched, id, entries)
+        peer.in_flight.add(entries[-1].index, state.log.bytes_of(peer.next, entries[-1].index))
+        peer.notified = state.chosen
+
+
+def hurry(state: State, to: NodeId) -> None:
+    """Hold nothing for the peer `to`, or for any, until it knows that the present proposals are chosen."""
+    proposer = state.proposer
+    for id, peer in proposer.peers.items():
+        if to in (0, id) and peer.notified < proposer.proposed:
+            peer.batching.hurry(proposer.proposed)
+            proposer.sending_due = True
 
 
 def on_accepted(state: State, message: Accepted) -> None:
@@ -98,15 +136,20 @@ def tick(state: State) -> None:
         for peer in proposer.peers.values():
             peer.active = False
     if state.now - proposer.beat_at >= state.heartbeat_ticks:
-        beat(state)
+        for id, peer in proposer.peers.items():
+            if peer.batching.earn():
+                update(state, id, peer)  # first, or the heartbeat would make the peer fetch the batch
+        beat(state, proposer.peers)
 
 
-def beat(state: State) -> None:
+def beat(state: State, receivers: Collection[NodeId]) -> None:
     """Send a round of heartbeats."""
     proposer = state.proposer
     proposer.beat += 1
-    proposer.beat_at = state.now
-    for id, peer in proposer.peers.items():
+    if len(receivers) == len(proposer.peers):
+        proposer.beat_at = state.now
+    for id in receivers:
+        peer = proposer.peers[id]
         state.send(Heartbeat, id, proposer.beat, max(peer.next - 1, 0), peer.through, peer.last)
 
 

@@ -42,13 +42,15 @@ def answer(state: State) -> None:
     """Answer the confirmed reads. Start a round of heartbeats for the other reads, unless a round is in progress."""
     proposer = state.proposer
     if proposer.reads[-1][0] > proposer.beat and confirmed_beat(state) >= proposer.beat:
-        phase_two.beat(state)
+        phase_two.beat(state, [voter for voter in state.membership.voters if voter != state.id])
     confirmed = confirmed_beat(state) if knows_all_chosen(state) else 0
     while proposer.reads and proposer.reads[0][0] <= confirmed:
         _, reader, read_id = proposer.reads.popleft()
         if reader == state.id:
             _finish(state, read_id, state.chosen)
         else:
+            if peer := proposer.peers.get(reader):
+                phase_two.update(state, reader, peer)  # the read must not wait for the next batch
             state.send(ReadReply, reader, read_id)
 
 

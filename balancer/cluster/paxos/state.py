@@ -7,6 +7,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from balancer.cluster.engine.batching import Batching
 from balancer.cluster.engine.in_flight import InFlight
 from balancer.cluster.engine.limits import Limits
 from balancer.cluster.engine.log import Log
@@ -25,7 +26,8 @@ class Peer:
 
     next: int = 0  # the next slot to send
     in_flight: InFlight = field(default_factory=InFlight)
-    notified: int = -1  # the newest `chosen` that the leader has sent in an Accept
+    batching: Batching = field(default_factory=Batching)
+    notified: int = -1  # the newest `chosen` that the leader has sent in an Accept or a batch
     through: int = 0  # `through`, `last`, `chosen` and `beat` are the highest values in the peer's answers
     last: int = 0
     chosen: int = 0
@@ -43,13 +45,13 @@ class Proposer:
     reported: dict[int, Slot] = field(default_factory=dict)  # for each slot, the value with the highest ballot
     must_learn: int = 0  # the highest `chosen` in a Promise
     # Phase 2:
-    peers: dict[NodeId, Peer] = field(default_factory=dict)
+    peers: dict[NodeId, Peer] = field(default_factory=dict)  # the voters first
     proposed: int = 0  # the last slot with a proposal of this ballot
     start: int = 0  # the slot of this leader's first own entry; 0 until it has proposed all reported values
     change: int = 0  # the slot of the newest membership that this leader has proposed
     sending_due: bool = False
     beat: int = 0  # the number of the newest round of heartbeats
-    beat_at: int = 0  # the tick of this round
+    beat_at: int = 0  # the tick of the newest round that went to all peers
     reads: deque[tuple[int, NodeId, int]] = field(default_factory=deque)  # each: needed beat, reader, id
     transfer_to: NodeId = 0
     transfer_until: int = 0

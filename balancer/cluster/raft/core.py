@@ -89,7 +89,7 @@ class Core:
     votes: dict[NodeId, bool] = field(default_factory=dict)
 
     # Used by a leader only:
-    peers: tuple[Progress, ...] = ()  # sorted by id
+    peers: tuple[Progress, ...] = ()  # the voters first
     progress: dict[NodeId, Progress] = field(default_factory=dict)
     beat_elapsed: int = 0
     replication_due: bool = False

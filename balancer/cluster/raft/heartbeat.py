@@ -11,9 +11,21 @@ from balancer.cluster.raft.progress import Pace, Progress
 
 def beat(core: Core) -> None:
     """Send a heartbeat to all peers. Their answers also confirm the reads that wait for a majority."""
-    core.beat_elapsed = 0
-    core.reads.asked = core.reads.position
     for progress in core.peers:
+        core.replication_due |= progress.batching.earn()
+    _send(core, core.peers)
+
+
+def ask_voters(core: Core) -> None:
+    """Send heartbeats only to confirm reads. The answer of a learner would not count."""
+    _send(core, core.peers[: len(core.membership.voters) - 1])
+
+
+def _send(core: Core, peers: tuple[Progress, ...]) -> None:
+    if len(peers) == len(core.peers):
+        core.beat_elapsed = 0
+    core.reads.asked = core.reads.position
+    for progress in peers:
         heartbeat = Heartbeat(
             sender=core.id,
             to=progress.id,

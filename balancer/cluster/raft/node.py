@@ -163,6 +163,9 @@ class Node:
     def read_index(self) -> int:
         return read_index.ask(self._core)
 
+    def hurry(self, to: NodeId = 0) -> None:
+        replication.hurry(self._core, to, self._core.log.last_index)
+
     def transfer_leadership(self, to: NodeId) -> None:
         transfer.begin(self._core, to)
 
@@ -216,7 +219,7 @@ class Node:
             if core.replication_due:
                 replication.flush(core)
             if read_index.flush(core):
-                heartbeat.beat(core)
+                heartbeat.ask_voters(core)
             transfer.flush(core)
         else:
             read_index.forward(core)

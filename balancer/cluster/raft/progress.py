@@ -2,6 +2,7 @@
 
 import enum
 
+from balancer.cluster.engine.batching import Batching
 from balancer.cluster.engine.in_flight import InFlight
 from balancer.cluster.engine.log_entry import NodeId, SnapshotMark
 
@@ -34,6 +35,7 @@ class Progress:
     __slots__ = (
         "active",
         "append_wanted",
+        "batching",
         "id",
         "in_flight",
         "match",
@@ -51,6 +53,7 @@ class Progress:
         self.next = next_index
         self.pace = Pace.PROBE
         self.in_flight = InFlight()
+        self.batching = Batching()
         self.probe_sent = False
         self.append_wanted = False
         self.sent_commit = 0

@@ -2,7 +2,7 @@
 
 1. The leader waits until it has committed an entry of its own term. It then knows everything that is committed.
 2. The leader notes its commit index for the read.
-3. The leader sends heartbeats. If a majority answers them, no other leader existed when the read arrived.
+3. The leader sends the voters heartbeats. If a majority answers them, no other leader existed when the read arrived.
 4. Once the noted index is applied, the read sees all writes that were finished before the read arrived.
 
 All reads that arrive before a round of heartbeats share this round, and only one round is in progress at a time. A
@@ -15,7 +15,7 @@ was sent.
 from balancer.cluster.engine.quorum import agreed
 from balancer.cluster.engine.ready import ReadState
 from balancer.cluster.engine.status import Role
-from balancer.cluster.raft import commit
+from balancer.cluster.raft import commit, replication
 from balancer.cluster.raft.core import Core, Read
 from balancer.cluster.raft.message import ReadIndexReply, ReadIndexRequest
 from balancer.cluster.raft.progress import Progress
@@ -47,6 +47,8 @@ def _accept(core: Core, read: Read) -> None:
         reads.position += 1
         read.index, read.position = core.commit, reads.position
         reads.waiting.append(read)
+        if read.requester:
+            replication.hurry(core, read.requester, read.index)
 
 
 def flush(core: Core) -> bool:

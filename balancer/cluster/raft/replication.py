@@ -1,7 +1,7 @@
 """Replication of the log (Raft section 5.3; AppendEntries in extended Raft figure 2)."""
 
 from balancer.cluster.engine.log import UNKNOWN
-from balancer.cluster.engine.log_entry import Entry, EntryKind
+from balancer.cluster.engine.log_entry import Entry, EntryKind, NodeId
 from balancer.cluster.engine.refusals import SafetyBrokenError
 from balancer.cluster.raft import commit, snapshots
 from balancer.cluster.raft.core import Core
@@ -31,7 +31,10 @@ def add(core: Core, data: bytes, kind: EntryKind) -> int:
 def flush(core: Core) -> None:
     """Send each peer the entries that it lacks. Called once per Ready, so that one Append can carry many proposals."""
     core.replication_due = False
+    end, limits = core.log.last_index + 1, core.limits
     for progress in core.peers:
+        if progress.batching.holds(end - progress.next, limits):
+            continue
         while _send_append(core, progress):
             pass
 
@@ -68,7 +71,19 @@ def _send_append(core: Core, progress: Progress) -> bool:
     if entries:
         progress.next += len(entries)
         progress.in_flight.add(progress.next - 1, log.bytes_of(previous + 1, progress.next - 1))
-    return progress.next <= log.last_index and not window_full(core, progress)
+    if progress.next <= log.last_index:
+        return not window_full(core, progress)
+    if progress.id not in core.membership.voters:
+        progress.batching.charge(core.commit)
+    return False
+
+
+def hurry(core: Core, to: NodeId, index: int) -> None:
+    """Hold nothing for the learner `to`, or for any, until it knows that the entry `index` is committed."""
+    for progress in core.peers:
+        if to in (0, progress.id) and progress.sent_commit < index:
+            progress.batching.hurry(index)
+            core.replication_due = True
 
 
 def window_full(core: Core, progress: Progress) -> bool:

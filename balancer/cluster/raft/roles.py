@@ -1,6 +1,7 @@
 """Changes of role and term (extended Raft figure 2, Rules for Servers; thesis figure 3.3)."""
 
 from balancer.cluster.engine.log_entry import NodeId
+from balancer.cluster.engine.membership import peers_of
 from balancer.cluster.engine.status import Role
 from balancer.cluster.raft import read_index
 from balancer.cluster.raft.core import Core
@@ -42,13 +43,13 @@ def become_leader(core: Core) -> None:
 
 def follow_membership(core: Core) -> None:
     """Update this leader's list of peers from the membership. Members that were already peers keep their progress."""
-    membership = core.membership
     known = core.progress
     core.progress = {
-        peer: known.get(peer) or Progress(peer, core.log.last_index + 1)
-        for peer in sorted({*membership.voters, *membership.learners} - {core.id})
+        peer: known.get(peer) or Progress(peer, core.log.last_index + 1) for peer in peers_of(core.membership, core.id)
     }
     core.peers = tuple(core.progress.values())
+    for progress in core.peers:
+        progress.batching.hurry(core.commit)  # a promoted learner must not stay without credit
     core.replication_due = True
 
 

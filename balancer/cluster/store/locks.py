@@ -16,6 +16,7 @@ import enum
 from typing import NamedTuple
 
 from balancer.cluster.store.key_space import KeySpace
+from balancer.cluster.store.large_changes import LargeChanges
 from balancer.cluster.store.requests import (
     Compare,
     CompareTarget,
@@ -28,6 +29,7 @@ from balancer.cluster.store.requests import (
     TxnRequest,
 )
 from balancer.cluster.store.responses import KeyValue, RangeResponse, TxnResponse
+from balancer.cluster.store.revision_log import Changes
 from balancer.cluster.store.watch_index import prefix_end
 
 
@@ -120,6 +122,17 @@ def first_revision(space: KeySpace, prefix: bytes) -> int:
     """Return the lowest create_revision under a prefix, or 0 if no key has the prefix. O(keys under the prefix)."""
     found, _ = space.select(prefix, prefix_end(prefix))
     return min((kv.create_revision for kv in found), default=0)
+
+
+def may_pass_on(space: KeySpace, changes: Changes) -> bool:
+    """Whether these changes, which `space` has just made, may have deleted a claim that another one waited for."""
+    if isinstance(changes, LargeChanges):
+        return True
+    for prefix in {prefix_of(kv.key.rpartition(b"/")[0]) for kv in changes if not kv.version}:
+        remaining = next(space.each(prefix, prefix_end(prefix)), None)
+        if remaining is not None and remaining.lease:
+            return True
+    return False
 
 
 def _only(found: RangeResponse | None) -> KeyValue:

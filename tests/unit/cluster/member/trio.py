@@ -1,6 +1,6 @@
 """Replicas in memory. Data become durable at once, unless a test holds the disk. Tests deliver the frames."""
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from random import Random
 from typing import Any
@@ -60,6 +60,7 @@ class Member:
         self.id = id
         self.held = False
         self.unwritten: deque[Ready] = deque()
+        self.sent: Counter[NodeId] = Counter()  # frames, by their receiver
         self.snapshots = Snapshots()
         self.leaders: list[NodeId] = []
         self.memberships: list[Membership] = []
@@ -85,6 +86,7 @@ class Member:
     # ---- Outlet
 
     def send(self, to: NodeId, frame: Frame) -> None:
+        self.sent[to] += 1
         self.trio.in_flight.append((self.id, to, frame))
 
     def write(self, ready: Ready) -> None:
@@ -145,13 +147,13 @@ class Trio:
     election_ticks = 10
     heartbeat_ticks = 1
 
-    def __init__(self, voters: tuple[NodeId, ...] = (1, 2, 3)) -> None:
+    def __init__(self, voters: tuple[NodeId, ...] = (1, 2, 3), learners: tuple[NodeId, ...] = ()) -> None:
         self.now = 0.0
         self.in_flight: deque[tuple[NodeId, NodeId, Frame]] = deque()
         self.lost: list[tuple[NodeId, NodeId, Frame]] = []
         self.cut: set[NodeId] = set()
-        membership = Membership(voters)
-        self.members = {id: Member(self, id, membership) for id in voters}
+        membership = Membership(voters, learners)
+        self.members = {id: Member(self, id, membership) for id in (*voters, *learners)}
 
     def __getitem__(self, id: NodeId) -> Member:
         return self.members[id]
