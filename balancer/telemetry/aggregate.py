@@ -8,7 +8,8 @@ begins at zero. As in the registries, the configuration limits the number of ser
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator
 from functools import lru_cache
-from itertools import count
+from itertools import chain, count
+from operator import attrgetter
 from typing import NamedTuple
 from weakref import ref
 
@@ -28,7 +29,7 @@ class Exemplar(NamedTuple):
 
 
 class Series:
-    """One series. `values` has its totals. A gauge has no totals, but a value for each worker in `by_worker`."""
+    """One series. `values` has its totals. For a gauge, it has the sum of the workers' values in `by_worker`."""
 
     __slots__ = ("by_worker", "exemplars", "label_texts", "labels", "number", "values")
 
@@ -40,14 +41,17 @@ class Series:
         self.exemplars: dict[int, Exemplar] | None = None  # the latest for each bucket that /metrics shows
         self.label_texts: tuple[str, ...] = ()  # `telemetry.sample_lines` fills this at the first scrape
 
-    def current(self) -> list[float]:
-        """Return the values that /metrics shows: the totals, or for a gauge the sum over all workers."""
-        return [sum(self.by_worker.values())] if self.by_worker else self.values
-
     def set_gauge(self, worker: int, value: float) -> None:
         if self.by_worker is None:
             self.by_worker = {}
-        self.by_worker[worker] = value
+        if self.by_worker.get(worker) != value:
+            self.by_worker[worker] = value
+            self.values = [sum(self.by_worker.values())]
+
+    def drop_gauge(self, worker: int) -> None:
+        assert self.by_worker is not None
+        del self.by_worker[worker]
+        self.values = [sum(self.by_worker.values())]
 
 
 @lru_cache(maxsize=256)
@@ -88,12 +92,12 @@ class Aggregate:
 
     def select(self, family: str, wanted: Iterable[tuple[str, ...]]) -> list[Series]:
         """Return those of the `wanted` series that exist, the oldest first."""
-        by_pool = self._series[family]
-        found = (by_pool.get(self._pool_of(family, labels), {}).get(labels) for labels in wanted)
-        return sorted(filter(None, found), key=lambda series: series.number)
+        found = [self.find(family, labels) for labels in wanted]
+        return sorted(filter(None, found), key=attrgetter("number"))
 
     def find(self, family: str, labels: tuple[str, ...]) -> Series | None:
-        return self._series[family].get(self._pool_of(family, labels), {}).get(labels)
+        by_labels = self._series[family].get(self._pool_of(family, labels))
+        return by_labels.get(labels) if by_labels else None
 
     def add(self, worker: int, samples: list[Sample]) -> None:
         """Add the changes that a worker has reported. O(samples); pass at most a few thousand samples per call.
@@ -133,7 +137,7 @@ class Aggregate:
             for by_labels in self._series[name].values():
                 for series in list(by_labels.values()):
                     if series.by_worker and worker in series.by_worker:
-                        del series.by_worker[worker]
+                        series.drop_gauge(worker)
                         if not series.by_worker:
                             del by_labels[series.labels]
 
@@ -199,7 +203,7 @@ class Aggregate:
         reported.
         """
         found = self.find(family, labels)
-        return found.current() if found is not None else [0.0] * CELL_COUNTS[FAMILIES[family].kind]
+        return found.values if found is not None else [0.0] * CELL_COUNTS[FAMILIES[family].kind]
 
     def of_workers(self, family: str, labels: tuple[str, ...]) -> float:
         """Return the sum of a gauge over all workers, but without the value that the supervisor set itself."""
@@ -234,17 +238,21 @@ class Aggregate:
             if found:
                 yield list(found.values())
 
+    def all_series(self, family: str) -> list[Series]:
+        """Like `series` for all pools, but as one list. This takes about 1 ms for 30,000 series."""
+        return list(chain.from_iterable(map(dict.values, self._series[family].values())))
+
     def _pool_of(self, family: str, labels: tuple[str, ...]) -> str:
         at = self._pool_at[family]
         return labels[at] if at >= 0 else ""
 
     def _at(self, family: str, labels: tuple[str, ...]) -> Series:
-        by_labels = self._series[family].setdefault(self._pool_of(family, labels), {})
-        found = by_labels.get(labels)
+        found = self.find(family, labels)
         if found is None:
             expected = FAMILIES[family]
             if len(labels) != len(expected.labels):
                 raise ValueError(f"{family} takes the labels {expected.labels}, not {labels}")
             labels = _first_copy(tuple(map(_first_copy, labels)))
+            by_labels = self._series[family].setdefault(self._pool_of(family, labels), {})
             found = by_labels[labels] = Series(labels, [0.0] * CELL_COUNTS[expected.kind])
         return found

@@ -7,7 +7,7 @@ prometheus-client, so workers and commands never do.
 from collections.abc import Iterator
 from functools import cache
 from importlib import import_module
-from itertools import chain, islice
+from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple
 
 from balancer.telemetry.aggregate import Aggregate, Series
@@ -24,7 +24,7 @@ OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 # backend adds 19 lines.
 DURATIONS_MAX = 200
 # A piece has at most this many samples. They take about a millisecond.
-SAMPLES_PER_PIECE = 1000
+SAMPLES_PER_PIECE = 2000
 
 _END = b"# EOF\n"
 _HISTOGRAM_PARTS = ("_bucket", "_sum", "_count")
@@ -77,19 +77,22 @@ def _family_pieces(aggregate: Aggregate, family: Family, selection: Selection, c
     if not wanted or (selection.pools and "pool" not in family.labels):
         return
     help_text = family.help
-    by_pool: Iterator[list[Series]] = chain(*(aggregate.series(name, pool) for pool in selection.pools or (None,)))
-    if name == BACKEND_DURATION and not selection.all_durations:
-        every = list(by_pool)
-        by_pool = (series for series in every if len(series) <= DURATIONS_MAX)
-        if any(len(series) > DURATIONS_MAX for series in every):  # OpenMetrics has no comments
+    is_limited = name == BACKEND_DURATION and not selection.all_durations
+    if selection.pools or is_limited:
+        by_pool = [series for pool in selection.pools or (None,) for series in aggregate.series(name, pool)]
+        shown = [series for series in by_pool if not is_limited or len(series) <= DURATIONS_MAX]
+        selected = list(chain.from_iterable(shown))
+        if len(shown) < len(by_pool):  # OpenMetrics has no comments
             help_text += f" Not shown: pools with more than {DURATIONS_MAX} backends; add durations=all to the query."
+    else:
+        selected = aggregate.all_series(name)
     lines = SampleLines(family, wanted, is_openmetrics=content_type == OPENMETRICS)
     has_heading = help_text != family.help  # the note appears also without samples
     if has_heading:
         yield lines.heading(help_text)
-    remaining = chain.from_iterable(by_pool)
-    while batch := list(islice(remaining, SAMPLES_PER_PIECE // lines.per_series)):
-        text = lines.text(_shown(family, batch))
+    size = SAMPLES_PER_PIECE // lines.per_series
+    for start in range(0, len(selected), size):
+        text = lines.text(_shown(family, selected[start : start + size]))
         if text and not has_heading:
             text = lines.heading(help_text) + text
             has_heading = True

@@ -63,7 +63,7 @@ class LastMinute:
         for place, labels in enumerate(sorted(self._changed), start=1):
             self._changed.discard(labels)
             totals = self._now(labels)
-            increase = self._increase(labels, totals)
+            increase = self._increase(labels)
             if totals.numbers[0] is None:
                 self._totals.pop(labels, None)
             elif any(increase[: self._first]):
@@ -88,7 +88,7 @@ class LastMinute:
         """Return one list with the cells of all families for the last minute, or None if nothing was counted."""
         parts = [part[labels] for part in self._parts if labels in part]
         if labels in self._changed:
-            cells = self._increase(labels, self._now(labels))
+            cells = self._increase(labels)
             if not parts and not any(cells[: self._first]):
                 return None
         elif parts:
@@ -105,7 +105,7 @@ class LastMinute:
 
     def newest(self, least: int, *labels: str) -> list[float]:
         """Like the method `of`, but go back only as many periods as the first family needs to reach `least` counts."""
-        cells = self._increase(labels, self._now(labels))
+        cells = self._increase(labels)
         for part in reversed(self._parts):
             if labels in part and sum(cells[: self._first]) < least:
                 cells = list(map(add, cells, part[labels], strict=False))
@@ -122,9 +122,8 @@ class LastMinute:
 
     def every(self) -> Iterator[tuple[_Labels, Sequence[float]]]:
         """Yield the labels and the cells of every series. The cells are empty if nothing was counted."""
-        for series in self._counted.series(self._families[0]):
-            for one in series:
-                yield one.labels, self.of(*one.labels) or ()
+        for one in self._counted.all_series(self._families[0]):
+            yield one.labels, self.of(*one.labels) or ()
 
     def last_period(self) -> Mapping[_Labels, Sequence[float]]:
         """Return the cells of the series that changed in the last complete period."""
@@ -136,15 +135,19 @@ class LastMinute:
         for family, span in zip(self._families, self._spans, strict=True):
             series = self._counted.find(family, labels)
             numbers.append(None if series is None else series.number)
-            cells += self._nothing[span] if series is None else series.current()
+            cells += self._nothing[span] if series is None else series.values
         return _Totals(tuple(numbers), cells)
 
-    def _increase(self, labels: _Labels, totals: _Totals) -> list[float]:
+    def _increase(self, labels: _Labels) -> list[float]:
         """Return the counts of the current period."""
         before = self._totals.get(labels)
-        cells = totals.cells.copy()
-        if before is not None:
-            for span, number, earlier in zip(self._spans, totals.numbers, before.numbers, strict=True):
-                if number == earlier:
-                    cells[span] = map(sub, cells[span], before.cells[span], strict=False)
+        cells: list[float] = []
+        for place, family in enumerate(self._families):
+            series = self._counted.find(family, labels)
+            if series is None:
+                cells += self._nothing[self._spans[place]]
+            elif before is not None and before.numbers[place] == series.number:
+                cells += map(sub, series.values, before.cells[self._spans[place]], strict=False)
+            else:
+                cells += series.values
         return cells

@@ -3,13 +3,16 @@
 prometheus-client writes the headings, the numbers and the exemplars. It would check the names of the labels again for
 each line, so a template writes the labels. Each series keeps their text, which is the same in both formats.
 
+A batch of series is written in columns: each column has one part of a line for all series, such as the count of one
+bucket. So no Python code runs for a line, unless its number is new.
+
 Invariant: the lines equal those that the library would write for the whole family.
 """
 
-from collections.abc import Callable, Sequence
-from functools import cache, lru_cache
-from itertools import accumulate
-from operator import itemgetter
+from collections.abc import Callable, Iterable, Sequence
+from functools import cache
+from itertools import repeat
+from operator import add
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from balancer.telemetry.aggregate import Exemplar, Series
@@ -20,11 +23,14 @@ if TYPE_CHECKING:
 
 # Prometheus 2 compares the label `le` as text, so "1.0" must never become "1".
 _BUCKETS = (*map(repr, SHOWN_BOUNDS), "+Inf")
-_shown_buckets = itemgetter(*map(BOUNDS.index, SHOWN_BOUNDS), len(BOUNDS))
+_LAST_CELLS = frozenset((*map(BOUNDS.index, SHOWN_BOUNDS), len(BOUNDS)))  # of each of these buckets
 # The label that tells the lines of one series apart.
 _LINE_LABELS = {Kind.CODES: "code", Kind.HISTOGRAM: "le"}
 _GAP = "?"  # the place for that label's value in a template
 _HEADING_LINES = 2  # HELP and TYPE
+_NUMBERS_MAX = 4096  # less than 1 MB
+
+type _Column = Iterable[str]
 
 
 class _Collector(NamedTuple):
@@ -32,6 +38,22 @@ class _Collector(NamedTuple):
 
     def collect(self) -> list[Metric]:
         return [self.metric]
+
+
+class _LineEnds(dict[float, str]):
+    """The text behind the labels, by value. Most values repeat: zeros, weights, and small counts."""
+
+    def __init__(self, number_text: Callable[[float], str]) -> None:
+        self._number_text = number_text
+
+    def __missing__(self, value: float) -> str:
+        if len(self) >= _NUMBERS_MAX:
+            self.clear()
+        text = self[value] = f" {self._number_text(value)}\n"
+        return text
+
+    def column(self, values: Iterable[float]) -> list[str]:
+        return list(map(self.__getitem__, values))
 
 
 def _template(labels: dict[str, str]) -> str:
@@ -42,6 +64,15 @@ def _template(labels: dict[str, str]) -> str:
 
 def _escaped(value: str) -> str:
     return value.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
+
+
+def _labelled_lines(
+    name: str, batch: Sequence[Series], labels: Sequence[str], ends: Iterable[_Column]
+) -> list[_Column]:
+    """Return the columns of one line for each of `labels`, which fill the `_GAP`."""
+    starts = [name + series.label_texts[1] for series in batch]
+    rests = [series.label_texts[2] for series in batch]
+    return [column for label, end in zip(labels, ends, strict=True) for column in (starts, repeat(label), rests, end)]
 
 
 class SampleLines:
@@ -57,8 +88,7 @@ class SampleLines:
         self._write: Callable[[Any], bytes] = (
             openmetrics.generate_latest if is_openmetrics else exposition.generate_latest
         )
-        # Most values repeat: zeros, weights, and the buckets above the slowest request.
-        self._number: Callable[[float], str] = lru_cache(maxsize=1024)(utils.floatToGoString)
+        self._ends = _LineEnds(utils.floatToGoString)
         self.per_series = {Kind.CODES: len(CODES), Kind.HISTOGRAM: len(_BUCKETS) + 2}.get(family.kind, 1)
 
     def heading(self, help_text: str) -> str:
@@ -66,41 +96,59 @@ class SampleLines:
         return f"{help_line}\n{type_line}\n"
 
     def text(self, batch: Sequence[Series]) -> str:
+        if not batch:
+            return ""
         if new := [series for series in batch if not series.label_texts]:
             self._keep_label_texts(new)
         if self._family.kind is Kind.HISTOGRAM:
-            return "".join(map(self._histogram, batch))
-        if self._family.kind is Kind.CODES:
-            return "".join(map(self._by_code, batch))
-        name = self._family.name
-        if self._family.kind is Kind.COUNTER:
-            return "".join([f"{name}{series.label_texts[0]} {self._number(series.values[0])}\n" for series in batch])
-        return "".join([f"{name}{series.label_texts[0]} {self._number(series.current()[0])}\n" for series in batch])
+            columns = self._histogram_columns(batch)
+        elif self._family.kind is Kind.CODES:
+            columns = self._code_columns(batch)
+        else:
+            labels = [series.label_texts[0] for series in batch]
+            columns = [repeat(self._family.name), labels, self._ends.column([series.values[0] for series in batch])]
+        return "".join(map("".join, zip(*columns, strict=False)))
 
-    def _by_code(self, series: Series) -> str:
-        name = self._family.name
-        _, before, after = series.label_texts
-        counts = zip(CODES, map(self._number, series.values), strict=True)
-        return "".join([f"{name}{before}{code}{after} {count}\n" for code, count in counts])
+    def _code_columns(self, batch: Sequence[Series]) -> list[_Column]:
+        cells = zip(*[series.values for series in batch], strict=True)
+        return _labelled_lines(self._family.name, batch, CODES, map(self._ends.column, cells))
 
-    def _histogram(self, series: Series) -> str:
+    def _histogram_columns(self, batch: Sequence[Series]) -> list[_Column]:
         name = self._family.name
-        labels, before, after = series.label_texts
-        # Our cells count only the values between two bounds.
-        counts = _shown_buckets(list(accumulate(series.values)))
-        lines = []
+        *cells, sums = zip(*[series.values for series in batch], strict=True)
+        labels = [series.label_texts[0] for series in batch]
+        counts = self._cumulative_counts(cells)
+        columns: list[_Column] = []
         if "_bucket" in self._suffixes:
-            ends = list(map(self._number, counts))
-            if series.exemplars and self._is_openmetrics:
-                for bucket, text in self._exemplar_texts(series.exemplars).items():
-                    ends[bucket] += text
-            start = f"{name}_bucket{before}"
-            lines = [f"{start}{bound}{after} {end}\n" for bound, end in zip(_BUCKETS, ends, strict=True)]
+            ends = self._with_exemplars(batch, counts) if self._is_openmetrics else counts
+            columns += _labelled_lines(f"{name}_bucket", batch, _BUCKETS, ends)
         if "_sum" in self._suffixes:
-            lines.append(f"{name}_sum{labels} {self._number(series.values[-1])}\n")
+            columns += repeat(f"{name}_sum"), labels, self._ends.column(sums)
         if "_count" in self._suffixes:
-            lines.append(f"{name}_count{labels} {self._number(counts[-1])}\n")
-        return "".join(lines)
+            columns += repeat(f"{name}_count"), labels, counts[-1]
+        return columns
+
+    def _cumulative_counts(self, cells: Sequence[Sequence[float]]) -> list[list[str]]:
+        """Return a column for each shown bucket. Our cells count only the values between two bounds."""
+        counts = [0.0] * len(cells[0])
+        column: list[str] = []  # empty while it is outdated
+        columns = []
+        for place, cell in enumerate(cells):
+            if any(cell):
+                counts = list(map(add, counts, cell, strict=True))
+                column = []
+            if place in _LAST_CELLS:
+                column = column or self._ends.column(counts)
+                columns.append(column)
+        return columns
+
+    def _with_exemplars(self, batch: Sequence[Series], counts: list[list[str]]) -> list[list[str]]:
+        ends = [column.copy() for column in counts]  # buckets with the same counts share a column
+        for place, series in enumerate(batch):
+            if series.exemplars:
+                for bucket, text in self._exemplar_texts(series.exemplars).items():
+                    ends[bucket][place] = f"{ends[bucket][place].rstrip()}{text}\n"
+        return ends
 
     def _exemplar_texts(self, exemplars: dict[int, Exemplar]) -> dict[int, str]:
         """Return what follows the value, by bucket."""

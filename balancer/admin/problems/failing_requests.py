@@ -103,16 +103,26 @@ class FailingRequests:
             if cells:
                 by_pool[pool].cancelled_polls += round(cells[0])
             yield
+        yield from self._collect_requests(by_pool, by_function)
+
+    def _collect_requests(self, by_pool: Mapping[str, _Counts], by_function: Mapping[str, _Counts]) -> Iterator[None]:
+        """Requests alone are no problem, so they count only for pools and functions that have other counts."""
+        totals = []
         for (listener, route, pool), cells in self._requests.each():
             if cells:
-                requests = round(sum(cells))
-                by_pool[pool].requests[route] += requests
-                if pool != NO_POOL:  # failures before the pool, as at a login, are a share of the whole route
-                    by_pool[NO_POOL].requests[route] += requests
-                if route in self.functions:
-                    by_function[self.functions[route]].requests[route] += requests
-                if listener not in self.without_http:  # TCP and UDP have no status until a backend accepts them
+                totals.append((route, pool, round(sum(cells))))
+                # TCP and UDP have no status until a backend accepts them.
+                if cells[_NO_STATUS] and listener not in self.without_http:
                     by_pool[pool].given_up += round(cells[_NO_STATUS])
+            yield
+        for route, pool, requests in totals:
+            if pool in by_pool:
+                by_pool[pool].requests[route] += requests
+            # Failures before the pool, as at a login, are a share of the whole route.
+            if pool != NO_POOL and NO_POOL in by_pool:
+                by_pool[NO_POOL].requests[route] += requests
+            if self.functions.get(route) in by_function:
+                by_function[self.functions[route]].requests[route] += requests
             yield
 
 

@@ -602,9 +602,10 @@ class AdminView:
 
     def _weight(self, backend: ResolvedBackend) -> int:
         """Return the weight in use, or the configured weight if the backend is not in the standings yet."""
-        with suppress(UnknownBackendError):
+        try:  # `suppress` would take as long as the lookup, for each backend in each scrape
             return self._standings.weight(backend.pool, backend.name)
-        return backend.weight
+        except UnknownBackendError:
+            return backend.weight
 
     def _work_at(self, pool: str, name: str) -> int:
         """Return the number of requests and tunnels at a backend.

@@ -49,7 +49,7 @@ class AlertSeries:
         counted = self._counted
         _, route, pool = labels
         is_shown = pool != NO_POOL or any(counted.values(metrics.REQUESTS, labels))
-        if is_shown and counted.select(metrics.REQUESTS, [labels]):
+        if is_shown and counted.find(metrics.REQUESTS, labels) is not None:
             counted.begin(metrics.FAILED_REQUESTS, labels)
             for cause in (metrics.ERROR, metrics.GAVE_UP):
                 counted.begin(metrics.UNSERVED_REQUESTS, (route, pool, cause))

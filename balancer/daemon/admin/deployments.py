@@ -424,7 +424,7 @@ class Deployments:
 
     def _results(self, pool: Pool) -> list[tuple[str, str, str, int]]:
         every = [one for part in self._view.counted.series(metrics.DEPLOYMENT_REQUESTS, pool.name) for one in part]
-        return [(one.labels[1], one.labels[2], one.labels[3], round(one.current()[0])) for one in every]
+        return [(one.labels[1], one.labels[2], one.labels[3], round(one.values[0])) for one in every]
 
     def _first_attempts(self, pool: Pool, backend: BackendStatus) -> tuple[int, int]:
         """Retries and hedges ignore the shares: they would heap a page that fails everywhere on the smaller side."""

@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator
 from datetime import timedelta
 from itertools import chain, cycle, islice
+from random import Random
 from typing import Any
 
 import pytest
@@ -64,7 +65,7 @@ class WholeCollector:
                     for code, count in zip(CODES, series.values, strict=True):
                         metric.add_sample(name, labels | {"code": code}, count)
                 else:
-                    metric.add_sample(name, labels, series.current()[0])
+                    metric.add_sample(name, labels, series.values[0])
             yield metric
 
 
@@ -94,6 +95,20 @@ def test_each_scrape_equals_the_whole_output_of_the_library(formats: tuple[str, 
         aggregate.set(metrics.LOOP_LAG, ("0",), float("inf"))
         expected = writers[content_type](WholeCollector(aggregate))
         assert b"".join(pieces(aggregate, Selection(), content_type)).split(b"\n") == expected.split(b"\n")
+
+
+def test_series_of_one_piece_keep_their_own_counts_and_exemplars() -> None:
+    aggregate, rng = Aggregate(), Random(1)
+    for route in map(str, range(30)):
+        cells = [0.0] * CELL_COUNTS[Kind.HISTOGRAM]
+        cells[rng.choice((0, 1, 9, len(BOUNDS)))], cells[-1] = float(rng.randrange(1, 10**8)), rng.random()
+        aggregate.add(0, [Sample(metrics.REQUEST_DURATION, (route,), cells)])
+        if rng.random() < 0.3:
+            exemplar = Exemplar(1.0, rng.choice(SHOWN_BOUNDS), route.zfill(32))
+            aggregate.keep_exemplar(metrics.REQUEST_DURATION, (route,), exemplar)
+    library: Any = openmetrics_exposition.generate_latest
+    expected = [line for line in library(WholeCollector(aggregate)).splitlines() if not line.startswith(b"#")]
+    assert b"".join(pieces(aggregate, Selection(), OPENMETRICS)).splitlines()[2:-1] == expected
 
 
 def test_every_family_is_read_back_with_its_type_and_help() -> None:
@@ -170,13 +185,13 @@ def test_durations_of_large_pools_are_shown_only_when_asked_for(backends: int, s
 @pytest.mark.parametrize("content_type", [TEXT, OPENMETRICS])
 def test_each_family_has_one_heading_and_the_text_is_rendered_in_small_pieces(content_type: str) -> None:
     aggregate = Aggregate()
-    for number_ in range(300):
+    for number_ in range(400):
         aggregate.add(0, [Sample(metrics.BACKEND_REQUESTS, (f"pool{number_ % 2}", str(number_)), [1.0] * 6)])
     parts = list(pieces(aggregate, Selection(), content_type))
     assert max(piece.count(b"\n") for piece in parts) <= SAMPLES_PER_PIECE + 20
     text = b"".join(parts).decode()
     assert (text.count("# HELP "), text.count("# TYPE "), text.count("# EOF")) == (1, 1, content_type == OPENMETRICS)
-    assert len(read(text)) == 1800
+    assert len(read(text)) == 2400
 
 
 def test_many_routes_without_requests_need_little_text() -> None:
@@ -196,7 +211,7 @@ def test_many_routes_without_requests_need_little_text() -> None:
 
 def test_series_may_come_and_go_between_two_pieces() -> None:
     aggregate = Aggregate()
-    for number_ in range(2000):
+    for number_ in range(2 * SAMPLES_PER_PIECE):
         aggregate.add(0, [Sample(metrics.UPSTREAM_CONNECTIONS, ("web", str(number_), "idle"), [1.0])])
     parts = pieces(aggregate, Selection())
     first = next(filter(None, parts))

@@ -25,4 +25,4 @@ def test_only_pools_that_visitors_need_are_in_use() -> None:
     for pools in (usual | {"spare": 0}, usual):
         text = SITE + "".join(f"  {name}: {{backends: ['127.0.0.1:9']}}\n" for name in pools)
         list(series.update(load(text.encode(), "f.yaml", {}).config))
-        assert {each.labels[0]: each.current()[0] for [each] in counted.series(POOL_IN_USE)} == pools
+        assert {each.labels[0]: each.values[0] for [each] in counted.series(POOL_IN_USE)} == pools

@@ -693,7 +693,7 @@ def test_many_pools_are_checked_in_batches_and_no_pool_is_omitted() -> None:
     for _ in range(4):
         fleet.tick()
     assert [fleet.held[0][slot].share for slot in range(count)] == [1.0] * count
-    assert sum(series.current()[0] for some in fleet.counted.series(metrics.BACKEND_UP) for series in some) == count
+    assert sum(series.values[0] for some in fleet.counted.series(metrics.BACKEND_UP) for series in some) == count
 
 
 # ---- from one supervisor to the next
