@@ -15,6 +15,7 @@ import msgspec
 from balancer.cli.daemon_processes import is_daemon
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon
 from balancer.cli.socket_owners import owners_with_parents
+from balancer.daemon.handover.successor_member import ANSWERS_WITHIN, STOP_PATH
 from balancer.daemon.handover.vacancy_notice import NO_SUPERVISOR
 from balancer.python_process import pid_namespace
 
@@ -30,13 +31,18 @@ class _Process(msgspec.Struct):
 
 
 @click.command("stop")
+@click.option("--member", is_flag=True, help="Stop only its cluster member, until `balancer upgrade`.")
 @partial(with_daemon, intent="stop")
-def command(daemon: RunningDaemon) -> None:
+def command(daemon: RunningDaemon, member: bool) -> None:
     """Stop the running daemon gracefully, and wait until it has ended. It finishes its requests first.
 
     The command sends SIGTERM, so run it on the daemon's machine, as root or as the user who started the daemon. Exit
     status: 0 it has ended, 1 it cannot be stopped from here or has not ended in time, 2 no daemon reached.
     """
+    if member:
+        daemon.ask(STOP_PATH, "POST", timeout=ANSWERS_WITHIN)
+        click.echo("the cluster member has stopped, and traffic continues; `balancer upgrade` starts it again")
+        return
     process = _local_process(daemon)
     if not process.stopping:  # a second signal would cut the remaining requests
         _terminate(process.pid)

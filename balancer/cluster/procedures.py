@@ -3,10 +3,11 @@
 import shlex
 
 REFOUND = (
-    "stop all members, and run `balancer cluster snapshot save FILE --data-dir DIR` at the one with the newest data "
-    "(`snapshot status FILE` shows term and index); then, on each machine, move the data directory away, list only "
-    "the machines that exist now in `members`, with their present addresses and without `join: true`, run "
-    "`balancer cluster snapshot restore FILE CONFIG`, and start the balancer"
+    "stop all members with `balancer stop --member`, and run `balancer cluster snapshot save FILE --data-dir DIR` at "
+    "the one with the newest data (`snapshot status FILE` shows term and index); then, on each machine, move the data "
+    "directory away, list only the machines that exist now in `members`, with their present addresses and without "
+    "`join: true`, run `balancer cluster snapshot restore FILE CONFIG`, and start the balancer, or run "
+    "`balancer upgrade`"
 )
 """For a cluster without a majority, which cannot change its members."""
 

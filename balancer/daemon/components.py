@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from balancer.admin.api import AdminApi, json_response, reading
-from balancer.admin.changes import ReloadResult
+from balancer.admin.changes import RefusedChangeError, ReloadResult
 from balancer.admin.problems.kinds import ADDRESS_LIST_UNUSABLE
 from balancer.clock import monotonic, wall
 from balancer.config.model import Config
@@ -359,6 +359,7 @@ class Components:
             self._member_token = MemberToken(self.member, self.tokens, admin_url)
             further |= self._member_token.paths
         further[successor_member.PATH] = reading(self._member_state)
+        further[successor_member.STOP_PATH] = {"POST": self._stop_member}
         self.admin_api = AdminApi(self.view, self.tokens, frozenset(self.config.admin.hosts), self.operator, further)
 
     def _make_stored_deployments(self) -> ClusterDeployments | None:
@@ -402,6 +403,12 @@ class Components:
     async def _member_state(self, request: Request) -> Response:
         member = self.member_upgrade
         return json_response(successor_member.MemberState("none") if member is None else await member.state())
+
+    async def _stop_member(self, request: Request) -> Response:
+        if self.member_upgrade is None:
+            raise RefusedChangeError("this balancer runs no member, because it has no `coordination.embedded`")
+        await self.member_upgrade.stop()
+        return await self._member_state(request)
 
     async def run(self, is_sole_daemon: asyncio.Event) -> None:
         """Run all tasks. Backends are followed as long as the daemon has workers, also before and after an upgrade."""

@@ -12,7 +12,6 @@ import msgspec
 
 from balancer.atomic_file import replacing
 from balancer.cli.cluster.client import with_admin_client
-from balancer.cli.local_config import read_local_config
 from balancer.client.coordination import Coordination
 from balancer.client.errors import NotReachedError
 from balancer.clock import wall
@@ -24,13 +23,13 @@ from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import CorruptError, DirectoryLockedError, IdentityError
 from balancer.cluster.store.new_beginning import jump_to_clock
 from balancer.config.model import Config, EmbeddedCluster
-from balancer.daemon.loading.config_file import UnusableFileError
+from balancer.daemon.loading.config_file import UnusableFileError, read_without_traffic
 from balancer.daemon.privileges import privileges
 from balancer.errors import BalancerError, ConfigError
 
 _LOST = (
-    "If a majority of the members is lost for ever, stop the member with the newest data, and save its data directory: "
-    "balancer cluster snapshot save FILE --data-dir DIR"
+    "If a majority of the members is lost for ever, stop the member with the newest data (`balancer stop --member`), "
+    "and save its data directory: balancer cluster snapshot save FILE --data-dir DIR"
 )
 _WRONG_CLOCK = (
     "warning: the clock of this machine is wrong, or another was at the backup or at an earlier restore. Fencing "
@@ -44,10 +43,10 @@ _CLOCK_SKEW = 60.0  # seconds by which the clocks of two machines may differ wit
 def snapshot() -> None:
     """Save all keys, nodes, leases and users of the cluster in a file, and found a new cluster from such a file.
 
-    If a majority of the members is lost for ever or has new addresses, stop all members. Take the last backup, or run
-    `save FILE --data-dir DIR` at the member with the newest data. Then, on each machine, move the data directory away,
-    list only the machines that exist now in `members`, remove `join: true`, run `restore FILE CONFIG`,
-    and start the balancer.
+    If a majority of the members is lost for ever or has new addresses, run `balancer stop --member` everywhere. Take
+    the last backup, or run `save FILE --data-dir DIR` at the member with the newest data. Then, on each machine, move
+    the data directory away, list only the machines that exist now in `members`, remove `join: true`, and run
+    `restore FILE CONFIG` and `balancer upgrade`.
     """
 
 
@@ -158,6 +157,7 @@ def restore(file: str, config: str) -> None:
         click.echo(f"Restore the same file for {' and '.join(others)}, then start all members.")
     else:
         click.echo(f"Start it: balancer run {shlex.quote(str(config))}")
+    click.echo("At a running balancer, `balancer upgrade` starts the member.")
 
 
 # ---- files
@@ -192,7 +192,7 @@ def _clear_errors() -> Iterator[None]:
     try:
         yield
     except DirectoryLockedError as error:
-        raise click.ClickException(f"{error}; stop the member first") from None
+        raise click.ClickException(f"{error}; stop the member first, with `balancer stop --member`") from None
     except BalancerError as error:
         raise click.ClickException(str(error)) from None
     except OSError as error:
@@ -252,7 +252,7 @@ def _certainty(survivor: Survivor) -> str:
 
 def _loaded(path: str) -> Config:
     try:
-        return read_local_config(path).config
+        return read_without_traffic(path)
     except ConfigError as error:
         raise click.ClickException("\n".join(map(str, error.problems))) from None
     except UnusableFileError as error:

@@ -33,6 +33,7 @@ class MemberConnections:
         # The channel to the member process, or None if the member does not serve.
         self._channel: Channel[MemberMessage] | None = None
         self.problem = ""  # the reason why no member process will be started, or ""
+        self.remedy = ""  # for `problem`, if it is no failure
         self.bind_problem = ""  # why an address of the member cannot be bound yet
         self._settled = asyncio.Event()  # set when `open` need not wait: there is a channel, or a problem
         self._prefixes: tuple[bytes, ...] = ()
@@ -89,13 +90,14 @@ class MemberConnections:
 
     def interrupted(self) -> None:
         """Call this when the member process has ended and may be started again."""
-        self._channel, self.problem, self.report = None, "", None
-        self.waits = None
-        self._settled.clear()
+        self._channel, self.report, self.waits = None, None, None
+        if not self.problem:  # otherwise `ended` has come first
+            self._settled.clear()
 
-    def ended(self) -> None:
+    def ended(self, problem: str = "it has ended, and is not started again", *, remedy: str = "") -> None:
         """Call this when the member process has ended and will not be started again."""
-        self._channel, self.problem = None, "it has ended, and is not started again"
+        self._channel, self.problem = None, problem
+        self.remedy = remedy
         self._settled.set()
 
     def _send_prefixes(self) -> None:

@@ -251,9 +251,9 @@ class MemberProcess:
     async def stop(self) -> None:
         """Stop the member in an orderly way, and kill it if this takes too long."""
         self._stopping = True
+        self._unbind()  # otherwise the kernel would accept clients that the member no longer serves
         process = self._process
         if process is not None:
-            self._unbind()  # otherwise the kernel would accept clients that the member no longer serves
             self._send(MemberStop())
             try:
                 async with asyncio.timeout(STOP_WITHIN):

@@ -1,4 +1,4 @@
-"""Tells `balancer upgrade` the state of the member that a successor has started."""
+"""Tells `balancer upgrade` the state of the member that a successor has started, and stops one until an upgrade."""
 
 import asyncio
 
@@ -19,3 +19,9 @@ class MemberUpgrade:
             return MemberState("down", self._member.failure)
         origin = await asyncio.to_thread(origin_in, self._cluster.data_dir)
         return MemberState("starting" if origin is None or origin.begun else "waiting")
+
+    async def stop(self) -> None:
+        await self._member.stop()
+        self._member.serves = False
+        self._member.failure = "`balancer stop --member` has stopped it"
+        self._member.connections.ended(self._member.failure, remedy="`balancer upgrade` starts it again.")

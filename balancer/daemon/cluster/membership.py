@@ -297,7 +297,8 @@ def _without_report(member: MemberConnections) -> Problem:
             "event, check the disk of `data_dir`."
         )
         return problem_kinds.NO_MAJORITY.problem(text, remedy=remedy)
-    remedy = "Look for the event `member.failed` in the log, and check the disk of `data_dir`. Traffic continues."
+    remedy = member.remedy or "Look for the event `member.failed` in the log, and check the disk of `data_dir`."
+    remedy += " Traffic continues."
     return problem_kinds.CUT_OFF.problem(f"the member of this balancer does not serve: {why}", remedy=remedy)
 
 

@@ -114,7 +114,7 @@ def _other_folder(cluster: EmbeddedCluster, running: PredecessorMember) -> str:
     return (
         f"`data_dir` {cluster.data_dir} is not the directory that the running member {name} uses, so keys could vanish "
         f"and locks could be granted twice. {remedy}. To replace the member, {steps}. To restore a backup or to found "
-        "an empty cluster, first stop all members: remove `coordination` from their files and run `balancer upgrade`"
+        "an empty cluster, first stop all members with `balancer stop --member`"
     )
 
 

@@ -14,6 +14,7 @@ from balancer.clock import monotonic
 from balancer.transport.api.http_client import HttpClientError
 
 PATH: Final = "/api/v1/upgrade/member"
+STOP_PATH: Final = f"{PATH}/stop"
 STARTS_WITHIN: Final = 90.0  # seconds to load a full store on a busy machine
 ANSWERS_WITHIN: Final = 40.0  # the successor waits at most 30 s for the admin address
 LOOK_EVERY: Final = 0.1

@@ -66,6 +66,11 @@ def _saved_places(text: bytes, path: str) -> tuple[str | None, str | None]:
     return config.runtime_dir, config.token_file
 
 
+def read_without_traffic(path: str) -> Config:
+    """Like `read_config`, without listeners, routes and pools, whose variables and shared parts a command may lack."""
+    return _loader(read_main(path), path)(has_traffic=False).config
+
+
 def read_main(path: str) -> bytes:
     try:
         with open(path, "rb") as file:
