@@ -15,11 +15,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from balancer.text_encoding import EncodingError, decoded_lines
+from balancer.token_prefix import LENGTH_MIN, PREFIX
 
-LENGTH_MIN: Final = 32
-"""Characters. Whoever reaches a member can test guesses offline, so a token must be random, not a password."""
-PREFIX: Final = "balancer-cluster-"
-"""Commands recognize a generated token by this, so that they never send it in place of an admin token."""
 _DISTINCT_MIN: Final = 8
 _FILE_MAX: Final = 4096
 _NONCE_SIZE: Final = 12
@@ -38,6 +35,7 @@ class Purpose(StrEnum):
     SESSIONS = "session secret"
     ACME = "shared certificates"
     SECRETS = "secret files"
+    SHARED = "shared configurations"
 
 
 class TokenError(ValueError):

@@ -28,6 +28,7 @@ SHARED = {
     "balancer.cluster.store.requests": "requests",
     "balancer.cluster.store.responses": "responses",
     "balancer.text_encoding": "text_encoding",
+    "balancer.token_prefix": "token_prefix",
     "balancer.transport.api.http_client": "http_client",
     "balancer.transport.tls.key_pairs": "key_pairs",
     "balancer.transport.tls.system_cas": "system_cas",

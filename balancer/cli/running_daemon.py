@@ -22,9 +22,10 @@ from balancer.cli.generated_token import Lookup, look_up
 from balancer.cli.local_daemons import Intent, LocalDaemons, NoDaemonError, WrittenToken
 from balancer.errors import BalancerError
 from balancer.text_encoding import EncodingError, decoded
+from balancer.token_prefix import has_cluster_token
 from balancer.transport.api.blocking_client import Connection
 from balancer.transport.api.http_client import ExchangeError, HttpClientError, Response
-lazy from balancer.cluster_token import PREFIX, TokenError, parse_token
+lazy from balancer.cluster_token import TokenError, parse_token
 
 REFUSED = click.ClickException.exit_code
 NOT_REACHED = 2
@@ -304,7 +305,7 @@ def _token_of(file: Path | None) -> str | None:
     try:
         content = file.read_bytes()
         text = decoded(content).strip()
-        return parse_token(content, str(file)).admin_tokens[-1] if PREFIX in text else text
+        return parse_token(content, str(file)).admin_tokens[-1] if has_cluster_token(text) else text
     except (OSError, EncodingError, TokenError) as error:
         raise NoDaemonError(f"cannot read the token file {file}: {error}") from None
 

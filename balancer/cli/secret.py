@@ -12,6 +12,7 @@ from balancer.cli.running_daemon import RefusedError, RunningDaemon, print_notes
 from balancer.cli.shared_config import dry_run_option, exit_unless_done, follow_push, force_option
 from balancer.cli.terminal import print_plain_table, printable
 from balancer.config.model.config import NAME, NAME_RULE, SCHEME
+from balancer.token_prefix import has_cluster_token
 
 _ANSWER_WITHIN = 60.0  # seconds; the daemon answers slowly while it reloads a large configuration
 _NO_SECRETS = "this daemon has no secrets, because it has no `coordination`, or is of an earlier release"
@@ -99,6 +100,8 @@ def _content_of(file: str) -> bytes:
         raise click.ClickException(f"{file}: is larger than {CHANGE_BYTES // 1024} KiB, the limit of a secret")
     if not content:  # a program that has failed in a pipe must not end all bans or logins
         raise click.ClickException(f"{file}: is empty; for a list without entries, write a comment into it")
+    if has_cluster_token(content.decode("latin-1")):
+        raise click.ClickException(f"{file}: has a cluster token, which must not be sent; copy it to each machine")
     return content
 
 

@@ -13,6 +13,7 @@ from balancer.client.addresses import urls_of
 from balancer.client.errors import NotReachedError
 from balancer.client.tls import Tls
 from balancer.text_encoding import EncodingError, decoded
+from balancer.token_prefix import NO_PASSWORD, has_cluster_token
 
 USER: Final = "BALANCER_ETCD_USER"
 PASSWORD_FILE: Final = "BALANCER_ETCD_PASSWORD_FILE"
@@ -74,12 +75,15 @@ def tls_in(environ: Mapping[str, str]) -> Tls | None:
     )
 
 
-def read_password(path: str, origin: str = "") -> str:
+def read_password(path: str, origin: str = "", read: Callable[[Path], bytes] = Path.read_bytes) -> str:
     """Return the password in a file, without white space around it. Raises NotReachedError."""
     try:
-        return decoded(Path(path).read_bytes()).strip()
+        password = decoded(read(Path(path))).strip()
     except (OSError, EncodingError) as error:
         raise NotReachedError(f"{path}: {getattr(error, 'strerror', None) or error}{origin}") from None
+    if has_cluster_token(password):
+        raise NotReachedError(f"{path}: {NO_PASSWORD}{origin}")
+    return password
 
 
 def _path_in(environ: Mapping[str, str], variable: str) -> str | None:

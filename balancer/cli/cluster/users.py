@@ -12,6 +12,7 @@ from balancer.cli.cluster.access import password_in
 from balancer.cli.cluster.client import shown, with_admin_client
 from balancer.client.coordination import Coordination
 from balancer.client.users import ROOT
+from balancer.token_prefix import NO_PASSWORD, has_cluster_token
 
 _STANDARD_INPUT: Final = "-"
 
@@ -49,6 +50,8 @@ def _read_password(context: click.Context, parameter: click.Parameter, path: str
         )
     if not password:
         raise click.UsageError(f"{_password_source(path)} has no password: it is empty")
+    if has_cluster_token(password):
+        raise click.UsageError(f"{_password_source(path)}: {NO_PASSWORD}")
     if password != password.strip():
         raise click.UsageError(
             "a password cannot begin or end with a space, because --password-file ignores spaces at both ends"

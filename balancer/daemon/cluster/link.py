@@ -16,6 +16,7 @@ from pathlib import Path
 
 from balancer.backoff import Backoff
 from balancer.client.coordination import Coordination
+from balancer.client.environment import read_password
 from balancer.client.errors import CompactedError, NotReachedError
 from balancer.client.kv import get
 from balancer.client.tls import Tls
@@ -27,7 +28,6 @@ from balancer.daemon.cluster.member_connections import MemberConnections
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.text_encoding import EncodingError, decoded
 
 log = get_logger()
 
@@ -258,17 +258,10 @@ def tls_of(settings: Etcd) -> Tls | None:
 
 def password_of(settings: Etcd) -> Callable[[], str]:
     """Return a function that reads the password for each login. That function raises NotReachedError if it fails."""
-    return partial(_password, settings.password_file or "")
+    return partial(read_password, settings.password_file or "", read=_read)
 
 
-def _password(path: str) -> str:
-    try:
-        return decoded(_read(path)).strip()
-    except (OSError, EncodingError) as error:
-        raise NotReachedError(f"{path}: {getattr(error, 'strerror', None) or error}") from None
-
-
-def _read(path: str) -> bytes:
+def _read(path: str | Path) -> bytes:
     """Each use reads the file again, so a renewed one needs no reload. A file of root is read with root's rights."""
     try:
         return Path(path).read_bytes()

@@ -2,6 +2,8 @@
 
 import os
 import pathlib
+import shlex
+import stat
 from collections.abc import Collection, Iterator
 from typing import Final
 
@@ -161,18 +163,36 @@ def _tokens(admin: model.Admin) -> Iterator[Finding]:
 def _cluster_token(coordination: model.Coordination | None, admin: model.Admin) -> Iterator[Finding]:
     if coordination is None or coordination.token_file is None:
         return
+    file = coordination.token_file
+    own_place = ("coordination", "embedded" if coordination.embedded else "etcd", "token_file")
     try:
-        tokens = read_token(coordination.token_file).tokens
+        tokens = read_token(file).tokens
     except TokenError as error:
-        yield ("coordination", "embedded" if coordination.embedded else "etcd", "token_file"), str(error), False
+        yield own_place, str(error), False
         return
-    for key, path in (("token_file", admin.token_file), ("read_token_file", admin.read_token_file)):
-        if path is None or unreadable_because(path):  # `_tokens` reports the latter
+    if _is_exposed(file):
+        danger = f"every account of this machine can read {file}, and so control the cluster"
+        yield own_place, f"{danger}; {shlex.join(['chmod', '600', file])}, and consider a rotation", True
+    etcd = coordination.etcd
+    sent: dict[Path, str | None] = {
+        ("admin", "token_file"): admin.token_file,
+        ("admin", "read_token_file"): admin.read_token_file,
+        ("coordination", "etcd", "password_file"): None if etcd is None else etcd.password_file,
+    }
+    for place, path in sent.items():
+        if path is None or unreadable_because(path):  # `_word` reports the latter
             continue
         content = as_utf8(_first_bytes(path))
         if any(token.encode() in content for token in tokens):
             danger = f"{path} has the cluster token, which clients would send without encryption"
-            yield ("admin", key), f"{danger}; remove this key, or give it a token of its own", False
+            yield place, f"{danger}; remove this key, or give it a secret of its own", False
+
+
+def _is_exposed(path: str) -> bool:
+    """The group may read. So may others on a read-only mount: Kubernetes and Docker give that mode to each secret."""
+    file = pathlib.Path(path).resolve()
+    is_reachable = all(directory.stat().st_mode & stat.S_IXOTH for directory in file.parents)
+    return is_reachable and bool(file.stat().st_mode & stat.S_IROTH) and not os.statvfs(file).f_flag & os.ST_RDONLY
 
 
 def _word(place: Path, path: str, what: str) -> Iterator[Finding]:
