@@ -346,6 +346,8 @@ class Components:
         further |= process_paths(lambda: self.config, lambda: self.view.draining)
         further |= self._own_report.paths | history_paths(self.history, self.coordination)
         further |= RestrictionRequests(self._live, self.operator, self.workers, lambda: self._generation().config).paths
+        if self.coordination is not None:
+            further |= self.coordination.rotation.paths
         if generated is not None:
             further |= generated.paths
         if self.stored_deployments is not None:

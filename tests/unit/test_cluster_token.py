@@ -1,14 +1,18 @@
 """The cluster token: its file, the derived keys, and sealed values."""
 
+import errno
 import hmac
+import os
 import stat
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
 
 from balancer.cli.cluster.command import command
-from balancer.cluster_token import ClusterToken, Purpose, SealError, TokenError, parse_token, read_token
+from balancer.client.environment import read_password
+from balancer.cluster_token import ClusterToken, Purpose, SealError, TokenError, new_token, parse_token, read_token
 
 OLD, NEW = "0123456789abcdef" * 4, "fedcba9876543210" * 4
 
@@ -76,13 +80,45 @@ def test_a_rotation_puts_the_new_token_first_and_keeps_the_mode(tmp_path: Path) 
     path.write_text(OLD)
     path.chmod(0o640)
 
-    def statuses(option: str) -> list[int]:
-        return [CliRunner().invoke(command, ["token", str(path), option]).exit_code for _ in range(2)]
+    def statuses(*options: str) -> list[int]:
+        return [CliRunner().invoke(command, ["token", str(path), *options]).exit_code for _ in range(2)]
 
     assert "Keep a copy" in CliRunner().invoke(command, ["token", str(path), "--rotate"]).output
     assert statuses("--rotate") == [1, 1]
     new, old = read_token(str(path)).tokens
     assert old == OLD
-    assert statuses("--finish") == [0, 1]
+    assert statuses("--finish", "--admin", f"unix:{tmp_path}/no-daemon") == [2, 2]
+    assert statuses("--finish", "--force") == [0, 1]
     assert read_token(str(path)).tokens == (new,)
     assert stat.S_IMODE(path.stat().st_mode) == 0o640
+
+
+def test_a_mounted_file_must_be_finished_at_its_source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path = tmp_path / "cluster.token"
+    path.write_text(f"{NEW}\n{OLD}\n")
+    monkeypatch.setattr(os, "replace", Mock(side_effect=OSError(errno.EBUSY, "Device or resource busy")))
+    done = CliRunner().invoke(command, ["token", str(path), "--finish", "--force"])
+    assert (done.exit_code, read_token(str(path)).tokens) == (1, (NEW, OLD))
+    assert "delete the second token at its source" in done.output
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "--user root --password-file cluster.token kv get key",
+        "user add ann --new-password-file cluster.token",
+        "user add ann --new-password-file -",
+    ],
+)
+def test_no_command_sends_the_token_as_a_password(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, words: str) -> None:
+    monkeypatch.chdir(tmp_path)
+    token = new_token()
+    Path("cluster.token").write_text(f"# ours\n{token}\n")
+    done = CliRunner().invoke(command, ["--endpoints", f"unix:{tmp_path}/no-member", *words.split()], input=token)
+    assert "this is the cluster token, which must not be sent" in done.output
+    assert token not in done.output
+
+
+def test_a_password_may_begin_like_a_token(tmp_path: Path) -> None:
+    (tmp_path / "password").write_text("balancer-cluster-password\n")
+    assert read_password(str(tmp_path / "password")) == "balancer-cluster-password"

@@ -655,7 +655,7 @@ TOKEN_ROTATION = _kind(
     "token_rotation",
     "cluster",
     "`token_file` has two tokens, or the stored values are still moving to its token. The text names the next step.",
-    "Run `balancer cluster token FILE --finish`, and copy the file to all machines.",
+    "Run `balancer cluster token FILE --finish`, or delete the second token, and copy the file to all machines.",
 )
 MEMBER_LOST = _kind(
     "member_lost",

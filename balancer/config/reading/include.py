@@ -119,14 +119,17 @@ def _unusable(shared: str, root: Mapping) -> str:
         return f"{shown(shared)} is no name of a shared configuration; {NAME_RULE}"
     if "coordination" not in root.entries:
         return "a shared configuration is stored in the cluster; add `coordination` to this file"
-    coordination = child(root, "coordination")
-    sections = child(root, "admin"), child(coordination, "embedded"), child(coordination, "etcd")
-    if all(child(section, "token_file") is None for section in sections):
+    if not _has_cluster_token(root) and child(child(root, "admin"), "token_file") is None:
         return (
             "a shared configuration is signed; add `admin.token_file`, with the same token at all balancers, or give "
             "the cluster a `token_file`"
         )
     return ""
+
+
+def _has_cluster_token(root: Node) -> bool:
+    coordination = child(root, "coordination")
+    return any(child(child(coordination, kind), "token_file") is not None for kind in ("embedded", "etcd"))
 
 
 def _patterns(node: Node) -> Iterator[tuple[Path, Scalar]]:
@@ -230,8 +233,9 @@ class _Merger:
         """The main file wins, so that one machine can differ, and machines can move to a shared one without a gap."""
         problems = self._document.problems
         url = child(node, "url") or node
-        if name.startswith(SCHEME) and isinstance(url, Scalar) and "://" in url.text and "$" not in url.text:
-            advice = "store it with `balancer secret put webhook FILE`, and write url_file: cluster:webhook"
+        is_readable = name.startswith(SCHEME) and not _has_cluster_token(self._document.root)
+        if is_readable and isinstance(url, Scalar) and "://" in url.text and "$" not in url.text:
+            advice = "write a variable such as ${WEBHOOK}, or give the cluster a `token_file`, which encrypts it"
             message = f"every client of the cluster can read this URL; {advice}"
             problems.append(_problem(name, url, ("notify",), message, warning=True))
         if "notify" not in self._entries:

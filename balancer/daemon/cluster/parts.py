@@ -72,7 +72,7 @@ class ClusterParts:
         self.orders = OrderRelay(link, self.nodes)
         self.deployments = DeploymentKeys(link)
         self.session_secret = SharedSessionSecret(link, self.token)
-        self.rotation = TokenRotation(link, self.reports, self.token)
+        self.rotation = TokenRotation(link, self.reports, self.token, self.roster)
         self.rotation.renewals.append(self.session_secret.seal_again)
         self.token.listeners.append(self.changes.verify_again)
         if link.compacts:

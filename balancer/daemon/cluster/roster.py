@@ -56,8 +56,16 @@ class Roster:
 
     async def missing(self) -> list[str]:
         await self._read_known()
-        live = self._reports.of_live()
-        return [name[:TEXT_MAX] for name in self._names() if name not in live]
+        return self.last_missing()
+
+    def last_missing(self) -> list[str]:
+        """Like `missing`, but it never waits for the cluster."""
+        return [name[:TEXT_MAX] for name in self._names() if name not in self._nodes.live]
+
+    @property
+    def is_current(self) -> bool:
+        """Whether this balancer sees which others run."""
+        return self._nodes.lease is not None and self._link.name in self._nodes.live
 
     def missing_without_member(self) -> list[str]:
         """Return the missing balancers that `Membership` does not report. It never waits for the cluster."""
@@ -68,7 +76,9 @@ class Roster:
         return [name[:TEXT_MAX] for name in self._known if name not in live and name not in members]
 
     def removal_of(self, name: str) -> str:
-        """Return the command that ends the row of a balancer without a member."""
+        """Return the command that ends the row of a balancer."""
+        if name in self._members():
+            return f"balancer cluster members remove {shlex.quote(name)}"
         return f"balancer cluster kv del {shlex.quote(PREFIX + name)}"
 
     async def run(self) -> None:

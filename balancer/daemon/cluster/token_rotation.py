@@ -13,16 +13,20 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from balancer.admin.api import Paths, json_response, reading
 from balancer.admin.problems.kinds import TOKEN_DIFFERS, TOKEN_ROTATION, Problem
+from balancer.admin.token_rotation import PATH, RotationState
 from balancer.admin.tokens import Tokens
 from balancer.client.kv import modified_at, put
 from balancer.daemon.cluster import deployment_keys
 from balancer.daemon.cluster.cluster_live_changes import signed_again
 from balancer.daemon.cluster.link import ClusterLink, Reached
 from balancer.daemon.cluster.reports import NOT_REPORTED, Reports
+from balancer.daemon.cluster.roster import Roster
 from balancer.daemon.cluster.signed_keys import sign_again
 from balancer.daemon.cluster.token_watch import TokenWatch
 from balancer.daemon.overrides.shared_values import OTHERS
+from balancer.transport.api.http_server import Request, Response
 from balancer.transport.scheduling.ticks import sleep_about
 
 LOOK_EVERY: Final = 0.5  # seconds between two comparisons of the reports, while there are several keys
@@ -41,11 +45,13 @@ def common_token(fingerprints: Mapping[str, Sequence[str]]) -> str | None:
 class TokenRotation:
     """Call `connect` first."""
 
-    def __init__(self, link: ClusterLink, reports: Reports, token: TokenWatch) -> None:
+    def __init__(self, link: ClusterLink, reports: Reports, token: TokenWatch, roster: Roster) -> None:
+        self.paths: Paths = {PATH: reading(self._state)}
         self.renewals: list[Renewal] = [partial(self.sign_values, deployment_keys.PREFIX), self._sign_backends]
         self._link = link
         self._reports = reports
         self._token = token
+        self._roster = roster
         self._changed = asyncio.Event()
         self._settled: Tokens | None = None  # with these keys, the last reading found nothing to write
         self._has_several_keys = False
@@ -59,15 +65,17 @@ class TokenRotation:
 
     async def _follow(self, reached: Reached) -> None:
         now = asyncio.get_running_loop().time
-        read_at = -inf  # after an interruption, the store may have been restored from a backup
+        self._settled = None  # after an interruption, the store may have been restored from a backup
+        read_at = -inf
         while True:
             self._changed.clear()
-            self._has_several_keys = bool((await self._signers()).others)
-            if not self._has_several_keys:
+            signers = await self._signers()
+            self._has_several_keys = bool(signers.others)
+            if not self._has_several_keys and signers == self._settled:
                 reached()
                 await self._changed.wait()
                 continue
-            if self._agree():
+            if not self._has_several_keys or self._agree():  # even with one key, a stored text may be plain
                 signers = await self._signers()
                 if signers != self._settled or now() > read_at + READ_EVERY:
                     found = [await renew() for renew in self.renewals]
@@ -105,21 +113,48 @@ class TokenRotation:
         own = self._token.fingerprints
         if not own:
             return []
+        if obstacle := self._obstacle():
+            return [obstacle]
+        if len(own) > 1:
+            return [TOKEN_ROTATION.problem(f"the old cluster token {own[1]} is no longer needed, but still valid")]
+        return []
+
+    async def _state(self, request: Request) -> Response:
+        await self._roster.missing()  # reads the known balancers again
+        own = self._token.fingerprints
+        return json_response(RotationState(own, self._obstacle() if own else None))
+
+    def _obstacle(self) -> Problem | None:
+        """Return why a balancer or a stored value may still depend on another key than the first token."""
+        own = self._token.fingerprints
         reports = {name: each for name, each in self._reports.of_live().items() if name != self._link.name}
         reported = {name: each.tokens for name, each in reports.items() if each.reason != NOT_REPORTED}
         if foreign := [name for name, tokens in reported.items() if not set(tokens) & set(own)]:
             listed = ", ".join(f"{name} has {' and '.join(reported[name]) or 'none'}" for name in foreign)
-            return [TOKEN_DIFFERS.problem(f"this balancer has the cluster token {' and '.join(own)}, but {listed}")]
-        if not self._has_several_keys:
-            return []
-        lacking = [name for name in reports if own[0] not in reported.get(name, ())]
-        if lacking and len(own) > 1:
-            text = f"the new cluster token {own[0]} is missing at {', '.join(lacking)}"
-            return [TOKEN_ROTATION.problem(text, remedy="Copy the file with both tokens to all machines.")]
+            return TOKEN_DIFFERS.problem(f"this balancer has the cluster token {' and '.join(own)}, but {listed}")
+        if len(own) > 1:
+            lacking = [name for name in reports if own[0] not in reported.get(name, ())]
+            if obstacle := self._obstacle_among_balancers(own[0], lacking):
+                return obstacle
+        elif not self._has_several_keys:
+            return None
         if self._settled is None or self._settled.full != self._token.first_signing_key:
             text = f"not all stored values have the cluster token {own[0]} yet"
             remedy = "Wait, and keep the old token. If this lasts, check that all files have the new token first."
-            return [TOKEN_ROTATION.problem(text, remedy=remedy)]
-        if len(own) > 1:
-            return [TOKEN_ROTATION.problem(f"the old cluster token {own[1]} is no longer needed, but still valid")]
-        return []
+            return TOKEN_ROTATION.problem(text, remedy=remedy)
+        return None
+
+    def _obstacle_among_balancers(self, new: str, lacking: Sequence[str]) -> Problem | None:
+        if not self._roster.is_current:
+            text = f"this balancer does not reach its cluster, so it cannot tell who has the new cluster token {new}"
+            return TOKEN_ROTATION.problem(text, remedy="Keep the old token until the cluster answers.")
+        if lacking:
+            text = f"the new cluster token {new} is missing at {', '.join(lacking)}"
+            remedy = "Copy the file with both tokens to all machines. Stop a balancer that must not get it."
+            return TOKEN_ROTATION.problem(text, remedy=remedy)
+        if missing := self._roster.last_missing():
+            text = f"the new cluster token {new} was not seen at balancers that are not running: {', '.join(missing)}"
+            removal = self._roster.removal_of(missing[0])
+            remedy = f"Start them with both tokens. Remove each that is gone for good, as with `{removal}`."
+            return TOKEN_ROTATION.problem(text, remedy=remedy)
+        return None

@@ -54,6 +54,10 @@ class TokenWatch:
         keys = written + self._signing_keys if self._preferred is None else self._signing_keys + written
         return Tokens(full=keys[0], others=keys[1:]) if keys else Tokens()
 
+    def is_admin_token(self, signer: str | None) -> bool:
+        """While the admin token signs, a balancer may lack the cluster token, and cannot decrypt with it."""
+        return signer is not None and signer not in self._signing_keys
+
     def problems(self) -> list[Problem]:
         return [FILE_NEEDS_CARE.problem(self.problem)] if self.problem else []
 

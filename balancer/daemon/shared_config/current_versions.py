@@ -57,11 +57,11 @@ class CurrentVersions:
     def has_cluster_token(self) -> bool:
         return self._cluster_token.current is not None
 
-    def store_of(self, name: str) -> StoredVersions:
-        """Raises UnreadableJsonError for the secrets, if there is no cluster token."""
-        if name != SECRETS:
-            return self._stored
+    def store_of(self, name: str, signer: str | None = None) -> StoredVersions:
+        """`signer` signs the push. Raises UnreadableJsonError for the secrets, if there is no cluster token."""
         token, known = self._cluster_token.current, self.copies.get(SECRETS)
+        if name != SECRETS:
+            return StoredVersions(self._link.client, token, is_plain=self._cluster_token.is_admin_token(signer))
         if token is None:
             raise UnreadableJsonError(self._cluster_token.problem or NO_TOKEN)
         return StoredSecrets(self._link.client, token, "" if known is None else known.text)

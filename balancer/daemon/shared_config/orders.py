@@ -14,9 +14,12 @@ from typing import Final, Literal
 
 import msgspec
 
+from balancer.cluster_token import ClusterToken, Purpose, SealError
+
 _LINES_MAX: Final = 20
 _TEXT_MAX: Final = 40_000  # characters of one list; a verdict must fit into a key
 _NONCE: Final = 16  # bytes
+_VERDICT: Final = "verdict"
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -53,14 +56,20 @@ def shortened(lines: Sequence[str], lines_max: int = _LINES_MAX) -> list[str]:
     return first if len(first) == len(lines) else [*first, f"and {len(lines) - len(first):,} more"]
 
 
-def seal(verdict: Verdict, token: str) -> str:
+def seal(verdict: Verdict, token: ClusterToken | str) -> str:
+    """`token` is the cluster token, or else the admin token."""
+    if isinstance(token, ClusterToken):
+        return base64.b64encode(token.seal(Purpose.SHARED, _VERDICT, msgspec.json.encode(verdict))).decode()
     nonce = os.urandom(_NONCE)
     return base64.b64encode(nonce + _with_key_stream(msgspec.json.encode(verdict), token, nonce)).decode()
 
 
-def unseal(sealed: str, tokens: Sequence[str]) -> Verdict:
+def unseal(sealed: str, tokens: Sequence[str], cluster_token: ClusterToken | None) -> Verdict:
     """The relay has verified the signature of `sealed`."""
     data = base64.b64decode(sealed)
+    if cluster_token is not None:
+        with suppress(SealError):
+            return msgspec.json.decode(cluster_token.unseal(Purpose.SHARED, _VERDICT, data).value, type=Verdict)
     for token in tokens:
         with suppress(msgspec.DecodeError, UnicodeDecodeError):
             return msgspec.json.decode(_with_key_stream(data[_NONCE:], token, data[:_NONCE]), type=Verdict)

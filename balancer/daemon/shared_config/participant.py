@@ -15,6 +15,7 @@ import msgspec
 from balancer.admin.deployments import Relayed
 from balancer.admin.tokens import Tokens
 from balancer.cluster.store.errors import CoordinationError
+from balancer.daemon.cluster.token_watch import TokenWatch
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.daemon.shared_config.follower import Follower
 from balancer.daemon.shared_config.orders import Order, Verdict, seal
@@ -25,7 +26,8 @@ _LOOK_EVERY: Final = 0.05
 
 
 class Participant:
-    def __init__(self, follower: Follower, tokens: Callable[[], Awaitable[Tokens]]) -> None:
+    def __init__(self, follower: Follower, tokens: Callable[[], Awaitable[Tokens]], cluster_token: TokenWatch) -> None:
+        self._cluster_token = cluster_token
         self._follower = follower
         self._tokens = tokens
         self._latest: tuple[Order, asyncio.Task[Verdict]] | None = None
@@ -37,7 +39,9 @@ class Participant:
             verdict = await self.verdict(msgspec.json.decode(order, type=Order))
         except msgspec.DecodeError as error:
             return Relayed(400, str(error), "bad_body")
-        return Relayed(200, seal(verdict, (await self._tokens()).full or ""))
+        signer = (await self._tokens()).full or ""
+        token = None if self._cluster_token.is_admin_token(signer) else self._cluster_token.current
+        return Relayed(200, seal(verdict, token or signer))
 
     async def verdict(self, order: Order) -> Verdict:
         if order.name not in self._follower.in_use:

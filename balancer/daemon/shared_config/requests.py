@@ -36,6 +36,7 @@ from balancer.daemon.shared_config.participant import Participant
 from balancer.daemon.shared_config.rollout import Balancers, Rollout
 from balancer.daemon.shared_config.stored_secrets import seal_again
 from balancer.daemon.shared_config.stored_versions import HISTORIES, StoredVersions
+from balancer.daemon.shared_config.text_renewal import TextRenewal
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import Request, Response
@@ -59,9 +60,11 @@ class SharedConfigRequests:
         self._nodes = cluster.nodes
         self._reports = cluster.reports
         self._tokens = tokens
+        self._cluster_token = cluster.token
         self._stored = StoredVersions(cluster.link.client)
-        self._participant = Participant(follower, tokens)
-        # In this order, because a balancer that has only the new token reads the secrets when their signature changes.
+        self._participant = Participant(follower, tokens, cluster.token)
+        # In this order, because a balancer that has only the new token reads a value when its signature changes.
+        cluster.rotation.renewals.append(TextRenewal(cluster.link.client, cluster.token, tokens).renew)
         cluster.rotation.renewals.append(partial(seal_again, cluster.link.client, cluster.token))
         cluster.rotation.renewals.append(partial(self._sign_again, cluster.rotation))
         self._relay.obey_pushes = self._participant.obey
@@ -116,7 +119,7 @@ class SharedConfigRequests:
             kept = f"{copy.history[0].number} to {copy.number}"
             raise BadRequestError(404, "not_found", f"{name} has no version {number}; its versions are {kept}")
         try:
-            return replace(shared, number=number, text=await self._stored.text(name, version))
+            return replace(shared, number=number, text=await current.store_of(name).text(name, version))
         except CoordinationError as error:
             raise OutOfReachError(str(error)) from None
         except UnreadableJsonError as error:
@@ -190,8 +193,16 @@ class SharedConfigRequests:
         if wanted.restores:
             wanted = replace(wanted, text=(await self._version(wanted.name, wanted.restores)).text)
         author = self._author_of(request, wanted.author)
-        known = self.follower.current.copies.get(wanted.name)
-        rollout = Rollout(wanted, self._link.client, self._balancers, author=author, base=base, known=known)
+        current = self.follower.current
+        rollout = Rollout(
+            wanted,
+            self._link.client,
+            self._balancers,
+            author=author,
+            base=base,
+            known=current.copies.get(wanted.name),
+            stored=current.store_of(wanted.name, tokens.full),
+        )
         return self._start(rollout, wanted, tokens)
 
     def _author_of(self, request: Request, account: str = "") -> Author:
@@ -249,7 +260,7 @@ class SharedConfigRequests:
             return await self._participant.verdict(order)
         answer = await self._relay.send(balancer, SHARED_CONFIG, msgspec.json.encode(order).decode(), is_patient=False)
         if answer.status == 200:
-            return unseal(answer.body, (await self._tokens()).accepted)
+            return unseal(answer.body, (await self._tokens()).accepted, self._cluster_token.current)
         report = self._reports.of_live().get(balancer)
         if report is not None and report.reason != NOT_REPORTED and not report.shared:
             return Verdict(includes=False)  # a machine that is only a member needs no token

@@ -4,11 +4,14 @@
     /balancer/shared/push               the text of the one running push, bound to its lease
     /balancer/shared-texts/NAME/DIGEST  the text of a version
 
+With a cluster token, the texts are encrypted. A plain text is recognized by its digest.
+
 Invariant: a text is used only if its digest comes from a signed history or a signed order.
 """
 
 import hashlib
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import msgspec
@@ -19,6 +22,7 @@ from balancer.client.coordination import Coordination
 from balancer.client.kv import Operation, delete, get_prefix, missing, put
 from balancer.cluster.store.requests import RangeRequest
 from balancer.cluster.store.responses import KeyValue
+from balancer.cluster_token import ClusterToken, Purpose, SealError
 from balancer.daemon.cluster.signed_keys import read_signed, write_signed
 from balancer.daemon.loading.saved_shared import History
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
@@ -54,10 +58,12 @@ class _Signed(msgspec.Struct, frozen=True):
 
 
 class StoredVersions:
-    """All methods raise CoordinationError."""
+    """With `is_plain`, it encrypts nothing, although it has a token. All coroutines raise CoordinationError."""
 
-    def __init__(self, client: Coordination) -> None:
+    def __init__(self, client: Coordination, token: ClusterToken | None = None, *, is_plain: bool = False) -> None:
         self._client = client
+        self._opening = token
+        self._sealing = None if is_plain else token
 
     async def snapshot(self) -> Snapshot:
         answer = await self._client.txn([], then=[get_prefix(HISTORIES), RangeRequest(PUSH.encode(), keys_only=True)])
@@ -67,10 +73,32 @@ class StoredVersions:
 
     async def text(self, name: str, version: Version, revision: int = 0) -> str:
         """`revision` is one at which the version was current. Raises UnreadableJsonError for a damaged text."""
-        text = _verified(await self._client.get(_text_key(name, version.digest)), version.digest)
-        if text is None:
-            raise UnreadableJsonError(f"the text of version {version.number} was deleted or changed")
-        return text
+        key = text_key(name, version.digest)
+        stored = await self._client.get(key)
+        try:
+            text, _ = self._opened(key, b"" if stored is None else stored.value, version.digest)
+        except UnreadableJsonError as error:
+            raise UnreadableJsonError(f"the text of version {version.number} {error}") from None
+        return text.decode()
+
+    def renewed(self, key: str, value: bytes, digest: str) -> bytes | None:
+        """Return the value as it is written now, or None if it has that form already. Raises UnreadableJsonError."""
+        text, is_stale = self._opened(key, value, digest)
+        return self._sealed(key, text) if is_stale else None
+
+    def _sealed(self, key: str, text: bytes) -> bytes:
+        return text if self._sealing is None else self._sealing.seal(Purpose.SHARED, key, text)
+
+    def _opened(self, key: str, value: bytes, digest: str) -> tuple[bytes, bool]:
+        """Return the text, and whether `_sealed` would use another token, or none. Raises UnreadableJsonError."""
+        if _has_digest(value, digest):
+            return value, self._sealing is not None
+        if self._opening is not None:
+            with suppress(SealError):
+                text, is_stale = self._opening.unseal(Purpose.SHARED, key, value)
+                if _has_digest(text, digest):
+                    return text, is_stale or self._sealing is None
+        raise UnreadableJsonError("was deleted or changed, or is encrypted with a cluster token that is missing here")
 
     async def begin_push(self, text: str, lease: int) -> int:
         """Return the number that identifies the push, or 0 if another push is running."""
@@ -85,12 +113,14 @@ class StoredVersions:
         return self._text_in_push(stored.value, digest)
 
     def _value_of_push(self, text: str) -> bytes:
-        return text.encode()
+        return self._sealed(PUSH, text.encode())
 
     def _text_in_push(self, value: bytes, digest: str) -> str:
-        if hashlib.sha256(value).hexdigest() != digest:
-            raise UnreadableJsonError(_ENDED)
-        return value.decode()
+        try:
+            text, _ = self._opened(PUSH, value, digest)
+        except UnreadableJsonError as error:
+            raise UnreadableJsonError(f"the text of the push {error}") from None
+        return text.decode()
 
     async def commit(
         self,
@@ -111,14 +141,13 @@ class StoredVersions:
 
     async def _writes_of(self, name: str, history: History, text: str, previous: KeyValue | None) -> list[Operation]:
         dropped = {each.digest for each in history} - {each.digest for each in history[-KEPT:]}
-        return [put(_text_key(name, history[-1].digest), text), *(delete(_text_key(name, each)) for each in dropped)]
+        key = text_key(name, history[-1].digest)
+        return [put(key, self._sealed(key, text.encode())), *(delete(text_key(name, each)) for each in dropped)]
 
 
-def _text_key(name: str, digest: str) -> str:
+def text_key(name: str, digest: str) -> str:
     return f"{TEXTS}{name}/{digest}"
 
 
-def _verified(stored: KeyValue | None, digest: str) -> str | None:
-    if stored is None or hashlib.sha256(stored.value).hexdigest() != digest:
-        return None
-    return stored.value.decode()
+def _has_digest(text: bytes, digest: str) -> bool:
+    return hashlib.sha256(text).hexdigest() == digest

@@ -110,6 +110,12 @@ class Site(Three):
         self.stage[name] = stage
         assert self.serving()
 
+    def finish(self, status: int = 0) -> str:
+        daemon = ["--admin", self.daemons["n1"].admin, "--token-file", str(self.folder / "n1.token")]
+        result = CliRunner().invoke(cluster_command, ["token", str(self.token), "--finish", *daemon])
+        assert result.exit_code == status, result.output
+        return result.output
+
     def distribute(self, *names: str) -> None:
         for name in names:
             shutil.copy(self.token, self.folder / f"{name}.token")
@@ -159,17 +165,24 @@ def test_after_a_rotation_a_machine_needs_only_the_new_token(tmp_path: Path, fir
         old_program = None if has_etcd else stack.enter_context(site.program("old"))
 
         cluster("token", site.token, "--rotate")
+        assert "Copy the file to all machines" in site.finish(1)
         site.distribute("n1")
         site.until_problem("n1", "is missing at n2, n3")
+        assert "is missing at n2, n3" in site.finish(1)
         if first_stage == "former":
             site.push(blue, "one member has the new token")
-        site.distribute("n2", "n3")
+        site.daemons["n3"].stop()
+        site.distribute("n2")
+        site.until_problem("n1", "not running: n3")
+        assert ("kv del /balancer/known/n3" if has_etcd else "members remove n3") in site.finish(1)
+        site.distribute("n3")
+        site.start("n3")
         site.until_problem("n1", "is no longer needed")
         reader = stack.enter_context(Coordination(etcd) if has_etcd else site.program("new"))
         if old_program is not None:
             old_program.put("key", "old")
             reader.put("key", "new")
-        cluster("token", site.token, "--finish")
+        site.finish()
         site.distribute(*NAMES)
         site.until_settled()
         assert site.serving()
@@ -177,6 +190,9 @@ def test_after_a_rotation_a_machine_needs_only_the_new_token(tmp_path: Path, fir
         if old_program is not None:
             with pytest.raises((NotReachedError, OutcomeUnknownError)):
                 old_program.get("key")
+        texts = reader.get_prefix("/balancer/shared-texts/").kvs
+        assert texts
+        assert not [each.key for each in texts if b"listeners" in each.value]
         stored = json.loads(reader.get("/balancer/sessions").value)
         secret = (site.daemons["n3"].runtime_dir / "session-secret").read_text().split()[0]
         assert stored.keys() == {"version", "sealed"}

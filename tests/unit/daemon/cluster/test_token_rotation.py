@@ -87,7 +87,7 @@ async def test_the_stored_values_are_read_at_once_after_an_interruption(tmp_path
     link = Mock(keep=lambda _, life: life(reached.set))
     link.name = "n1"
     reports = Mock(of_live=lambda: {"n1": Report(release="", tokens=BOTH.fingerprints)})
-    rotation, renew = TokenRotation(link, reports, watch), AsyncMock(return_value=0)
+    rotation, renew = TokenRotation(link, reports, watch, Mock()), AsyncMock(return_value=0)
     rotation.renewals = [renew]
     rotation.connect(AsyncMock(return_value=watch.signers(None)))
     for _ in range(2):
@@ -96,3 +96,41 @@ async def test_the_stored_values_are_read_at_once_after_an_interruption(tmp_path
         await asyncio.wait_for(reached.wait(), 10)
         running.cancel()
     assert renew.await_count == 2
+
+
+async def settled(watch: TokenWatch, roster: Mock, **others: tuple[str, ...]) -> TokenRotation:
+    """Return the rotation of n1, after it has read the stored values. `others` has the tokens of running balancers."""
+    reached = asyncio.Event()
+    link = Mock(keep=lambda _, life: life(reached.set))
+    link.name = "n1"
+    live = {name: Report(release="", tokens=each) for name, each in {"n1": watch.fingerprints, **others}.items()}
+    rotation = TokenRotation(link, Mock(of_live=lambda: live), watch, roster)
+    rotation.renewals = [AsyncMock(return_value=0)]
+    rotation.connect(lambda: asyncio.sleep(0, watch.signers(None)))
+    running = asyncio.create_task(rotation.run())
+    await asyncio.wait_for(reached.wait(), 10)
+    running.cancel()
+    return rotation
+
+
+@pytest.mark.parametrize(
+    ("is_current", "missing", "of_other", "text"),
+    [
+        (True, [], BOTH.fingerprints, "is no longer needed"),
+        (True, [], BOTH.fingerprints[:1], "is no longer needed"),
+        (True, [], BOTH.fingerprints[1:], "is missing at n2"),
+        (True, ["n3"], BOTH.fingerprints, "balancers that are not running: n3"),
+        (False, [], BOTH.fingerprints, "does not reach its cluster"),
+    ],
+)
+async def test_the_old_token_is_needed_until_each_balancer_was_seen_with_the_new_one(
+    tmp_path: Path, is_current: bool, missing: list[str], of_other: tuple[str, ...], text: str
+) -> None:
+    roster = Mock(is_current=is_current, last_missing=lambda: missing)
+    [problem] = (await settled(watching(tmp_path, NEW, OLD), roster, n2=of_other)).problems()
+    assert text in problem.text
+
+
+async def test_the_stored_values_are_read_once_with_a_single_token(tmp_path: Path) -> None:
+    rotation = await settled(watching(tmp_path, NEW), Mock(last_missing=lambda: ["n3"]))
+    assert (rotation.renewals[0].await_count, rotation.problems()) == (1, [])
