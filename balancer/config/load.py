@@ -25,7 +25,7 @@ from balancer.config.reading.listener_routes import assign_routes, collect_route
 from balancer.config.reading.misindented_sections import correct_indentation
 from balancer.config.reading.misplaced_keys import right_place, section_of
 from balancer.config.reading.name_forms import unify_names
-from balancer.config.reading.named_secrets import MissingSecret, find_missing, without_traffic
+from balancer.config.reading.named_secrets import MissingSecret, find_missing, without_dependents
 from balancer.config.reading.own_member import ANY_MACHINE, Machine, complete_member
 from balancer.config.reading.shorthands import drop_extensions
 from balancer.config.reading.source import KEY, Path, Source
@@ -109,7 +109,7 @@ def load(
     missing = tuple(find_missing(named, secrets(), source)) if named else ()
     if missing:
         problems += [each.problem for each in missing]
-        file = without_traffic(file, missing)
+        file = without_dependents(file, missing)
     good = _is_good(problems)
     try:
         config = convert(file, cores, base)

@@ -16,12 +16,14 @@ type Reader = Callable[[str], Sequence[Found]]  # returns the files that match a
 class Texts(msgspec.Struct, frozen=True):
     """All files of a configuration, as they were read. `included` has the names and contents for each pattern.
 
-    Patterns and names are bytes, because a path need not be UTF-8.
+    Patterns and names are bytes, because a path need not be UTF-8. `missing_secrets` keep all traffic from being
+    served. `missing_side_secrets` only switch off the side tasks that name them.
     """
 
     main: bytes = b""
     included: dict[bytes, list[tuple[bytes, bytes]]] = {}
     missing_secrets: tuple[str, ...] = ()
+    missing_side_secrets: tuple[str, ...] = ()
 
 
 class UnreadableError(Exception):

@@ -1,6 +1,7 @@
 """Finds out whether the secrets that a configuration names as `cluster:NAME` can be used.
 
 Invariant: while a secret is missing, the configuration serves no traffic, because the secret may be part of a guard.
+A secret that only side tasks need switches off only these.
 """
 
 from collections.abc import Collection, Iterator
@@ -11,6 +12,7 @@ from balancer.config.reading.source import Path, Source
 from balancer.config.schema.file import File
 from balancer.errors import Problem
 
+_SIDE_TASKS: Final = ("notify", "tracing")
 _NO_TOKEN: Final = (
     "the cluster encrypts its secrets with its token; add `token_file` to `coordination.embedded` or "
     "`coordination.etcd`. `balancer cluster token FILE` makes one"
@@ -21,6 +23,10 @@ class MissingSecret(NamedTuple):
     name: str
     section: str | int
     problem: Problem
+
+    @property
+    def stops_traffic(self) -> bool:
+        return self.section not in _SIDE_TASKS
 
 
 def find_missing(named: Collection[str], known: Collection[str], source: Source) -> list[MissingSecret]:
@@ -36,10 +42,12 @@ def find_missing(named: Collection[str], known: Collection[str], source: Source)
     return missing
 
 
-def without_traffic(file: File, missing: Collection[MissingSecret]) -> File:
-    """Also leaves out the other sections that need a missing secret."""
-    emptied: dict[str, object] = {str(each.section): None for each in missing if each.section in ("notify", "tracing")}
-    return file.model_copy(update=emptied | {"listeners": {}, "routes": [], "pools": {}, "containers": None})
+def without_dependents(file: File, missing: Collection[MissingSecret]) -> File:
+    """Leave out the sections that must not be used without the missing secrets."""
+    emptied: dict[str, object] = {str(each.section): None for each in missing if not each.stops_traffic}
+    if any(each.stops_traffic for each in missing):
+        emptied |= {"listeners": {}, "routes": [], "pools": {}, "containers": None}
+    return file.model_copy(update=emptied)
 
 
 def _places(data: object, path: Path, texts: Collection[str]) -> Iterator[tuple[Path, str]]:

@@ -52,5 +52,14 @@ def refusals_of(texts: Texts) -> list[str]:
     return [f"{SCHEME}{name} has no version here, so all traffic would end; {text}" for name, text in advice.items()]
 
 
+def side_tasks_lost(texts: Texts, in_use: Texts) -> list[str]:
+    """Return why a reload to `texts` would switch off a side task. One that is off already may stay so."""
+    return [
+        f"{SCHEME}{name} has no version here, but `notify` or `tracing` names it; use `balancer secret put {name} FILE`"
+        for name in texts.missing_side_secrets
+        if name not in in_use.missing_side_secrets
+    ]
+
+
 def _without_version(texts: Texts) -> list[str]:
     return [name for name, text in shared_in(texts).items() if text is None and name != SECRETS]

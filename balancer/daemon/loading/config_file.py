@@ -53,8 +53,9 @@ def load_texts(texts: Texts, path: str, further: Callable[[Loaded], list[Problem
 
 
 def _with_texts(loaded: Loaded, texts: Texts) -> Loaded:
-    missing = tuple(dict.fromkeys(each.name for each in loaded.missing_secrets))
-    return replace(loaded, texts=replace(texts, missing_secrets=missing))
+    missing = tuple(dict.fromkeys(each.name for each in loaded.missing_secrets if each.stops_traffic))
+    of_side_tasks = tuple(dict.fromkeys(each.name for each in loaded.missing_secrets if each.name not in missing))
+    return replace(loaded, texts=replace(texts, missing_secrets=missing, missing_side_secrets=of_side_tasks))
 
 
 def _saved_places(text: bytes, path: str) -> tuple[str | None, str | None]:

@@ -17,7 +17,7 @@ from balancer.admin.changes import STOPPING, ReloadResult, TransientRefusal, Unk
 from balancer.clock import monotonic
 from balancer.config.model import Config, Pool
 from balancer.config.reading.files import Texts
-from balancer.config.reading.shared_parts import SECRETS, refusals_of, shared_in
+from balancer.config.reading.shared_parts import SECRETS, refusals_of, shared_in, side_tasks_lost
 from balancer.daemon.loading.loader_messages import GoodConfig, Included, Sources
 from balancer.daemon.loading.worker_files import served_paths
 from balancer.daemon.processes.process_setup import Settling
@@ -264,7 +264,8 @@ class Reloader:
 
     async def _read_and_change(self, change: Change, sources: Sources) -> ReloadResult:
         file = await self._read(sources)
-        if sources.texts is None and self._as_read.listeners and (refusals := refusals_of(file.texts)):
+        refusals = refusals_of(file.texts) + side_tasks_lost(file.texts, self.texts)
+        if refusals and sources.texts is None and self._as_read.listeners:
             raise NotUsableError(*refusals)
         if emptied := file.included.emptied_since(self._included):
             raise NotUsableError(*emptied)

@@ -52,9 +52,9 @@ _RETRY_FIRST, _RETRY_MAX = 2.0, 60.0  # a refusal may end without a reload, for 
 
 _WAITS_FOR_CLUSTER: Final = "It arrives when the cluster answers. `balancer cluster status` shows which members run."
 _PUT_SECRET: Final = "Store it with `balancer secret put NAME FILE`."
-_MEND_SECRETS: Final = (
-    "Give all balancers the same cluster token. Or put a secret with --force, which stores all again."
-)
+_SAME_TOKEN: Final = "Give all balancers the same cluster token. After a rotation, add the old token as second line."
+_MEND_SECRETS: Final = f"{_SAME_TOKEN} Or put a secret with --force, which stores all again."
+_MEND_TEXT: Final = f"{_SAME_TOKEN} Or run `balancer config push FILE`."
 
 
 @dataclass
@@ -153,10 +153,13 @@ class Follower:
     def problems(self) -> list[Problem]:
         found = []
         for name, number in self.numbers().items():
+            texts = self._reloader.texts
             state = f"version {number} of {title_of(name)} is in use"
-            missing = self._reloader.texts.missing_secrets if name == SECRETS else ()
+            missing = (*texts.missing_secrets, *texts.missing_side_secrets) if name == SECRETS else ()
             awaited = ", ".join(SCHEME + each for each in missing) or title_of(name)
-            if missing or self.in_use[name] is None:
+            if missing and not texts.missing_secrets:
+                state = f"there is no version of {awaited} here, so what needs it is off: `notify` or `tracing`"
+            elif missing or self.in_use[name] is None:
                 state = f"there is no version of {awaited} here, so this balancer serves no traffic"
             complaint = self.current.complaint(name)
             if missing and name not in self._refused and complaint in ("", NO_VERSION) and self.current.seen.revision:
@@ -164,7 +167,8 @@ class Follower:
             elif complaint and name == SECRETS:
                 found.append(kinds.SHARED_CONFIG_MISSING.problem(f"{state}; {complaint}", remedy=_MEND_SECRETS))
             elif complaint:
-                found.append(kinds.SHARED_CONFIG_MISSING.problem(f"{state}; {complaint}"))
+                remedy = _MEND_TEXT if self.current.has_cluster_token and complaint != NO_VERSION else ""
+                found.append(kinds.SHARED_CONFIG_MISSING.problem(f"{state}; {complaint}", remedy=remedy))
             elif name in self._refused and name in self.current.copies:
                 current = self.current.copies[name].number
                 found.append(kinds.SHARED_CONFIG_BEHIND.problem(f"{state}; the current version {current} was refused"))

@@ -17,9 +17,11 @@ from balancer.config.reading.shared_parts import SECRETS
 from balancer.daemon.loading import saved_shared
 from tests.integration.coordination.test_shared_config import Sharing
 from tests.support.cluster.coordination_etcd import Etcd
-from tests.support.cluster.three_balancers import NAMES, PATIENCE, merged
-from tests.support.daemons.daemon import wait_until
+from tests.support.cluster.three_balancers import NAMES, PATIENCE, configuration, merged
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.queries import get
 from tests.support.network.certificates import Pair, issued
+from tests.support.network.ports import free_ports
 
 pytestmark = [pytest.mark.ci, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
 
@@ -108,6 +110,7 @@ def three(request, tmp_path) -> Iterator[WithSecrets]:
 def test_the_life_of_a_certificate(three: WithSecrets) -> None:
     first, second = issued("site.test"), issued("site.test", days=60)
     assert "balancer secret put site.key FILE" in three.push_site(status=1)
+    assert "has a cluster token" in three.run("secret", "put", "token", three.cluster_token, status=1)
     three.put_pair(first)
     three.run("secret", "put", "banned", "-", stdin="192.0.2.1\n")
     three.push_site()
@@ -132,3 +135,23 @@ def test_the_life_of_a_certificate(three: WithSecrets) -> None:
     three.start("n2")
     assert wait_until(lambda: three.admin("n2", "/readyz")[0] == 200, PATIENCE), three.said()
     assert three.visit("n2") == (second.cert, 403)
+
+
+def test_a_balancer_serves_without_the_secret_of_notify(tmp_path: Path) -> None:
+    token = tmp_path / "cluster.token"
+    token.write_text(new_token())
+    peer, client = free_ports(2)
+    own = {"workers": 1, "notify": "cluster:webhook", "coordination": {"embedded": {"token_file": str(token)}}}
+    with Daemon(merged(configuration("n1", {"n1": peer}, client, tmp_path / "data"), own), tmp_path) as daemon:
+
+        def run(*words: str, stdin: str = "") -> Result:
+            return CliRunner().invoke(main, [*words, "--admin", daemon.admin, "--token-file", str(token)], input=stdin)
+
+        assert get(daemon.address("web"), "/")[0] == 200
+        assert wait_until(lambda: "balancer secret put" in run("status").output, PATIENCE), daemon.stderr
+        assert "serves no traffic" not in run("status").output
+        assert run("reload").exit_code == 0
+        assert wait_until(lambda: run("secret", "put", "other", "-", stdin="1").exit_code == 0, PATIENCE)
+        assert run("secret", "put", "webhook", "-", stdin=f"http://127.0.0.1:{client}/hook").exit_code == 0
+        assert wait_until(lambda: "cluster:webhook" not in run("status").output, PATIENCE)
+        assert "`notify` or `tracing` names it" in run("secret", "remove", "webhook").output

@@ -1,9 +1,13 @@
 """`cluster:NAME` in place of a file, without a daemon."""
 
+import os
+import tempfile
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from balancer.admin.secrets import SecretsChange
 from balancer.admin.shared_config import Version
@@ -12,7 +16,7 @@ from balancer.cli.main import main
 from balancer.cluster_token import new_token, read_token
 from balancer.config.labels.checked import Checker
 from balancer.config.labels.options import LabelError
-from balancer.config.reading.shared_parts import SECRETS, awaited_in, with_shared_of
+from balancer.config.reading.shared_parts import SECRETS, awaited_in, side_tasks_lost, with_shared_of
 from balancer.daemon.loading import loader_main, saved_shared
 from balancer.daemon.loading.config_file import load_texts
 from balancer.daemon.loading.file_contents import read_replaced
@@ -99,13 +103,55 @@ def test_a_wrong_content_is_refused_at_its_place(name):
     assert f"cluster:{name}" in problem
 
 
-@pytest.mark.parametrize("name", ["staff", "banned", "webhook"])
+@pytest.mark.parametrize("name", ["staff", "banned"])
 def test_nothing_is_served_without_a_secret_and_no_push_may_name_it(name):
     others = {each: content for each, content in contents().items() if each != name}
     waiting = read(SITE, others)
     assert (waiting.config.listeners, awaited_in(waiting.texts)) == ((), [name])
     [problem] = read(SITE, others, pushed="site").problems
     assert f"balancer secret put {name} FILE" in problem
+
+
+@pytest.mark.parametrize("section", ["notify", "tracing"])
+def test_a_side_task_without_its_secret_is_off_and_traffic_is_served(section):
+    own = 'tracing: {collector: "https://traces.test", ca: "cluster:tracing"}\n'
+    secrets = contents() | {"tracing": authority().cert}
+    whole = read(SITE, secrets, own)
+    del secrets["webhook" if section == "notify" else "tracing"]
+    started = read(SITE, secrets, own)
+    assert started.config == replace(whole.config, **{section: None}) != whole.config
+    assert awaited_in(started.texts) == []
+    assert "balancer secret put" in side_tasks_lost(started.texts, whole.texts)[0]
+    assert side_tasks_lost(started.texts, started.texts) == []
+
+
+def test_a_secret_of_a_side_task_and_a_guard_stops_traffic():
+    others = {name: content for name, content in contents().items() if name != "ca"}
+    waiting = read(SITE, others, 'tracing: {collector: "https://traces.test", ca: "cluster:ca"}\n')
+    assert (waiting.config.listeners, awaited_in(waiting.texts)) == ((), ["ca"])
+
+
+@pytest.mark.parametrize(
+    ("directory_mode", "mode", "mount_flags", "is_warned"),
+    [(0o755, 0o644, 0, True), (0o755, 0o640, 0, False), (0o700, 0o644, 0, False), (0o755, 0o644, os.ST_RDONLY, False)],
+)
+def test_a_token_that_all_accounts_can_read_gets_a_warning(monkeypatch, directory_mode, mode, mount_flags, is_warned):
+    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=mount_flags))
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:  # others cannot enter `tmp_path`
+        Path(directory).chmod(directory_mode)
+        token = Path(directory, "cluster.token")
+        token.write_text(new_token())
+        token.chmod(mode)
+        Path("machine.yaml").write_text(MACHINE.replace("cluster.token", str(token)) + PLAIN)
+        assert (f"chmod 600 {token}" in "".join(loader_main.read("machine.yaml").warnings)) == is_warned
+
+
+@pytest.mark.parametrize("has_token", [True, False])
+def test_a_shared_url_gets_a_warning_only_without_a_cluster_token(has_token):
+    machine = MACHINE if has_token else MACHINE.replace(", token_file: cluster.token", "")
+    Path("machine.yaml").write_text(machine + "include: [cluster:site]\n")
+    good = loader_main.read("machine.yaml", Sources({"site": f"notify: {URL}\n{PLAIN}".encode()}))
+    assert ("can read this URL" in "".join(good.warnings)) != has_token
 
 
 def test_a_rollback_brings_back_the_secrets_that_only_the_old_version_names():
@@ -120,6 +166,7 @@ def test_a_rollback_brings_back_the_secrets_that_only_the_old_version_names():
         (MACHINE.replace("token_file: token", "token_file: 'cluster:a'"), "cannot be a secret of the cluster"),
         (MACHINE.replace("token_file: token", "token_file: cluster.token"), "has the cluster token"),
         (MACHINE.replace("file: token", "file: token, read_token_file: cluster.token"), "has the cluster token"),
+        (MACHINE.replace("endpoints", "user: a, password_file: cluster.token, endpoints"), "has the cluster token"),
         (MACHINE + "notify: cluster:../a\n", "is no name of a secret"),
         (MACHINE + "notify: {after: 1s}\n", "notify.url: is missing"),
         (MACHINE + f"notify: {{url: '{URL}', url_file: a}}\n", "url is set too"),
@@ -141,9 +188,9 @@ def test_labels_cannot_name_a_secret():
         Checker().plain({"routes": [route]})
 
 
-def test_a_shared_notify_yields_to_that_of_the_machine_and_warns_of_a_plain_url():
+def test_a_shared_notify_yields_to_that_of_the_machine():
     shared = read(f"notify: {URL}\n{PLAIN}", {})
-    assert (shared.config.notify.url, "every client" in shared.warnings[0]) == (URL, True)
+    assert shared.config.notify.url == URL
     own = read(SITE, contents(), own="notify: https://own.test/\n")
     assert own.config.notify.url == "https://own.test/"
     assert any("has its own notify" in each for each in own.warnings)
