@@ -12,6 +12,7 @@ from balancer.daemon.cluster import own_address
 from balancer.daemon.saved_state.state_base import base_folder
 
 _ANY_PORT = 9  # a UDP socket needs one to choose a route
+_IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC = 72, 2  # of linux/in6.h (RFC 5014)
 
 
 class ThisMachine:
@@ -63,6 +64,8 @@ def _route(family: socket.AddressFamily, ip: str) -> Route:
 
 def _source_for(family: socket.AddressFamily, ip: str, bind: str) -> str:
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        if family == socket.AF_INET6:  # a temporary address (RFC 8981) would end within days, or at a reboot
+            probe.setsockopt(socket.IPPROTO_IPV6, _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC)
         probe.bind((bind, 0))
         probe.connect((ip, _ANY_PORT))
         return str(probe.getsockname()[0])

@@ -2,6 +2,8 @@
 
 import os
 import socket
+import subprocess
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -142,6 +144,20 @@ def test_this_machine_knows_its_addresses_and_its_name() -> None:
     assert machine.route_to("127.0.0.2") == Route("127.0.0.2", is_local=True)
     assert machine.is_called(socket.gethostname().lower())
     assert not machine.is_called(socket.gethostname().lower() + "x")
+
+
+@pytest.mark.ci
+@pytest.mark.real_part("ip", "unshare")
+def test_this_machine_does_not_take_a_temporary_ipv6_address() -> None:
+    network = (
+        "ip link set lo up && ip link add eth0 type veth peer name other && cd /proc/sys/net/ipv6/conf/eth0 && "
+        "echo 2 > use_tempaddr && echo 0 > accept_dad && ip link set other up && ip link set eth0 up && "
+        "ip address add fd00::4/64 dev eth0 mngtmpaddr && "
+        "until ip route get fd00::1 | grep ' src fd00:' | grep -qv ' src fd00::4 '; do sleep 0.05; done"
+    )
+    program = f"from {ThisMachine.__module__} import ThisMachine; print(ThisMachine({{}}).route_to('fd00::1').source)"
+    line = ["unshare", "--map-root-user", "--net", "sh", "-c", f'({network}) && exec "$0" -c "$1"', sys.executable]
+    assert subprocess.check_output([*line, program], text=True, timeout=60) == "fd00::4\n"
 
 
 @pytest.mark.parametrize(
