@@ -13,16 +13,12 @@ from balancer.backoff import Backoff
 from balancer.clock import monotonic
 from balancer.cluster.member.auto_bootstrap_rules import Newcomer, Renew, cluster_to_join, decide_automatically
 from balancer.cluster.member.autopilot_rules import MEMBERS_MAX
-from balancer.cluster.member.bootstrap import Bootstrap, StartRefusedError, new_origin
-from balancer.cluster.member.bootstrap_rules import Agree, Begin, Own, Refuse, Wait, answer_of
+from balancer.cluster.member.bootstrap import Bootstrap, new_origin
+from balancer.cluster.member.bootstrap_rules import Begin, Decision, Own, answer_of
 from balancer.cluster.peers.connection import PeerError
 from balancer.cluster.peers.frames import Answer, Ask
 from balancer.cluster.peers.peers import Peers
 from balancer.cluster.storage.disk import Disk
-from balancer.telemetry import events
-from balancer.telemetry.logs import get_logger
-
-log = get_logger()
 
 LISTEN_FOR = 3.0
 """Seconds before a member may found a cluster. A running balancer contacts it within 2.5 s, even after a lost SYN."""
@@ -35,6 +31,7 @@ class AutoBootstrap(Bootstrap):
 
     def __init__(self, disk: Disk, own: Own, peers: Peers, seeds: Sequence[str], no_founding: str = "") -> None:
         super().__init__(disk, own, peers.ask)
+        self._backoff = Backoff(_PAUSE_FIRST, _PAUSE_MAX)
         self._peers = peers
         self._seeds = tuple(seeds)
         self._no_founding = no_founding
@@ -53,36 +50,22 @@ class AutoBootstrap(Bootstrap):
         return msgspec.structs.replace(answer_of(self.own), join=joins, seeds=self._seeds, founds=founds)
 
     async def run(self) -> Begin:
-        backoff = Backoff(_PAUSE_FIRST, _PAUSE_MAX)
         try:
-            while True:
-                match decide_automatically(self._newcomer(), self._answers):
-                    case Begin() as begin:
-                        return begin
-                    case Refuse(words):
-                        raise StartRefusedError(words)
-                    case Agree(origin):
-                        await self._save(origin)
-                        log.info(events.FOUNDING_AGREED, name=origin.name, cluster=f"{origin.cluster_id:x}")
-                        backoff.reset()
-                    case Renew():
-                        await self._renew()
-                        backoff.reset()
-                    case Wait(words):
-                        if monotonic() >= self._started + _QUIET_FOR:
-                            self._log_wait(words)
-                        self._ask_each()
-                        await self._pause(backoff.next_pause())
+            return await super().run()
         finally:
             for task in self._asking.values():
                 task.cancel()
 
-    async def _pause(self, seconds: float) -> None:
-        try:
-            async with asyncio.timeout(seconds):
-                await self._news.wait()
-        except TimeoutError:
-            self._listened += seconds  # not by the clock, because a paused process hears nothing
+    async def _decide(self) -> Decision:
+        while isinstance(decision := decide_automatically(self._newcomer(), self._answers), Renew):
+            await self._renew()
+        return decision
+
+    async def _ask_again(self, words: str) -> None:
+        if monotonic() >= self._started + _QUIET_FOR:
+            self._log_wait(words)
+        self._ask_each()
+        self._listened += await self._pause()  # not by the clock, because a paused process hears nothing
         self._news.clear()
 
     def _newcomer(self) -> Newcomer:

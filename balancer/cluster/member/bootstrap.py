@@ -24,7 +24,7 @@ import msgspec
 from balancer.backoff import Backoff
 from balancer.cluster.engine.interface import EngineName
 from balancer.cluster.engine.log_entry import EntryKind
-from balancer.cluster.member.bootstrap_rules import Agree, Begin, Origin, Own, Refuse, Wait, answer_of, decide
+from balancer.cluster.member.bootstrap_rules import Agree, Begin, Decision, Origin, Own, Refuse, Wait, answer_of, decide
 from balancer.cluster.peers.connection import PeerError
 from balancer.cluster.peers.frames import Answer, Ask, Listed, Member
 from balancer.cluster.peers.link import REASONS_KEPT
@@ -167,7 +167,8 @@ class Bootstrap:
         self.own = own
         self._disk = disk
         self._ask = ask
-        self._rng = rng or Random()
+        self._backoff = Backoff(_PAUSE_FIRST, _PAUSE_MAX, jitter=rng or Random())
+        self._asked_as: Origin | None = None  # in the last round of questions
         self._answers: dict[str, Answer] = {}
         self._unreached: dict[str, str] = {}
         self._askers: set[bytes] = set()
@@ -184,10 +185,8 @@ class Bootstrap:
 
     async def run(self) -> Begin:
         """Ask the other members until this member may found or join a cluster. Raises StartRefusedError."""
-        backoff = Backoff(_PAUSE_FIRST, _PAUSE_MAX, jitter=self._rng)
-        needs_pause = False
         while True:
-            match decide(self.own, self._answers):
+            match await self._decide():
                 case Begin() as begin:
                     return begin
                 case Refuse(words):
@@ -195,17 +194,29 @@ class Bootstrap:
                 case Agree(origin):
                     await self._save(origin)
                     log.info(events.FOUNDING_AGREED, name=origin.name, cluster=f"{origin.cluster_id:x}")
-                    backoff.reset()
-                    needs_pause = False  # the other members may have agreed in the meantime
                 case Wait(words):
-                    if needs_pause:
-                        self._log_wait(words)
-                        with contextlib.suppress(TimeoutError):
-                            async with asyncio.timeout(backoff.next_pause()):
-                                await self._news.wait()
-                    needs_pause = True
-            self._news.clear()
-            await self._ask_all()
+                    await self._ask_again(words)
+
+    async def _decide(self) -> Decision:
+        return decide(self.own, self._answers)
+
+    async def _ask_again(self, words: str) -> None:
+        """A new origin needs no pause, because the other members may have agreed in the meantime."""
+        if self._asked_as == self.own.origin:
+            self._log_wait(words)
+            await self._pause()
+        self._asked_as = self.own.origin
+        self._news.clear()
+        await self._ask_all()
+
+    async def _pause(self) -> float:
+        """Wait for news, or until it is time to ask again. Return the seconds of a pause without news, else 0."""
+        seconds = self._backoff.next_pause()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._news.wait()
+            return 0.0
+        return seconds
 
     async def begin(self, begin: Begin) -> None:
         """Record durably that this member may vote from now on. The caller must have created the log before."""
@@ -217,6 +228,7 @@ class Bootstrap:
         await asyncio.to_thread(save_origin, self._disk, origin)
         # Other members learn of the origin only after it is durable.
         self.own = Own(origin, self.own.listed, self.own.join)
+        self._backoff.reset()
 
     async def _ask_all(self) -> None:
         """Ask the members in the configuration.
