@@ -1,6 +1,7 @@
 """Upgrades of balancers with an embedded member: one member at a time, on the same data, while clients use them."""
 
 import json
+import shutil
 import socket
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,7 +18,7 @@ from tests.integration.coordination.steady_use import SteadyUse, longest_gap
 from tests.integration.coordination.test_shared_config import TOKEN, get
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.cluster.engines import chosen_engine
-from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, configuration, merged, put, value_at
+from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, ask, configuration, merged, put, value_at
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.releases import BASELINE
@@ -186,11 +187,14 @@ class Released(Three):
         self.command(name, "reload")
 
     def upgrade(self, name: str) -> str:
+        self._load_grpc(name)
+        self.installations[name].put("99.0")
+        return self.hand_over(name)
+
+    def hand_over(self, name: str) -> str:
         """Follow the manual, and wait until the old processes have ended. Returns what `balancer upgrade` prints."""
         daemon = self.daemons[name]
         old = daemon.pid
-        self._load_grpc(name)
-        self.installations[name].put("99.0")
         printed = self.command(name, "upgrade")
         endpoints = f"--endpoints=127.0.0.1:{self.clients[name]}"
         status = CliRunner().invoke(main, ["cluster", "status", "--wait=60", endpoints])
@@ -241,4 +245,90 @@ def test_a_rolling_upgrade_from_the_baseline_fails_no_request(tmp_path: Path) ->
         assert [failure for load in loads for failure in load.failures] == []
         assert use.errors == []
         use.check()
+        assert "Traceback" not in three.said()
+
+
+class Migrating(Released):
+    """Daemons of the baseline with a manual membership and a peer secret. `settings` has their `embedded` sections."""
+
+    def __init__(self, folder: Path, origin: int) -> None:
+        self.secret = folder / "secret"
+        self.secret.touch(0o600)
+        self.secret.write_text(SECRET)
+        self.settings: dict[str, dict[str, Any]] = {}
+        super().__init__(folder, origin)
+
+    def configuration(self, name: str) -> dict[str, Any]:
+        file = super().configuration(name)
+        first = file["coordination"]["embedded"] | {"peer_secret_file": str(self.secret)}
+        return file | {"coordination": {"embedded": self.settings.setdefault(name, first)}}
+
+    def edit(self, name: str, **changes: Any) -> None:
+        """Change the settings of a member, where None removes a key. Then upgrade it."""
+        changed = self.settings[name] | changes
+        self.settings[name] = {key: value for key, value in changed.items() if value is not None}
+        own = {key: value for key, value in self.configuration(name).items() if key not in self.site}
+        self.daemons[name].write(own | {"include": ["cluster:site"]})
+        self.hand_over(name)
+
+    def restart(self, name: str) -> None:
+        folder = self.folder / name
+        environ = self.installations[name].environ | {"PORT": str(self.ports[name])}
+        self.daemons[name] = Daemon(self.configuration(name), folder, environ=environ, current_folder=folder)
+
+    def problems(self) -> set[str]:
+        answers = [json.loads(get(f"{each.admin}/api/v1/status", TOKEN)[1]) for each in self.daemons.values()]
+        return {problem["kind"] for answer in answers for problem in answer["problems"]}
+
+    def member_ids(self) -> dict[str, str]:
+        answer = ask(self.clients["n1"], "/v3/cluster/member/list", {"linearizable": True}) or {"members": []}
+        return {member["name"]: member["ID"] for member in answer["members"] if not member.get("isLearner")}
+
+
+@pytest.mark.full(small="test_a_rolling_upgrade_from_the_baseline_fails_no_request")
+@pytest.mark.both_engines
+@pytest.mark.timeout(900)
+def test_a_cluster_of_the_baseline_moves_to_a_token_and_a_list_under_load(tmp_path: Path) -> None:
+    """By the steps of docs/reference/cluster-token.md and docs/reference/automatic-membership.md."""
+    token = tmp_path / "cluster.token"
+    assert CliRunner().invoke(main, ["cluster", "token", str(token)]).exit_code == 0
+    with running_origins(1) as (origin,), Migrating(tmp_path, origin) as three, ExitStack() as clients:
+        assert three.serving(), three.said()
+        voters = three.member_ids()
+        urls = [f"http://127.0.0.1:{port}" for port in three.clients.values()]
+        use = clients.enter_context(SteadyUse(urls, "load", pause=0.2))
+        loads = [
+            clients.enter_context(SteadyLoad(("127.0.0.1", port), clients=1, target="/?size=100", pause=0.1))
+            for port in three.ports.values()
+        ]
+        for name in NAMES:
+            three.upgrade(name)
+        three.push("n1")
+        for name in NAMES:
+            three.include_site(name)
+
+        for name in NAMES:
+            three.edit(name, token_file=str(token))
+        assert wait_until(lambda: not three.problems() & {"token_differs", "token_rotation"}, PATIENCE), three.said()
+        for name in NAMES:
+            three.edit(name, peer_secret_file=None)
+        addresses = three.settings["n1"]["members"]
+        for name in NAMES:
+            three.edit(name, members=[*addresses.values()], address=addresses[name])
+        assert three.member_ids() == voters
+        assert "in use at n1, n2, n3" in three.push("n2", routes=[{"name": "renamed", "pool": "web"}])
+        assert wait_until(lambda: not three.problems(), PATIENCE), three.problems()
+        for load in loads:
+            load.go_on(5)
+        clients.close()
+        answered = sum(load.answered for load in loads)
+        print(f"{answered} requests, {len(use.acknowledged)} writes, {len(use.tokens)} locks")
+        assert [failure for load in loads for failure in load.failures] == []
+        assert use.errors == []
+        use.check()
+
+        three.daemons["n3"].stop()
+        shutil.rmtree(three.settings["n3"]["data_dir"])
+        three.restart("n3")
+        assert wait_until(lambda: three.member_ids().get("n3") not in (None, voters["n3"]), PATIENCE), three.said()
         assert "Traceback" not in three.said()
