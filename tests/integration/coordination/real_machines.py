@@ -18,6 +18,7 @@ import pytest
 from balancer.client import Coordination
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Member
+from loadtest.harness.processes import cpu_seconds
 from tests.integration.coordination.real_members import terminated_in_order
 from tests.integration.coordination.real_network import CLIENT_PORT, HUB, PEER_PORT, Namespaces, NoNamespacesError
 from tests.support.cluster.engines import DEFAULT, chosen_engine
@@ -99,6 +100,12 @@ class Machine:
                 writer.write(f"GET / HTTP/1.1\r\nHost: {SITE_NAME}\r\nConnection: close\r\n\r\n".encode())
                 return (await reader.read()).partition(b"\r\n\r\n")[2]
         return b""
+
+    def member_cpu_seconds(self) -> float:
+        assert self._process is not None
+        pids = _running_in_session(self._process.pid)
+        (member,) = (pid for pid in pids if b"balancer.daemon.member" in Path(f"/proc/{pid}/cmdline").read_bytes())
+        return cpu_seconds(member)
 
     def has_started(self) -> bool:
         return "daemon.started" in (self._folder / "log").read_text()

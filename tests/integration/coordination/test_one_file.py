@@ -77,6 +77,15 @@ async def until_served(machine: Machine) -> float:
     return monotonic() - machine.started_at
 
 
+async def leader_of(machines: Sequence[Machine]) -> Machine:
+    async with Coordination([machines[0].url], timeout=PATIENCE) as client:
+        members = await client.members(linearizable=True)
+        (status,) = await client.status_at([machines[0].url])
+    assert status.status is not None
+    (name,) = (member.name for member in members if status.status.leader == member.ID)
+    return next(machine for machine in machines if machine.ip == name)
+
+
 async def push_site(machine: Machine, machines: Sequence[Machine]) -> bytes:
     """Returns the private key of the site. No file of the site stays on the machine."""
     pair = issued(SITE_NAME, *(each.ip for each in machines))
@@ -145,14 +154,6 @@ class Story:
         print(f"{what} votes after {monotonic() - machine.started_at:.1f} s, and serves after {await visiting:.1f} s")
         await until_members(self.machines, 5)
         await self.go_on()
-
-    async def leader(self) -> Machine:
-        async with Coordination([self.machines[0].url], timeout=PATIENCE) as client:
-            members = await client.members(linearizable=True)
-            (status,) = await client.status_at([self.machines[0].url])
-        assert status.status is not None
-        (name,) = (member.name for member in members if status.status.leader == member.ID)
-        return next(machine for machine in self.machines if machine.ip == name)
 
     async def rotate_token(self) -> list[bytes]:
         """Returns the old and the new token."""
@@ -250,9 +251,9 @@ async def live(folder: Path) -> None:
             await story.go_on()
             await story.join(machines[3], voters=3)
             await story.join(machines[4], voters=5)
-            leader = await story.leader()
+            leader = await leader_of(machines)
             await story.replace(next(each for each in founders if each is not leader), "a wiped follower")
-            await story.replace(await story.leader(), "the leader's replacement")
+            await story.replace(await leader_of(machines), "the leader's replacement")
             tokens = await story.rotate_token()
             await story.reboot_all()
             await story.replace(machines[4], "a machine that never had the old token")
@@ -285,19 +286,29 @@ def test_no_request_write_or_lock_is_lost_in_the_life_of_a_cluster(tmp_path: Pat
     asyncio.run(live(tmp_path))
 
 
-async def write_time(machines: Sequence[Machine]) -> str:
-    """Measure single writes at each of the first machines, because only one of them is the leader's."""
+async def time_writes(machine: Machine, leader: Machine, count: int) -> str:
+    """Make one write after the other. The leader's CPU time includes its heartbeats in the meantime."""
     seconds = []
-    for machine in machines[:5]:
-        async with Coordination([machine.url], timeout=PATIENCE) as client:
-            for _ in range(20 * len(machines[:5])):
-                began = monotonic()
-                await client.put("measured", VALUE)
-                seconds.append(monotonic() - began)
-    return f"{statistics.median(seconds) * 1000:.1f} ms (median), {statistics.mean(seconds) * 1000:.1f} ms (mean)"
+    async with Coordination([machine.url], timeout=PATIENCE) as client:
+        await client.put("measured", VALUE)  # it also opens the connection and the session
+        cpu_before = leader.member_cpu_seconds()
+        for _ in range(count):
+            began = monotonic()
+            await client.put("measured", VALUE)
+            seconds.append(monotonic() - began)
+        cpu = (leader.member_cpu_seconds() - cpu_before) / count
+    median, mean = statistics.median(seconds), statistics.mean(seconds)
+    return f"{median * 1000:.2f} ms (median), {mean * 1000:.2f} ms (mean), {cpu * 1000:.2f} ms of the leader's CPU"
 
 
-async def grow(folder: Path, listed: int, count: int) -> None:
+async def print_write_times(machines: Sequence[Machine], count: int) -> None:
+    leader, members = await leader_of(machines), await members_at(machines[0])
+    others = {"a learner" if members[each.ip].isLearner else "a voter": each for each in machines if each is not leader}
+    for role, machine in ({"the leader": leader} | others).items():
+        print(f"with {len(machines)} balancers, a write at {role} takes {await time_writes(machine, leader, count)}")
+
+
+async def grow(folder: Path, listed: int, count: int, writes: int) -> None:
     async with prepared_machines(folder, count, listed) as (_, machines):
         for machine in machines[:listed]:
             machine.start()
@@ -308,10 +319,10 @@ async def grow(folder: Path, listed: int, count: int) -> None:
             print(f"machine {size} serves the site after {await until_served(machine):.1f} s")
             if size in (5, count):
                 await until_members(machines[:size], voters=min(5, (size - 1) | 1))
-                print(f"with {size} balancers, a write takes {await write_time(machines[:size])}")
+                await print_write_times(machines[:size], writes)
 
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(("listed", "count"), [(1, 2), pytest.param(3, 20, marks=pytest.mark.full)])
 def test_machines_that_are_not_listed_join_and_serve_the_site(tmp_path: Path, listed: int, count: int) -> None:
-    asyncio.run(grow(tmp_path, listed, count))
+    asyncio.run(grow(tmp_path, listed, count, writes=25 * count))
