@@ -660,7 +660,8 @@ TOKEN_ROTATION = _kind(
 MEMBER_LOST = _kind(
     "member_lost",
     "cluster",
-    "A member is missing, but the cluster still has a majority. For an etcd, only the `endpoints` count, after 10 s.",
+    "A member is missing, but the cluster still has a majority. Unlisted learners of an automatic membership do not "
+    "count. For an etcd, only the `endpoints` count, after 10 s.",
     "Start it, repair the network to it, or replace it as docs/how-to/running-a-cluster.md describes.",
 )
 TOLERANCE_LOW = _kind(

@@ -1,6 +1,6 @@
 """Uses the answers of the members to find out which members do not take part in the cluster."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -22,9 +22,15 @@ def unasked(found: Sequence[ServerStatus], members: Iterable[Member]) -> list[st
     return [url for member in missing for url in member.clientURLs if url.rstrip("/") not in asked]
 
 
-def problems(found: Sequence[ServerStatus], members: Sequence[Member], peers: Iterable[PeerState] = ()) -> list[str]:
+def problems(
+    found: Sequence[ServerStatus],
+    members: Sequence[Member],
+    peers: Iterable[PeerState] = (),
+    away: Collection[int] = (),
+) -> list[str]:
     """Return a line for each member that does not take part. `members` is empty if no member could list them. `peers`
-    has what another member has found out about members without a client address.
+    has what another member has found out about members without a client address. The members with the ids in `away`
+    need not answer.
     """
     answered = _answers(found)
     listed = {member.ID: named(member) for member in members}
@@ -42,12 +48,14 @@ def problems(found: Sequence[ServerStatus], members: Sequence[Member], peers: It
         elif behind > BEHIND_MAX:
             lines.append(f"{name} is far behind: it lacks {behind} entries")
     for peer in peers:
+        if peer.ID in away:
+            continue
         if peer.problem:
             lines.append(f"{listed[peer.ID]} does not take part: {peer.problem}")
         elif newest - peer.applied > BEHIND_MAX:
             lines.append(f"{listed[peer.ID]} is far behind: it lacks {newest - peer.applied} entries")
     for member in members:
-        if member.ID not in answered and (member.clientURLs or not member.name):
+        if member.ID not in answered and member.ID not in away and (member.clientURLs or not member.name):
             lines.append(f"{listed[member.ID]} {_silence(member, found)}")
     addresses = {url.rstrip("/") for member in members for url in member.clientURLs}
     lines += [

@@ -177,9 +177,11 @@ async def examine(client: Coordination, *, accepts_learners: bool = False) -> Fi
             trouble = trouble or str(error)
     peers = [peer for peer in survey.peers if peer.ID in local]
     skipped = [name for number, name in local.items() if number not in {peer.ID for peer in peers}]
-    missing = problems(found, members, peers if members else ())
+    away = {peer.ID: peer.problem for peer in survey.peers if peer.problem and peer.ID in survey.spares}
+    missing = problems(found, members, peers if members else (), away)
     states = states_of(found, survey)
     notes = slow_disks(known, states)
+    notes += [f"the unlisted learner {each.name} is away: {away[each.ID]}" for each in members if each.ID in away]
     if not members:
         notes += without_majority(known, peers)
         if any(peer.problem for peer in survey.peers):

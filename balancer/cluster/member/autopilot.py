@@ -1,7 +1,8 @@
 """Runs an automatic membership in a member that has begun.
 
-The leader admits the empty members that apply, and moves votes (autopilot_rules.py). Each member keeps contacting the
-listed addresses where it finds no member. So an empty member there learns of this cluster, and founds no other.
+The leader admits the empty members that apply, moves votes, and evicts dead spares (autopilot_rules.py). Each member
+keeps contacting the listed addresses where it finds no member. So an empty member there learns of this cluster, and
+founds no other.
 
 Invariant: a lag is counted in looks of the present leader. So a pause or an election never makes a member seem dead.
 """
@@ -53,6 +54,7 @@ class Autopilot:
         self._commit = 0  # at the last look
         self._received: dict[NodeId, int] = {}
         self._behind: dict[NodeId, float] = {}  # the seconds since each member has last caught up
+        self._silent: dict[NodeId, float] = {}  # the seconds since each member has last sent a frame
         self._heard: set[NodeId] = set()  # since the look before
         self._caught_up: set[NodeId] = set()
         self._start("look", "", self._run)
@@ -134,9 +136,11 @@ class Autopilot:
         needed = max(self._commit if is_same_reign else status.commit, 1)  # a busy learner is always a little behind
         self._caught_up = self._heard & {peer.id for peer in status.peers if min(peer.match, peer.written) >= needed}
         # Frames alone prove little: a member with a hung disk sends them, too, and so does one that keeps crashing.
-        before = self._behind if is_same_reign else {}
+        if not is_same_reign:
+            self._behind, self._silent = {}, {}
         lagging = [peer.id for peer in status.peers if peer.id not in self._caught_up]
-        self._behind = {peer: before.get(peer, 0.0) + LOOK for peer in lagging}
+        self._behind = {peer: self._behind.get(peer, 0.0) + LOOK for peer in lagging}
+        self._silent = {peer: self._silent.get(peer, 0.0) + LOOK for peer in lagging if peer not in self._heard}
         self._reign = status.term, status.leader
         self._commit = status.commit
         self._received = received
@@ -147,7 +151,7 @@ class Autopilot:
         status = self._node.status()
         if (status.term, status.id) != self._reign:
             return None
-        return next_step(membership, self._behind, self._caught_up)
+        return next_step(membership, self._behind, self._caught_up) or eviction(membership, self._seeds, self._silent)
 
     async def _steer(self) -> None:
         while await self._make(self._plan):
@@ -160,11 +164,7 @@ class Autopilot:
             newcomer = admitted(answer, answer.name, address, self._me.cluster_id)
         except PeerError, NotAdmittedError:
             return  # the newcomer reports what it waits for, and applies again
-
-        def plan(old: Membership) -> Step | None:
-            """After an eviction, the next application succeeds."""
-            return admission(old, newcomer, replaces) or eviction(old, newcomer, self._behind)
-
+        plan = partial(admission, newcomer=newcomer, replaces=replaces)
         if plan(self._node.status().membership) is not None:
             await self._make(plan)
 

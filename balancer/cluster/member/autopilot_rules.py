@@ -4,11 +4,14 @@ A *seat* is a vote, or the claim to one. A learner with such a claim is an *heir
 time, so a vote moves in two steps: the old voter loses it and names the heir, and then the heir is promoted. The other
 order would raise the majority while a voter is dead. The claim is in the log, so a new leader finishes the move.
 
+A *spare* is a learner without a seat whose address is not listed. Spares come and go as a fleet scales, so a dead one
+is no problem, and is evicted. If it returns, it joins again as a new member (removal.py).
+
 Invariants:
 
 - No step lowers the number of seats, or raises it to an even number or above VOTERS_MAX.
 - A step changes at most one voter, and only a learner that has caught up gets a vote.
-- A member leaves only when an empty member has answered at its address, or when a full cluster needs its place.
+- A member leaves only when an empty member has answered at its address, or when it is a spare that is dead.
 
 Each step is an ordinary entry of the log. So it needs a majority, and cannot lose a confirmed write.
 """
@@ -25,7 +28,7 @@ from balancer.cluster.peers.frames import Member
 MEMBERS_MAX = 64
 """All members connect to each other, and a member accepts this many links."""
 DEAD_AFTER = 600.0
-"""A member that has not caught up for this many seconds yields its seat. A reboot is shorter."""
+"""A member that has not caught up for this many seconds yields its seat, or its place. A reboot is shorter."""
 
 
 class Step(NamedTuple):
@@ -39,6 +42,17 @@ class Step(NamedTuple):
 def heirs_of(membership: Membership) -> set[NodeId]:
     named = {each.node_id for each in decode_published(membership.context) if isinstance(each, Heir)}
     return named.intersection(membership.learners)
+
+
+def spares_of(membership: Membership, seeds: Collection[str]) -> dict[NodeId, str]:
+    """Return the names of the spares. A manual membership has no `seeds`, and no spares."""
+    if not seeds:
+        return {}
+    return {
+        member.node_id: member.name
+        for member in decode_published(membership.context)
+        if member.node_id in membership.learners and not isinstance(member, Heir) and member.address not in seeds
+    }
 
 
 def occupant(members: Sequence[Member], address: str) -> NodeId:
@@ -57,8 +71,8 @@ def obstacle(members: Sequence[Member], name: str, address: str) -> str:
             )
     if len(staying) >= MEMBERS_MAX:
         return (
-            f"it has {MEMBERS_MAX} members already. A learner that is dead for ten minutes gives up its place. Or "
-            "remove a member with `balancer cluster members remove`"
+            f"it has {MEMBERS_MAX} members already. An unlisted learner that is dead for ten minutes gives up its "
+            "place. Or remove a member with `balancer cluster members remove`"
         )
     return ""
 
@@ -83,18 +97,15 @@ def admission(old: Membership, newcomer: Member, replaces: NodeId) -> Step | Non
     return Step(new, "replaced" if replaces else "added", newcomer.name)
 
 
-def eviction(old: Membership, newcomer: Member, behind: Mapping[NodeId, float]) -> Step | None:
-    """Make room for `newcomer` in a full cluster: remove the learner without a seat that has been dead the longest."""
-    members = decode_published(old.context)
-    heirs = heirs_of(old)
-    dead = [learner for learner in old.learners if learner not in heirs and behind.get(learner, 0.0) >= DEAD_AFTER]
-    if len(members) < MEMBERS_MAX or not dead:
-        return None
-    evicted = max(dead, key=behind.__getitem__)
-    new = _membership([member for member in members if member.node_id != evicted], old.voters, heirs)
-    if admission(new, newcomer, replaces=0) is None:
-        return None
-    return Step(new, "evicted", next(member.name for member in members if member.node_id == evicted))
+def eviction(old: Membership, seeds: Collection[str], silent: Mapping[NodeId, float]) -> Step | None:
+    """Remove a dead spare. `silent` has the seconds since each member has last sent a frame."""
+    dead = [node_id for node_id, seconds in silent.items() if seconds >= DEAD_AFTER]
+    spares = spares_of(old, seeds) if dead else {}
+    for evicted in dead:
+        if evicted in spares:
+            staying = [member for member in decode_published(old.context) if member.node_id != evicted]
+            return Step(_membership(staying, old.voters, heirs_of(old)), "evicted", spares[evicted])
+    return None
 
 
 def next_step(old: Membership, behind: Mapping[NodeId, float], caught_up: Collection[NodeId]) -> Step | None:

@@ -19,6 +19,7 @@ from balancer.cluster.api.admin_token import AdminToken
 from balancer.cluster.engine.interface import Engine, EngineName
 from balancer.cluster.engine.log_entry import Membership, SnapshotMark
 from balancer.cluster.engine.refusals import RestoreError, SafetyBrokenError
+from balancer.cluster.member import autopilot_rules
 from balancer.cluster.member.adaptive_tick import AdaptiveTick
 from balancer.cluster.member.auto_bootstrap import AutoBootstrap
 from balancer.cluster.member.autopilot import Autopilot
@@ -40,7 +41,7 @@ from balancer.cluster.member.member_service import MemberService
 from balancer.cluster.member.membership_changes import MembershipChanges
 from balancer.cluster.member.peer_survey import PeerSurvey
 from balancer.cluster.member.release_gate import GuardedLog, ReleaseGate
-from balancer.cluster.member.removal import RemovedError, until_removed
+from balancer.cluster.member.removal import EvictedError, RemovedError, discard_removed, until_removed
 from balancer.cluster.member.replica import Replica
 from balancer.cluster.member.restored_start import discard_copy, make_log
 from balancer.cluster.peers.frames import Answer, Ask, Listed, Member
@@ -49,7 +50,7 @@ from balancer.cluster.peers.peers import Peers, Security
 from balancer.cluster.procedures import START_EMPTY, replace_steps
 from balancer.cluster.storage.disk import Disk, OsDisk
 from balancer.cluster.storage.errors import EXIT_SUSPECT, EXIT_TRANSIENT, REJOIN, IdentityError, StorageError
-from balancer.cluster.storage.identity import discard_unused, read_identity
+from balancer.cluster.storage.identity import discard_log, read_identity
 from balancer.cluster.storage.storage import Storage
 from balancer.cluster.storage.wal_record import Identity
 from balancer.cluster.storage.wal_replay import Recovered
@@ -92,6 +93,10 @@ class MemberSettings:
     insecure: bool = False
     zookeeper: ZooKeeper | None = None
     hosts: frozenset[str] = frozenset()
+
+    @property
+    def is_unlisted(self) -> bool:
+        return bool(self.seeds) and self.members[self.name] not in self.seeds
 
 
 class _Snapshots:
@@ -142,6 +147,7 @@ class RunningMember:
         self._ca_keys: tuple[CaKey, ...] = ()
         self._preferred_token = ""
         self._has_keys = asyncio.Event()
+        self._is_new = False  # whether this is its first start
         self.service: MemberService | None = None
         self.driver: Driver | None = None
         self.bootstrap: Bootstrap | None = None  # while the first start waits
@@ -162,7 +168,9 @@ class RunningMember:
                 save_origin(self._disk, origin)
             check_settings(origin, self._settings.name, self._settings.engine, automatic=bool(self._settings.seeds))
             if origin.removed:
-                raise self._removed()
+                if not self._settings.is_unlisted:
+                    raise self._removed()
+                origin = discard_removed(self._disk, origin)
             if origin.distrusted:
                 return self._failed(f"{origin.distrusted}. {REJOIN}", EXIT_SUSPECT)
             if self._settings.has_token and not await _unless(stop, asyncio.ensure_future(self._has_keys.wait())):
@@ -172,7 +180,7 @@ class RunningMember:
                 return await self._run(origin, stop, ready)
         except UnusableFileError as error:  # an operator may correct the file
             return self._failed(f"coordination.embedded.tls: {error}", EXIT_TRANSIENT)
-        except (StorageError, StartRefusedError, RemovedError) as error:
+        except (StorageError, StartRefusedError, RemovedError, EvictedError) as error:
             return self._failed(error, error.exit_code)
         except OSError as error:
             return self._failed(error, EXIT_TRANSIENT)
@@ -236,7 +244,7 @@ class RunningMember:
     def _removed(self) -> RemovedError:
         settings = self._settings
         address = settings.members.get(settings.name, "ADDRESS")
-        return RemovedError(settings.name, address, automatic=bool(settings.seeds))
+        return RemovedError(settings.name, address, automatic=bool(settings.seeds), unlisted=settings.is_unlisted)
 
     def _failed(self, error: Exception | str, code: int) -> int:
         words = str(error)
@@ -264,6 +272,7 @@ class RunningMember:
             first = Bootstrap(self._disk, own, peers.ask)
         peers.on_ask = first.answer
         self.bootstrap = first
+        self._is_new = True
         begin = await _unless(stop, asyncio.ensure_future(first.run()))
         self.bootstrap = None
         if begin is None:
@@ -284,7 +293,7 @@ class RunningMember:
             if opened[1].hard_state.term:
                 raise IdentityError(f"the log in the data directory belongs to another member. {REJOIN}")
             self._disk.lock()
-            discard_unused(self._disk)  # the member has drawn a new uuid since that crash
+            discard_log(self._disk)  # the member has drawn a new uuid since that crash
             opened = None
         if opened is None:
             Storage.create(self._disk, identity, SnapshotMark(0, 0, begin.membership())).close()
@@ -312,7 +321,7 @@ class RunningMember:
         peers.needed_kind = gate.needed_kind
         service.guard_by(gate)
         service.users.admin_token = self.admin_token
-        service.is_automatic = bool(settings.seeds)
+        service.seeds = settings.seeds
         service.progress_interval = settings.progress_interval
         node = self._node(origin, storage, recovered)
         driver = self.driver = Driver(
@@ -326,7 +335,7 @@ class RunningMember:
         service.drive(driver)
         changes = self._connect(gate, replica, driver, service)
         watching = asyncio.ensure_future(watch_disk(driver, settings.name, service.write_failure))
-        removed = asyncio.ensure_future(until_removed(origin, node.status, peers.ask))
+        removed = asyncio.ensure_future(until_removed(origin, node.status, peers.ask, is_new=self._is_new))
         try:
             self.own.begin(service)
             driver.start(replica)
@@ -346,6 +355,8 @@ class RunningMember:
                 log.warning(events.MEMBER_MOVED, name=settings.name, reason=self.moved)
             if await _unless(stop, asyncio.ensure_future(_first(driver.failed, removed))):
                 await asyncio.to_thread(gate.save, removed=True)
+                if settings.is_unlisted and removed.result() >= autopilot_rules.DEAD_AFTER / 2:
+                    raise EvictedError(settings.name)
                 raise self._removed()
             await driver.hand_over()
             await api.drain()
@@ -423,10 +434,11 @@ def _report_unused(problem: str) -> None:
     log.warning(events.FILES_NOT_REPLACED, problem=problem)
 
 
-async def _first(failed: asyncio.Future[None], removed: asyncio.Future[None]) -> bool:
+async def _first(failed: asyncio.Future[None], removed: asyncio.Future[float]) -> bool:
     """Wait until one of the futures is done. Returns True for `removed`, and raises the exception of `failed`."""
     try:
-        await asyncio.wait({failed, removed}, return_when=asyncio.FIRST_COMPLETED)
+        both: set[asyncio.Future[Any]] = {failed, removed}
+        await asyncio.wait(both, return_when=asyncio.FIRST_COMPLETED)
         (failed if failed.done() else removed).result()
         return True
     finally:

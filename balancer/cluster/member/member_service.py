@@ -12,6 +12,7 @@ from balancer.clock import monotonic
 from balancer.cluster.api.messages import API_VERSION
 from balancer.cluster.api.service import CoordinationService
 from balancer.cluster.engine.log_entry import NodeId
+from balancer.cluster.member.autopilot_rules import spares_of
 from balancer.cluster.member.backups import BackupSender, backup_of
 from balancer.cluster.member.bootstrap_rules import decode_members
 from balancer.cluster.member.driver import Driver, answer_of
@@ -56,7 +57,7 @@ class MemberService(CoordinationService):
         self._gate: ReleaseGate | None = None
         self._survey: PeerSurvey | None = None
         self.linked: Callable[[], tuple[NodeId, ...]] = tuple
-        self.is_automatic = False  # the membership
+        self.seeds: tuple[str, ...] = ()  # the listed addresses, if the membership is automatic
         self.tolerance: Tolerance | None = None  # by the last survey
         self._probe: asyncio.Future[str] | None = None
         self._probed_at = 0.0
@@ -131,8 +132,9 @@ class MemberService(CoordinationService):
         members = (await self.member_list(linearizable=False)).members
         own = self._own_state()  # first, or the others would seem to lag behind while a silent one is awaited
         peers = tuple(await self._survey.states(asked))
-        self.tolerance = tolerance_of(members, (own, *peers), automatic=self.is_automatic) if members else None
-        return responses.PeerStatesResponse(self.header(0), peers, own, self.is_automatic)
+        automatic = bool(self.seeds)
+        self.tolerance = tolerance_of(members, (own, *peers), automatic=automatic) if members else None
+        return responses.PeerStatesResponse(self.header(0), peers, own, automatic, tuple(self.spares()))
 
     def _own_state(self) -> responses.PeerState:
         driver = self._running
@@ -191,6 +193,10 @@ class MemberService(CoordinationService):
         """Return the members of the cluster, according to the entries that this member has applied."""
         context = self._running.replica.node.status().membership.context
         return decode_members(context) if context else ()
+
+    def spares(self) -> dict[NodeId, str]:
+        """Return the names of the members whose absence is no problem."""
+        return spares_of(self._running.replica.node.status().membership, self.seeds)
 
     @property
     def has_leader(self) -> bool:

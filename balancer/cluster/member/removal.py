@@ -10,23 +10,35 @@ behind.
 
 One case is not detected: a new member is removed before it has learned that it was added. Such a member keeps waiting
 to be added, and has no data.
+
+An unlisted member of an automatic membership *joins by starting*, also after a removal: it then discards its data. The
+removal is committed, so a majority has everything that this data could add. If it was away for long, it was probably
+evicted, and starts again by itself. Otherwise an operator has removed it, and it waits for the next start.
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable
+from math import inf
 from typing import ClassVar
 
+from balancer.clock import monotonic
 from balancer.cluster.engine.status import Status
+from balancer.cluster.member.bootstrap import new_origin, save_origin
 from balancer.cluster.member.bootstrap_rules import Origin, decode_members
 from balancer.cluster.peers.connection import PeerError
 from balancer.cluster.peers.frames import Answer, Ask
 from balancer.cluster.procedures import START_EMPTY, add_commands
-from balancer.cluster.storage.errors import EXIT_REMOVED
+from balancer.cluster.storage.disk import Disk
+from balancer.cluster.storage.errors import EXIT_REMOVED, EXIT_TRANSIENT
+from balancer.cluster.storage.identity import discard_log
 from balancer.errors import BalancerError
 from balancer.transport.scheduling.ticks import sleep_about
 
 LOOK = 1.0
 """Seconds between two checks whether this member was removed. Other members are asked only if no leader is known."""
+PRESENT_LOOKS = 10
+"""An absence ends with this many checks that find a leader. A member forgets a stale leader in less time."""
 
 
 class RemovedError(BalancerError):
@@ -34,13 +46,32 @@ class RemovedError(BalancerError):
 
     exit_code: ClassVar[int] = EXIT_REMOVED
 
-    def __init__(self, name: str, address: str, *, automatic: bool = False) -> None:
+    def __init__(self, name: str, address: str, *, automatic: bool = False, unlisted: bool = False) -> None:
         commands = add_commands(name, address)
         steps = f"move its data directory away, start it with `join: true`, and run {commands} at a running member"
+        if automatic:
+            steps = "restart the balancer: it joins as a new member" if unlisted else START_EMPTY
         super().__init__(
             f"{name} was removed from the cluster. If this is permanent, remove `coordination` from its configuration "
-            f"file. To add it again, {START_EMPTY if automatic else steps}"
+            f"file. To add it again, {steps}"
         )
+
+
+class EvictedError(BalancerError):
+    """The cluster has removed this unlisted member while it was away. Its next start joins again."""
+
+    exit_code: ClassVar[int] = EXIT_TRANSIENT
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"{name} was removed from the cluster while it was away, and now joins as a new member")
+
+
+def discard_removed(disk: Disk, origin: Origin) -> Origin:
+    """Empty the directory of a removed member. The origin goes last, so after a crash the next start continues."""
+    discard_log(disk)
+    empty = new_origin(origin.name)
+    save_origin(disk, empty)
+    return empty
 
 
 def belongs(status: Status) -> bool:
@@ -68,9 +99,12 @@ def _newest(member_at: int | None, status: Status) -> int | None:
 
 
 async def until_removed(
-    origin: Origin, status: Callable[[], Status], ask: Callable[[str, Ask], Awaitable[Answer]]
-) -> None:
-    """Wait until it is known that the cluster has removed this member. `ask(address, question)` raises PeerError."""
+    origin: Origin, status: Callable[[], Status], ask: Callable[[str, Ask], Awaitable[Answer]], *, is_new: bool = False
+) -> float:
+    """Wait until it is known that the cluster has removed this member. `ask(address, question)` raises PeerError.
+
+    Return the seconds for which the member was away. Unless it `is_new`, it may have been down for any time.
+    """
 
     async def asked(address: str) -> Answer | None:
         try:
@@ -79,10 +113,14 @@ async def until_removed(
             return None
 
     # A founder belongs to the cluster from the start. A stored origin may lack the index at which a member joined.
-    member_at = _newest((origin.joined_at or None) if origin.joined else 0, status())
+    now = status()
+    member_at = _newest((origin.joined_at or None) if origin.joined else 0, now)
+    present_at = deque([monotonic() if is_new else -inf] * PRESENT_LOOKS, maxlen=PRESENT_LOOKS)
     while True:
         await sleep_about(LOOK)
-        now = status()
+        before, now = now, status()
+        if now.leader and now.applied >= before.last_index:  # an entry that still waits may be its eviction
+            present_at.append(monotonic())
         member_at = _newest(member_at, now)
         if member_at is None:
             continue
@@ -98,3 +136,4 @@ async def until_removed(
                 break
     # A client may have sent the removal to this member. Wait, so that this client gets its answer first.
     await asyncio.sleep(LOOK)
+    return monotonic() - present_at[0]

@@ -94,11 +94,12 @@ def clear_begun(disk: Disk, *, snapshots: bool = False) -> None:
     disk.sync_directory()
 
 
-def discard_unused(disk: Disk) -> None:
-    """Durably remove a log to which nothing was ever appended."""
-    disk.unlink(FILE)
-    disk.sync_directory()
-    clear_begun(disk)
+def discard_log(disk: Disk) -> None:
+    """Durably remove the log and the snapshots. Use this only for an identity that the cluster no longer counts."""
+    if is_complete(disk):
+        disk.unlink(FILE)
+        disk.sync_directory()
+    clear_begun(disk, snapshots=True)
 
 
 def _only_begun(disk: Disk, names: list[str]) -> bool:

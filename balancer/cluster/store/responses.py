@@ -211,6 +211,7 @@ class PeerStatesResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     peers: tuple[PeerState, ...] = ()
     own: PeerState | None = None  # of the member that answers
     automatic: bool = False  # whether the cluster manages its voters by itself
+    spares: tuple[int, ...] = ()  # the ids of the members whose absence is no problem
 
 
 class MemberAddResponse(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -167,6 +167,7 @@ class MemberProgram:
                     addresses={member.name: member.address for member in service.members()},
                     moved=self._member.moved,
                     foreign=() if self._member.autopilot is None else self._member.autopilot.foreign,
+                    spares=tuple(service.spares().values()),
                 )
             )
 

@@ -67,6 +67,7 @@ class MemberReport(msgspec.Struct, frozen=True, tag="report"):
     addresses: dict[str, str] = {}  # of all members, by name
     moved: str = ""  # advice, if the cluster knows this member at another address
     foreign: tuple[str, ...] = ()  # the addresses at which members of another cluster run
+    spares: tuple[str, ...] = ()  # the names of the members whose absence is no problem
 
 
 class MemberWaits(msgspec.Struct, frozen=True, tag="waits"):

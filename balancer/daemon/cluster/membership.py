@@ -206,7 +206,7 @@ class Membership:
         live = self._nodes.live
         knows_leases = self._nodes.lease is not None and self._link.name in live
         silent = [name for name in report.members if name not in live] if knows_leases else []
-        lost = {name: reasons.get(name, "it does not answer") for name in silent}
+        lost = {name: reasons.get(name, "it does not answer") for name in silent if name not in report.spares}
         if lost:
             replacement = REPLACE if report.tolerance is None else report.tolerance.replacement
             problem = _lost(lost, len(report.members), f"Start it, or repair the network to it. {replacement}")

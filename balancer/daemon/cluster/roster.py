@@ -1,7 +1,7 @@
 """Lists all balancers of the cluster for the admin API, including the missing ones.
 
-A balancer is missing if it is known, but not alive. The members of an embedded cluster are known. A balancer without a
-member makes itself known with a key that outlives it:
+A balancer is missing if it is known, but not alive. The members of an embedded cluster are known, except its spares. A
+balancer without a member makes itself known with a key that outlives it:
 
     /balancer/known/NAME  {"version": 1}
 
@@ -96,7 +96,7 @@ class Roster:
     def _members(self) -> list[str]:
         member, settings = self._link.member, self._link.member_settings
         if member is not None and member.report is not None:
-            return [*member.report.members]
+            return [name for name in member.report.members if name not in member.report.spares]
         return [] if settings is None else [*settings.members]
 
     async def _read_known(self) -> bool:

@@ -25,7 +25,8 @@ from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import configuration, get
 from tests.support.network.certificates import issued
 
-READ_TOKEN = "--from-literal=read-token=" + "0f1e2d3c4b5a6978" * 4
+READ_SECRET = "0f1e2d3c4b5a6978" * 4
+READ_TOKEN = f"--from-literal=read-token={READ_SECRET}"
 MANIFESTS = Path(__file__).parents[3] / "config" / "kubernetes"
 SECRET = "0123456789abcdef" * 4
 SHOP = f"""
@@ -49,7 +50,7 @@ spec:
 
 
 def admin(pod: Pod, path: str) -> Any:
-    headers = {"authorization": f"Bearer {SECRET}"}
+    headers = {"authorization": f"Bearer {READ_SECRET}"}
     url = f"http://{pod.address}:9901/api/v1/{path}"
     return httpx.get(url, headers=headers, timeout=PATIENCE, trust_env=False, verify=False).raise_for_status().json()
 
@@ -198,6 +199,19 @@ def run_three_members(scene: Scene) -> None:
     assert "hello" in moved.run("balancer", "cluster", "kv", "get", "greeting").stdout
 
 
+def add_a_fourth_member(scene: Scene) -> None:
+    first = scene.kubelet.pods("balancers")[0]
+    scene.kubectl("scale", "statefulset/balancers", "--replicas=4")
+    fourth = scene.ready("balancers", 4)[-1]
+    scene.until(lambda: "hello" in fourth.run("balancer", "cluster", "kv", "get", "greeting").stdout)
+    scene.kubectl("scale", "statefulset/balancers", "--replicas=3")
+    scene.ready("balancers", 3)
+    status = first.run("balancer", "cluster", "status")
+    assert (status.returncode, f"{fourth.name} is away" in status.stdout) == (0, True), status
+    scene.until(lambda: len(admin(first, "cluster/balancers")["balancers"]) == 3)
+    assert "member_lost" not in [problem["kind"] for problem in admin(first, "status")["problems"]]
+
+
 def end_all_pods(scene: Scene, balancer: Pod) -> None:
     names = backends(balancer)
     scene.kubectl("scale", "deployment/shop", "--replicas=0")
@@ -226,6 +240,7 @@ def play(folder: Path) -> None:
         log_in_from_outside(scene)
         stop(scene, balancer)
         run_three_members(scene)
+        add_a_fourth_member(scene)
         end_all_pods(scene, scene.kubelet.pods("balancers")[0])
 
 

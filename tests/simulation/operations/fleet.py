@@ -5,7 +5,7 @@ ever, but must neither lose an acknowledged write nor begin again unnoticed.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -48,6 +48,7 @@ class Fleet(Operator):
                 self._wipe: 4 * (size > 1),
                 self._wipe_twice: 1 * (voters > 1),
                 self._yield_vote: 3 * (1 < voters < size),
+                self._evict: 2 * bool(self._spares()),
                 self._reboot_all: 1,
             }
             (step,) = self._rng.choices([*steps], [*steps.values()])
@@ -76,6 +77,9 @@ class Fleet(Operator):
     def _voters(self) -> list[Machine]:
         return [each for each in self._world.members if self._laws.role(each.name) == "voter"]
 
+    def _spares(self) -> list[Machine]:
+        return [each for each in self._world.members if each not in (*self._listed, *self._voters())]
+
     def _has_voters(self, machines: Sequence[Machine]) -> bool:
         """Whether the cluster has its number of voters, all among these running machines."""
         ids = {each.status.id for each in machines if each.status}
@@ -85,6 +89,7 @@ class Fleet(Operator):
     async def _heal(self) -> None:
         members = self._world.members
         await self._until("all machines serve", lambda: all(each.serves for each in members))
+        await self._until("all machines are members", lambda: all(self._laws.role(m.name) != "absent" for m in members))
         await self._until("the cluster has its voters", lambda: self._has_voters(members))
         await self._settle()
 
@@ -130,13 +135,25 @@ class Fleet(Operator):
     async def _yield_vote(self) -> None:
         world = self._world
         dead = next(each for each in self._dispensable() if each in self._voters())
-        self._laws.out_since[dead.name] = world.timeline.now
-        repair = await self._disable(dead, hang=False)
-        await asyncio.sleep(DEAD_AFTER - 2.0)
-        world.faults.storm()
+        repair = await self._begin_long_outage(dead)
         others = [each for each in world.members if each is not dead]
         await self._until(f"{dead.name} yields its vote", lambda: self._has_voters(others))
         repair()
+
+    async def _evict(self) -> None:
+        """The machine returns with its old data, and must join again."""
+        dead = self._rng.choice(self._spares())
+        repair = await self._begin_long_outage(dead)
+        await self._until(f"{dead.name} is evicted", lambda: self._laws.role(dead.name) == "absent")
+        repair()
+
+    async def _begin_long_outage(self, machine: Machine) -> Callable[[], None]:
+        """Return the repair, shortly before the leader gives the machine up."""
+        self._laws.out_since[machine.name] = self._world.timeline.now
+        repair = await self._disable(machine, hang=False)
+        await asyncio.sleep(DEAD_AFTER - 2.0)
+        self._world.faults.storm()
+        return repair
 
     async def _reboot_all(self) -> None:
         for machine in self._world.members:

@@ -3,7 +3,7 @@
 identity  a node id belongs to one disk, and never returns after a wipe
 cluster   no second cluster begins, unless the history allows it
 votes     at most five members vote, and one changes at a time
-removal   a member leaves only if its disk is lost or the operator removes it
+removal   a member leaves only with its disk, by the operator, or as an unlisted learner after a long outage
 yielding  a member that keeps its disk loses its vote only after a long outage
 """
 
@@ -73,15 +73,25 @@ class FleetLaws(Laws):
             name, wipes = self._disks.get(member.node_id, (member.name, -1))  # -1: it never began
             if member.node_id not in (*membership.voters, *membership.learners):
                 if wipes == self._wipes.get(name, 0) and name not in self._retired:
-                    world.broken(f"{name} was removed, although it has its disk")
+                    self._check_eviction(name, is_voter=member.node_id in old.voters)
                 world.counts["voters removed" if member.node_id in old.voters else "learners removed"] += 1
             elif member.node_id in old.voters and member.node_id in membership.learners:
-                if world.timeline.now < self.out_since.get(name, float("inf")) + DEAD_AFTER / 2:
+                if not self._had_long_outage(name):
                     world.broken(f"{name} has lost its vote without a long outage")
                 world.counts["votes yielded"] += 1
         before, members = self.roles, decode_members(membership.context)
         self.roles = {each.name: "voter" if each.node_id in membership.voters else "learner" for each in members}
         return self.roles != before
+
+    def _had_long_outage(self, name: str) -> bool:
+        return self._world.timeline.now >= self.out_since.get(name, float("inf")) + DEAD_AFTER / 2
+
+    def _check_eviction(self, name: str, *, is_voter: bool) -> None:
+        world = self._world
+        is_listed = any(each.name == name and each.address in each.seeds for each in world.members)
+        if is_voter or is_listed or not self._had_long_outage(name):
+            world.broken(f"{name} was removed, although it has its disk")
+        world.counts["learners evicted"] += 1
 
     def ended(self, machine: Machine, status: int) -> None:
         if status == EXIT_SUSPECT or (status == EXIT_REMOVED and machine.name not in self._retired):

@@ -21,9 +21,10 @@ FULL_SEEDS, FULL_CHUNK = scaled(500), 125
 
 USUAL = ("acknowledged writes", "writes found again")
 RARE = (
-    *(f"step: {step}" for step in ("join", "wipe", "wipe twice", "yield vote", "reboot all")),
+    *(f"step: {step}" for step in ("join", "wipe", "wipe twice", "yield vote", "evict", "reboot all")),
     *(f"disaster: {disaster}" for disaster in ("lose majority", "wipe at random", "lose listed", "refound")),
-    *("voters removed", "learners removed", "votes yielded", "survived random wipes", "snapshots received"),
+    *("voters removed", "learners removed", "learners evicted", "votes yielded"),
+    *("survived random wipes", "snapshots received"),
     *("fault: cut off", "fault: long partition", "faults when a change is proposed", "locks held"),
 )
 

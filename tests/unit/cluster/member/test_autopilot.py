@@ -26,7 +26,7 @@ def cluster(voters: int, learners: int, heirs: tuple[int, ...] = ()) -> Membersh
 
 
 class Leader:
-    """Stands in for the engine, the links and the changes of n1. All members keep sending frames.
+    """Stands in for the engine, the links and the changes of n1. All but the `silent` keep sending frames.
 
     `stuck` has the indexes `match` and `written` of the members that lack entries.
     """
@@ -35,6 +35,7 @@ class Leader:
 
     def __init__(self, membership: Membership, stuck: Mapping[int, tuple[int, int]]) -> None:
         self.membership = membership
+        self.silent: set[int] = set()
         self._stuck = stuck
         self._frames = 0
 
@@ -45,9 +46,9 @@ class Leader:
     def linked(self) -> tuple[int, ...]:
         return tuple(self.members)
 
-    def received_from(self, _sender: int) -> int:
+    def received_from(self, sender: int) -> int:
         self._frames += 1
-        return self._frames
+        return 0 if sender in self.silent else self._frames
 
     def status(self) -> Status:
         peers = tuple(self._progress(each) for each in self.members if each != 1)
@@ -77,6 +78,20 @@ def test_a_member_that_sends_frames_but_never_catches_up_yields_its_seat(
         assert leader.membership == membership
         await asyncio.sleep(10)
         assert (leader.membership.voters, leader.membership.learners) == ((1, 2, 4), (3,))
+        autopilot.close()
+
+    run_virtually(scenario())
+
+
+def test_an_unlisted_learner_is_evicted_if_it_is_silent_but_not_if_it_is_slow() -> None:
+    async def scenario() -> None:
+        leader = Leader(cluster(5, 3), {6: (5, 5)})
+        leader.silent = {7, 8}
+        autopilot = autopilot_of(leader)
+        await asyncio.sleep(DEAD_AFTER - 5)
+        assert leader.membership.learners == (6, 7, 8)
+        await asyncio.sleep(10)
+        assert list(leader.members) == [1, 2, 3, 4, 5, 6]
         autopilot.close()
 
     run_virtually(scenario())

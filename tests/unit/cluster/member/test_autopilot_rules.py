@@ -89,22 +89,16 @@ def test_a_taken_name_and_a_full_cluster_keep_a_member_out() -> None:
     assert not obstacle(full, "n2", "n2:1")
 
 
-def test_a_full_cluster_evicts_the_learner_that_has_been_dead_the_longest() -> None:
-    behind = {2: 9e9, 7: TEN_MINUTES, 8: 2 * TEN_MINUTES}
-    step = eviction(cluster(5, MEMBERS_MAX - 5), member(99), behind)
-    assert step is not None
-    assert (step.name, step.membership.voters) == ("n8", (1, 2, 3, 4, 5))
-    assert admission(step.membership, member(99), replaces=0) is not None
-
-
-def test_no_member_is_evicted_early_or_in_vain() -> None:
-    full = cluster(5, MEMBERS_MAX - 5)
-    assert eviction(full, member(99), {2: 9e9, 8: 599.0}) is None
-    assert eviction(cluster(5, MEMBERS_MAX - 6), member(99), {8: 9e9}) is None
-    assert eviction(full, Member(99, "n2", "other:1", b"x" * 16), {8: 9e9}) is None
-    with_heir = admission(full, member(98, at=2), replaces=2)
+def test_only_an_unlisted_learner_without_a_seat_is_evicted() -> None:
+    with_heir = admission(cluster(3, 2), member(9, at=2), replaces=2)
     assert with_heir is not None
-    assert eviction(with_heir.membership, member(99), {98: 9e9}) is None
+    old, listed = with_heir.membership, ["n1:1", "n4:1"]
+    dead = dict.fromkeys((3, 4, 9), 9e9)
+    assert eviction(old, listed, dead | {5: TEN_MINUTES - 1}) is None
+    step = eviction(old, listed, dead | {5: TEN_MINUTES})
+    assert step is not None
+    assert (step.name, step.membership.voters, step.membership.learners) == ("n5", (1, 3), (4, 9))
+    assert settled(step.membership, {}).voters == (1, 3, 9)
 
 
 def test_an_old_image_of_an_empty_directory_does_not_return_under_its_identity() -> None:
@@ -260,7 +254,7 @@ class History:
             step = admission(old, *application[1:])
         else:
             down = {each.origin.node_id: self.now - each.down_since for each in self.machines if not each.up}
-            step = next_step(old, down, log.holders)
+            step = next_step(old, down, log.holders) or eviction(old, self.seeds, down)
         if step is not None:
             self.check(log, step)
             log.membership = step.membership
@@ -279,10 +273,14 @@ class History:
         for machine in self.machines:
             node_id = machine.origin.node_id
             if machine.origin.begun and node_id in (*old.voters, *old.learners):
-                assert node_id in (*new.voters, *new.learners), "a member with data was removed"
-                if node_id in old.voters and node_id not in new.voters:
+                is_evicted = node_id not in (*new.voters, *new.learners)
+                if is_evicted or (node_id in old.voters and node_id not in new.voters):
                     assert not machine.up
                     assert self.now - machine.down_since >= TEN_MINUTES
+                if is_evicted:
+                    assert node_id in old.learners, "a voter with data was removed"
+                    assert machine.address not in self.seeds, "a listed member with data was removed"
+                    self.wipe(machine)  # as its next start does
 
     def heal(self) -> None:
         """All machines run. A cluster that has a majority must take them all, and have all its voters again."""
@@ -313,7 +311,8 @@ def check_histories(count: int) -> None:
             error.add_note(f"seed {seed}")
             raise
     print(dict(sorted(counts.items())))
-    events = ("founded", "founded anew", "added", "replaced", "chosen", "promoted", "demoted", "healed", "waits")
+    steps = ("added", "replaced", "chosen", "promoted", "demoted", "evicted")
+    events = ("founded", "founded anew", *steps, "healed", "waits")
     assert not [event for event in events if not counts[event]]
 
 

@@ -10,11 +10,12 @@ import pytest
 from balancer.cluster.engine.log_entry import Membership
 from balancer.cluster.engine.status import Role, Status
 from balancer.cluster.member import removal
+from balancer.cluster.member.autopilot_rules import DEAD_AFTER
 from balancer.cluster.member.bootstrap_rules import Origin, encode_members
 from balancer.cluster.member.removal import proves_removal, until_removed
 from balancer.cluster.peers.connection import End, Ending, PeerError
 from balancer.cluster.peers.frames import Answer, Ask, Member
-from tests.support.running.virtual_loop import run_without_stalls
+from tests.support.running.virtual_loop import loop_time, run_virtually, run_without_stalls
 
 CLUSTER = 5
 MEMBERS = tuple(Member(id, f"n{id}", f"10.0.0.{id}:7001", bytes([id]) * 16) for id in (1, 2, 3))
@@ -116,3 +117,30 @@ def test_a_removed_member_stays_until_the_last_voter_knows_of_the_removal(monkey
 def test_a_new_member_without_the_log_notices_its_removal(monkeypatch: pytest.MonkeyPatch) -> None:
     assert removed(monkeypatch, repeat(status(applied=0)), says(1, 2, applied=11), joined(10))[0]
     assert not removed(monkeypatch, repeat(status(1, 2, applied=5)), says(1, 2, applied=9), joined(10))[0]
+
+
+PRESENT = [status(1, 2, 3, leader=1, applied=20)] * 15
+LEADERLESS = [status(1, 2, 3, applied=20)] * 600
+
+
+@pytest.mark.parametrize(
+    ("seen", "was_away"),
+    [
+        pytest.param(PRESENT, False, id="removed while it runs"),
+        pytest.param(PRESENT[:2], True, id="just started"),
+        pytest.param(PRESENT + LEADERLESS, True, id="cut off"),
+        pytest.param(PRESENT + LEADERLESS + [status(1, 2, 3, leader=1)] * 15, True, id="back while its eviction waits"),
+        pytest.param(PRESENT + LEADERLESS + PRESENT, False, id="back in time"),
+    ],
+)
+def test_a_removed_member_knows_whether_it_was_away(
+    monkeypatch: pytest.MonkeyPatch, seen: list[Status], was_away: bool
+) -> None:
+    monkeypatch.setattr(removal, "monotonic", loop_time)
+    statuses = chain(seen, repeat(status(1, 2, applied=21)))
+
+    async def ask(_address: str, _: Ask) -> Answer:
+        raise PeerError(Ending(End.LOST, "nobody there"))
+
+    away = run_virtually(until_removed(FOUNDER, lambda: next(statuses), ask))
+    assert (away >= DEAD_AFTER / 2) == was_away

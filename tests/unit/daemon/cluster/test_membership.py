@@ -38,6 +38,7 @@ def test_a_state_reported_by_the_member_becomes_a_problem_only_if_it_lasts() -> 
             "no_majority: no majority of its 2 members, so there is no leader: it cannot reach n2"
         ]
         assert (await after(2, report(members=("n1", "n2"))))[0].startswith("member_lost: it has lost n2")
+        assert await after(2, report(members=("n1", "n2"), spares=("n2",))) == []
         assert (await after(2, report(full=True)))[0].startswith("store_full")
         for sizes, cause, remedy in (((2**28, 9), "keys", "kv del"), ((9, 2**28), "ZooKeeper nodes", "deleteall")):
             assert f"locks: {cause} take 256.0 MiB" in (await after(2, report(full=True, sizes=sizes)))[0]
