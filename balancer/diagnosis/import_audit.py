@@ -18,6 +18,7 @@ from balancer.diagnosis.explaining.http_way import index_note
 from balancer.diagnosis.explaining.listener_choice import protocol_of
 from balancer.diagnosis.explaining.question import Question, QuestionError, checked
 from balancer.diagnosis.explaining.way import explain
+from balancer.diagnosis.host_configs import HostConfigs
 from balancer.diagnosis.import_losses import Lost, losses
 from balancer.migration.equivalence import config_of
 from balancer.migration.importing import Imported
@@ -46,7 +47,7 @@ _FINDERS: Final = {
     "Traefik": traefik.expectations,
 }
 _PROBES_MAX: Final = 16  # for one protection at one address
-# Each explanation visits all routes. So a file with more routes than this gets fewer probes, but at least one.
+# A file with more routes than this gets fewer probes, but at least one, so that its import takes only seconds.
 _ROUTES_FOR_ALL_PROBES: Final = 50
 _SECRET_MIN: Final = 8  # shorter values also occur by chance
 _UNFILLED: Final = re.compile(r"\$\{?([A-Za-z_]\w*)")
@@ -78,6 +79,7 @@ def audit(path: str, imported: Imported, environ: Mapping[str, str]) -> Audit:
     config = config_of(imported.text, environ)
     NETWORK_FILES.use({entry: pack([*map(parse_network, each)]) for entry, each in imported.network_files.items()})
     environment = Environment(environ, imported.guesses, fixed=imported.guesses)
+    configs = None if config is None else HostConfigs(config)
     by_place: dict[Place, list[Finding]] = {}
     destinations: list[Destination] = []
     for found in _FINDERS[imported.product](SourceFiles(path), environment):
@@ -85,7 +87,7 @@ def audit(path: str, imported: Imported, environ: Mapping[str, str]) -> Audit:
         if isinstance(found, Destination):
             destinations.append(replace(found, place=place))
         else:
-            by_place.setdefault(place, []).extend(_findings(replace(found, place=place), config, imported.guesses))
+            by_place.setdefault(place, []).extend(_findings(replace(found, place=place), configs, imported.guesses))
     order = list(Verdict)
     worst = [min(findings, key=lambda each: order.index(each.verdict)) for findings in by_place.values()]
     return Audit(worst, [] if config is None else losses(destinations, imported, config))
@@ -101,61 +103,64 @@ def _without_values(place: Place, environment: Environment) -> Place:
     return replace(place, text=text)
 
 
-def _findings(protection: Protection, config: model.Config | None, guesses: Mapping[str, str]) -> Iterator[Finding]:
+def _findings(protection: Protection, configs: HostConfigs | None, guesses: Mapping[str, str]) -> Iterator[Finding]:
     place = protection.place
     patterns = " ".join(each.regex.pattern for each in leaves(protection.refuses) if isinstance(each, Pattern))
     for name in guessed_in(patterns, guesses):
         yield Finding(place, Verdict.OPEN, f"the variable {name} says what it protects; set it, and import again")
     for name in _UNFILLED.findall(patterns.replace("\\", "")):
         yield Finding(place, Verdict.OPEN, f"${name} looks like a variable; fill it in, and import again")
-    if config is None or protection.untestable:
+    if configs is None or protection.untestable:
         yield Finding(place, Verdict.UNTESTED, protection.untestable or "the new file has errors")
         return
+    config = configs.whole
     count = max(_PROBES_MAX * _ROUTES_FOR_ALL_PROBES // max(len(config.routes), _ROUTES_FOR_ALL_PROBES), 1)
     for listener in config.listeners:
         for bind in listener.bind:
             start = Probe(listener.name, bind.text, protocol_of(listener))
             for probe in islice(probes(protection, start), count):
-                yield Finding(place, *_tried(probe, listener, config))
+                yield Finding(place, *_tried(probe, listener, configs))
                 for index in index_probes(protection, probe):
-                    if problem := _open_folder(index, config):
+                    if problem := _open_folder(index, configs):
                         yield Finding(place, Verdict.OPEN, problem)
                 for name in guessed_in(probe.host, guesses):
-                    verdict, text = _tried(replace(probe, host=ANY_HOST), listener, config)
+                    verdict, text = _tried(replace(probe, host=ANY_HOST), listener, configs)
                     if verdict is Verdict.OPEN:
                         yield Finding(place, verdict, f"the variable {name} names its host, but is not set: {text}")
     yield Finding(place, Verdict.UNTESTED, _UNKNOWN)
 
 
-def _open_folder(index: Probe, config: model.Config) -> str:
+def _open_folder(index: Probe, configs: HostConfigs) -> str:
     """Describe the request for a folder if it gets the protected file `index` without a guard. Otherwise return ""."""
     folder, _, name = index.path.rpartition("/")
     url = f"{index.scheme}://{index.host}{folder}/"
     try:
         question = checked(Question(method=index.method, url=url, client=index.client, listener=index.listener))
-        found = explain(config, question)
+        config = configs.of(question)
+        routes = {route.name for route in config.routes if _has_index(route, name)}
+        found = explain(config, question) if routes else None
     except QuestionError:  # the probe of the file itself reports it
         return ""
-    route = next((each for each in config.routes if each.name == found.route), None)
-    if route is None or not isinstance(route.action, model.FilesAction) or name not in route.action.index:
-        return ""
-    if route.rewrite is not None or any(note.startswith(index_note(name)) for note in found.notes):
+    if found is None or found.route not in routes or any(note.startswith(index_note(name)) for note in found.notes):
         return ""
     listener = next(each for each in config.listeners if each.name == index.listener)
-    verdict, text = _tried(replace(index, path=f"{folder}/"), listener, config)
+    verdict, text = _tried(replace(index, path=f"{folder}/"), listener, configs)
     return f"{text}; its index is {name}" if verdict is Verdict.OPEN else ""
 
 
-def _tried(probe: Probe, listener: model.Listener, config: model.Config) -> tuple[Verdict, str]:
+def _has_index(route: model.Route, name: str) -> bool:
+    return isinstance(route.action, model.FilesAction) and name in route.action.index and route.rewrite is None
+
+
+def _tried(probe: Probe, listener: model.Listener, configs: HostConfigs) -> tuple[Verdict, str]:
     url = f"{probe.scheme}://{probe.host}{probe.path if listener.is_http else ''}"
     request = f"{probe.method} {url}" if listener.is_http else url
     request += f" at {probe.bind}" + ("" if probe.client == STRANGER else f" from {probe.client}")
     if listener.tls is not None and listener.tls.client_ca and listener.tls.client_auth != "optional":
         return Verdict.CLOSED, f"{request}: the handshake needs a client certificate"
     try:
-        found = explain(
-            config, checked(Question(method=probe.method, url=url, client=probe.client, listener=listener.name))
-        )
+        question = checked(Question(method=probe.method, url=url, client=probe.client, listener=listener.name))
+        found = explain(configs.of(question), question)
     except QuestionError as error:
         return Verdict.UNTESTED, str(error)
     action = found.action
