@@ -38,16 +38,16 @@ def losses(destinations: Iterable[Destination], imported: Imported, config: mode
     return list(found.values())
 
 
-def _reached(config: model.Config) -> dict[str, set[tuple[str, ...]]]:
-    """Map each address and folder to the hosts of the routes that lead there."""
+def _reached(config: model.Config) -> dict[str, set[str]]:
+    """Map each address and folder to the hosts of the routes that lead there. "" stands for all hosts."""
     pools = {pool.name: pool for pool in config.pools}
     served = {name for listener in config.listeners for name in (*listener.routes, *listener.plain_routes)}
     routes = [route for route in config.routes if route.name in served]
     routes += [route for listener in config.listeners for route in tcp_routes(listener).values()]
-    reached: dict[str, set[tuple[str, ...]]] = {}
+    reached: dict[str, set[str]] = {}
     for route in routes:
         for name in _names(route, pools):
-            reached.setdefault(name, set()).add(route.match.hosts)
+            reached.setdefault(name, set()).update(route.match.hosts or [""])
     return reached
 
 
@@ -61,16 +61,15 @@ def _names(route: model.Route, pools: Mapping[str, model.Pool]) -> Iterator[str]
             yield f"{host}:{backend.port}"
 
 
-def _has_route(destination: Destination, reached: Mapping[str, set[tuple[str, ...]]]) -> bool:
+def _has_route(destination: Destination, reached: Mapping[str, set[str]]) -> bool:
     """Sites often share a PHP pool, so a route of another site does not count."""
     tests = [each for each in leaves(destination.requests.site) if isinstance(each, Pattern) and each.subject == "host"]
     own = [host.lower() for host in examples([*tests], "host")]
-    for name in destination.names:
-        for hosts in reached.get(name, ()):
-            if not own or not hosts or any(name_for(hosts, host) for host in own):
-                return True
-            if any(test.regex.search(host) for test in tests for host in hosts):
-                return True
+    for hosts in filter(None, map(reached.get, destination.names)):
+        if not own or "" in hosts or any(name_for(hosts, host) for host in own):
+            return True
+        if any(test.regex.search(host) for test in tests for host in hosts):
+            return True
     return False
 
 

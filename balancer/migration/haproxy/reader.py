@@ -290,8 +290,9 @@ class _Reader:
         for backend in pool.settings["backends"]:
             if not weighted and isinstance(backend, dict):
                 backend.pop("weight", None)
-        others = {name for name, other in self.plan.pools.items() if other != pool}
-        name = unique(clean(section.name, "pool"), others)
+        wanted = clean(section.name, "pool")
+        others = {name for name, other in self.plan.pools.items() if name.startswith(wanted) and other != pool}
+        name = unique(wanted, others)
         self.plan.pools.setdefault(name, pool)
         return name
 

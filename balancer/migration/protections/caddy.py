@@ -19,6 +19,7 @@ from balancer.migration.protections.probes import (
     backend_name,
     clients,
     one_of,
+    overlaps,
     pattern,
 )
 from balancer.migration.source_files import SourceFiles
@@ -48,9 +49,10 @@ def expectations(files: SourceFiles, environment: Environment) -> Iterator[Prote
     options, blocks = read(files, environment)
     modernize(blocks)
     ports = {"http_port": "80", "https_port": "443"} | {each.name: each.args[0] for each in options if each.args}
-    addresses = [(block, text, _address(text, ports)) for block in blocks for text in block.args]
-    for block, text, site in addresses:
-        others = [each for other, name, each in addresses if other is not block and _rank(name) >= _rank(text)]
+    addresses = [(block, _rank(text), _address(text, ports)) for block in blocks for text in block.args]
+    for (block, rank, site), places in zip(addresses, overlaps([site for _, _, site in addresses]), strict=True):
+        near = (addresses[place] for place in places)
+        others = [each for other, its_rank, each in near if other is not block and its_rank >= rank]
         for line in inside(block.block):
             if line.name == "mode" and line.args == ["require_and_verify"]:
                 yield Protection(line.place, site, one_of("scheme", ["https"]), AnyOf(others))

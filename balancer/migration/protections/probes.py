@@ -6,7 +6,8 @@ values. None means that the result depends on something that a probe does not de
 
 import re
 import warnings
-from collections.abc import Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from itertools import islice, pairwise, product
@@ -21,6 +22,7 @@ STRANGER: Final = "203.0.113.7"  # reserved for documentation (RFC 5737), so no 
 ANY_HOST: Final = "any.invalid"
 _VALUES_MAX: Final = 8  # of a long list of hosts, paths or networks, only the first ones are tried
 _ATOM: Final = re.compile(r"(\\.|\[\^?\]?(?:\\.|[^\]\\])*\]|.)(?:([*?])|\+|\{(\d{1,2})(?:,\d*)?\})?\??")
+_PLAIN_HOST: Final = re.compile(r"\^((?:\w|\\[.-])+)\$", re.ASCII)  # a regex that names one host
 _GROUP: Final = re.compile(r"(?<!\\)\((\?<?[=!]|\?[a-z]*:?(?![P<])|\?P?<\w+>)?((?:\\.|[^()\\])*)\)([*?+]?)")
 
 
@@ -149,6 +151,31 @@ def leaves(condition: Condition) -> Iterator[Condition]:
             yield from leaves(part)
     else:
         yield condition
+
+
+def overlaps(sites: Sequence[Condition]) -> Iterator[list[int]]:
+    """Yield for each site the places of the others that may get the same request. Sites with other hosts do not."""
+    hosts = [*map(_only_hosts, sites)]
+    places: dict[str | None, list[int]] = defaultdict(list)
+    for place, names in enumerate(hosts):
+        for name in names or [None]:
+            places[name].append(place)
+    for place, names in enumerate(hosts):
+        others = {other for name in (*names, None) for other in places[name]} if names else range(len(sites))
+        yield sorted(other for other in others if other != place)
+
+
+def _only_hosts(condition: Condition) -> set[str]:
+    """Return hosts of which a request needs one to meet `condition`. Empty if these are not known."""
+    if isinstance(condition, Pattern) and condition.subject == "host":
+        plain = _PLAIN_HOST.fullmatch(condition.regex.pattern)
+        return {plain[1].replace("\\", "").lower()} if plain else set()
+    if isinstance(condition, AllOf):
+        return next(filter(None, map(_only_hosts, condition.parts)), set())
+    if isinstance(condition, AnyOf):
+        alternatives = [*map(_only_hosts, condition.parts)]
+        return set().union(*alternatives) if all(alternatives) else set()
+    return set()
 
 
 def probes(protection: Protection, start: Probe) -> Iterator[Probe]:

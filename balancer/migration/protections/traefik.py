@@ -2,7 +2,7 @@
 
 import re
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from msgspec.structs import replace
@@ -18,6 +18,7 @@ from balancer.migration.protections.probes import (
     backend_name,
     clients,
     one_of,
+    overlaps,
     pattern,
     prefix,
 )
@@ -29,16 +30,25 @@ _GUARDS: Final = ("basicauth", "digestauth", "forwardauth", "ipallowlist", "ipwh
 _TOKEN: Final = re.compile(r"""\w+\s*\((?:`[^`]*`|"[^"]*"|[^()`"])*\)|&&|\|\||[!()]""")
 _NESTING_MAX: Final = 100  # parentheses and negations in a rule; the limit protects the stack
 _IN_LABELS: Final = "the balancer reads labels while it runs; ask it with `balancer explain`"
+_MATCHERS: Final[dict[str, Callable[[str], Condition]]] = {
+    "host": lambda value: one_of("host", [value]),
+    "hostregexp": lambda value: pattern("host", value),
+    "path": lambda value: pattern("path", f"^{re.escape(value)}$"),
+    "pathprefix": prefix,
+    "pathregexp": lambda value: pattern("path", value),
+    "method": lambda value: one_of("method", [value.upper()]),
+    "clientip": lambda value: clients([value]),
+}
 
 
 def expectations(files: SourceFiles, environment: Environment) -> Iterator[Protection | Destination]:
     found = read(files, environment)
     points = found["entrypoints"]
     routers = [(each, _requests(each, points)) for each in found["http.routers"].values()]
-    for router, requests in routers:
-        rivals = AnyOf(
-            [each for other, each in routers if other is not router and _priority(other) >= _priority(router)]
-        )
+    conditions = [requests for _, requests in routers]
+    priorities = [_priority(router) for router, _ in routers]
+    for (router, requests), priority, others in zip(routers, priorities, overlaps(conditions), strict=True):
+        rivals = AnyOf([conditions[other] for other in others if priorities[other] >= priority])
         site = AllOf([requests, _schemes(router, points)])
         for name, refuses in _guards(_names(router, "middlewares"), found["http.middlewares"]):
             yield Protection(replace(router.place, text=f"{name} (router {router.place.text})"), site, refuses, rivals)
@@ -49,7 +59,7 @@ def expectations(files: SourceFiles, environment: Environment) -> Iterator[Prote
             reaching = Protection(router.place, site, True, AnyOf([rivals, may_redirect]))
             yield Destination(service.place, [*map(backend_name, urls)], reaching, (router.place,))
     for listener, point in points.items():
-        site = AllOf([one_of("listener", [listener]), AnyOf([requests for _, requests in routers])])
+        site = AllOf([one_of("listener", [listener]), AnyOf(conditions)])
         for name, refuses in _guards(_names(point, "http.middlewares"), found["http.middlewares"]):
             place = replace(point.place, text=f"{name} (entry point {listener})")
             yield Protection(place, site, refuses, untestable="" if routers else _IN_LABELS)
@@ -124,13 +134,6 @@ def _term(tokens: deque[str]) -> Condition:
 def _matcher(name: str, value: str) -> Condition:
     if re.search(r"\{[A-Za-z]", value):  # a pattern of Traefik 2
         return None
-    matchers = {
-        "host": one_of("host", [value]),
-        "hostregexp": pattern("host", value),
-        "path": pattern("path", f"^{re.escape(value)}$"),
-        "pathprefix": prefix(value),
-        "pathregexp": pattern("path", value),
-        "method": one_of("method", [value.upper()]),
-        "clientip": clients([value]),
-    }
-    return False if name in ("header", "headers", "query") else matchers.get(name)
+    if name in ("header", "headers", "query"):
+        return False
+    return _MATCHERS[name](value) if name in _MATCHERS else None

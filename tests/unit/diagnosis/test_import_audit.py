@@ -11,6 +11,7 @@ from balancer.diagnosis.import_audit import Verdict, audit
 from balancer.migration import importing
 from balancer.migration.importing import import_file
 from balancer.migration.nginx import blocks
+from balancer.migration.protections.probes import AllOf, AnyOf, Not, one_of, overlaps, pattern, prefix
 from tests.support.samples.protected_sites import SITES
 
 OPEN_FILE = "listeners: {web: {bind: '0.0.0.0:8080'}}\nroutes: [{respond: {}}]"
@@ -105,3 +106,11 @@ def test_a_folder_that_sends_a_protected_index_is_open(tmp_path: Path) -> None:
     only_by_name = "{match: {path: /a/index.html}, respond: {status: 403, internal: true}}, {files: /srv}"
     assert verdicts(tmp_path / "nginx.conf", text) == [Verdict.CLOSED]
     assert verdicts(tmp_path / "nginx.conf", text, OPEN_FILE.replace("{respond: {}}", only_by_name)) == [Verdict.OPEN]
+
+
+def test_only_sites_with_different_plain_hosts_are_no_rivals() -> None:
+    shop, blog = one_of("host", ["my-shop.test"]), one_of("host", ["blog.test"])
+    sites = [shop, AllOf([prefix("/a"), one_of("host", ["MY-SHOP.test"])]), blog, AnyOf([shop, blog])]
+    assert list(overlaps(sites)) == [[1, 3], [0, 3], [3], [0, 1, 2]]
+    for vague in (one_of("host", ["*.test"]), pattern("host", "^blog.test$"), Not(blog), AnyOf([blog, prefix("/")])):
+        assert list(overlaps([shop, vague])) == [[1], [0]]
