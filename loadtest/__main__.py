@@ -47,6 +47,7 @@ _SECTIONS = {
         "bans": ("daemon.bans", "CPU time of a ban, and instructions of a request, beside 100,000 networks."),
         "large-site": ("daemon.large_site", "Idle time, scrapes and reloads with 1,000 pools, beside HAProxy."),
         "dashboard": ("daemon.dashboard", "CPU time of an open dashboard."),
+        "interfaces": ("daemon.interfaces.command", "Time of each feature through each interface, at two sizes."),
     },
     "Cluster": {
         "coordination": ("cluster.coordination", "The cluster beside etcd, and under full load."),

@@ -1,0 +1,1 @@
+"""The subcommand `interfaces`: the time of each feature through each interface that users call."""
