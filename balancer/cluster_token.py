@@ -18,6 +18,7 @@ from balancer.text_encoding import EncodingError, decoded_lines
 from balancer.token_prefix import LENGTH_MIN, PREFIX
 
 _DISTINCT_MIN: Final = 8
+_IN_BASE64: Final = "YmFsYW5jZXItY2x1c3Rlci"  # PREFIX, as `kubectl get secret` shows it
 _FILE_MAX: Final = 4096
 _NONCE_SIZE: Final = 12
 _FORMAT: Final = b"\x01"
@@ -153,7 +154,11 @@ def parse_token(content: bytes, path: str) -> ClusterToken:
 def _fault_of(token: str) -> str:
     if not re.fullmatch(r"[!-~]+", token):
         return "has spaces, or characters outside ASCII"
+    if token.startswith(_IN_BASE64):
+        return "is encoded in base64, so decode it"
     token = token.removeprefix(PREFIX)
+    if PREFIX in token:
+        return f"has other characters before {PREFIX}, such as a quote, so remove them"
     if len(token) < LENGTH_MIN:
         return f"has {len(token)} characters, but needs at least {LENGTH_MIN}"
     if len(set(token)) < _DISTINCT_MIN:

@@ -1,5 +1,6 @@
 """The cluster token: its file, the derived keys, and sealed values."""
 
+import base64
 import errno
 import hmac
 import os
@@ -36,6 +37,8 @@ def test_the_command_writes_a_private_token_and_replaces_none(tmp_path: Path) ->
         (f"{OLD}\n{'ab' * 20}\n", "file:2: the token is not random"),
         (f"{OLD} {NEW}", "has spaces"),
         (f"{OLD}\n{NEW}\n{OLD}x", "has 3 tokens"),
+        (f'"balancer-cluster-{OLD}"', "such as a quote"),
+        (base64.encodebytes(f"balancer-cluster-{OLD}".encode()).decode(), "encoded in base64"),
         ("x" * 5000, "too large"),
     ],
 )
