@@ -35,7 +35,8 @@ def command() -> None:
 def put(daemon: RunningDaemon, words: tuple[str, ...], message: str, dry_run: bool, force: bool) -> None:
     """Store FILE as NAME, and reload the balancers that use secrets. FILE can be - for standard input.
 
-    Give a new certificate and its new key in one command, because each must fit the other.
+    Give a new certificate and its new key in one command, because each must fit the other. Replacing a valid
+    certificate by an expired one, or by one for other hosts, needs --force.
     First each balancer checks them. Then they reload one at a time. If one fails, all roll back. Ctrl-C rolls back too.
     Exit status: 0 done; 1 refused, rolled back, or stored but not seen in use everywhere; 2 no daemon reached.
     """

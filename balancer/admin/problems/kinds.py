@@ -599,7 +599,7 @@ FILE_NEEDS_CARE = _kind(
     "file_needs_care",
     "certificate",
     "A certificate expires soon or has expired, or a replaced file cannot be used.",
-    "Replace or correct the file. The balancer then uses it without a reload.",
+    "Replace or correct the file or secret. The balancer then uses it without a reload.",
 )
 PART_MISSING = _kind(
     "part_missing",

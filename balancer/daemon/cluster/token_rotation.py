@@ -75,7 +75,7 @@ class TokenRotation:
                 reached()
                 await self._changed.wait()
                 continue
-            if not self._has_several_keys or self._agree():  # even with one key, a stored text may be plain
+            if not self._has_several_keys or self.agree():  # even with one key, a stored text may be plain
                 signers = await self._signers()
                 if signers != self._settled or now() > read_at + READ_EVERY:
                     found = [await renew() for renew in self.renewals]
@@ -83,9 +83,11 @@ class TokenRotation:
                     reached()
             await sleep_about(LOOK_EVERY)
 
-    def _agree(self) -> bool:
-        """Return whether all running balancers have reported, and this one may write."""
+    def agree(self) -> bool:
+        """Choose the token that signs. Returns whether all running balancers have reported, and this one may write."""
         reports = self._reports.of_live()
+        if any(each.reason != NOT_REPORTED and not each.tokens for each in reports.values()):
+            self._token.prefer(None)  # no further report can change this
         if self._link.name not in reports or any(each.reason == NOT_REPORTED for each in reports.values()):
             return False
         common = common_token({name: report.tokens for name, report in reports.items()})

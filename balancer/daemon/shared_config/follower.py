@@ -35,6 +35,7 @@ from balancer.daemon.loading.saved_shared import Copies, Copy
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit
 from balancer.daemon.saved_state.saved_file import REMEDY
+from balancer.daemon.secret_files import secrets_named_by
 from balancer.daemon.shared_config.current_versions import NO_VERSION, CurrentVersions
 from balancer.daemon.shared_config.lost_pools import LostPools
 from balancer.daemon.shared_config.orders import Order, Verdict, shortened
@@ -51,8 +52,9 @@ _LOOK_IN_TRIAL: Final = 1.0
 _RETRY_FIRST, _RETRY_MAX = 2.0, 60.0  # a refusal may end without a reload, for example when DNS answers again
 
 _WAITS_FOR_CLUSTER: Final = "It arrives when the cluster answers. `balancer cluster status` shows which members run."
+_PUSH_TEXT: Final = "Store one with `balancer config push FILE`."
 _PUT_SECRET: Final = "Store it with `balancer secret put NAME FILE`."
-_SAME_TOKEN: Final = "Give all balancers the same cluster token. After a rotation, add the old token as second line."
+_SAME_TOKEN: Final = "Give all balancers the same cluster token. If it is new, add the old one as a second line."
 _MEND_SECRETS: Final = f"{_SAME_TOKEN} Or put a secret with --force, which stores all again."
 _MEND_TEXT: Final = f"{_SAME_TOKEN} Or run `balancer config push FILE`."
 
@@ -167,7 +169,7 @@ class Follower:
             elif complaint and name == SECRETS:
                 found.append(kinds.SHARED_CONFIG_MISSING.problem(f"{state}; {complaint}", remedy=_MEND_SECRETS))
             elif complaint:
-                remedy = _MEND_TEXT if self.current.has_cluster_token and complaint != NO_VERSION else ""
+                remedy = self._remedy_for(complaint)
                 found.append(kinds.SHARED_CONFIG_MISSING.problem(f"{state}; {complaint}", remedy=remedy))
             elif name in self._refused and name in self.current.copies:
                 current = self.current.copies[name].number
@@ -177,6 +179,11 @@ class Follower:
         if self._save_problem and self.in_use:
             found.append(kinds.NOT_SAVED.problem(f"the shared configuration cannot be saved: {self._save_problem}"))
         return found
+
+    def _remedy_for(self, complaint: str) -> str:
+        if complaint == NO_VERSION:
+            return _PUSH_TEXT
+        return _MEND_TEXT if self.current.has_cluster_token else kinds.SHARED_CONFIG_MISSING.remedy
 
     def reloaded(self) -> None:
         self._due.set()
@@ -214,7 +221,8 @@ class Follower:
             trial.confirmed_at = monotonic()  # nothing has looked at the cluster meanwhile
             if problems:
                 await self._end_trial()
-            return Verdict(problems=shortened(problems), warnings=shortened(unusable))
+            used = secrets_named_by(self._reloader.generation.config, order.secrets)
+            return Verdict(problems=shortened(problems), warnings=shortened(unusable), used_secrets=used)
 
     def _trial_sources(self, trial: _Trial) -> Sources:
         trial.before = self._reloader.texts  # a reload may have ended while the trial waited for its turn

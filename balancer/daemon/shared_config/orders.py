@@ -25,7 +25,8 @@ _VERDICT: Final = "verdict"
 class Order(msgspec.Struct, frozen=True):
     """`check` is a dry run, and `try` a reload that lasts as long as the push. `settle` waits for the current version.
 
-    `revision` identifies the push. For `settle`, it is a revision after the end of the push.
+    `revision` identifies the push. For `settle`, it is a revision after the end of the push. `secrets` are the names
+    that the push puts.
     """
 
     action: Literal["check", "try", "settle"]
@@ -33,16 +34,21 @@ class Order(msgspec.Struct, frozen=True):
     revision: int
     digest: str = ""
     force: bool = False
+    secrets: tuple[str, ...] = ()
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
-    """While `is_pending`, the sender repeats its order. Any of `problems` means that the order has failed."""
+    """While `is_pending`, the sender repeats its order. Any of `problems` means that the order has failed.
+
+    `used_secrets` are those of the order that the configuration names.
+    """
 
     is_pending: bool = False
     includes: bool = True
     problems: Sequence[str] = ()
     warnings: Sequence[str] = ()
     changes: Sequence[str] = ()
+    used_secrets: Sequence[str] = ()
 
 
 def shortened(lines: Sequence[str], lines_max: int = _LINES_MAX) -> list[str]:

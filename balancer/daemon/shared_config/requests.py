@@ -26,7 +26,6 @@ from balancer.config.schema.scalars import shown
 from balancer.daemon.cluster.order_relay import SHARED_CONFIG
 from balancer.daemon.cluster.parts import ClusterParts
 from balancer.daemon.cluster.reports import NOT_REPORTED
-from balancer.daemon.cluster.token_rotation import TokenRotation
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.daemon.shared_config import secret_changes
 from balancer.daemon.shared_config.current_versions import NO_VERSION
@@ -61,12 +60,13 @@ class SharedConfigRequests:
         self._reports = cluster.reports
         self._tokens = tokens
         self._cluster_token = cluster.token
+        self._rotation = cluster.rotation
         self._stored = StoredVersions(cluster.link.client)
         self._participant = Participant(follower, tokens, cluster.token)
         # In this order, because a balancer that has only the new token reads a value when its signature changes.
         cluster.rotation.renewals.append(TextRenewal(cluster.link.client, cluster.token, tokens).renew)
         cluster.rotation.renewals.append(partial(seal_again, cluster.link.client, cluster.token))
-        cluster.rotation.renewals.append(partial(self._sign_again, cluster.rotation))
+        cluster.rotation.renewals.append(self._sign_again)
         self._relay.obey_pushes = self._participant.obey
         self._balancers = Balancers(
             running=lambda: cluster.nodes.running,
@@ -160,6 +160,8 @@ class SharedConfigRequests:
         if complaint != NO_VERSION and not change.force:
             kept = f"the {len(secret_changes.listed(known))} that {self._link.name} has seen last"
             raise RefusedChangeError(f"{complaint}. With --force, all stored secrets are replaced by {kept}")
+        if not change.force:
+            secret_changes.check_certificates(known, change, wall())
         author = self._author_of(request)
         text = secret_changes.changed_text(known, change, author=author.by, time=time_text(wall()))
         wanted = PushRequest(name=SECRETS, text=text, dry_run=change.dry_run, force=change.force)
@@ -174,6 +176,7 @@ class SharedConfigRequests:
             known=known,
             stored=stored,
             decision=secret_changes.in_words(change),
+            put_secrets=tuple(change.put),
         )
         return self._start(rollout, wanted, await self._tokens())
 
@@ -186,6 +189,9 @@ class SharedConfigRequests:
         wanted = replace(wanted, text=without_base(wanted.text))
         _validate(wanted)
         tokens = await self._tokens()
+        if tokens.others:  # a balancer that has just started may not have compared the tokens yet
+            self._rotation.agree()
+            tokens = await self._tokens()
         if not tokens.full:
             raise RefusedChangeError(
                 "versions are signed; set `admin.token_file`, with one token at all balancers, or use a cluster token"
@@ -218,10 +224,10 @@ class SharedConfigRequests:
         self._task = asyncio.create_task(_run(rollout, wanted, tokens))
         return json_response(rollout.push)
 
-    async def _sign_again(self, rotation: TokenRotation) -> int:
+    async def _sign_again(self) -> int:
         if (await self._stored.snapshot()).push:  # it would fail, and may still commit with the former key
             return 1
-        return await rotation.sign_values(HISTORIES)
+        return await self._rotation.sign_values(HISTORIES)
 
     async def _progress(self, request: Request) -> Response:
         return json_response(self._rollout_in(request).push)

@@ -23,6 +23,7 @@ from balancer.client.coordination import Coordination
 from balancer.clock import wall
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import KeyValue
+from balancer.config.model.config import SCHEME
 from balancer.config.reading.shared_parts import SECRETS, title_of
 from balancer.daemon.cluster.history_keys import with_history
 from balancer.daemon.cluster.nodes import STALL_MAX
@@ -57,7 +58,8 @@ class _StoppedError(BalancerError):
 class Rollout:
     """`known` is the last version that this balancer has verified. It continues a history whose signature is lost.
 
-    `decision` is the text for `balancer history`, if the request does not tell it.
+    `decision` is the text for `balancer history`, if the request does not tell it. `put_secrets` are the names of
+    the secrets that the push puts.
     """
 
     def __init__(
@@ -71,6 +73,7 @@ class Rollout:
         known: Copy | None,
         stored: StoredVersions | None = None,
         decision: str = "",
+        put_secrets: tuple[str, ...] = (),
     ) -> None:
         self.push = Push(id=secrets.token_hex(8))
         self.is_cancelled = False
@@ -86,6 +89,8 @@ class Rollout:
         self._is_secrets = request.name == SECRETS
         self.listing = "`balancer secret list`" if self._is_secrets else "`balancer config history`"
         self._tried: list[str] = []
+        self._put_secrets = put_secrets
+        self._used_secrets: set[str] = set()
         self._is_committing = False
 
     async def run(self, tokens: Tokens) -> None:
@@ -99,7 +104,16 @@ class Rollout:
             self._end("incomplete", f"{outcome}, but it was not seen in use at {', '.join(unsettled)}")
         else:
             await self._until_reported()
-            self._end("done", f"{outcome}, and in use at {', '.join(sorted(self._tried))}" if self._tried else outcome)
+            self._end("done", outcome + self._where_used())
+
+    def _where_used(self) -> str:
+        unused = [name for name in self._put_secrets if name not in self._used_secrets]
+        is_used = self._tried and (self._used_secrets or not unused)
+        text = f", and in use at {', '.join(sorted(self._tried))}" if is_used else ""
+        if unused and not self._request.dry_run:
+            advice = f"to use one, write {SCHEME}{unused[0]} in place of a file"
+            text += f". No running balancer uses {', '.join(unused)}; {advice}"
+        return text
 
     async def _under_lease(self, tokens: Tokens) -> str:
         lease = await self._client.lease(STALL_MAX).start(timeout=_CLUSTER_WITHIN)
@@ -122,7 +136,7 @@ class Rollout:
             return "dry run: nothing was changed"
         for balancer in users:
             self._stop_if_cancelled()
-            await self._try_at(balancer, Order("try", request.name, revision, digest, request.force))
+            await self._try_at(balancer, Order("try", request.name, revision, digest, request.force, self._put_secrets))
         self._stop_if_cancelled()
         return await self._commit(digest, tokens, previous, history)
 
@@ -224,6 +238,7 @@ class Rollout:
         self._say(balancer, *verdict.problems, *verdict.warnings)
         if verdict.problems:
             raise _StoppedError(f"failed at {balancer}")
+        self._used_secrets.update(verdict.used_secrets)
         self._say(balancer, "reloaded")
 
     async def _commit(self, digest: str, tokens: Tokens, previous: KeyValue | None, history: History) -> str:

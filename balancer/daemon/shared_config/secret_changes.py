@@ -9,6 +9,7 @@ from balancer.config.model.config import NAME, NAME_RULE
 from balancer.config.schema.scalars import shown
 from balancer.daemon.loading.saved_shared import Copy
 from balancer.daemon.secret_files import Secret, secrets_in, text_of
+from balancer.transport.tls.x509 import Certificate, read_certificates
 
 
 def validate(change: SecretsChange) -> None:
@@ -21,6 +22,38 @@ def validate(change: SecretsChange) -> None:
             raise BadRequestError(400, "bad_body", f"{shown(name)} is no name; {NAME_RULE}")
     if sum(map(len, change.put.values())) > CHANGE_BYTES:
         raise BadRequestError(413, "body_too_large", f"one change has at most {CHANGE_BYTES:,} bytes")
+
+
+def check_certificates(current: Copy | None, change: SecretsChange, now: float) -> None:
+    """Raise RefusedChangeError if a working certificate would be replaced by one that its clients refuse.
+
+    A reload only warns of such a file. But a secret reaches all balancers at once, and its former content is not kept.
+    """
+    stored = secrets_in(None if current is None else current.text)
+    for name in sorted(change.put.keys() & stored.keys()):
+        old, new = _leaf_of(stored[name].content), _leaf_of(change.put[name])
+        if old is not None and new is not None and old.ends > now and (fault := _fault_of(new, old, now)):
+            raise RefusedChangeError(f"{name}: the new certificate {fault}. To replace it anyway, add --force")
+
+
+def _leaf_of(content: bytes) -> Certificate | None:
+    """Return None unless the content is one certificate, or one chain."""
+    try:
+        certificates = read_certificates(content)
+    except ValueError:  # a balancer that uses the secret reports this
+        return None
+    issuers = {each.issuer for each in certificates if not each.self_signed}
+    leaves = [each for each in certificates if each.subject not in issuers]
+    return leaves[0] if len(leaves) == 1 else None
+
+
+def _fault_of(new: Certificate, old: Certificate, now: float) -> str:
+    if new.ends < now:
+        return "has expired, and the stored one has not"
+    hosts = [name for name in old.names if "." in name and " " not in name]  # the name of a CA is no host
+    if hosts and not any(map(new.covers, hosts)) and not any(map(old.covers, new.names)):
+        return f"is for {new.title}, and for none of the hosts of the stored one, such as {hosts[0]}"
+    return ""
 
 
 def changed_text(current: Copy | None, change: SecretsChange, *, author: str, time: str) -> str:

@@ -111,7 +111,7 @@ def test_the_life_of_a_certificate(three: WithSecrets) -> None:
     first, second = issued("site.test"), issued("site.test", days=60)
     assert "balancer secret put site.key FILE" in three.push_site(status=1)
     assert "has a cluster token" in three.run("secret", "put", "token", three.cluster_token, status=1)
-    three.put_pair(first)
+    assert "No running balancer uses site.crt, site.key; to use one, write cluster:site.crt" in three.put_pair(first)
     three.run("secret", "put", "banned", "-", stdin="192.0.2.1\n")
     three.push_site()
     assert three.visits() == {(first.cert, 200)}
@@ -119,7 +119,9 @@ def test_the_life_of_a_certificate(three: WithSecrets) -> None:
     assert "refused by n1, n2, n3" in three.run("secret", "put", "site.key", second.key_path, status=1)
     assert "all traffic would end" in three.run("secret", "remove", "banned", status=1)
     three.rotate()
-    assert "in use at n1, n2, n3" in three.put_pair(second, at="n3")
+    assert three.put_pair(second, at="n3").endswith("in use at n1, n2, n3\n")
+    expired = issued("site.test", expired=True)
+    assert "has expired" in three.run("secret", "put", "site.crt", expired.cert_path, status=1)
     three.run("secret", "put", "banned", "-", "-m", "a test", stdin="127.0.0.1\n")
     assert three.visits() == {(second.cert, 403)}
 
@@ -151,7 +153,8 @@ def test_a_balancer_serves_without_the_secret_of_notify(tmp_path: Path) -> None:
         assert wait_until(lambda: "balancer secret put" in run("status").output, PATIENCE), daemon.stderr
         assert "serves no traffic" not in run("status").output
         assert run("reload").exit_code == 0
-        assert wait_until(lambda: run("secret", "put", "other", "-", stdin="1").exit_code == 0, PATIENCE)
-        assert run("secret", "put", "webhook", "-", stdin=f"http://127.0.0.1:{client}/hook").exit_code == 0
+        unused = "is stored. No running balancer uses web;"
+        assert wait_until(lambda: unused in run("secret", "put", "web", "-", stdin="1").output, PATIENCE)
+        assert "in use at n1" in run("secret", "put", "webhook", "-", stdin=f"http://127.0.0.1:{client}/hook").output
         assert wait_until(lambda: "cluster:webhook" not in run("status").output, PATIENCE)
         assert "`notify` or `tracing` names it" in run("secret", "remove", "webhook").output

@@ -360,7 +360,7 @@ def test_the_status_shows_problems_first(admin: str, token_file: str) -> None:
         "  configuration: the file was refused, since 2026-12-20T08:00:00Z",
         "      f.yaml:3",
         "  certificate: site.pem expires",
-        "      -> Replace or correct the file. The balancer then uses it without a reload.",
+        "      -> Replace or correct the file or secret. The balancer then uses it without a reload.",
         "",
         "req/s, errors, p50 and p99 are those of the last minute",
         "all clients: 0 requests, 0 failed, 0 got 4xx",

@@ -13,6 +13,7 @@ from balancer.daemon.admin.generated_token import GeneratedToken
 from balancer.daemon.admin.token_files import TokenFiles
 from balancer.daemon.cluster import token_watch
 from balancer.daemon.cluster.report import Report
+from balancer.daemon.cluster.reports import NOT_REPORTED
 from balancer.daemon.cluster.token_rotation import TokenRotation, common_token
 from balancer.daemon.cluster.token_watch import TokenWatch
 from tests.support.daemons.saved_files import loaded
@@ -134,3 +135,10 @@ async def test_the_old_token_is_needed_until_each_balancer_was_seen_with_the_new
 async def test_the_stored_values_are_read_once_with_a_single_token(tmp_path: Path) -> None:
     rotation = await settled(watching(tmp_path, NEW), Mock(last_missing=lambda: ["n3"]))
     assert (rotation.renewals[0].await_count, rotation.problems()) == (1, [])
+
+
+def test_the_admin_token_signs_as_soon_as_one_balancer_reports_no_token(tmp_path: Path) -> None:
+    watch = watching(tmp_path, NEW)
+    live = {"n1": Report(release="", reason=NOT_REPORTED), "n2": Report(release="")}
+    assert not TokenRotation(Mock(), Mock(of_live=lambda: live), watch, Mock()).agree()
+    assert watch.signers("admin").full == "admin"

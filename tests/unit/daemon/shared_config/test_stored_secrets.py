@@ -1,6 +1,7 @@
 """Pushes of secrets to scripted balancers, on a virtual clock."""
 
 import asyncio
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -18,9 +19,10 @@ from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.daemon.secret_files import secrets_in
 from balancer.daemon.shared_config.orders import Order, Verdict
 from balancer.daemon.shared_config.rollout import Balancers, Rollout
-from balancer.daemon.shared_config.secret_changes import changed_text, validate
+from balancer.daemon.shared_config.secret_changes import changed_text, check_certificates, validate
 from balancer.daemon.shared_config.stored_secrets import PREFIX, StoredSecrets, seal_again
 from balancer.daemon.shared_config.stored_versions import history_in
+from tests.support.network.certificates import authority, issued
 from tests.unit.daemon.cluster.virtual_store import Store, run
 
 SIGNERS = Tokens("0123456789abcdef" * 2)
@@ -146,3 +148,21 @@ def test_a_bad_change_is_refused(change: SecretsChange) -> None:
 def test_all_secrets_together_have_a_limit() -> None:
     with pytest.raises(RefusedChangeError, match="4 MiB together"):
         changed_text(None, SecretsChange(put={"a": bytes(TOTAL_BYTES + 1)}), author="", time="")
+
+
+def test_a_working_certificate_is_not_replaced_by_one_that_its_clients_refuse() -> None:
+    def refusal(old: bytes, new: bytes) -> str:
+        current = Copy((SimpleNamespace(),), changed_text(None, SecretsChange(put={"a": old}), author="", time=""))
+        try:
+            check_certificates(current, SecretsChange(put={"a": new}), time.time())
+        except RefusedChangeError as error:
+            return str(error)
+        return ""
+
+    shop, other, wildcard = (issued(name).cert for name in ("shop.site.test", "other.test", "*.site.test"))
+    expired, ca, next_ca = issued("shop.site.test", expired=True).cert, authority().cert, authority("next one").cert
+    assert "has expired" in refusal(shop, ca + expired)
+    assert "none of the hosts" in refusal(shop + ca, other)
+    honest = [(shop, shop + ca), (shop, wildcard), (wildcard, shop), (expired, other), (ca, next_ca), (b"text", other)]
+    honest += [(shop + other, expired + other), (issued("shop.site.test", "old.test").cert, shop)]
+    assert [refusal(old, new) for old, new in honest] == [""] * len(honest)
