@@ -144,8 +144,13 @@ def on_append(core: Core, message: Append) -> None:
         return
     take(core, message.entries)
     last_new = message.previous_index + len(message.entries)
+    known_commit = core.commit
     commit.raise_to(core, min(message.commit, last_new))
-    _accept(core, message.sender, last_new)
+    # The answer to a commit notice would tell the leader nothing, and cost a write. If an earlier answer was lost, the
+    # leader asks again after the next heartbeat.
+    is_notice = not message.entries and core.commit > known_commit
+    if not is_notice:
+        _accept(core, message.sender, last_new)
 
 
 def well_formed(message: Append) -> bool:

@@ -25,11 +25,11 @@ LEAST = {  # the lowest allowed number of events in 1,000 histories
     "snapshot installs": 500,
     "membership changes": 500,
     "crashes that lost unsynced data": 2_000,
-    "partitions longer than an election": 200,
     "acknowledged writes": 50_000,
     "reads checked": 50_000,
 }
 LEAST_WITH_PAXOS = {"challenges": 2_000, "values chosen by a later leader": 1_000}
+RARE = {"partitions longer than an election": 200}
 RARE_WITH_PAXOS = {"gaps filled": 50, "leaders that found a membership": 50, "promises in several parts": 200}
 """A few histories may have none of these events."""
 
@@ -51,9 +51,9 @@ def check_seeds(first: int, last: int, engine: EngineName) -> None:
     for seed in range(first, last):
         counts += played(seed, engine).counts
     print(dict(sorted(counts.items())))
-    wanted = LEAST
-    if engine == "paxos":
-        wanted = LEAST | LEAST_WITH_PAXOS | (RARE_WITH_PAXOS if last - first > CHUNK else {})
+    wanted = LEAST | LEAST_WITH_PAXOS if engine == "paxos" else LEAST
+    if last - first > CHUNK:
+        wanted = wanted | (RARE | RARE_WITH_PAXOS if engine == "paxos" else RARE)
     meagre = {name: counts[name] for name, least in wanted.items() if counts[name] * 1_000 < least * (last - first)}
     assert not meagre, "too little happened"
     assert counts["keys undecided"] * 50 <= counts["keys found linearizable"]

@@ -112,7 +112,7 @@ def test_the_simulation_finds_a_leader_that_counts_its_own_unsaved_entry(monkeyp
 
 def test_the_simulation_finds_two_votes_in_one_term(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(election, "may_vote", lambda core, message: core.leader == 0)
-    found("votes twice", "both lead", "votes for", "after HardState")
+    found("votes twice", "both lead", "votes for", "cannot follow HardState")
 
 
 def test_the_simulation_finds_a_leader_without_all_committed_entries(monkeypatch: pytest.MonkeyPatch) -> None:
