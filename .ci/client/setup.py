@@ -24,6 +24,7 @@ SHARED = {
     "balancer.backoff": "backoff",
     "balancer.cluster.reports": "reports",
     "balancer.cluster.store.errors": "errors",
+    "balancer.cluster.store.lock_values": "lock_values",
     "balancer.cluster.store.refusals": "refusals",
     "balancer.cluster.store.requests": "requests",
     "balancer.cluster.store.responses": "responses",

@@ -14,7 +14,7 @@ from balancer.client.claim import Ahead, Name, oldest, queue_name
 from balancer.client.contender import Contender, Terms
 from balancer.client.errors import LockLostError, NotAcquiredError
 from balancer.client.grant import Grant
-from balancer.client.holder import SHARED, Holder, printable
+from balancer.client.holder import Holder, printable
 from balancer.client.holdings import Holding, Holdings, Owner
 from balancer.client.interruption import TaskInterrupter
 from balancer.client.kv import RANGE, get_prefix
@@ -23,6 +23,7 @@ from balancer.client.loop_local import running_loop
 from balancer.client.shutdown import Caller
 from balancer.client.statement import find_statement
 from balancer.cluster.store.errors import CoordinationError
+from balancer.cluster.store.lock_values import SHARED
 from balancer.cluster.store.responses import KeyValue, RangeResponse
 
 type Timeout = float | EllipsisType | None

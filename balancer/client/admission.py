@@ -9,13 +9,13 @@ Invariant: a line has waiting tickets only while at least WAITERS_MAX are admitt
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from balancer.client.background import Background
 from balancer.client.calls import Calls
-from balancer.client.errors import ClosedError
+from balancer.client.errors import ClosedError, CoordinationError
 from balancer.client.kv import RANGE
 from balancer.client.loop_local import LoopLocal
 from balancer.cluster.store.requests import RangeRequest
@@ -26,6 +26,35 @@ WAITERS_MAX = 8
 
 _JOINING_MAX = 32  # while the lock has room, as for readers, a line widens to this many requests at a time
 _ORDER_WAIT = 0.5  # seconds; without a bound, the timeouts of all admitted waiters would add up in an outage
+_ASK_EVERY = 0.01  # seconds; a few commits
+
+type ReadKey = Callable[[], Awaitable[RangeResponse]]
+
+
+class _Join:
+    """The step in which an admitted waiter creates its key."""
+
+    def __init__(self) -> None:
+        self.ended = asyncio.Event()
+        self._read_key: ReadKey | None = None
+        self._ask_at = 0.0
+
+    def expect_late_answer(self, read_key: ReadKey) -> None:
+        """A member may keep the answer until the waiter's turn. Later waiters then look for the key themselves."""
+        self._read_key = read_key
+        self._ask_at = asyncio.get_running_loop().time() + _ASK_EVERY
+
+    async def wait(self) -> None:
+        while self._read_key is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(self._ask_at):
+                    await self.ended.wait()
+                return
+            with suppress(CoordinationError):  # the join reports it, too
+                if (await self._read_key()).kvs:
+                    self.ended.set()
+            self._ask_at = asyncio.get_running_loop().time() + _ASK_EVERY
+        await self.ended.wait()
 
 
 class _Position(NamedTuple):
@@ -39,7 +68,7 @@ class Line:
     def __init__(self, limit: float) -> None:
         self._limit = limit
         self._width = WAITERS_MAX
-        self._joining: dict[asyncio.Event, asyncio.Event] = {}  # admitted tickets, with an event for their join's end
+        self._joining: dict[asyncio.Event, _Join] = {}  # by admitted ticket
         self._admitted: set[asyncio.Event] = set()
         self._waiting: OrderedDict[asyncio.Event, None] = OrderedDict()
         self._blocked: dict[asyncio.Event, _Position] = {}  # the admitted ones that wait for a holder
@@ -48,6 +77,11 @@ class Line:
     @property
     def is_empty(self) -> bool:
         return not self._admitted
+
+    @property
+    def is_single(self) -> bool:
+        """Whether the line has only one waiter. Several share a watch, which wakes their process only once."""
+        return len(self._admitted) == 1
 
     def add(self, ticket: asyncio.Event) -> None:
         self._waiting[ticket] = None
@@ -80,12 +114,16 @@ class Line:
             return
         with suppress(TimeoutError):
             async with asyncio.timeout(_ORDER_WAIT):
-                for ended in earlier_joins:
-                    await ended.wait()
+                for join in earlier_joins:
+                    await join.wait()
+
+    def expect_late_answer(self, ticket: asyncio.Event, read_key: ReadKey) -> None:
+        if join := self._joining.get(ticket):
+            join.expect_late_answer(read_key)
 
     def end_join(self, ticket: asyncio.Event) -> None:
-        if ended := self._joining.pop(ticket, None):
-            ended.set()
+        if join := self._joining.pop(ticket, None):
+            join.ended.set()
 
     def block(self, ticket: asyncio.Event, token: int, ahead: KeyValue) -> None:
         self._width = WAITERS_MAX
@@ -107,7 +145,7 @@ class Line:
         while self._waiting and len(self._admitted) < self._width:
             ticket, _ = self._waiting.popitem(last=False)
             self._admitted.add(ticket)
-            self._joining[ticket] = asyncio.Event()
+            self._joining[ticket] = _Join()
             ticket.set()
 
     def _report_blocked(self) -> None:

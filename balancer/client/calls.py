@@ -68,20 +68,24 @@ class Calls:
         *,
         timeout: float | None = None,
         hedged: bool = False,
+        wait: float = 0.0,
     ) -> T:
-        """Make a call that changes nothing. Only a cheap call may be `hedged`."""
+        """Make a call that changes nothing. Only a cheap call may be `hedged`. `Endpoints.ask` explains `wait`."""
         body = encoded({} if request is None else fields(request))
-        return decoded(await self.endpoints.ask(path, body, repeatable=True, timeout=timeout, hedged=hedged), answer)
+        response = await self.endpoints.ask(path, body, repeatable=True, timeout=timeout, hedged=hedged, wait=wait)
+        return decoded(response, answer)
 
     async def repeat[T](
-        self, path: str, request: msgspec.Struct, answer: type[T], *, timeout: float | None = None
+        self, path: str, request: msgspec.Struct, answer: type[T], *, timeout: float | None = None, wait: float = 0.0
     ) -> T:
         """Make a small change whose copies do no harm, even if they arrive after any later change. It is hedged.
 
         "The same effect twice" is not enough: a late copy of a put would restore an old value.
         """
         body = encoded(fields(request))
-        response = await self.endpoints.ask(path, body, repeatable=True, change=True, timeout=timeout, hedged=True)
+        response = await self.endpoints.ask(
+            path, body, repeatable=True, change=True, timeout=timeout, hedged=True, wait=wait
+        )
         return decoded(response, answer)
 
     async def change[T](self, path: str, request: msgspec.Struct, answer: type[T]) -> T:

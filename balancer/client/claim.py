@@ -12,6 +12,10 @@ it needs no further read at its turn (etcd#11408). Each deletion wakes all such 
 the waiter for a lock watches only the key directly before its own, and then reads again. The waiter for a semaphore
 knows only the nearest keys there, and reads again when these leave room.
 
+Our own members spare a busy lock these wake-ups. If a client has a single waiter for a lock with one holder, the member
+keeps the answer to its join until its turn (`TurnRequest`). If that takes too long but the queue moves, the waiter
+reads again in the same way. Only a queue that stands still is watched. An etcd answers at once, and reports no move.
+
 This client does not use the lock service of the server. If a connection to that service breaks, the service deletes the
 key of the waiting client some time later. By then, the client may already wait with a new key of the same name, and the
 service would delete that key by mistake. Without this service, only the client itself or the end of its lease deletes
@@ -22,15 +26,17 @@ import asyncio
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from math import ceil
 from numbers import Number
 from uuid import UUID
 
+from balancer.client.admission import Line
 from balancer.client.deletions import KeyRange
 from balancer.client.errors import LeaseLostError, NotReachedError, OutcomeUnknownError, RefusedError
-from balancer.client.holder import limit_of
 from balancer.client.kv import TXN, Text, comparison, created_at, get, missing, prefix_range, put, to_bytes, transaction
 from balancer.client.lease import Context, Lease
 from balancer.cluster.store.errors import Code
+from balancer.cluster.store.lock_values import limit_of
 from balancer.cluster.store.requests import (
     Compare,
     CompareResult,
@@ -38,9 +44,10 @@ from balancer.cluster.store.requests import (
     RangeRequest,
     SortOrder,
     SortTarget,
+    TurnRequest,
     TxnRequest,
 )
-from balancer.cluster.store.responses import KeyValue, RangeResponse, ResponseOp, TxnResponse
+from balancer.cluster.store.responses import KeyValue, RangeResponse, ResponseOp, TurnResponse, TxnResponse
 
 Name = Text | int | UUID | os.PathLike[str]
 """The name of a lock or an election. `42` and `"42"` are the same name."""
@@ -49,6 +56,7 @@ LONG_QUEUE = 32
 """Behind this many keys, one watch and one read cost less than an event for each deletion."""
 
 _CHECK_EVERY = 1.5  # seconds; a watch at a member that hangs is silent, so a waiter also asks
+_READ_WAIT = _CHECK_EVERY / 2  # seconds; it takes two such reads to find that a member is cut off
 _COMPARISONS_MAX = 100  # a transaction may have 128
 _ENDLESS = 2**31  # no queue is this long, and a larger window could overflow
 _PAUSE = 0.5  # seconds to wait after a failed read
@@ -99,7 +107,7 @@ class Ahead:
     def __init__(self, kvs: Sequence[KeyValue], limit: float) -> None:
         self.kvs = {kv.key: kv for kv in kvs}
         self._limit = limit
-        self._limits = {kv.key: limit_of(kv) for kv in kvs} if limit > 1 else {}
+        self._limits = {kv.key: limit_of(kv.value) for kv in kvs} if limit > 1 else {}
 
     @property
     def nearest(self) -> KeyValue:
@@ -143,14 +151,22 @@ class Claim:
         self._revision = 0  # of the last read
         self._is_partial = False  # `_ahead` has only the nearest keys of a long queue
         self._is_deleted = False
+        self._is_moving = False  # the queue has moved while a member kept its last answer
 
-    async def join(self, value: bytes, timeout: float) -> None:
-        """Create our key, and read the keys before it in the same transaction."""
+    async def join(self, value: bytes, timeout: float, wait: float = 0.0) -> None:
+        """Create our key, and read the keys before it in the same transaction.
+
+        The member may keep its answer for `wait` seconds, until our key is the first.
+        """
         operations = (put(self.key, value, lease=self._lease), _newest(self._prefix, self._window))
-        answer = await self._create(transaction([missing(self.key)], operations, [get(self.key)]), timeout)
-        if answer.succeeded:
+        answer = await self._create(transaction([missing(self.key)], operations, [get(self.key)]), timeout, wait)
+        if answer.token:
+            self.token = answer.token
+            self.is_certain &= answer.token == answer.header.revision
+        elif answer.succeeded:
             self.token = answer.header.revision
             self._store(_found(answer.responses[1])[1:], self.token)
+            self._is_moving = answer.moved
         else:
             self.token = _only(_found(answer.responses[0]), self.key).create_revision
             await self._read()
@@ -174,15 +190,15 @@ class Claim:
         self.token = holder.create_revision  # the request was sent twice
         return None
 
-    async def wait(self, on_wait: Callable[[KeyValue], None], is_first: Callable[[int], bool]) -> None:
-        """Wait for our turn, even if the cluster does not answer. `on_wait` gets the key directly before ours.
-
-        `is_first` gets our token, and says whether no waiter of this client and kind stands before us.
-        """
+    async def wait(self, on_wait: Callable[[KeyValue], None], line: Line) -> None:
+        """Wait for our turn, even if the cluster does not answer. `on_wait` gets the key directly before ours."""
         self._lease.is_waiting = True
         while not self._ahead.has_room():
             on_wait(self._ahead.nearest)
-            await self._follow_deletions(on_wait, is_first)
+            if self._is_moving and line.is_single:
+                await self._read_until_answered(_READ_WAIT)
+                continue
+            await self._follow_deletions(on_wait, line.is_first)
             if self._is_partial or self._is_deleted or not self._ahead.has_room():
                 await self._read_until_answered()
         await self._lease.end_wait()
@@ -229,12 +245,12 @@ class Claim:
             return False
         return not answer.succeeded and all(kv.key in self._ahead.kvs for kv in blockers)
 
-    async def _create(self, request: TxnRequest, timeout: float) -> TxnResponse:
+    async def _create(self, request: TxnRequest, timeout: float, wait: float = 0.0) -> TurnResponse:
         """A copy of `request` changes nothing while our key exists, and is refused once the lease is revoked."""
         calls = self._context.calls
         unanswered_changes = calls.endpoints.unanswered_changes
         try:
-            answer = await calls.repeat(TXN, request, TxnResponse, timeout=timeout)
+            answer = await calls.repeat(TXN, self._waiting(request, wait), TurnResponse, timeout=timeout, wait=wait)
         except OutcomeUnknownError as error:  # if the key was created, it ends with its lease
             raise error.harmless() from None
         except RefusedError as error:
@@ -244,22 +260,28 @@ class Claim:
         self.is_certain = answer.succeeded and calls.endpoints.unanswered_changes == unanswered_changes
         return answer
 
-    async def _read_until_answered(self) -> None:
+    def _waiting(self, request: TxnRequest, wait: float) -> TxnRequest:
+        if not wait:
+            return request
+        return TurnRequest(request.compare, request.success, request.failure, self.key, ceil(wait * 1000))
+
+    async def _read_until_answered(self, wait: float = 0.0) -> None:
         while True:
             with suppress(NotReachedError):
-                return await self._read()
+                return await self._read(wait)
             await asyncio.sleep(self._context.rng.uniform(0.5, 1) * _PAUSE)
 
-    async def _read(self) -> None:
+    async def _read(self, wait: float = 0.0) -> None:
         """Read the keys before ours. The same transaction checks that our key still exists."""
         keys_ahead = _newest(self._prefix, self._window, before=self.token)
-        request = transaction([created_at(self.key, self.token)], [keys_ahead])
-        answer = await self._context.calls.read(TXN, request, TxnResponse, hedged=True)
-        if not answer.succeeded:
+        request = self._waiting(transaction([created_at(self.key, self.token)], [keys_ahead]), wait)
+        answer = await self._context.calls.read(TXN, request, TurnResponse, hedged=True, wait=wait)
+        if not answer.succeeded or answer.token not in (0, self.token):
             if await self._lease.exists():
                 raise PlaceDeletedError("the key that waited in the queue was deleted")
             raise LeaseLostError("the lease ended while its key waited in the queue")
-        self._store(_found(answer.responses[0]), answer.header.revision)
+        self._store(() if answer.token else _found(answer.responses[0]), answer.header.revision)
+        self._is_moving = answer.moved
 
     def _store(self, ahead: Sequence[KeyValue], revision: int) -> None:
         self._is_partial = bool(self._window) and len(ahead) >= self._window - 1  # `join` also reads our own key

@@ -6,6 +6,7 @@ Invariant: an acquisition that fails or is cancelled leaves no key in the queue.
 import asyncio
 from collections.abc import Hashable
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -13,12 +14,14 @@ from balancer.client.admission import Line
 from balancer.client.claim import Claim, PlaceDeletedError, oldest
 from balancer.client.errors import ClosedError, LeaseLostError, NotAcquiredError, NotReachedError, RefusedError
 from balancer.client.grant import Grant
-from balancer.client.holder import SHARED, Holder, own_identity, printable
+from balancer.client.holder import Holder, own_identity, printable
+from balancer.client.kv import get
 from balancer.client.lease import Context, Lease
 from balancer.client.loop_local import LoopLocal
 from balancer.client.retries import is_transient, log
 from balancer.client.shutdown import CLIENT_CLOSED, PROGRAM_ENDS, Caller, track, untrack
 from balancer.cluster.store.errors import CoordinationError
+from balancer.cluster.store.lock_values import SHARED
 from balancer.cluster.store.responses import KeyValue
 
 _REACH_LEAST = 1.0  # the cluster gets at least this many seconds to answer, even if the caller's timeout is shorter
@@ -26,6 +29,8 @@ _REACH_LEAST = 1.0  # the cluster gets at least this many seconds to answer, eve
 # out first, with an error that explains the reason.
 _SLACK = 0.3
 _PAUSE = 0.5  # seconds between two attempts to rejoin the queue of the lock
+# Seconds for which a member may keep the answer to a join. Until then, the waiter does not know that it has a place.
+_JOIN_WAIT = 0.1
 _NOT_REENTRANT = "the same task or thread already holds it, and locks are not re-entrant"
 
 _owners: LoopLocal[WeakKeyDictionary[Grant, Hashable]] = LoopLocal(WeakKeyDictionary)  # of the grants of all clients
@@ -160,9 +165,12 @@ class Contender[G: Grant]:
         if self._timeout != 0:
             async with self._lease.while_held():
                 await line.begin_join(self._ticket)
-                await claim.join(self._value(), self._share(reach))
+                wait = self._join_wait(line)
+                if wait:
+                    line.expect_late_answer(self._ticket, partial(self._context.admission.probe, get(claim.key)))
+                await claim.join(self._value(), self._share(reach), wait)
                 line.end_join(self._ticket)
-                await claim.wait(on_wait, line.is_first)
+                await claim.wait(on_wait, line)
             line.widen()
         elif holder := await claim.try_once(self._value(), self._share(reach)):
             if claim.token:  # our key must be gone before the caller tries again
@@ -170,6 +178,14 @@ class Contender[G: Grant]:
                 await asyncio.wait([self._lease.abandon()], timeout=_REACH_LEAST)
             raise self._not_acquired(f"{printable(self.name)} is not free", Holder.of(holder))
         return claim
+
+    def _join_wait(self, line: Line) -> float:
+        if self._limit > 1 or not line.is_single:
+            return 0.0
+        if self._timeout is None:
+            return _JOIN_WAIT
+        left = self._began + self._timeout - asyncio.get_running_loop().time()
+        return max(0.0, min(_JOIN_WAIT, left))
 
     def _line_up(self) -> AbstractContextManager[Line]:
         if self._timeout == 0:  # a single try waits for nobody

@@ -17,7 +17,6 @@ from balancer.client.claim import Name
 from balancer.client.election import Election
 from balancer.client.endpoints import Endpoints, FindToken
 from balancer.client.environment import complete_access
-from balancer.client.holder import SHARED
 from balancer.client.kv import Keys, Text, prefix_range, to_bytes
 from balancer.client.lease import Context, Lease
 from balancer.client.lock import Lock
@@ -28,6 +27,7 @@ from balancer.client.shutdown import announce_close, wait_for_holders
 from balancer.client.tls import Tls
 from balancer.client.users import Users
 from balancer.client.watch import IDLE, Watch, create_request
+from balancer.cluster.store.lock_values import SHARED
 from balancer.cluster.store.requests import WatchFilter
 
 TIMEOUT = 5.0

@@ -25,6 +25,7 @@ WATCHES_MAX = 16
 
 _LINGER = 10.0  # seconds for which an unused watch stays open
 _HISTORY = 32  # revisions; a deletion can arrive before the answer to the read that it follows
+_UNUSED_MAX = 16  # revisions; to receive more of them without a subscriber costs more than a new watch
 _LIFETIME_LEAST = 0.5  # seconds; the users of a watch that fails at once must not try again in a tight loop
 
 type KeyRange = tuple[bytes, bytes]
@@ -54,6 +55,7 @@ class _Feed:
         self._linger: asyncio.TimerHandle | None = None
         self._history: deque[tuple[int, list[bytes]]] = deque()
         self._complete_after = revision
+        self._unused = 0  # revisions since the last subscription
         request = create_request(*keys, start_revision=revision + 1, filters=[WatchFilter.NOPUT])
         watch = Watch(calls, request, resume=False, seen=revision)
         self.task = background.unawaited(self._follow(watch), f"deletions of {keys[0]!r}")
@@ -69,6 +71,7 @@ class _Feed:
             return
         if self._linger is not None:
             self._linger.cancel()
+        self._unused = 0
         self.subscriptions[subscription] = None
         for revision, keys in self._history:
             subscription.deliver(revision, keys)
@@ -101,6 +104,10 @@ class _Feed:
             self._complete_after, _ = self._history.popleft()
         for subscription in self.subscriptions:
             subscription.deliver(revision, keys)
+        if not self.subscriptions:
+            self._unused += 1
+            if self._unused == _UNUSED_MAX:
+                self.task.cancel()
 
     def _end_subscriptions(self, _: object) -> None:
         for subscription in self.subscriptions:

@@ -157,11 +157,13 @@ class Endpoints:
         change: bool = False,
         timeout: float | None = None,
         hedged: bool = False,
+        wait: float = 0.0,
     ) -> bytes:
         """Send a request and return the body of the answer.
 
         `repeatable` means that the request may be applied twice without harm. `change` means that it changes data.
-        `hedged` is for small, repeatable requests that must not wait for a member that hangs.
+        `hedged` is for small, repeatable requests that must not wait for a member that hangs. `wait` is the number of
+        seconds for which the request lets a member keep its answer. They do not count as silence.
 
         Raises RefusedError, ClosedError, and NotReachedError if no server answered in time. Raises OutcomeUnknownError
         if `change` is set and a server may have applied the request.
@@ -172,12 +174,14 @@ class Endpoints:
         token: str | None = None
         for left in reversed(range(_TOKENS)):
             token = await self._token(until, token)
-            send = partial(self._ask, path, body, token, until, repeatable=repeatable, change=change, doubtful=doubtful)
+            send = partial(
+                self._ask, path, body, token, until, repeatable=repeatable, change=change, doubtful=doubtful, wait=wait
+            )
             try:
                 if hedged:
                     # If all members are slow, copies would only add to their load.
                     delay = max(HEDGE_AFTER, 3 * self._latency)
-                    return await self._hedge(send, min(delay, seconds / 4), change=change)
+                    return await self._hedge(send, wait + min(delay, seconds / 4), change=change)
                 return await send()
             except RefusedError as error:
                 if not is_old(error) or self._login is None or not left:
@@ -264,6 +268,7 @@ class Endpoints:
         repeatable: bool,
         change: bool = False,
         doubtful: bool = False,
+        wait: float = 0.0,
     ) -> bytes:
         """Do the work of `ask` with this token. `doubtful` means that an earlier attempt may have been applied."""
         failures: dict[str, str] = {}
@@ -279,9 +284,9 @@ class Endpoints:
                 share = self._share(until, repeatable=repeatable)
                 headers = await self._authorization(server, token, share)
                 sent_at = now()
-                answer = await server.exchange(path, body, timeout=share, headers=headers)
+                answer = await server.exchange(path, body, timeout=wait + share, headers=headers)
                 if answer.status == 200:
-                    self._latency = max(now() - sent_at, self._latency / 2)
+                    self._latency = max(now() - sent_at - wait, self._latency / 2)
                     self._prefer(server)
                     return answer.body
                 error = refusal(answer.status, answer.body)

@@ -1,29 +1,13 @@
-"""Who holds a lock. The value of a lock's key names the host and the process that wrote it.
+"""Who holds a lock, as the value of its key says."""
 
-The value also says how many holders its owner accepts. Any other value, such as that of etcdctl, means one.
-"""
-
-import math
 import os
 import socket
 from typing import Self
 
 import msgspec
 
+from balancer.cluster.store.lock_values import SHARED, Identity, identity_in
 from balancer.cluster.store.responses import KeyValue
-
-SHARED = math.inf
-"""The limit of a reader, which accepts any number of holders."""
-
-
-class _Identity(msgspec.Struct, omit_defaults=True):
-    host: str
-    pid: int
-    shared: bool = False
-    limit: int = 1
-
-
-_decoder = msgspec.json.Decoder(_Identity)
 
 
 class Holder(msgspec.Struct, frozen=True):
@@ -36,7 +20,7 @@ class Holder(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, kv: KeyValue) -> Self:
-        identity = _identity_in(kv.value)
+        identity = identity_in(kv.value)
         return cls(kv.key, kv.create_revision, identity.host, identity.pid)
 
     @property
@@ -50,20 +34,7 @@ class Holder(msgspec.Struct, frozen=True):
 
 def own_identity(limit: float = 1) -> bytes:
     shared = limit == SHARED
-    return msgspec.json.encode(_Identity(socket.gethostname(), os.getpid(), shared, 1 if shared else int(limit)))
-
-
-def limit_of(kv: KeyValue) -> float:
-    """Return the number of holders that the owner of a key accepts, including itself."""
-    identity = _identity_in(kv.value)
-    return SHARED if identity.shared else max(identity.limit, 1)
-
-
-def _identity_in(value: bytes) -> _Identity:
-    try:
-        return _decoder.decode(value)
-    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
-        return _Identity("", 0)
+    return msgspec.json.encode(Identity(socket.gethostname(), os.getpid(), shared, 1 if shared else int(limit)))
 
 
 def printable(text: bytes) -> str:

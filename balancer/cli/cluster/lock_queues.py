@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from balancer.client.holder import limit_of
 from balancer.client.kv import Keys, get, get_prefix
+from balancer.cluster.store.lock_values import limit_of
 from balancer.cluster.store.requests import RangeRequest
 from balancer.cluster.store.responses import KeyValue
 
@@ -54,7 +54,7 @@ def _queue(name: bytes, kvs: Sequence[KeyValue]) -> Queue:
     ordered = sorted(kvs, key=lambda kv: kv.create_revision)
     lowest_limit = math.inf
     for place, kv in enumerate(ordered):
-        lowest_limit = min(lowest_limit, limit_of(kv))
+        lowest_limit = min(lowest_limit, limit_of(kv.value))
         if place >= lowest_limit:
             return Queue(name, ordered[:place], ordered[place:])
     return Queue(name, ordered, ())

@@ -81,6 +81,7 @@ def _key_methods(service: CoordinationService) -> Mapping[str, Method]:
             requests.DeleteRangeRequest, service.delete_range, responses.DeleteRangeResponse, one
         ),
         "KV/Txn": _change(requests.TxnRequest, service.txn, responses.TxnResponse, one),
+        "Balancer/Turn": _change(requests.TurnRequest, service.turn, responses.TurnResponse, one),
         "KV/Compact": _change(requests.CompactionRequest, service.compact, responses.CompactionResponse),
     }
 

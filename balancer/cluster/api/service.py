@@ -22,6 +22,7 @@ import msgspec
 from balancer.cluster import reports
 from balancer.cluster.api import tree_survey
 from balancer.cluster.api.lock_waits import LockWaits
+from balancer.cluster.api.turn_waits import TurnWaits
 from balancer.cluster.api.user_calls import UserCalls
 from balancer.cluster.store import elections, locks, requests, responses
 from balancer.cluster.store.anonymous import around_own_keys, check_anonymous, with_own_numbers
@@ -93,6 +94,7 @@ class CoordinationService(abc.ABC):
         self.tree_clients: Callable[[], Mapping[int, tuple[str, str]]] = dict
         self._surveying = asyncio.Lock()  # each survey holds a copy of the index of all nodes
         self._turns = LockWaits(lambda: self._machine.space, self.catch_up, self.apply_as_member)
+        self._turn_waits = TurnWaits(lambda: self._machine.space)
 
     # ---- the methods of a subclass
 
@@ -162,6 +164,7 @@ class CoordinationService(abc.ABC):
             self._check_watches()
         self.hub.publish(changes)
         self._turns.changed(changes)
+        self._turn_waits.changed(changes)
         self.wake()
         self.on_changed()
 
@@ -170,6 +173,7 @@ class CoordinationService(abc.ABC):
         self._machine = machine
         self.hub.restored(machine.space)
         self._turns.replaced()
+        self._turn_waits.replaced()
         self._check_watches()
         self.wake()
         self.on_replaced()
@@ -354,6 +358,22 @@ class CoordinationService(abc.ABC):
         if verdict.state is locks.ClaimState.LOST:
             raise LOCK_SESSION_EXPIRED.error()
         return responses.LockResponse(response.header if held else self.header(verdict.revision), claim.key)
+
+    async def turn(self, request: requests.TurnRequest, caller: Caller = ANYONE) -> responses.TurnResponse:
+        """Apply a transaction, and then wait briefly for the turn of a key.
+
+        A caller that may not read the key's queue gets the answer of a plain transaction. A refusal would say that
+        nothing was changed.
+        """
+        done = await self.txn(requests.TxnRequest(request.compare, request.success, request.failure), caller)
+        queue = locks.queue_of(request.turn)
+        read = requests.TxnRequest((requests.Compare(key=queue, range_end=prefix_end(queue)),))
+        with suppress(CoordinationError):
+            self.check(caller, read)
+            token, moved = await self._turn_waits.wait(request.turn, max(0, request.wait_ms) / 1000)
+            self.check(caller, read)
+            return responses.TurnResponse(done.header, done.succeeded, () if token else done.responses, token, moved)
+        return responses.TurnResponse(done.header, done.succeeded, done.responses)
 
     async def unlock(self, request: requests.UnlockRequest, caller: Caller = ANYONE) -> responses.UnlockResponse:
         gone = await self._do(requests.DeleteRangeRequest(request.key), responses.DeleteRangeResponse, caller)

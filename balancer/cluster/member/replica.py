@@ -19,6 +19,7 @@ from balancer.cluster.engine.log_entry import Entry, EntryKind, Membership, Node
 from balancer.cluster.engine.membership import decode
 from balancer.cluster.engine.ready import Envelope, Ready, SoftState
 from balancer.cluster.engine.refusals import BusyError, RefusedError
+from balancer.cluster.member.held_joins import HeldJoins
 from balancer.cluster.member.proposals import Done, NumberedProposals, Proposals, no_leader, timed_out
 from balancer.cluster.member.read_rounds import ReadCallback, ReadRounds
 from balancer.cluster.peers.frames import Change, ChangeReply, Forward, ForwardReply, Frame, KeepAlive, KeepAliveReply
@@ -105,6 +106,7 @@ class Replica:
         self._proposals = Proposals(self._carry, token)
         self._numbered = NumberedProposals(self._carry)
         self._reads = ReadRounds(self._begin_round)
+        self._joins = HeldJoins()
         self._lessor = Lessor()
         self._now = 0.0
         self._leader: NodeId = 0
@@ -217,6 +219,8 @@ class Replica:
         self._proposals.tick(now)
         self._numbered.tick(now)
         self._reads.tick(now)
+        if now >= self._joins.due_at:
+            self._propose_joins()
         for number in [each for each, (_, deadline) in self._kept_alive.items() if deadline <= now]:
             self._kept_alive.pop(number)[0](timed_out())
         if self._lessor_term and not self.congested:
@@ -232,7 +236,7 @@ class Replica:
         """
         if self._writing or self._proposals or self._numbered or self.has_work:
             return 0
-        due_at = self._reads.due_at
+        due_at = min(self._reads.due_at, self._joins.due_at)
         if self._kept_alive:
             due_at = min(due_at, self._kept_alive_due_at)
         if self._lessor_term:
@@ -413,6 +417,7 @@ class Replica:
         self._under_way.clear()
         self._revoking.clear()
         self._outlet.led_by(soft.leader)
+        self._joins.take()  # their senders repeat them for the new leader
         kept_alive, self._kept_alive = self._kept_alive, {}
         for done, _ in kept_alive.values():
             done(no_leader())
@@ -436,14 +441,24 @@ class Replica:
 
     def _forwarded(self, sender: NodeId, frame: Forward) -> None:
         try:
-            self._propose(frame.command)
+            self._propose(frame.command, sender)
         except RefusedError as why:
             self._outlet.send(sender, ForwardReply(frame.request_id, False, why.leader, str(why)))
-        else:
-            self._node.hurry(sender)
 
-    def _propose(self, command: bytes) -> None:
-        """Propose a command, unless it is in this leader's log already.
+    def _propose(self, command: bytes, sender: NodeId = 0) -> None:
+        """Propose a command now or soon. `sender` is the member that has forwarded it. Raises RefusedError."""
+        if self._is_leader and self._joins.hold(command, sender, self._now, self.machine.space, len(self._under_way)):
+            return
+        self._propose_joins()
+        self._append(command, sender)
+
+    def _propose_joins(self) -> None:
+        for command, sender in self._joins.take().items():
+            with suppress(RefusedError):  # its sender repeats it, like any command that a busy leader has refused
+                self._append(command, sender)
+
+    def _append(self, command: bytes, sender: NodeId) -> None:
+        """Add a command to this leader's log, unless it is there already.
 
         A second copy is not needed, because the first copy stays in the log as long as this member leads.
         """
@@ -454,6 +469,8 @@ class Replica:
             self._under_way.add(command)
             if lease := revoked_by(command):
                 self._revoking[command] = lease
+        if sender:
+            self._node.hurry(sender)
 
     def _sweep(self) -> None:
         """Only entries free compacted history, and the clients of a full store may send none."""

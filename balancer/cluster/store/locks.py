@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from balancer.cluster.store.key_space import KeySpace
 from balancer.cluster.store.large_changes import LargeChanges
+from balancer.cluster.store.lock_values import limit_of
 from balancer.cluster.store.requests import (
     Compare,
     CompareTarget,
@@ -52,6 +53,11 @@ def prefix_of(name: bytes) -> bytes:
     return name + b"/"
 
 
+def queue_of(key: bytes) -> bytes:
+    """Return the prefix of the queue in which a key stands."""
+    return prefix_of(key.rpartition(b"/")[0])
+
+
 def owner_key(name: bytes, lease: int) -> bytes:
     """Return the key of the client with this lease.
 
@@ -79,6 +85,19 @@ def acquire(name: bytes, lease: int, value: bytes = b"") -> TxnRequest:
         success=(RequestOp(request_put=PutRequest(key, value, lease)), owner),
         failure=(own, owner),
     )
+
+
+def releases_needed(space: KeySpace, request: TxnRequest) -> float:
+    """If the transaction joins a queue, return how many keys at least must leave before its turn. Otherwise, 0.
+
+    etcd's clients, ours and `acquire` all put their own key, and then read its queue in the order of creation.
+    """
+    match request.success:
+        case RequestOp(request_put=PutRequest() as put), RequestOp(request_range=RangeRequest() as read):
+            is_queue = read.sort_target is SortTarget.CREATE and put.key == owner_key(read.key[:-1], put.lease)
+            if is_queue and space.get(put.key) is None:
+                return max(0, space.count(read.key, read.range_end) + 1 - limit_of(put.value))
+    return 0
 
 
 def claimed(name: bytes, lease: int, response: TxnResponse) -> tuple[Claim, bool]:
@@ -128,7 +147,7 @@ def may_pass_on(space: KeySpace, changes: Changes) -> bool:
     """Whether these changes, which `space` has just made, may have deleted a claim that another one waited for."""
     if isinstance(changes, LargeChanges):
         return True
-    for prefix in {prefix_of(kv.key.rpartition(b"/")[0]) for kv in changes if not kv.version}:
+    for prefix in {queue_of(kv.key) for kv in changes if not kv.version}:
         remaining = next(space.each(prefix, prefix_end(prefix)), None)
         if remaining is not None and remaining.lease:
             return True

@@ -169,6 +169,16 @@ class UnlockRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     key: bytes = b""
 
 
+class TurnRequest(TxnRequest, frozen=True, tag="turn", omit_defaults=True):
+    """A transaction whose answer waits up to `wait_ms` until the key `turn` is the first in its queue.
+
+    etcd does not know these two fields, and answers at once.
+    """
+
+    turn: bytes = b""
+    wait_ms: int = 0
+
+
 class CampaignRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     name: bytes = b""
     lease: int = 0

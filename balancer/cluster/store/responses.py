@@ -71,6 +71,17 @@ class TxnResponse(msgspec.Struct, frozen=True, tag="txn", omit_defaults=True):
     responses: tuple[ResponseOp, ...] = ()
 
 
+class TurnResponse(TxnResponse, frozen=True, tag="turn", omit_defaults=True):
+    """The answer to a `TurnRequest`.
+
+    If the key's turn has come, `token` is its create_revision, and `responses` is left out. Otherwise, `moved` says
+    whether the first key of the queue has changed during the wait.
+    """
+
+    token: int = 0
+    moved: bool = False
+
+
 class ResponseOp(msgspec.Struct, frozen=True, omit_defaults=True):
     response_range: RangeResponse | None = None
     response_put: PutResponse | None = None

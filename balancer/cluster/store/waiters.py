@@ -33,9 +33,9 @@ class Waiters:
     def __len__(self) -> int:
         return sum(map(len, self._claims.values()))
 
-    def wait(self, space: KeySpace, claim: Claim) -> ClaimState:
-        """Return the present state of the claim. If it is WAITING, `applied` or `restored` will return a verdict."""
-        now = claim_state(space, claim)
+    def wait(self, space: KeySpace, claim: Claim, first: int | None = None) -> ClaimState:
+        """Return `claim_state`. If it is WAITING, `applied` or `restored` will return a verdict."""
+        now = claim_state(space, claim, first)
         if now is ClaimState.WAITING:
             if claim.prefix not in self._claims:
                 self._claims[claim.prefix] = {}

@@ -69,7 +69,7 @@ class Gateway:
         self._hosts = HostCheck(hosts)
         self.dispatcher = dispatcher = Dispatcher(service, Budget(), own=own)
         streams = GatewayStreams(dispatcher)
-        routes = {name: route_of(dispatcher.methods[name], dispatcher) for name in set(PATHS.values())}
+        routes = {name: route_of(name, dispatcher) for name in set(PATHS.values())}
         self._methods: dict[str, Route] = {
             **{path: routes[name] for path, name in PATHS.items()},
             "/v3/watch": streams.watch,

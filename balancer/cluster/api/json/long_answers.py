@@ -14,6 +14,7 @@ from balancer.cluster.api.json.json import Encoder
 from balancer.cluster.api.long_answers import KEYS, LIST_FIELDS, Turns
 from balancer.cluster.store.responses import (
     PutResponse,
+    TurnResponse,
     TxnResponse,
 )
 
@@ -21,7 +22,7 @@ _GAP: Final = b"\0"
 """A placeholder that marks where encoded pieces belong in the outline of an answer. JSON never contains this byte."""
 
 
-_KINDS: Final[tuple[type[msgspec.Struct], ...]] = (*LIST_FIELDS, PutResponse, TxnResponse)
+_KINDS: Final[tuple[type[msgspec.Struct], ...]] = (*LIST_FIELDS, PutResponse, TxnResponse, TurnResponse)
 _convert: Final[dict[type[msgspec.Struct], Callable[[Any], dict[str, Any]]]] = {
     kind: Encoder(kind).convert for kind in _KINDS
 }
@@ -44,7 +45,7 @@ class _Outline:
         """Return the answer as a short JSON value with gaps for the long parts."""
         await self._pause()
         if isinstance(answer, TxnResponse):
-            value = _convert[TxnResponse](msgspec.structs.replace(answer, responses=()))
+            value = _convert[type(answer)](msgspec.structs.replace(answer, responses=()))
             if answer.responses:
                 value["responses"] = [await self._operation(response) for response in answer.responses]
             return value

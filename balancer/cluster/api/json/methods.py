@@ -6,7 +6,7 @@ The caller's ticket is taken from additional fields of the message.
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple, Self
 
 import msgspec
 
@@ -39,13 +39,26 @@ class _Numbers(msgspec.Struct, frozen=True):
 _numbers = Decoder(_Numbers)
 
 
-def route_of(method: Method, dispatcher: Dispatcher) -> Route:
-    decode = Decoder(method.kind, frozenset([requests.RequestOp])).convert
-    encode = Encoder(method.answer_kind).encode
+class _Codec(NamedTuple):
+    method: Method
+    decode: Callable[[Any], msgspec.Struct]
+    encode: Callable[[Any], bytes]
+
+    @classmethod
+    def of(cls, method: Method) -> Self:
+        decoder = Decoder(method.kind, frozenset([requests.RequestOp]))
+        return cls(method, decoder.convert, Encoder(method.answer_kind).encode)
+
+
+def route_of(name: str, dispatcher: Dispatcher) -> Route:
+    """A transaction with the field `turn` has a method of its own. It shares the path, which any server accepts."""
+    usual = _Codec.of(dispatcher.methods[name])
+    with_turn = _Codec.of(dispatcher.methods["Balancer/Turn"]) if name == "KV/Txn" else usual
 
     async def answer(request: Request) -> Response:
         try:
             value = json_value(request.body)
+            method, decode, encode = with_turn if type(value) is dict and "turn" in value else usual
             asked = decode(value)
             if len(request.body) > REQUEST_MAX and len(msgspec.msgpack.encode(asked)) > REQUEST_MAX:
                 return error_answer(Code.INVALID_ARGUMENT, TOO_LARGE)

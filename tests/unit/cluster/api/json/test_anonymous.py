@@ -257,3 +257,14 @@ def test_with_optional_certificates_another_machine_needs_a_credential_until_use
             assert "kvs" in await member.ask("kv/range", read, client=client)
 
     run(scenario)
+
+
+@pytest.mark.parametrize(("key", "is_told"), [("balancer/x", True), (SECRET_KEY, False), ("/a", False)])
+def test_a_turn_is_reported_only_in_a_queue_without_secret_keys(key: str, is_told: bool) -> None:
+    async def scenario(member: Member) -> None:
+        put = {"request_put": {"key": coded("k")}}
+        answer = await member.ask("kv/txn", {"success": [put], "turn": coded(key), "wait_ms": 60_000})
+        assert answer["succeeded"]
+        assert ("token" in answer, "responses" in answer) == (is_told, not is_told)
+
+    run(scenario)
