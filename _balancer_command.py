@@ -18,6 +18,9 @@ def main() -> None:
     by_chance.add("" if sys.flags.safe_path else sys.path[0])
     sys.path.sort(key=by_chance.__contains__)  # last now, and not gone: the root of a clone has the package itself
 
-    from balancer.cli.main import main as run_command
+    from balancer.python_process import permanent_imports
+
+    with permanent_imports():
+        from balancer.cli.main import main as run_command
 
     run_command()

@@ -10,6 +10,7 @@ import msgspec
 
 from balancer.cli.config_argument import config_argument
 from balancer.cli.local_config import saved_on_this_machine
+from balancer.cli.pydantic_plugins import without_pydantic_plugins
 from balancer.config.load import Loaded, nothing_further
 from balancer.config.model.config import SCHEME
 from balancer.config.reading.files import UnreadableError
@@ -110,7 +111,8 @@ def command(config: str, as_json: bool, shared: tuple[str, ...]) -> None:
     be read.
     """
     try:
-        problems, notes = _with_shared_files(config, shared) if shared else problems_of(config)
+        with without_pydantic_plugins():
+            problems, notes = _with_shared_files(config, shared) if shared else problems_of(config)
     except UnusableFileError as error:
         click.echo(_as_json(config, [], [], str(error)) if as_json else str(error), err=not as_json)
         sys.exit(UNUSABLE)

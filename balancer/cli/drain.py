@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 import click
 import msgspec
 
+from balancer import lazy_imports
 from balancer.cli.decision_options import message_option, scope_options
 from balancer.cli.other_balancers import note_unaffected
 from balancer.cli.running_daemon import (
@@ -108,6 +109,8 @@ def command(
     """
     if timeout is not None and not wait:
         raise click.UsageError("--timeout needs --wait")
+    if wait:
+        lazy_imports.finish()
     selected = _selected(daemon, pool, backend, server, also_removed=not (everywhere or keep_sessions))
     change = {"state": "drain"} | ({"tunnels": "end"} if end_tunnels else {})
     change |= {"sessions": "keep"} if keep_sessions else {}

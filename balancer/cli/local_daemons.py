@@ -12,6 +12,7 @@ import socket
 import stat
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import cached_property
 from itertools import chain
 from pathlib import Path
 from typing import Literal, NamedTuple
@@ -93,12 +94,18 @@ class LocalDaemons:
     def __init__(self, environ: Mapping[str, str], uid: int, bases: Iterable[str]) -> None:
         self._environ = environ
         self._uid = uid
-        self._bases = [Path(base) for base in dict.fromkeys((environ.get("XDG_RUNTIME_DIR", ""), *bases)) if base]
+        self._given_bases = bases
         self.notes: list[str] = []  # about the choice, for the user
 
     @classmethod
     def of_this_account(cls) -> LocalDaemons:
         return cls(os.environ, os.geteuid(), _bases())
+
+    @cached_property
+    def _bases(self) -> list[Path]:
+        """Many commands with --admin search no folder, and the one for temporary files is costly to find."""
+        bases = (self._environ.get("XDG_RUNTIME_DIR", ""), *self._given_bases)
+        return [Path(base) for base in dict.fromkeys(bases) if base]
 
     def directories(self) -> list[Directories]:
         """Return those of the running daemons whose runtime directory this account may read."""
@@ -270,9 +277,9 @@ class LocalDaemons:
         return admin_settings(content, path, self._environ), author
 
 
-def _bases() -> tuple[str, ...]:
-    """Return the folders in which `runtime_dir.default_path` creates the runtime folders."""
-    return (SYSTEM, f"/run/user/{os.geteuid()}", temporary_folder())
+def _bases() -> Iterator[str]:
+    """Yield the folders in which `runtime_dir.default_path` creates the runtime folders."""
+    yield from (SYSTEM, f"/run/user/{os.geteuid()}", temporary_folder())
 
 
 def _lies_here(path: str) -> bool:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 import click
 
+from balancer import lazy_imports
 from balancer.python_process import IS_LINUX, collect_rarely, permanent_imports, use_installed_modules
 
 
@@ -47,6 +48,11 @@ _COMMANDS = {
     "schema": _Entry("schema", "Print the JSON Schema of the configuration, for editors."),
     "systemd-unit": _Entry("systemd_unit", "Print the systemd unit for this installation."),
     "demo": _Entry("demo", "Run three small backends, and a balancer in front of them."),
+}
+# These commands end within moments, or call `lazy_imports.finish` before they wait.
+_BRIEF = {
+    *("check", "reload", "status", "explain", "why", "containers", "drain", "undrain", "weight", "history"),
+    *("block", "maintenance", "cache", "notify", "token", "cluster"),
 }
 _PORTABLE = ("check", "example", "schema")  # the modules of the other commands import parts that only Linux has
 _NEEDS_LINUX = "Needs Linux: use a container or WSL 2."
@@ -107,7 +113,11 @@ class LazyGroup(click.Group):
         return super().main(*words, **settings)
 
     def importing(self) -> AbstractContextManager[None]:
-        return permanent_imports() if self._owns_process else nullcontext()
+        return permanent_imports() if self._owns_process and not lazy_imports.is_active() else nullcontext()
+
+    def expect_early_end(self, ctx: click.Context) -> None:
+        if self._owns_process:
+            ctx.with_resource(lazy_imports.brief_process())
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(_COMMANDS)
@@ -136,6 +146,8 @@ class LazyGroup(click.Group):
             if close := get_close_matches(args[0], _COMMANDS, n=1):
                 ctx.fail(f"No such command {args[0]!r}. Did you mean {close[0]!r}?")
         ctx.meta["arguments"] = tuple(args)  # as typed, for a command that prints another form of itself
+        if args[0] in _BRIEF:
+            self.expect_early_end(ctx)
         return super().resolve_command(ctx, args)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
@@ -152,16 +164,16 @@ class LazyGroup(click.Group):
 
 def _print_version(context: click.Context, _option: click.Parameter, wanted: bool) -> None:
     if wanted:
+        main.expect_early_end(context)
         from balancer import __version__
 
         if not IS_LINUX:
             click.echo(f"balancer, version {__version__} (outside Linux, it has only {', '.join(_PORTABLE)})")
             context.exit()
-        with main.importing():
-            from balancer.admin.compiled_parts import COMPILED_PARTS
-            from balancer.cli.build_summary import in_words
-            from balancer.protocols.http2 import client_session, session
-            from balancer.transport.sockets.layer.extension import MISSING, TLS_MISSING
+        from balancer.admin.compiled_parts import COMPILED_PARTS
+        from balancer.cli.build_summary import in_words
+        from balancer.protocols.http2 import client_session, session
+        from balancer.transport.sockets.layer.extension import MISSING, TLS_MISSING
 
         click.echo(f"balancer, version {__version__} ({in_words(COMPILED_PARTS)})")
         if session.MISSING:

@@ -15,10 +15,14 @@ _HEADINGS = ("pool", "backends", "in flight", "req/s", "errors", "4xx", "failed 
 def pool_lines(pools: Sequence[PoolSummary]) -> Iterator[str]:
     """Yield a line with headings, and then one line for each pool."""
     rows = [_HEADINGS, *map(_cells, pools)]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for (name, state, *numbers), colour in zip(rows, (None, *map(_colour, pools)), strict=True):
-        aligned = (number.rjust(width) for number, width in zip(numbers, widths[2:], strict=True))
-        yield "  ".join((name.ljust(widths[0]), styled(state.ljust(widths[1]), fg=colour), *aligned))
+    name, state, *numbers = (max(map(len, column)) for column in zip(*rows, strict=True))
+    colours = (None, *map(_colour, pools))
+    formats = {
+        colour: "  ".join((f"%-{name}s", styled(f"%-{state}s", fg=colour), *(f"%{width}s" for width in numbers)))
+        for colour in set(colours)
+    }
+    for row, colour in zip(rows, colours, strict=True):
+        yield formats[colour] % row
 
 
 def _cells(pool: PoolSummary) -> tuple[str, ...]:

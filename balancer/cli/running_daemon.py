@@ -8,7 +8,6 @@ import shlex
 import socket
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
-from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlsplit
@@ -183,7 +182,7 @@ class RunningDaemon:
                 token = self._written.value
             elif self._local is not None:
                 lookup = self._look_up(connection)
-                if lookup.answer is not None and lookup.answer.status == HTTPStatus.SERVICE_UNAVAILABLE:
+                if lookup.answer is not None and lookup.answer.status == 503:
                     return lookup.answer  # no supervisor runs, or it has too many connections
                 token = lookup.token
             if connection.is_reusable:

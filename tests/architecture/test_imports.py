@@ -154,6 +154,7 @@ def test_only_commands_import_lazily(project: Path) -> None:
         for path in project.glob("balancer/**/*.py")
         if LAZY.search(path.read_text(encoding="utf-8"))
     }
+    lazy.remove("balancer.lazy_imports")  # it acts only for the commands that ask for it
     assert "balancer.cli.status" in lazy
     assert {name for name in lazy if not name.startswith("balancer.cli.")} == set()
 

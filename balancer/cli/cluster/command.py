@@ -5,6 +5,7 @@ from typing import Final
 
 import click
 
+from balancer import lazy_imports
 from balancer.cli.cluster.access import endpoints_option, group_access_options
 from balancer.cli.cluster.guesses import HintingGroup
 
@@ -27,6 +28,7 @@ _COMMANDS: Final = {
     "auth": "balancer.cli.cluster.auth",
 }
 """For each command, the module that defines a click command of this name."""
+_LONG_RUNNING: Final = ("dev", "lock", "elect", "register", "snapshot")
 
 
 class _Commands(HintingGroup):
@@ -37,6 +39,13 @@ class _Commands(HintingGroup):
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the commands in the order of `_COMMANDS`."""
         return list(_COMMANDS)
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        if args[0] in _LONG_RUNNING:
+            lazy_imports.finish()
+        return super().resolve_command(ctx, args)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Return the command `cmd_name`, or None if there is no such command."""

@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from balancer import lazy_imports
 from balancer.cli.cluster.client import as_json, shown, with_client
 from balancer.cli.job.job import KEY_VARIABLE, TOKEN_VARIABLE
 from balancer.client.coordination import Coordination
@@ -121,6 +122,7 @@ async def watch(client: Coordination, key: str, prefix: bool, start: int | None,
 
     After a lost connection, it continues without a gap.
     """
+    lazy_imports.finish()
     with suppress(asyncio.CancelledError):  # the user pressed Ctrl-C
         async with client.watch(os.fsencode(key), prefix=prefix, start_revision=start or 0) as changes:
             async for event in changes:

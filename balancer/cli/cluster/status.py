@@ -9,6 +9,7 @@ import msgspec
 from rich.markup import escape
 from rich.table import Table
 
+from balancer import lazy_imports
 from balancer.cli.cluster.client import NOT_REACHED, REFUSED, in_words, with_client
 from balancer.cli.cluster.member_health import (
     as_reachable,
@@ -86,6 +87,8 @@ async def status(client: Coordination, as_json: bool, wait: int) -> int:
     all members take part, and as many machines may fail as their number suggests; 1 one of these is not true;
     2 no endpoint answered. With --wait, only the voters count for that number, so that `members promote` can follow.
     """
+    if wait:
+        lazy_imports.finish()
     deadline = monotonic() + wait
     while True:
         findings = await examine(client, accepts_learners=wait > 0)

@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from balancer import lazy_imports
 from balancer.config import model
 from balancer.config.load import Loaded
 from balancer.config.model.effective_access_log import log_places
@@ -186,6 +187,7 @@ def _needed(files: model.FilesAction) -> list[tuple[str, int]]:
 
 def _in_child(find: Callable[[], list[Finding]]) -> list[Finding]:
     """Run `find` in a child process, because `find` changes the user of the process that runs it."""
+    lazy_imports.finish()
     reading, writing = os.pipe()
     child = os.fork()
     if not child:

@@ -11,11 +11,11 @@ import threading
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from queue import Empty, SimpleQueue
+from time import monotonic  # `balancer.clock` would load the whole compiled data path
 from typing import Any
 
 import httptools
 
-from balancer.clock import monotonic
 from balancer.transport.api.http_client import (
     BODY_MAX,
     CONNECT_SECONDS,

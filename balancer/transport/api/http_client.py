@@ -5,8 +5,9 @@ The clients themselves are `balancer/client/http.py` and `blocking_client`. Requ
 
 import os
 from collections.abc import Iterable
-from dataclasses import dataclass
 from urllib.parse import urlsplit
+
+import msgspec
 
 from balancer.errors import BalancerError
 
@@ -43,8 +44,7 @@ class ExchangeError(HttpClientError):
         self.sent = sent
 
 
-@dataclass(slots=True)
-class Response:
+class Response(msgspec.Struct):
     """A whole answer, with the values of the few header fields that callers need."""
 
     status: int = 0
