@@ -14,10 +14,11 @@ from balancer.clock import monotonic
 from balancer.cluster.member.auto_bootstrap_rules import Newcomer, Renew, cluster_to_join, decide_automatically
 from balancer.cluster.member.autopilot_rules import MEMBERS_MAX
 from balancer.cluster.member.bootstrap import Bootstrap, new_origin
-from balancer.cluster.member.bootstrap_rules import Begin, Decision, Own, answer_of
-from balancer.cluster.peers.connection import PeerError
+from balancer.cluster.member.bootstrap_rules import Begin, Decision, Origin, Own, answer_of
+from balancer.cluster.peers.connection import End, Ending, PeerError
 from balancer.cluster.peers.frames import Answer, Ask
 from balancer.cluster.peers.peers import Peers
+from balancer.cluster.procedures import REFOUND
 from balancer.cluster.storage.disk import Disk
 
 LISTEN_FOR = 3.0
@@ -115,3 +116,27 @@ class AutoBootstrap(Bootstrap):
 
 def _state_of(answer: Answer) -> tuple[object, ...]:
     return answer.uuid, answer.cluster_id, answer.begun, answer.founds, answer.leader, answer.members
+
+
+class MovedBootstrap(AutoBootstrap):
+    """For a machine whose data directory still has the origin `former`. Nothing is saved before `begin`."""
+
+    def __init__(self, disk: Disk, own: Own, peers: Peers, seeds: Sequence[str], former: Origin) -> None:
+        super().__init__(disk, own, peers, seeds, no_founding="waiting until a member of that cluster answers")
+        self._former = former
+        self._is_renewed = True  # this process has drawn the uuid in `own`
+        self._ask = self._ask_own_cluster
+
+    async def _ask_own_cluster(self, address: str, question: Ask) -> Answer:
+        answer = await self._peers.ask(address, question)
+        if answer.begun and answer.cluster_id != self._former.cluster_id:
+            raise PeerError(Ending(End.REFUSED, f"it belongs to cluster {answer.cluster_id:x}"))
+        return answer
+
+    def _log_wait(self, words: str) -> None:
+        name, cluster_id = self._former.name, self._former.cluster_id
+        advice = "" if REFOUND in words else f". If half of the voters or more have moved, {REFOUND}"
+        super()._log_wait(
+            f"the data directory belongs to member {name} at another address, and is kept until cluster {cluster_id:x} "
+            f"has added this machine as a new member; {words}{advice}"
+        )

@@ -4,6 +4,10 @@ A member that hears of a running cluster applies to it. Otherwise, it founds one
 together with ALL listed members. Each of them first listens for a while, because a balancer that is not listed may
 still have the cluster's data.
 
+A data directory that turns up under another name and address is a copy, or its machine has *moved*. Its member applies
+like an empty one, but only to the cluster of that data, and keeps the data until a majority has admitted it. That
+majority then has every confirmed write.
+
 Invariant: a member joins only with a uuid that this process has drawn. So not even a disk image from before the first
 start can return under an identity that has voted.
 """
@@ -47,6 +51,11 @@ class Newcomer:
 @dataclass(frozen=True, slots=True)
 class Renew:
     """Save an empty origin with a new uuid. The old uuid has never voted from this directory."""
+
+
+def has_moved(origin: Origin, name: str, address: str) -> bool:
+    former_addresses = [member.address for member in origin.members if member.uuid == origin.uuid]
+    return origin.begun and origin.name != name and address not in former_addresses
 
 
 def running_clusters(own: Newcomer, answers: Mapping[str, Answer]) -> dict[str, Answer]:

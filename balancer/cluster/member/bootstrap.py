@@ -28,7 +28,7 @@ from balancer.cluster.member.bootstrap_rules import Agree, Begin, Decision, Orig
 from balancer.cluster.peers.connection import PeerError
 from balancer.cluster.peers.frames import Answer, Ask, Listed, Member
 from balancer.cluster.peers.link import REASONS_KEPT
-from balancer.cluster.procedures import REFOUND, START_EMPTY, move_steps
+from balancer.cluster.procedures import REFOUND, START_EMPTY
 from balancer.cluster.storage.disk import Disk, OsDisk
 from balancer.cluster.storage.errors import EXIT_SUSPECT, REJOIN, IdentityError
 from balancer.errors import BalancerError
@@ -130,12 +130,11 @@ def origin_in(folder: str) -> Origin | None:
 
 def check_settings(origin: Origin, name: str, engine: EngineName, *, automatic: bool = False) -> None:
     """Raise StartRefusedError if a member with this name and this engine may not use the directory of `origin`."""
-    if origin.name != name and automatic:  # the default name follows the address
+    if origin.name != name and automatic:
         raise StartRefusedError(
             f"the data directory belongs to member {origin.name}, not to {name}. The data is unchanged. If only the "
-            f"name has changed, write `name: {shlex.quote(origin.name)}`. If this disk is a copy, {START_EMPTY}. If "
-            f"this machine has a new address, {move_steps(origin.name)}. If half of the voters or more have moved, "
-            f"{REFOUND}"
+            f"name has changed, write `name: {shlex.quote(origin.name)}`. Otherwise, {START_EMPTY}. If half of the "
+            f"voters or more have new addresses, {REFOUND}"
         )
     if origin.name != name:
         raise StartRefusedError(

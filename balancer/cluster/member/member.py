@@ -21,7 +21,8 @@ from balancer.cluster.engine.log_entry import Membership, SnapshotMark
 from balancer.cluster.engine.refusals import RestoreError, SafetyBrokenError
 from balancer.cluster.member import autopilot_rules
 from balancer.cluster.member.adaptive_tick import AdaptiveTick
-from balancer.cluster.member.auto_bootstrap import AutoBootstrap
+from balancer.cluster.member.auto_bootstrap import AutoBootstrap, MovedBootstrap
+from balancer.cluster.member.auto_bootstrap_rules import has_moved
 from balancer.cluster.member.autopilot import Autopilot
 from balancer.cluster.member.bootstrap import (
     Bootstrap,
@@ -147,6 +148,7 @@ class RunningMember:
         self._ca_keys: tuple[CaKey, ...] = ()
         self._preferred_token = ""
         self._has_keys = asyncio.Event()
+        self._former: Origin | None = None  # of the data directory, if this machine has moved
         self._is_new = False  # whether this is its first start
         self.service: MemberService | None = None
         self.driver: Driver | None = None
@@ -162,15 +164,7 @@ class RunningMember:
         """
         try:
             self._disk.lock()
-            origin = load_origin(self._disk)
-            if origin is None:
-                origin = new_origin(self._settings.name)
-                save_origin(self._disk, origin)
-            check_settings(origin, self._settings.name, self._settings.engine, automatic=bool(self._settings.seeds))
-            if origin.removed:
-                if not self._settings.is_unlisted:
-                    raise self._removed()
-                origin = discard_removed(self._disk, origin)
+            origin = self._own_origin()
             if origin.distrusted:
                 return self._failed(f"{origin.distrusted}. {REJOIN}", EXIT_SUSPECT)
             if self._settings.has_token and not await _unless(stop, asyncio.ensure_future(self._has_keys.wait())):
@@ -186,6 +180,23 @@ class RunningMember:
             return self._failed(error, EXIT_TRANSIENT)
         except (SafetyBrokenError, RestoreError) as error:
             return self._failed(f"{error}. {REJOIN}", EXIT_SUSPECT)
+
+    def _own_origin(self) -> Origin:
+        """Return the origin with which this member starts. Raises StartRefusedError or RemovedError."""
+        settings = self._settings
+        origin = load_origin(self._disk)
+        if origin is not None and settings.seeds and has_moved(origin, settings.name, settings.members[settings.name]):
+            self._former = origin
+            return new_origin(settings.name)
+        if origin is None:
+            origin = new_origin(settings.name)
+            save_origin(self._disk, origin)
+        check_settings(origin, settings.name, settings.engine, automatic=bool(settings.seeds))
+        if not origin.removed:
+            return origin
+        if not settings.is_unlisted:
+            raise self._removed()
+        return discard_removed(self._disk, origin)
 
     def use_token(self, keys: tuple[CaKey, ...], preferred: str = "") -> None:
         """Set the keys of the cluster token, at the start and when its file changes. See `TokenTls`."""
@@ -265,9 +276,11 @@ class RunningMember:
     ) -> tuple[Origin, Storage, Recovered] | None:
         settings = self._settings
         own = Own(origin, self._listed(), settings.join)
-        if settings.seeds:
+        if self._former is not None:
+            first: Bootstrap = MovedBootstrap(self._disk, own, peers, settings.seeds, self._former)
+        elif settings.seeds:
             no_founding = "`join: true` forbids a new cluster" if settings.join else settings.no_founding
-            first: Bootstrap = AutoBootstrap(self._disk, own, peers, settings.seeds, no_founding)
+            first = AutoBootstrap(self._disk, own, peers, settings.seeds, no_founding)
         else:
             first = Bootstrap(self._disk, own, peers.ask)
         peers.on_ask = first.answer
@@ -278,6 +291,8 @@ class RunningMember:
         if begin is None:
             return None
         begin = Begin(msgspec.structs.replace(begin.origin, engine=self._settings.engine))
+        if self._former is not None:
+            await asyncio.to_thread(discard_log, self._disk)
         if begin.origin.backup is not None:
             await asyncio.to_thread(make_log, self._disk, _identity_of(begin.origin), begin)
         storage, recovered = self._make_log(begin)

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from balancer.clock import monotonic
+from balancer.cluster.member.auto_bootstrap_rules import has_moved
 from balancer.cluster.member.bootstrap import StartRefusedError, check_settings, load_origin, origin_in
 from balancer.cluster.member.bootstrap_rules import Origin
 from balancer.cluster.procedures import REFOUND, START_EMPTY, move_steps, rejoin_steps
@@ -44,10 +45,15 @@ def check_member(cluster: EmbeddedCluster, supervisor: int, records: Sequence[st
             return
         check_founding(cluster, records)
         # Unreadable data must not prevent the upgrade of a balancer whose member is down already.
-        if origin := origin_in(cluster.data_dir):
+        origin = origin_in(cluster.data_dir)
+        if origin is not None and not _joins_anew(cluster, origin):
             check_settings(origin, cluster.name, cluster.engine, automatic=cluster.automatic)
     except StartRefusedError as error:
         raise UnableError(f"coordination.embedded: {error}", BAD_CONFIGURATION) from error
+
+
+def _joins_anew(cluster: EmbeddedCluster, origin: Origin) -> bool:
+    return cluster.automatic and has_moved(origin, cluster.name, cluster.members[cluster.name])
 
 
 def _member_with_data(supervisor: int) -> PredecessorMember | None:

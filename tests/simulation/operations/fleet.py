@@ -45,6 +45,7 @@ class Fleet(Operator):
             size, voters = len(world.members), len(self._voters())
             steps = {
                 self._join: 3 * (size < 6),
+                self._clone: 1 * (size < 6),
                 self._wipe: 4 * (size > 1),
                 self._wipe_twice: 1 * (voters > 1),
                 self._yield_vote: 3 * (1 < voters < size),
@@ -101,6 +102,15 @@ class Fleet(Operator):
 
     async def _join(self) -> None:
         await self._start(self._new_machines(self._rng.choice((1, 2, 2))))
+
+    async def _clone(self) -> None:
+        """A new machine starts with an image of a member's disk."""
+        await self._calm()
+        original, (clone,) = self._rng.choice(self._world.members), self._new_machines(1)
+        for name in original.disk.names():
+            clone.disk.replace(name, original.disk.read(name))
+        self._world.faults.storm()
+        await self._start([clone])
 
     def _dispensable(self) -> list[Machine]:
         """Return the learners and a minority of the voters, in a random order."""

@@ -1,7 +1,10 @@
 """A member that must not run ends with an exit code that prevents restarts, and with advice."""
 
 import asyncio
+import shutil
 import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from socket import create_server
 from unittest.mock import patch
@@ -10,7 +13,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from balancer.cluster.engine.refusals import RestoreError, SafetyBrokenError
-from balancer.cluster.member import member
+from balancer.cluster.member import auto_bootstrap, member
 from balancer.cluster.member.bootstrap_rules import Begin, Origin
 from balancer.cluster.member.member import MemberSettings, RunningMember
 from balancer.cluster.member.replica import Replica
@@ -20,6 +23,10 @@ from balancer.cluster.storage.identity import read_identity
 from balancer.cluster.storage.wal_record import Identity
 from balancer.config.model import ClusterTls
 from balancer.errors import BalancerError
+from tests.support.network.ports import free_ports
+from tests.support.running.polling import until
+
+PATIENCE = 30.0
 
 
 @pytest.mark.parametrize("error", [SafetyBrokenError("its log ends at 5"), RestoreError("its log ends at 5")])
@@ -74,3 +81,45 @@ def test_a_member_that_has_crashed_while_joining_discards_the_unused_log(tmp_pat
 
     for node_id in (1, 2):
         assert asyncio.run(make_log(node_id)) == Identity(7, node_id, bytes([node_id]) * 16)
+
+
+def test_a_moved_member_keeps_its_data_until_its_own_cluster_has_added_it(tmp_path: Path) -> None:
+    def files() -> dict[str, bytes]:
+        return {each.name: each.read_bytes() for each in (tmp_path / "moved").iterdir()}
+
+    async def scenario() -> None:
+        ports = dict(zip(("old", "new", "stranger"), free_ports(3), strict=True))
+        addresses = {name: f"127.0.0.1:{port}" for name, port in ports.items()}
+
+        @asynccontextmanager
+        async def running(name: str, folder: str, *listed: str) -> AsyncIterator[RunningMember]:
+            seeds = tuple(addresses[each] for each in listed)
+            own = {name: addresses[name]}
+            settings = MemberSettings(name=name, members=own, data_dir=str(tmp_path / folder), seeds=seeds)
+            sockets = create_server(("127.0.0.1", ports[name])), create_server(("127.0.0.1", 0))
+            started, stop = RunningMember(settings, *sockets), asyncio.Event()
+            run = asyncio.ensure_future(started.run(stop))
+            try:
+                yield started
+            finally:
+                stop.set()
+                assert await run == 0
+
+        async with running("old", "old", "old") as old:
+            await until(lambda: old.autopilot, PATIENCE)
+        shutil.copytree(tmp_path / "old", tmp_path / "moved")
+        before = files()
+        async with running("stranger", "stranger", "stranger"), running("new", "moved", "old", "stranger") as moved:
+            await until(lambda: moved.bootstrap and "belongs to cluster" in moved.bootstrap.unreached, PATIENCE)
+            await until(lambda: moved.bootstrap and "snapshot save" in moved.bootstrap.waits_for, PATIENCE)
+            assert files() == before
+            async with running("old", "old", "old"):
+                await until(lambda: moved.autopilot and moved.service and len(moved.service.members()) == 2, PATIENCE)
+        assert files()["identity"] != before["identity"]
+
+    with (
+        patch.object(auto_bootstrap, "LISTEN_FOR", 0.0),
+        patch.object(auto_bootstrap, "_QUIET_FOR", 0.0),
+        capture_logs(),
+    ):
+        asyncio.run(scenario())

@@ -45,6 +45,6 @@ def test_an_origin_with_an_unknown_engine_is_refused() -> None:
         load_origin(disk)
 
 
-def test_a_member_of_an_automatic_membership_learns_what_to_do_with_a_copy_or_a_new_address() -> None:
-    with pytest.raises(StartRefusedError, match=r"is a copy, .* directory away.* new address, .*members remove n1`"):
+def test_a_member_of_an_automatic_membership_learns_what_to_do_with_another_name() -> None:
+    with pytest.raises(StartRefusedError, match=r"write `name: n1`.* directory away.* new addresses, .*snapshot save"):
         check_settings(PAXOS, "n2", "paxos", automatic=True)
