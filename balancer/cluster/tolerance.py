@@ -6,7 +6,7 @@ that reaches a majority may have too old a log to be elected. `cluster status` a
 Invariant: the number is never too high, unless `unreported` names members.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from itertools import combinations
 from typing import TYPE_CHECKING
 
@@ -108,8 +108,12 @@ class Tolerance(msgspec.Struct, frozen=True, kw_only=True):
             yield "Learners get the missing votes by themselves, when they run and have caught up."
 
 
-def tolerance_of(members: Sequence[Member], states: Sequence[PeerState], *, automatic: bool = False) -> Tolerance:
-    """A member without a state does not take part."""
+def tolerance_of(
+    members: Sequence[Member], states: Sequence[PeerState], *, automatic: bool = False, spares: Collection[int] = ()
+) -> Tolerance:
+    """A member without a state does not take part. One of the `spares` counts only while a member has a link to it."""
+    away = set(spares).difference(*(state.links for state in states))
+    members = [member for member in members if member.ID not in away]
     names = {member.ID: member.name or f"{member.ID:x}" for member in members}
     voters = sorted((member.ID for member in members if not member.isLearner), key=names.__getitem__)
     newest = max((state.applied for state in states), default=0)

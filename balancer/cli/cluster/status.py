@@ -189,7 +189,9 @@ async def examine(client: Coordination, *, accepts_learners: bool = False) -> Fi
         notes += without_majority(known, peers)
         if any(peer.problem for peer in survey.peers):
             notes.append(_NO_MAJORITY)
-    tolerance = tolerance_of(members, states, automatic=survey.automatic) if members and not skipped else None
+    tolerance = None
+    if members and not skipped:
+        tolerance = tolerance_of(members, states, automatic=survey.automatic, spares=survey.spares)
     if trouble and tolerance is not None and tolerance.failures:
         tolerance = None  # a cluster that cannot write now promises nothing
     is_fragile = False

@@ -132,9 +132,9 @@ class MemberService(CoordinationService):
         members = (await self.member_list(linearizable=False)).members
         own = self._own_state()  # first, or the others would seem to lag behind while a silent one is awaited
         peers = tuple(await self._survey.states(asked))
-        automatic = bool(self.seeds)
-        self.tolerance = tolerance_of(members, (own, *peers), automatic=automatic) if members else None
-        return responses.PeerStatesResponse(self.header(0), peers, own, automatic, tuple(self.spares()))
+        automatic, spares = bool(self.seeds), tuple(self.spares())
+        self.tolerance = tolerance_of(members, (own, *peers), automatic=automatic, spares=spares) if members else None
+        return responses.PeerStatesResponse(self.header(0), peers, own, automatic, spares)
 
     def _own_state(self) -> responses.PeerState:
         driver = self._running

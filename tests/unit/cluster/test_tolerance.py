@@ -19,7 +19,7 @@ def cluster(size: int, *, learners=(), cut=(), down=(), frozen=(), behind=(), ol
         return PeerState(number, applied) if number in old else PeerState(number, applied, "", links, True)
 
     members = [Member(n, f"n{n}", isLearner=n in learners) for n in numbers]
-    return tolerance_of(members, [*map(state, numbers)], automatic=automatic)
+    return tolerance_of(members, [*map(state, numbers)], automatic=automatic, spares=learners if automatic else ())
 
 
 @pytest.mark.parametrize(
@@ -33,6 +33,7 @@ def cluster(size: int, *, learners=(), cut=(), down=(), frozen=(), behind=(), ol
         (4, {"learners": [4]}, 1, False, ["n4 has no vote"]),
         (20, {"learners": range(6, 21), "automatic": True}, 2, False, []),
         (3, {"learners": [3], "automatic": True}, 0, True, ["n3 has no vote"]),
+        (5, {"learners": [4, 5], "down": [5], "automatic": True}, 1, False, []),
         (3, {"cut": [{2, 3}]}, 0, True, ["n2 and n3 are not connected"]),
         (3, {"cut": [{2, 3}], "old": [3]}, 0, True, ["n2 and n3 are not connected"]),
         (3, {"cut": [{2, 3}], "frozen": [3]}, 0, True, ["n2 and n3 are not connected"]),
