@@ -1,5 +1,6 @@
 """Converts a validated file into the plain structures of the daemon. This module checks nothing."""
 
+from collections.abc import Sequence
 from urllib.parse import urlsplit
 
 import msgspec
@@ -315,9 +316,10 @@ def _workers(file: File, cores: int) -> int:
     return cores if file.workers == "auto" else int(file.workers)
 
 
-def convert(file: File, cores: int, base: str) -> model.Config:
+def convert(file: File, cores: int, base: str, all_routes: Sequence[str] | None = None) -> model.Config:
+    """If `file` is an excerpt, `all_routes` has the names of all enabled routes, for its listeners."""
     enabled = [route for route in file.routes if route.enabled]
-    routes = tuple(route.name for route in enabled)
+    routes = tuple(route.name for route in enabled) if all_routes is None else tuple(all_routes)
     streams = tcp_pools(file) - http_pools(file)
     return same(
         file,

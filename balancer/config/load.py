@@ -5,6 +5,7 @@ The loader reads no files and no environment variables; the caller passes both.
 
 import unicodedata
 from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import NamedTuple
 
 import msgspec
 from pydantic import ValidationError
@@ -20,17 +21,13 @@ from balancer.config.hints.look_alikes import in_value
 from balancer.config.hints.nginx_haproxy_hints import LOCAL_CERTIFICATE, key_here, key_in_section
 from balancer.config.model.config import SCHEME
 from balancer.config.reading.files import Reader, Texts, nothing_found
-from balancer.config.reading.include import drop_traffic, include
+from balancer.config.reading.include import drop_traffic, include, normalise
 from balancer.config.reading.listener_routes import assign_routes, collect_routes
-from balancer.config.reading.misindented_sections import correct_indentation
 from balancer.config.reading.misplaced_keys import right_place, section_of
-from balancer.config.reading.name_forms import unify_names
 from balancer.config.reading.named_secrets import MissingSecret, find_missing, without_dependents
 from balancer.config.reading.own_member import ANY_MACHINE, Machine, complete_member
-from balancer.config.reading.shorthands import drop_extensions
 from balancer.config.reading.source import KEY, Path, Source
-from balancer.config.reading.spellings import respell
-from balancer.config.reading.yaml_nodes import PROBLEMS_MAX, WHOLE_FILE, compose
+from balancer.config.reading.yaml_nodes import PROBLEMS_MAX, WHOLE_FILE, Compose, Document, compose
 from balancer.config.schema.base import OrOff, model_at
 from balancer.config.schema.fields import described
 from balancer.config.schema.file import INSTEAD, File
@@ -54,10 +51,39 @@ class Loaded(msgspec.Struct, frozen=True):
     disabled: tuple[str, ...] = ()  # routes with `enabled: false`, which `config` leaves out
     texts: Texts = Texts()  # for the caller to set
     missing_secrets: tuple[MissingSecret, ...] = ()
+    memo: bytes = b""  # for the next load of a large configuration; see `config.excerpt`
 
 
 def nothing_further(_loaded: Loaded) -> list[Problem]:
     return []
+
+
+class Inputs(NamedTuple):
+    """The arguments of `load`."""
+
+    text: bytes
+    name: str
+    environ: Mapping[str, str]
+    cores: int = 1
+    base: str = ""
+    included: Reader = nothing_found
+    secrets: Callable[[], Collection[str]] = tuple
+    has_traffic: bool = True
+    further: Callable[[Loaded], list[Problem]] = nothing_further
+    machine: Machine = ANY_MACHINE
+
+
+class Parsed(NamedTuple):
+    """The valid parts of a configuration. `secrets` has the names of the secrets in them."""
+
+    file: File
+    source: Source
+    document: Document
+    problems: list[Problem]
+    secrets: set[str]
+
+
+type Convert = Callable[[File, int, str], model.Config]
 
 
 def load(
@@ -87,45 +113,63 @@ def load(
 
     Raises ConfigError with all problems and warnings, in the order of the file.
     """
-    document = compose(text, name)
-    drop_extensions(document)
-    correct_indentation(document, name)
-    respell(document, name)
-    unify_names(document, name)
-    include(document, name, environ, included)
-    if not has_traffic:
+    return load_whole(Inputs(text, name, environ, cores, base, included, secrets, has_traffic, further, machine))
+
+
+def load_whole(inputs: Inputs) -> Loaded:
+    return judge(inputs, parse(inputs))
+
+
+def parse(inputs: Inputs, compose: Compose = compose) -> Parsed:
+    """The first step of `load`: read the files, and validate each value. Raises ConfigError if nothing is valid."""
+    name = inputs.name
+    document = compose(inputs.text, name)
+    normalise(document, name)
+    include(document, name, inputs.environ, inputs.included, compose)
+    if not inputs.has_traffic:
         drop_traffic(document)
     own_routes = collect_routes(document, name)
-    source = Source(document, name, environ)
-    named: set[str] = set()
-    file = _parse(source, base, named)
-    problems = list(source.problems)
+    source = Source(document, name, inputs.environ)
+    secrets: set[str] = set()
+    file = _validated(source, inputs.base, secrets)
     if file is None:
-        raise ConfigError(_bounded(_ordered(problems, source)))
-    file = assign_routes(file, own_routes)
-    file, unknown = complete_member(file, source, base, machine)
-    problems += unknown
-    problems += check_lost_guards(file, source, check(file, source, base))
-    missing = tuple(find_missing(named, secrets(), source)) if named else ()
+        raise ConfigError(_bounded(_ordered(source.problems, source)))
+    problems = list(source.problems)
+    file = assign_routes(file, own_routes, source.omitted_routes)
+    file, unknown = complete_member(file, source, inputs.base, inputs.machine)
+    return Parsed(file, source, document, problems + unknown, secrets)
+
+
+def judge(inputs: Inputs, parsed: Parsed, convert: Convert = convert) -> Loaded:
+    """The second step of `load`: check what must fit together, and convert the file. Raises ConfigError."""
+    file, source, base = parsed.file, parsed.source, inputs.base
+    problems = parsed.problems + check_lost_guards(file, source, check(file, source, base))
+    missing = tuple(find_missing(parsed.secrets, inputs.secrets(), source)) if parsed.secrets else ()
     if missing:
         problems += [each.problem for each in missing]
         file = without_dependents(file, missing)
     good = _is_good(problems)
     try:
-        config = convert(file, cores, base)
+        config = convert(file, inputs.cores, base)
     except ValueError, msgspec.ValidationError:  # `check` has already reported an invalid address or a missing key
         if good:
             raise
         raise ConfigError(_bounded(_ordered(problems, source))) from None
-    shared_pools = frozenset(pool for pool in file.pools if source.file(("pools", pool)).startswith(SCHEME))
-    config = msgspec.structs.replace(config, shared_pools=shared_pools)
-    places: dict[str, Path] = {route.name: ("routes", index) for index, route in enumerate(file.routes)}
-    problems += further(Loaded(config, [], source, places))
+    config = msgspec.structs.replace(config, shared_pools=_shared_pools(config, source))
+    places: dict[str, Path] = dict.fromkeys(source.omitted_routes, ("routes", len(file.routes)))
+    places |= {route.name: ("routes", index) for index, route in enumerate(file.routes)}
+    problems += inputs.further(Loaded(config, [], source, places))
     problems = _ordered(problems + source.doubts(problems), source)
     if not _is_good(problems):
         raise ConfigError(_bounded(problems))
     disabled = tuple(route.name for route in file.routes if not route.enabled)
     return Loaded(config, problems[:PROBLEMS_MAX], source, places, disabled, missing_secrets=missing)
+
+
+def _shared_pools(config: model.Config, source: Source) -> frozenset[str]:
+    if not any(file.startswith(SCHEME) for file in source.files):
+        return frozenset()
+    return frozenset(pool.name for pool in config.pools if source.file(("pools", pool.name)).startswith(SCHEME))
 
 
 def _is_good(problems: Iterable[Problem]) -> bool:
@@ -147,7 +191,7 @@ def _bounded(problems: list[Problem]) -> list[Problem]:
     return [*problems[:PROBLEMS_MAX], more]
 
 
-def _parse(source: Source, base: str, secrets: set[str]) -> File | None:
+def _validated(source: Source, base: str, secrets: set[str]) -> File | None:
     """Validate the file against the schema. Invalid parts are removed from `source`, so that the rest can be checked as
     well. `secrets` gets the names of the secrets in the file.
 

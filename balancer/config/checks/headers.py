@@ -83,13 +83,23 @@ def hosts(file: File, source: Source) -> Iterator[Problem]:
         return  # a route without hosts serves all hosts, and containers may add further hosts
     served = {host for route in file.routes for host in route.match.hosts}
     # A wildcard in `hosts` has an effect even if a route serves only some of the names that the wildcard matches.
-    parents = {wildcard for host in served for wildcard in _wildcards(host)}
+    used = set(entries_for(served, file))
     ordered = sorted(served)
     for name in file.hosts:
-        if name not in served and name not in parents and served.isdisjoint(_wildcards(name)):
+        if name not in used:
             yield source.problem(
                 ("hosts", name, KEY), f"no route serves this host; {did_you_mean(name, ordered)}", warning=True
             )
+
+
+def entries_for(hosts: Collection[str], file: File) -> list[str]:
+    """Return the names in the section `hosts` that apply to some requests for `hosts`."""
+    parents = {wildcard for host in hosts for wildcard in _wildcards(host)}
+    return [
+        name
+        for name in file.hosts
+        if name in hosts or name in parents or any(wildcard in hosts for wildcard in _wildcards(name))
+    ]
 
 
 def _wildcards(host: str) -> Iterator[str]:

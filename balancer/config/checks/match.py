@@ -279,10 +279,13 @@ def check_conditions(file: File, source: Source) -> Iterator[Problem]:
 
 def conditions_fit(file: File) -> bool:
     """Whether all routes together have at most PARTS_MAX conditions, and no condition contains itself."""
+    return not wrong_references(_references(file)) and sum(condition_sizes(file)) <= PARTS_MAX
+
+
+def condition_sizes(file: File) -> list[int]:
+    """Return what each route counts towards PARTS_MAX. No condition may contain itself."""
     if not file.conditions:
-        return True
-    if wrong_references(_references(file)):
-        return False
+        return [0] * len(file.routes)
     sizes: dict[str, int] = {}
 
     def size(match: Match) -> int:
@@ -296,7 +299,7 @@ def conditions_fit(file: File) -> bool:
                 total += sizes[name]
         return total
 
-    return sum(size(route.match) for route in file.routes) <= PARTS_MAX
+    return [size(route.match) for route in file.routes]
 
 
 def _references(file: File) -> dict[str, set[str]]:

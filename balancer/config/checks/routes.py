@@ -220,21 +220,24 @@ def _unreachable(file: File, source: Source, reported: list[int]) -> Iterator[Pr
     advice in their first warning also solves this problem.
     """
     matches = valid_matches(file, source)
+    unsearched: list[str] = []
     shadows: dict[str, str] = {}
     reached: set[str] = set()
     whole: dict[str, str] | None = None
     for listener in file.listeners.values():
         if listener.served is None:
             if whole is None:
-                whole = first_covers(matches)
+                whole = first_covers(matches, unsearched)
             served, found = [name for name, _ in matches], whole
         else:
             wanted = set(listener.served)
             part = [(name, match) for name, match in matches if name in wanted]
-            served, found = [name for name, _ in part], first_covers(part)
+            served, found = [name for name, _ in part], first_covers(part, unsearched)
         reached.update(name for name in served if name not in found)
         shadows.update(found)
     places = {route.name: index for index, route in reversed(list(enumerate(file.routes)))}
+    for name in (*shadows, *unsearched):
+        source.note_shadowed(("routes", places[name]))
     idle: dict[str, list[str]] = {}
     for name in reversed(places):  # in the order of the file
         if name not in shadows or name in reached or shadows[name] == name:

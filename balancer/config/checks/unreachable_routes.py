@@ -32,13 +32,18 @@ _ANY = ""  # means "any host" or "any path" in the (host, path) keys of `first_c
 def valid_matches(file: File, source: Source) -> list[tuple[str, Match]]:
     """Return the name and the conditions of each enabled route whose conditions have no error."""
     return [
-        (route.name, _with_prefix(plain_match(route.match, file.plain_conditions)))
+        (route.name, comparable_match(route, file))
         for index, route in enumerate(file.routes)
         if route.enabled
         and not source.damaged(("routes", index, "match"))
         and set(source.names(("routes", index))) <= Route.model_fields.keys()  # an unknown key may be a condition
         and all(name in file.conditions and not source.damaged(("conditions", name)) for name in route.match.conditions)
     ]
+
+
+def comparable_match(route: Route, file: File) -> Match:
+    """Return the conditions of `route` as `covers` needs them."""
+    return _with_prefix(plain_match(route.match, file.plain_conditions))
 
 
 def _with_prefix(match: Match) -> Match:
@@ -54,10 +59,11 @@ def _with_prefix(match: Match) -> Match:
     return msgspec.structs.replace(match, path_prefix=f"{start}*") if len(start) > 1 else match
 
 
-def first_covers(routes: Sequence[tuple[str, Match]]) -> dict[str, str]:
+def first_covers(routes: Sequence[tuple[str, Match]], unsearched: list[str] | None = None) -> dict[str, str]:
     """Map the name of each unreachable route to the first reachable route that matches all its requests.
 
-    `routes` are in order of priority. O(routes x (labels x segments + earlier routes with the same host and path)).
+    `routes` are in order of priority. If the search stops early, `unsearched` gets the names of the rest.
+    O(routes x (labels x segments + earlier routes with the same host and path)).
     """
     seen: dict[tuple[str, str], list[int]] = {}
     found: dict[str, str] = {}
@@ -67,6 +73,8 @@ def first_covers(routes: Sequence[tuple[str, Match]]) -> dict[str, str]:
         candidates = sorted({place for key in _keys_above(match) for place in seen.get(key, ())})
         compared += sum(sizes[place] for place in candidates) * sizes[index]
         if compared > COMPARISONS_MAX:
+            if unsearched is not None:
+                unsearched += [later for later, _ in routes[index:]]
             break
         cover = next((routes[place][0] for place in candidates if covers(routes[place][1], match)), None)
         if cover is not None:

@@ -404,7 +404,8 @@ def _unused(file: File, source: Source) -> Iterator[Problem]:
     if any(listener.served is None for listener in listeners):
         return
     served = {name for listener in listeners for name in listener.served or ()}
-    if not served <= {route.name for route in file.routes} or any(listener.routes == [] for listener in listeners):
+    names = {*(route.name for route in file.routes), *source.omitted_routes}
+    if not served <= names or any(listener.routes == [] for listener in listeners):
         # Another check has reported the unknown name or the empty list. An unknown name may be a misspelling of a route
         # that seems to be unused.
         return

@@ -20,6 +20,7 @@ from balancer.config.reading.spellings import respell
 from balancer.config.reading.yaml_nodes import (
     NODES_MAX,
     WHOLE_FILE,
+    Compose,
     Document,
     EmptyFileError,
     Mapping,
@@ -51,7 +52,7 @@ _NO_VERSION = (
 )
 
 
-def include(document: Document, name: str, environ: Environ[str, str], read: Reader) -> None:
+def include(document: Document, name: str, environ: Environ[str, str], read: Reader, compose: Compose) -> None:
     """Read the files that match the patterns in `include`, and merge them into `document`, which is the main file.
     `name` is the name of the main file.
 
@@ -87,10 +88,18 @@ def include(document: Document, name: str, environ: Environ[str, str], read: Rea
         drop_traffic(document)
         return
     _bounded(files, name, place)
-    parts = _composed(files, root.size, name, place)
+    parts = _composed(files, root.size, name, place, compose)
     _Merger(document, name).merge(parts)
     with_settings = set(document.files)
     document.blank = tuple(path for path, data in files if path not in with_settings and b"#" not in data)
+
+
+def normalise(document: Document, name: str) -> None:
+    """Bring the tree of one file into the form of the schema."""
+    drop_extensions(document)
+    correct_indentation(document, name)
+    respell(document, name)
+    unify_names(document, name)
 
 
 def drop_traffic(document: Document) -> None:
@@ -104,7 +113,7 @@ def form_problems(data: bytes, name: str) -> list[Problem]:
     """Return the errors that `data` has as an included file, whichever file includes it."""
     main = compose(b"include: []", "the file of each machine")
     try:
-        parts = _composed([(name, data)], 0, name, main.root)
+        parts = _composed([(name, data)], 0, name, main.root, compose)
     except ConfigError as error:
         return error.problems
     if not parts:
@@ -155,7 +164,7 @@ def _bounded(files: list[Found], name: str, node: Node) -> None:
         raise ConfigError([_problem(name, node, ("include",), message)])
 
 
-def _composed(files: list[Found], nodes: int, main: str, place: Node) -> list[tuple[str, Document]]:
+def _composed(files: list[Found], nodes: int, main: str, place: Node, compose: Compose) -> list[tuple[str, Document]]:
     """Parse the files. Raises ConfigError with the problems of all files if at least one file cannot be parsed."""
     parts: list[tuple[str, Document]] = []
     problems: list[Problem] = []
@@ -172,10 +181,8 @@ def _composed(files: list[Found], nodes: int, main: str, place: Node) -> list[tu
             raise ConfigError(
                 [_problem(main, place, ("include",), f"leads to more than {NODES_MAX:,} values in all files")]
             )
-        drop_extensions(part)
-        correct_indentation(part, name)
-        respell(part, name)
-        unify_names(part, name)
+        if not part.is_omitted:
+            normalise(part, name)
         parts.append((name, part))
     if problems:
         raise ConfigError(problems)
@@ -190,6 +197,7 @@ class _Merger:
         self._document = document
         self._main = name
         self._entries = document.root.entries
+        self._copied: set[str] = set()
 
     def merge(self, parts: list[tuple[str, Document]]) -> None:
         """Add the files in the order of `parts`. The order of the keys in the main file matters: if `include` is above
@@ -264,7 +272,11 @@ class _Merger:
         key, own = self._entries[section]
         if not isinstance(own, Mapping):
             return  # the schema reports this
-        entries = dict(own.entries)  # a copy, because an alias may use this node at another place
+        if section not in self._copied:  # an alias may use this node at another place
+            self._copied.add(section)
+            own = Mapping(own.line, own.column, dict(own.entries))
+            self._entries[section] = (key, own)
+        entries, origin = own.entries, Origin(name)
         for word, entry in node.entries.items():
             if word in entries:
                 other = self._document.origins.get((section, word), Origin(self._main)).file
@@ -273,8 +285,7 @@ class _Merger:
                 self._document.problems.append(_problem(name, entry[0], (section, word), message))
             else:
                 entries[word] = entry
-                self._document.origins[(section, word)] = Origin(name)
-        self._entries[section] = (key, Mapping(own.line, own.column, entries))
+                self._document.origins[(section, word)] = origin
 
     def _add_routes(self, routes: list[tuple[Node, Origin]], *, first: bool) -> None:
         if not routes:

@@ -5,6 +5,7 @@ They become ordinary routes at the end of `routes`, so the checks and the daemon
 Invariant: no other listener serves them, unless its `routes` names them.
 """
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -101,12 +102,13 @@ class _Collector:
         return self._document.origins.get(("listeners", listener), Origin(self._main_file)).file
 
 
-def assign_routes(file: File, own: OwnRoutes) -> File:
-    """Return `file` with listeners that serve the shared routes and their own."""
+def assign_routes(file: File, own: OwnRoutes, omitted: Iterable[str]) -> File:
+    """Return `file` with listeners that serve the shared routes and their own. `omitted` are further shared routes."""
     if not own.defaults and not own.are_inline:
         return file
     defaults = set(own.defaults.values())
     shared = [] if own.are_inline else [route.name for route in file.routes if route.name not in defaults]
+    shared += omitted
     listeners = {name: each.with_routes(shared, own.defaults.get(name)) for name, each in file.listeners.items()}
     containers = file.containers
     disabled = [route.name for route in file.routes if not route.enabled]

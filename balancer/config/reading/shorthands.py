@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from balancer.config.reading.yaml_nodes import Document, Mapping, Node, Scalar, Sequence
+from balancer.config.reading.yaml_nodes import Document, Mapping, Node, Omitted, Scalar, Sequence
 
 _NAME_LENGTH = 50  # a name also needs room for a number
 
@@ -34,18 +34,25 @@ class UniqueNames:
         return name
 
 
+class GeneratedName(Scalar):
+    stem: str = ""  # the name without the number that makes it unique
+
+
 def name_routes(routes: list[Node]) -> None:
     """Name each route that has no name. Metrics use names, so these depend on the content, and not on the position."""
     names = UniqueNames(text_at(route, "name") for route in routes)
     for index, route in enumerate(routes):
         if not isinstance(route, Mapping) or "name" in route.entries:
             continue
-        name = names.add(_stem(route))
-        entry = Scalar(route.line, route.column, "name"), Scalar(route.line, route.column, name, plain=False)
+        stem = _stem(route)
+        name = GeneratedName(route.line, route.column, names.add(stem), plain=False, stem=stem)
+        entry = Scalar(route.line, route.column, "name"), name
         routes[index] = replace(route, entries={**route.entries, "name": entry})  # an alias may share the node
 
 
 def _stem(route: Mapping) -> str:
+    if isinstance(route, Omitted):
+        return route.stem
     match = child(route, "match")
     conditions = " ".join(text_at(match, key) for key in ("hosts", "path", "path_prefix", "path_regex"))
     return as_name(conditions) or as_name(text_at(route, "pool")) or "route"

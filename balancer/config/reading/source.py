@@ -2,10 +2,11 @@
 
 from collections.abc import Iterable
 from collections.abc import Mapping as Environ
+from functools import cached_property
 
 from balancer.config.hints.look_alikes import around_value, in_value
 from balancer.config.model.config import SCHEME
-from balancer.config.reading.yaml_nodes import Document, Mapping, Node, Scalar, Sequence, path_text
+from balancer.config.reading.yaml_nodes import Document, Mapping, Node, Omitted, Scalar, Sequence, path_text
 from balancer.config.schema.addresses import normal_name
 from balancer.config.schema.scalars import NULLS, substitute, with_space
 from balancer.errors import Problem
@@ -23,6 +24,8 @@ class Source:
 
     The path of a list item contains an index. Callers pass the index in the last result of `data`, where dropped items
     are missing. Reported problems have the index in the original file.
+
+    `data` has no `Omitted` parts. In a list, their indexes follow those of all other items.
     """
 
     def __init__(self, document: Document, name: str, environ: Environ[str, str]) -> None:
@@ -41,6 +44,9 @@ class Source:
         # For each list with dropped items: the remaining items, as indexes in the file.
         self._kept: dict[Path, list[int]] = {}
         self._content: object = None  # the result of `data`, until a part is dropped
+        # For the next excerpt, as the first two steps of paths in the file:
+        self.mentioned: set[Path] = set()  # the parts about which there is a message
+        self.shadowed: set[Path] = set()  # the routes whose requests an earlier route may take
 
     def data(self) -> object:
         """Return the file as mappings, lists and text, without dropped parts. Callers must not change it."""
@@ -54,18 +60,20 @@ class Source:
             return {
                 key: value
                 for key, (_, child) in node.entries.items()
-                if (value := self._child(child, (*path, key))) is not None
+                if not isinstance(child, Omitted) and (value := self._child(child, (*path, key))) is not None
             }
         if isinstance(node, Sequence):
             items = []
             kept = []
+            omitted = []
             for index, child in enumerate(node.items):
-                value = self._child(child, (*path, index))
-                if value is not None:
+                if isinstance(child, Omitted):
+                    omitted.append(index)
+                elif (value := self._child(child, (*path, index))) is not None:
                     items.append(value)
                     kept.append(index)
             if len(kept) < len(node.items):
-                self._kept[path] = kept
+                self._kept[path] = kept + omitted
             return items
         return self._scalar(node, path)
 
@@ -88,8 +96,9 @@ class Source:
             self._refuse(node, path, with_space(str(path[-1]) if path else "") or self._without_value(node, path))
             return None
         if plain and path[-1:] != _WHOLE and (sign := around_value(text)):
-            file, own = self._in_file(path)
+            file, own = self.in_file(path)
             message = f"{sign}, unless it belongs to the value"
+            self.mentioned.add(path[:2])
             self._doubts[path] = Problem(file, node.line, node.column, path_text(own), message, warning=True)
         return text
 
@@ -107,7 +116,7 @@ class Source:
 
     def _refuse(self, node: Node, path: Path, message: str) -> None:
         self._drop(path)
-        file, own = self._in_file(path)
+        file, own = self.in_file(path)
         self.problems.append(Problem(file, node.line, node.column, path_text(own), message))
 
     def drop(self, path: Path) -> None:
@@ -156,11 +165,12 @@ class Source:
         if path[-1:] == (KEY,):
             path = path[:-1]
         found, node = self._locate(path)
+        self.mentioned.add(found[:2])
         spot = (self._key(found) if wants_key else None) or node
         shown_path = (*found, missing) if missing else found
         if not warning and not missing and isinstance(spot, Scalar) and (sign := in_value(spot.text)):
             message = f"{message}; {sign}"
-        file, own = self._in_file(shown_path)
+        file, own = self.in_file(shown_path)
         tolerated = may_be_stored and file.startswith(SCHEME)
         return Problem(file, spot.line, spot.column, path_text(own), message, warning or tolerated, tolerated)
 
@@ -169,18 +179,28 @@ class Source:
 
         If the two paths are in different files, the position also names the file.
         """
-        node, file = self._locate(path)[1], self.file(path)
+        found, node = self._locate(path)
+        self.mentioned.add(found[:2])
+        file = self.file(path)
         return f"line {node.line}" if file == self.file(seen_from) else f"line {node.line} of {file}"
 
+    def note_shadowed(self, route: Path) -> None:
+        self.shadowed.add(self._locate(route)[0])
+
+    @cached_property
+    def omitted_routes(self) -> list[str]:
+        _, node = self._locate(("routes",))
+        return [item.name for item in node.items if isinstance(item, Omitted)] if isinstance(node, Sequence) else []
+
     def file(self, path: Path) -> str:
-        return self._in_file(self._locate(path)[0])[0]
+        return self.in_file(self._locate(path)[0])[0]
 
     def is_listener_pool(self, route: Path) -> bool:
         """Whether the route at this path stands for `pool` of a listener."""
-        _, written = self._in_file(self._locate(route)[0])
+        _, written = self.in_file(self._locate(route)[0])
         return written[:-1] == ("listeners",)
 
-    def _in_file(self, found: Path) -> tuple[str, Path]:
+    def in_file(self, found: Path) -> tuple[str, Path]:
         """Return the file that contains the part at `found`, and the path of the part inside that file.
 
         `found` is a path in the merged tree of all files.

@@ -27,6 +27,7 @@ from balancer.config.reading.yaml_nodes import (
     Entries,
     Mapping,
     Node,
+    Omitted,
     Scalar,
     Sequence,
     path_text,
@@ -84,7 +85,7 @@ class _Walk:
             if section is not HealthCheck or len(node.items) > 1:  # Envoy has a list of checks
                 self._report(node, path, "a list is here instead of a mapping of keys; write the keys without - or [ ]")
             node = joined
-        if not isinstance(node, Mapping):
+        if not isinstance(node, Mapping) or isinstance(node, Omitted):
             return node
         entries = self._with_our_keys(node, section, path)
         self._nest(entries, section, path)

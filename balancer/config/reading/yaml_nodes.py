@@ -5,7 +5,7 @@ nesting cannot exhaust the stack, and aliases cannot turn a small file into a la
 """
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 import msgspec
@@ -74,6 +74,24 @@ class Mapping(Node):
     entries: Entries = msgspec.field(default_factory=dict)
 
 
+class Omitted(Mapping):
+    """Stands for a route or pool that an excerpt leaves out (`config.excerpt`). Only its name and position count.
+
+    `name` is the name in the configuration. `stem` is the beginning of a name that `name_routes` has made up.
+    """
+
+    name: str = ""
+    stem: str = ""
+
+
+class Reference(NamedTuple):
+    """An anchor or an alias, with the line in which it is written."""
+
+    line: int
+    anchor: str
+    node: Node
+
+
 class EmptyFileError(ConfigError):
     """The file is empty or has only comments."""
 
@@ -102,6 +120,13 @@ class Document(msgspec.Struct):
     # Sections in which an entry lacks its name. A reference to an unknown name may mean that entry.
     incomplete: set[tuple[str | int, ...]] = msgspec.field(default_factory=set)
     origins: dict[tuple[str | int, ...], Origin] = msgspec.field(default_factory=dict)
+    anchors: list[Reference] = msgspec.field(default_factory=list)
+    aliases: list[Reference] = msgspec.field(default_factory=list)
+    has_marked_indicators: bool = False  # see `yaml12.with_marked_indicators`
+    is_omitted: bool = False  # the file has only `Omitted` parts
+
+
+type Compose = Callable[[bytes, str], Document]  # gets the content and the name of a file
 
 
 def path_text(path: Iterable[str | int]) -> str:
@@ -128,6 +153,8 @@ class _Composer:
         self._aliased = 0  # the number of nodes that come from aliases
         self._path: list[str | int] = []
         self._problems: list[Problem] = []
+        self._written_anchors: list[Reference] = []
+        self._written_aliases: list[Reference] = []
         self._events: Iterator[yaml.Event] = iter(yaml.CSafeLoader(text).get_event, None)
 
     def document(self) -> Document:
@@ -142,7 +169,7 @@ class _Composer:
             raise self._fatal(spot, "a second document starts here; one file contains one configuration")
         if isinstance(root, Scalar) and root.plain and root.text == "":
             raise EmptyFileError([Problem(self._name, 1, 1, WHOLE_FILE, _EMPTY)])
-        return Document(root, self._problems)
+        return Document(root, self._problems, anchors=self._written_anchors, aliases=self._written_aliases)
 
     def _is_empty(self, event: yaml.Event) -> bool:
         """Whether the file ends with an empty document. Some programs write `---` at the end of files."""
@@ -165,6 +192,7 @@ class _Composer:
             if self._aliased > ALIASED_MAX:
                 raise self._fatal(spot, f"aliases add more than {ALIASED_MAX:,} values; use fewer of them")
             self._count(node.size, spot)
+            self._written_aliases.append(Reference(spot[0], event.anchor or "", node))
             return node
         tag = getattr(event, "tag", None)
         if tag not in (None, "!") and tag not in self._tags:
@@ -175,6 +203,7 @@ class _Composer:
         node = self._value(event, spot, depth)
         if event.anchor is not None:
             self._anchors[event.anchor] = node
+            self._written_anchors.append(Reference(spot[0], event.anchor, node))
         return node
 
     def _value(self, event: yaml.Event, spot: Spot, depth: int) -> Node:
@@ -276,6 +305,11 @@ def compose(data: bytes, name: str, *, compose_tags: bool = False) -> Document:
 
     `compose_tags` allows the tags of Docker Compose: `!reset` removes its key, and `!override` has no effect.
     """
+    return compose_text(text_of(data, name), name, compose_tags=compose_tags)
+
+
+def text_of(data: bytes, name: str) -> str:
+    """The first step of `compose`. Raises ConfigError."""
     if len(data) > BYTES_MAX:
         raise _unreadable(name, (1, 1), f"has {len(data):,} bytes; a configuration has at most {BYTES_MAX:,}")
     if not yaml.__with_libyaml__:
@@ -284,9 +318,13 @@ def compose(data: bytes, name: str, *, compose_tags: bool = False) -> Document:
     if other:
         raise _unreadable(name, (1, 1), other)
     try:
-        text = decoded(data)
+        return decoded(data)
     except EncodingError as error:
         raise _unreadable(name, (error.line, error.column), str(error)) from error
+
+
+def compose_text(text: str, name: str, *, compose_tags: bool = False) -> Document:
+    """The second step of `compose`. Raises ConfigError."""
     try:
         return _composed(text, name, _CORE_TAGS | _COMPOSE_TAGS if compose_tags else _CORE_TAGS)
     except yaml.MarkedYAMLError as error:
@@ -308,7 +346,9 @@ def _composed(text: str, name: str, tags: frozenset[str]) -> Document:
         again = yaml12.with_marked_indicators(ready)
         if again == ready:
             raise
-        return _Composer(again, name, tags).document()
+        document = _Composer(again, name, tags).document()
+        document.has_marked_indicators = True
+        return document
 
 
 def _unreadable(name: str, spot: Spot, message: str) -> ConfigError:

@@ -29,10 +29,15 @@ def pools_of(route: Route) -> set[str]:
     return found - {""}
 
 
-def http_pools(file: File) -> set[str]:
-    found = {name for route in file.routes for name in pools_of(route)}
-    found |= {mirror.pool for route in file.routes for mirror in route.mirror}
-    parts: list[Listener | Route] = [*file.listeners.values(), *file.routes]
-    found |= {service.pool or "" for part in parts for service in part.forward_auth}
-    found |= {login.pool or "" for part in parts for login in (*part.jwt, part.oidc) if login is not None}
+def pools_named_in(part: Listener | Route) -> set[str]:
+    """Return the pools that get HTTP requests because of `part`, also as mirrors and for authentication."""
+    found = {service.pool or "" for service in part.forward_auth}
+    found |= {login.pool or "" for login in (*part.jwt, part.oidc) if login is not None}
+    if isinstance(part, Route):
+        found |= pools_of(part) | {mirror.pool for mirror in part.mirror}
     return found - {""}
+
+
+def http_pools(file: File) -> set[str]:
+    parts: list[Listener | Route] = [*file.listeners.values(), *file.routes]
+    return {name for part in parts for name in pools_named_in(part)}

@@ -4,13 +4,13 @@ refer to both. No other module reads environment variables for the configuration
 
 import os
 from collections.abc import Callable, Mapping
-from functools import cache, partial
+from functools import cache
 
 from msgspec.structs import replace
 
-from balancer.config.load import Loaded, load
+from balancer.config.load import Inputs, Loaded, load_whole
 from balancer.config.model import Config, Pool
-from balancer.config.reading.files import BYTES_MAX, Found, Reader, Texts
+from balancer.config.reading.files import BYTES_MAX, Found, Texts
 from balancer.config.reading.shared_parts import SECRETS, shared_in
 from balancer.daemon.loading.included_files import IncludedFiles
 from balancer.daemon.loading.loader_messages import Included
@@ -28,9 +28,11 @@ class UnusableFileError(BalancerError):
 
 type SharedTexts = Callable[[str, str | None, str | None], Mapping[str, bytes]]
 """Gets a configuration file's path, `runtime_dir` and `token_file`. Returns the shared configurations by name."""
+type Further = Callable[[Loaded], list[Problem]]
+type Load = Callable[[Inputs], Loaded]
 
 
-def read_config(path: str, further: Callable[[Loaded], list[Problem]], shared: SharedTexts) -> Loaded:
+def read_config(path: str, further: Further, shared: SharedTexts, load: Load = load_whole) -> Loaded:
     """Load the configuration file at `path`. Relative paths in the file start from the folder of the file. `further`
     runs additional checks and returns their problems, as in `load`. `shared` is called only for `cluster:NAME`.
 
@@ -38,18 +40,19 @@ def read_config(path: str, further: Callable[[Loaded], list[Problem]], shared: S
     """
     text = read_main(path)
     included = IncludedFiles(path, cache(lambda: shared(path, *_saved_places(text, path))))
-    loaded = _load(text, path, included, included.secrets, further)
+    loaded = _load(load, _inputs(text, path)._replace(included=included, further=further), included.secrets)
     return _with_texts(loaded, Texts(text, included.texts))
 
 
-def load_texts(texts: Texts, path: str, further: Callable[[Loaded], list[Problem]]) -> Loaded:
+def load_texts(texts: Texts, path: str, further: Further, load: Load = load_whole) -> Loaded:
     """Like `read_config`, with the texts of an earlier call in place of the files. Raises ConfigError."""
     unread = dict(texts.included)
 
     def included(pattern: str) -> list[Found]:
         return [(os.fsdecode(name), text) for name, text in unread.pop(os.fsencode(pattern), ())]
 
-    return _with_texts(_load(texts.main, path, included, lambda: shared_in(texts).get(SECRETS), further), texts)
+    inputs = _inputs(texts.main, path)._replace(included=included, further=further)
+    return _with_texts(_load(load, inputs, lambda: shared_in(texts).get(SECRETS)), texts)
 
 
 def _with_texts(loaded: Loaded, texts: Texts) -> Loaded:
@@ -61,7 +64,7 @@ def _with_texts(loaded: Loaded, texts: Texts) -> Loaded:
 def _saved_places(text: bytes, path: str) -> tuple[str | None, str | None]:
     """Return `runtime_dir` and `token_file`. They lead to the saved shared parts, which the rest of the file needs."""
     try:
-        config = _loader(text, path)(has_traffic=False).config
+        config = load_whole(_inputs(text, path)._replace(has_traffic=False)).config
     except ConfigError:  # the caller's own attempt reports it
         return None, None
     return config.runtime_dir, config.token_file
@@ -69,7 +72,7 @@ def _saved_places(text: bytes, path: str) -> tuple[str | None, str | None]:
 
 def read_without_traffic(path: str) -> Config:
     """Like `read_config`, without listeners, routes and pools, whose variables and shared parts a command may lack."""
-    return _loader(read_main(path), path)(has_traffic=False).config
+    return load_whole(_inputs(read_main(path), path)._replace(has_traffic=False)).config
 
 
 def read_main(path: str) -> bytes:
@@ -89,19 +92,13 @@ def read_main(path: str) -> bytes:
     return text
 
 
-def _loader(text: bytes, path: str) -> Callable[..., Loaded]:
+def _inputs(text: bytes, path: str) -> Inputs:
     base = os.path.dirname(os.path.abspath(path))
-    return partial(load, text, path, os.environ, cores=usable_cores(), base=base, machine=ThisMachine(os.environ))
+    return Inputs(text, path, os.environ, cores=usable_cores(), base=base, machine=ThisMachine(os.environ))
 
 
-def _load(
-    text: bytes,
-    path: str,
-    included: Reader,
-    secrets: Callable[[], bytes | None],
-    further: Callable[[Loaded], list[Problem]],
-) -> Loaded:
-    loaded = _loader(text, path)(included=included, secrets=lambda: use_secrets(secrets()), further=further)
+def _load(load: Load, inputs: Inputs, secrets: Callable[[], bytes | None]) -> Loaded:
+    loaded = load(inputs._replace(secrets=lambda: use_secrets(secrets())))
     return replace(loaded, config=with_webhook(_with_secret_files(loaded.config)))
 
 

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import cast
 
 import msgspec
+from msgspec.structs import replace
 
 from balancer.daemon.loading.file_contents import FileContents
 from balancer.daemon.loading.loader_messages import (
@@ -43,8 +44,9 @@ _DECODER: msgspec.msgpack.Decoder[Answer] = msgspec.msgpack.Decoder(Answer)
 class Loader:
     """Loads the configuration at `path` and the files that it refers to, as often as needed."""
 
-    def __init__(self, path: str, *, deadline: float = DEADLINE, idle: float = IDLE) -> None:
+    def __init__(self, path: str, *, memo: bytes = b"", deadline: float = DEADLINE, idle: float = IDLE) -> None:
         self._path = os.path.abspath(path)
+        self._memo = memo  # kept here, because the process ends between reloads
         self._deadline = deadline
         self._idle = idle
         self._reading: AnsweringProcess | None = None
@@ -54,9 +56,13 @@ class Loader:
 
     async def load(self, sources: Sources | None = None) -> GoodConfig | BadConfig:
         """Read the configuration file again, and return the result. A busy machine can need minutes for this."""
-        question = b"" if sources in (None, Sources()) else msgspec.json.encode(sources)
+        sources = replace(sources or Sources(), memo=self._memo)
+        question = b"" if sources == Sources() else msgspec.json.encode(sources)
         # The cast is safe, because only the question of `read_replaced` is answered with FileContents.
-        return cast("GoodConfig | BadConfig", await self._answer(question))
+        answer = cast("GoodConfig | BadConfig", await self._answer(question))
+        if isinstance(answer, GoodConfig):
+            self._memo = answer.memo
+        return answer
 
     async def read_replaced(self, wanted: Sequence[TlsFiles | str]) -> FileContents:
         """Return the contents of the usable files in `wanted`.

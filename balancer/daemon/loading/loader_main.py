@@ -16,6 +16,7 @@ from typing import BinaryIO
 import msgspec
 from msgspec.structs import replace
 
+from balancer.config.excerpt.loading import load_again
 from balancer.config.model.config import SCHEME
 from balancer.daemon.loading.config_file import UnusableFileError, included_in, load_texts, read_config
 from balancer.daemon.loading.file_checks import check_named_files
@@ -40,11 +41,12 @@ _ONLY_FILES = Sources()
 def read(path: str, sources: Sources = _ONLY_FILES) -> Answer:
     """Return the configuration at `path` with the contents of its files, or a BadConfig with all problems."""
     check = partial(check_named_files, folders_in_use=sources.folders_in_use)
+    load = partial(load_again, memo=sources.memo)
     try:
         if sources.texts is None:
-            loaded = read_config(path, check, lambda *_: sources.shared)
+            loaded = read_config(path, check, lambda *_: sources.shared, load)
         else:
-            loaded = load_texts(sources.texts, path, check)
+            loaded = load_texts(sources.texts, path, check, load)
         files = read_files(loaded.config)
     except ConfigError as error:
         # The log and the status show only the first problems, so errors must come before warnings.
@@ -58,7 +60,7 @@ def read(path: str, sources: Sources = _ONLY_FILES) -> Answer:
     if mistakes := [each for each in tolerated if each.file == SCHEME + sources.pushed]:
         return BadConfig(tuple(str(replace(each, warning=False)) for each in mistakes))
     warnings = tuple(str(problem) for problem in loaded.warnings)
-    return GoodConfig(loaded.config, warnings, files, loaded.disabled, included_in(loaded), loaded.texts)
+    return GoodConfig(loaded.config, warnings, files, loaded.disabled, included_in(loaded), loaded.texts, loaded.memo)
 
 
 def serve(path: str, questions: BinaryIO, answers: BinaryIO) -> None:

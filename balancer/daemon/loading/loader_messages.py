@@ -23,6 +23,7 @@ class Sources(msgspec.Struct, frozen=True):
     texts: Texts | None = None
     pushed: str = ""
     folders_in_use: frozenset[str] = frozenset()  # routes serve these already, so they may be missing
+    memo: bytes = b""  # that of the last `GoodConfig`
 
 
 class Included(msgspec.Struct, frozen=True):
@@ -53,6 +54,7 @@ class GoodConfig(msgspec.Struct, frozen=True, tag=True):
     disabled: tuple[str, ...] = ()
     included: Included = Included()
     texts: Texts = Texts()
+    memo: bytes = b""  # makes the next load cheaper; see `config.excerpt`
 
 
 class BadConfig(msgspec.Struct, frozen=True, tag=True):

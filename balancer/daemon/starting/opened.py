@@ -28,3 +28,4 @@ class Opened(msgspec.Struct, frozen=True):
     texts: Texts = Texts()
     shared: Copies = Copies()
     is_replacement: bool = False  # `files` then come from the lost supervisor
+    memo: bytes = b""  # as in `Loaded`

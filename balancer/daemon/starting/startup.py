@@ -17,6 +17,7 @@ import uvloop
 from msgspec.structs import replace
 
 from balancer.admin.tokens import Tokens
+from balancer.config.excerpt.loading import load_again
 from balancer.config.load import Loaded
 from balancer.config.model import Config
 from balancer.config.model.config import SCHEME
@@ -185,6 +186,7 @@ def _supervise(
                     texts,
                     shared,
                     inheritance.replaced is not None,
+                    loaded.memo,
                 ),
                 keeper=keeper,
                 predecessor=predecessor,
@@ -259,10 +261,10 @@ def _load(config_path: str, check: Callable[[Loaded], list[Problem]], replaced: 
 
     if replaced is not None:
         try:
-            return load_texts(replaced.texts, config_path, only_warn)
+            return load_texts(replaced.texts, config_path, only_warn, load_again)
         except ConfigError as error:  # the installed version may be a stricter one
             sys.stderr.write(f"{error}\nbalancer: the configuration in use no longer loads, so the file is read\n")
-    return read_config(config_path, check, _saved_texts)
+    return read_config(config_path, check, _saved_texts, load_again)
 
 
 def _saved_texts(config_path: str, runtime_dir: str | None, token_file: str | None) -> Mapping[str, bytes]:

@@ -130,7 +130,7 @@ class VirtualDaemon:
         state.restore(default_state, [default], inherits)
         self.folders = PredecessorFolders(runtime.path, state.path)
         self._stack.callback(runtime.close)
-        opened = Opened(NoSockets(), NoSockets(), runtime, state, loaded.files, Tokens(None, None))
+        opened = Opened(NoSockets(), NoSockets(), runtime, state, loaded.files, Tokens(None, None), memo=loaded.memo)
         self.run(self._start(loaded, opened, has_predecessor))
 
     async def _start(self, loaded: GoodConfig, opened: Opened, has_predecessor: bool) -> None:

@@ -1,0 +1,127 @@
+"""A load with the memo of an earlier one gives the result of a whole load, and reads little of the files."""
+
+from collections.abc import Callable
+from copy import deepcopy
+from random import Random
+
+import pytest
+
+from balancer.config import model
+from balancer.config.excerpt import loading
+from balancer.config.excerpt.loading import load_again
+from balancer.config.load import Inputs, Loaded, load_whole
+from balancer.errors import ConfigError, Problem
+from tests.support.running.tiers import scaled
+from tests.support.samples.edited_sites import MAIN, SHARED, Site
+
+EDITS = 30  # of each site
+
+
+def inputs_of(site: Site) -> Inputs:
+    files = {name: text.encode() for name, text in sorted(site.files().items())}
+    main = files.pop(MAIN)
+
+    def included(pattern: str) -> list[tuple[str, bytes]]:
+        return [(name, text) for name, text in files.items() if (name == SHARED) == (pattern == SHARED)]
+
+    def folders(loaded: Loaded) -> list[Problem]:
+        return [
+            loaded.source.problem((*loaded.routes[route.name], "files", "root"), "is missing", warning=True)
+            for route in loaded.config.routes
+            if isinstance(route.action, model.FilesAction) and route.action.root == site.missing_folder
+        ]
+
+    return Inputs(main, MAIN, site.environ, included=included, secrets=lambda: site.secrets, further=folders)
+
+
+def outcome(loaded: Loaded) -> tuple[object, ...]:
+    source = loaded.source
+    return loaded.warnings, loaded.config, loaded.disabled, loaded.missing_secrets, source.files, source.blank
+
+
+def is_excerpt(loaded: Loaded) -> bool:
+    return len(loaded.source.data().get("pools", ())) < len(loaded.config.pools) or bool(loaded.source.omitted_routes)
+
+
+def tried(load: Callable[..., Loaded], *arguments: object) -> Loaded | list[Problem]:
+    try:
+        return load(*arguments)
+    except ConfigError as error:
+        return error.problems
+
+
+def play(seed: int) -> list[str]:
+    """Edit a site again and again. Returns how each edit was loaded."""
+    rng = Random(seed)
+    good, memo, ways = Site(rng), b"", []
+    for number in range(EDITS + 1):
+        site = deepcopy(good)
+        for _ in range(rng.choice([1, 1, 1, 2]) if number else 0):
+            site.edit(rng)
+        inputs = inputs_of(site)
+        expected, loaded = tried(load_whole, inputs), tried(load_again, inputs, memo)
+        if isinstance(expected, list) or isinstance(loaded, list):
+            assert number, expected
+            assert loaded == expected, (seed, number)
+            ways.append("refused")
+            continue
+        assert outcome(loaded) == outcome(expected), (seed, number)
+        ways.append("excerpt" if is_excerpt(loaded) else "whole")
+        memo = loaded.memo
+        if not site.damage and site.secrets:
+            good = site
+    return ways[1:]
+
+
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        pytest.param(range(4), marks=pytest.mark.ci),
+        pytest.param(range(4, scaled(120)), marks=[pytest.mark.full, pytest.mark.timeout(scaled(900))]),
+    ],
+    ids=str,
+)
+def test_random_edits_load_like_whole_files(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(loading, "PARTS_MIN", 0)
+    ways = [way for seed in seeds for way in play(seed)]
+    assert ways.count("excerpt") > len(ways) / 4
+    assert ways.count("refused") > len(ways) / 10
+
+
+def large(routes: dict[int, str] | None = None, pools: dict[int, str] | None = None, sites: int = 30) -> Inputs:
+    usual_routes = {n: f"{{name: r{n}, match: {{hosts: [s{n}.test]}}, pool: p{n}}}" for n in range(sites)}
+    usual_pools = dict.fromkeys(range(sites), "{backends: [10.0.0.1:80]}")
+    text = "listeners: {web: {bind: 8080}}\nroutes:\n"
+    text += "".join(f"  - {each}\n" for each in (usual_routes | (routes or {})).values())
+    text += "pools:\n" + "".join(f"  p{n}: {each}\n" for n, each in (usual_pools | (pools or {})).items())
+    return Inputs(text.encode(), MAIN, {})
+
+
+def after(before: Inputs, edited: Inputs) -> Loaded:
+    loaded = load_again(edited, load_again(before).memo)
+    assert outcome(loaded) == outcome(load_whole(edited))
+    return loaded
+
+
+def test_an_edit_of_a_pool_loads_it_with_its_route_and_the_first_and_last_of_the_others() -> None:
+    data = after(large(), large(pools={7: "{backends: [10.0.0.2:80]}"})).source.data()
+    assert list(data["pools"]) == ["p0", "p7", "p29"]
+    assert [route["name"] for route in data["routes"]] == ["r0", "r7", "r29"]
+
+
+def test_the_warning_of_an_unchanged_pool_moves_with_its_line() -> None:
+    empty = {20: "{backends: []}"}
+    loaded = after(large(pools=empty), large(pools=empty | {7: "\n    backends:\n    - 10.0.0.2:80"}))
+    assert is_excerpt(loaded)
+    assert [(each.line, each.column, each.path) for each in loaded.warnings] == [(56, 19, "pools.p20.backends")]
+
+
+def test_a_new_route_is_compared_with_the_omitted_ones() -> None:
+    loaded = after(large(), large({5: "{name: r5, match: {hosts: [s5.test, s9.test]}, pool: p5}"}))
+    assert is_excerpt(loaded)
+    assert [each.path for each in loaded.warnings] == ["routes[5]"]
+
+
+def test_a_small_file_has_no_memo_and_an_unreadable_memo_is_ignored() -> None:
+    assert load_again(large(sites=1)).memo == b""
+    assert not is_excerpt(load_again(large(), b"of another version"))
