@@ -13,6 +13,7 @@ import pytest
 from balancer.admin.changes import ReloadResult
 from balancer.balancing.backend import BackendState
 from balancer.config import convert
+from balancer.config.excerpt import loading
 from balancer.config.model import Backend, BackendsFrom, Pool
 from balancer.daemon.overrides import descriptions
 from balancer.daemon.reloading.reload import Reloader
@@ -163,6 +164,102 @@ def test_random_changes_leave_the_state_of_full_reloads(
     for found, expected in zip(by_pools, list(_states(tmp_path / "full", seed)), strict=True):
         for key, value in expected.items():
             assert found[key] == value, key
+
+
+# ---- reloads that change only backends
+
+EDITED = """
+workers: 2
+dns: {refresh: off}
+routes:
+  - {name: checked, match: {path: /checked}, pool: checked}
+  - {name: named, match: {path: /named}, pool: named}
+  - {name: all, pool: app}
+pools:
+  app: {backends: [%s]}
+  checked: {backends: [%s], health_check: {path: /, interval: 500ms, timeout: 400ms}}
+  named: {backends: [one.test:80]}
+"""
+
+
+def _random_backends(rng: Random) -> str:
+    forms = ["10.1.0.%d:80", "{address: '10.1.0.%d:80', weight: 2}", "{address: '10.1.0.%d:80', name: NAME}"]
+    numbers = rng.sample(range(1, 5), rng.randint(1, 3))
+    return ", ".join((rng.choice(forms) % number).replace("NAME", f"b{place}") for place, number in enumerate(numbers))
+
+
+def _states_after_edits(folder: Path, seed: int) -> Iterator[dict[str, object]]:
+    folder.mkdir()
+    rng = Random(seed)
+    backends = ["10.1.0.1:80", "10.1.0.1:80"]
+    with virtual_daemon(folder, seed) as virtual:
+        virtual.names["one.test"] = ["10.2.0.1"]
+        virtual.backend("10.1.0.4:80").connects = "refuse"
+        virtual.start(EDITED % tuple(backends))
+        for _ in range(12):
+            if rng.random() < 0.3:
+                name = rng.choice(list(virtual.components._live.backends()["app"]))
+                virtual.admin(f"/api/v1/pools/app/backends/{name}", "PATCH", {"weight": 3})
+            if rng.random() < 0.3:
+                virtual.names["one.test"] = [f"10.2.0.{rng.randrange(1, 4)}"]
+            backends[rng.randrange(2)] = _random_backends(rng)
+            virtual.write(EDITED % tuple(backends))
+            result = virtual.run(virtual.components.reloader.reload())
+            virtual.advance(TIDY)
+            yield _state(virtual) | {"result": (result.ok, result.changes, result.problems)}
+
+
+@pytest.fixture
+def builds(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Treats a small site like a large one. Has the kinds of the messages that workers have prepared."""
+    kinds: list[str] = []
+    build = Worker._build
+
+    async def noted(self: Worker, message: Any) -> object:
+        kinds.append(type(message).__name__)
+        return await build(self, message)
+
+    monkeypatch.setattr(Worker, "_build", noted)
+    monkeypatch.setattr("balancer.daemon.reloading.plan.FEW", 1.0)
+    monkeypatch.setattr(loading, "PARTS_MIN", 0)
+    return kinds
+
+
+@pytest.mark.parametrize("seed", others_in_full(range(scaled(6))))
+def test_reloads_of_few_pools_leave_the_state_of_whole_generations(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, builds: list[str], seed: int
+) -> None:
+    monkeypatch.setattr(retiring_slots, "COUNTS_STAY", 0.0)
+    monkeypatch.setattr(descriptions, "time_text", lambda _: "")
+    by_pools = list(_states_after_edits(tmp_path / "pools", seed))
+    assert "PreparePools" in builds
+    monkeypatch.setattr("balancer.daemon.reloading.plan.FEW", 0.0)
+    for found, expected in zip(by_pools, list(_states_after_edits(tmp_path / "whole", seed)), strict=True):
+        for key, value in expected.items():
+            assert found[key] == value, key
+
+
+def test_a_reload_of_few_pools_waits_for_every_worker_and_can_be_refused(
+    virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch, builds: list[str]
+) -> None:
+    build = Worker._build
+
+    async def refuse_late(self: Worker, message: Any) -> object:
+        if self._start.worker == 1:
+            await asyncio.sleep(2 * two_phase_commit.LAG_MAX)
+            raise ValueError("no")
+        return await build(self, message)
+
+    virtual.names["one.test"] = ["10.2.0.1"]
+    virtual.start(EDITED % ("10.1.0.1:80", "10.1.0.1:80"))
+    edited = EDITED % ("10.1.0.2:80", "10.1.0.1:80")
+    with monkeypatch.context() as patch:
+        patch.setattr(Worker, "_build", refuse_late)
+        virtual.write(edited)
+        assert virtual.run(virtual.components.reloader.reload()).problems == ["no"]
+    assert (builds[-1], served_by(virtual)) == ("PreparePools", {"10.1.0.1:80"})
+    virtual.reload(edited)
+    assert (builds[-1], served_by(virtual)) == ("PreparePools", {"10.1.0.2:80"})
 
 
 # ---- costs

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 
 from balancer.config.model import Config
+from balancer.config.renames import Renames
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.reloading.decide import Room
@@ -18,6 +19,7 @@ from balancer.daemon.reloading.plan import (
     ReloadPlan,
     Target,
 )
+from balancer.daemon.reloading.pool_table import PoolTable
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
 from balancer.daemon.saved_state.session_history import SessionHistory
 from balancer.daemon.workers import access_log_file, two_phase_commit
@@ -33,6 +35,9 @@ from balancer.transport.scheduling.containment import vital
 from balancer.transport.sockets.listening import BindError, url
 
 log = get_logger()
+
+type _Taken = tuple[Prepare | PreparePools, Iterator[None]]
+"""The message for the workers, and the steps with which the supervisor uses it when all workers are ready."""
 
 
 class Applier:
@@ -130,14 +135,15 @@ class Applier:
             raise NotUsableError(str(error)) from error
         try:
             with ExitStack() as opened:
-                backends, columns = self._slots.take(number, target.config, target.resolution, plan.renames)
+                rows = self._workers.rows(plan.worker_slots)
+                if plan.only_pools and rows == self.in_use.whole.rows:
+                    generation, use = self._take_pools(number, plan)
+                else:
+                    generation, use = self._take_whole(number, plan, rows)
                 opened.callback(self._slots.release, number)
-                backends = self._sessions.with_pasts(target.config, backends)
                 await asyncio.sleep(0)
                 sockets = self._sockets.rebind(plan.sockets, plan.worker_slots)
                 opened.callback(self._sockets.undo, sockets)
-                rows = self._workers.rows(plan.worker_slots)
-                generation = Prepare(number, target.config, backends, plan.files, columns, rows)
                 async with self._workers.gate.alone():
                     workers = self._workers.configured()
                     access_log_file.make_all_ready(target.config, lenient=not is_reload)
@@ -147,10 +153,7 @@ class Applier:
                     # The change cannot be undone from here on. Workers that start later prepare this generation.
                     opened.pop_all()
                     opened.enter_context(vital("reload"))
-                    self._generation = Generation(generation)
-                    self._slots.rename(plan.renames)
-                    self._sessions.use(target.config, backends)
-                    for _ in self._configure(generation):
+                    for _ in use:
                         await asyncio.sleep(0)
                     self._live.use(target.live)  # before the Commit, so that a drain has no gap
                     await two_phase_commit.commit(workers, generation)
@@ -159,6 +162,35 @@ class Applier:
         except (SlotsExhaustedError, BindError, PrivilegeError) as error:
             raise NotUsableError(str(error)) from error
         _log_listeners(sockets, target.config)
+
+    def _take_whole(self, number: int, plan: ReloadPlan, rows: tuple[int, ...]) -> _Taken:
+        config = plan.target.config
+        backends, columns = self._slots.take(number, config, plan.target.resolution, plan.renames)
+        generation = Prepare(number, config, self._sessions.with_pasts(config, backends), plan.files, columns, rows)
+        return generation, self._use_whole(generation, plan.renames)
+
+    def _use_whole(self, generation: Prepare, renames: Renames) -> Iterator[None]:
+        self._generation = Generation(generation)
+        self._slots.rename(renames)
+        self._sessions.use(generation.config, generation.backends)
+        yield from self._configure(generation)
+
+    def _take_pools(self, number: int, plan: ReloadPlan) -> _Taken:
+        table = PoolTable(plan.target.config)
+        part = table.part(table.pools[name] for name in plan.only_pools)
+        backends = self._slots.take_for_pools(number, part, plan.target.resolution)
+        old, new = self.in_use.part(plan.only_pools), Prepare(number, part, backends, plan.files)
+        return PreparePools(number, part.pools, backends), self._use_edited_pools(old, new)
+
+    def _use_edited_pools(self, old: Prepare, new: Prepare) -> Iterator[None]:
+        yield from self._use_pools(old, new)
+        self._live.configure(self.in_use.table.config)
+
+    def _use_pools(self, old: Prepare, new: Prepare) -> Iterator[None]:
+        self.in_use.update(new)
+        self._sessions.use(new.config, new.backends, is_part=True)
+        self._slots.update_pools(old, new)
+        yield from self._configure_pools(old, new)
 
     async def _switch_pools(self, old: Prepare, target: Target) -> None:
         number = old.generation + 1
@@ -179,10 +211,7 @@ class Applier:
                     raise NotUsableError(*error.problems) from error
                 opened.pop_all()
                 opened.enter_context(vital("reload"))
-                self.in_use.update(new)
-                self._sessions.use(target.config, backends, is_part=True)
-                self._slots.update_pools(old, new)
-                for _ in self._configure_pools(old, new):
+                for _ in self._use_pools(old, new):
                     await asyncio.sleep(0)
                 self._live.update_pools(target.live, target.config)
                 await self._pool_commits.commit(workers, message, prepared)

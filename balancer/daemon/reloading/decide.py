@@ -19,6 +19,7 @@ from balancer.daemon.reloading.plan import (
     ReloadPlan,
     Target,
     changes_in_words,
+    pools_to_replace,
     renames_of,
 )
 from balancer.daemon.saved_state.applied_live_changes import LivePlan
@@ -56,8 +57,10 @@ def decide(in_use: Prepare, inputs: Inputs, room: Room) -> ReloadPlan:
         warnings += lost_sessions.at_other_balancers(target.config, renames)
     losses = lost_sessions.warnings(in_use, target, renames, inputs.file.files, inputs.slots_with_sessions)
     sockets = room.sockets(target.config)
+    files = inputs.file.files
+    only_pools = pools_to_replace(in_use, target, renames) if changes and files == in_use.files else ()
     return ReloadPlan(
-        target, inputs.file.files, tuple(slots), sockets, renames, changes, (*warnings, *losses), tuple(losses)
+        target, files, tuple(slots), sockets, renames, changes, (*warnings, *losses), tuple(losses), only_pools
     )
 
 
@@ -79,6 +82,8 @@ def _untold_renames(in_use: Prepare, inputs: Inputs) -> list[str]:
 
 def _refuse_emptied_pools(in_use: Prepare, target: Target, listings: Mapping[str, Listing]) -> None:
     causes = emptied_pools.failed_sources(target, listings, in_use.config)
+    if not causes:
+        return
     if problems := emptied_pools.refusals(causes, emptied_pools.working_pools(in_use, target.config)):
         raise NotUsableError(*problems)
 

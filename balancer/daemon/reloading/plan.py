@@ -5,12 +5,12 @@ A dry run only shows the plan. Any other change applies it. `decide` makes the p
 Invariant: a plan contains only values and opens nothing, so a plan that is not applied can simply be dropped.
 """
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 
 import msgspec
 
 from balancer.config.diff import difference
-from balancer.config.model import Backend, Config
+from balancer.config.model import Backend, Config, Pool
 from balancer.config.model.login_files import login_files
 from balancer.config.model.network_lists import FILE, is_file
 from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
@@ -19,11 +19,14 @@ from balancer.config.renames import Inventory, Renames, find_renames, former_nam
 from balancer.daemon.loading.loader_messages import GoodConfig
 from balancer.daemon.loading.tls_files import named_files, tls_files
 from balancer.daemon.loading.worker_files import error_pages, passwords, session_secrets
+from balancer.daemon.reloading.pool_table import PoolTable
 from balancer.daemon.saved_state.applied_live_changes import LivePlan
 from balancer.daemon.workers.backend_slots import Address, Resolution, is_name
 from balancer.daemon.workers.listening_sockets import SocketPlan
 from balancer.daemon.workers.messages import Prepare
 from balancer.errors import BalancerError
+
+FEW = 0.1  # up to this share of the pools, replacing their backends is much cheaper than a whole generation
 
 
 class NotUsableError(BalancerError):
@@ -79,6 +82,8 @@ class ReloadPlan(msgspec.Struct, frozen=True):
     """Texts with the warnings about the file."""
     lost_sessions: tuple[str, ...] = ()
     """Those of the warnings that are also logged, because a reload by signal has no other output."""
+    only_pools: tuple[str, ...] = ()
+    """If only the backends of a few pools change, their names. The workers then keep all their plans."""
 
     @property
     def words(self) -> list[str]:
@@ -90,11 +95,35 @@ def renames_of(old: Prepare, target: Target) -> Renames:
     config, addresses = target.config, target.resolution.addresses
     if not addresses:
         return renames_in_file(old.config, config)
-    places = ((pool.name, backend.name) for pool in config.pools for backend in pool.backends)
-    before = [(one.pool, one.name, one.address) for one in old.backends]
+    # A pool with the same addresses is its own heir, which matters only to its sessions.
+    known = {pool.name: pool for pool in old.config.pools if pool.sticky is None}
+    same = {pool.name for pool in config.pools if known.get(pool.name) == pool} - target.resolution.pools.keys()
+    was, now = _without(same, old.config), _without(same, config)
+    places = ((pool.name, backend.name) for pool in now.pools for backend in pool.backends)
+    before = [(one.pool, one.name, one.address) for one in old.backends if one.pool not in same]
     after = [(*place, address) for place in places for address in addresses[place]]
-    edited = Inventory(after, purposes_of(config), former_names_of(config))
-    return find_renames(Inventory(before, purposes_of(old.config)), edited)
+    edited = Inventory(after, purposes_of(now), former_names_of(now))
+    return find_renames(Inventory(before, purposes_of(was)), edited)
+
+
+def _without(pools: Container[str], config: Config) -> Config:
+    return msgspec.structs.replace(config, pools=tuple(pool for pool in config.pools if pool.name not in pools))
+
+
+def pools_to_replace(old: Prepare, target: Target, renames: Renames) -> tuple[str, ...]:
+    """Return the pools whose backends differ in `target`, if they are few and nothing else differs.
+
+    Only whole generations carry renames, sessions and the first backends of a pool through an edit.
+    """
+    table = PoolTable(old.config)
+    changed = table.with_other_backends(target.config)
+    if changed is None or renames.servers or renames.pools:
+        return ()
+    changed += [pool for pool, _ in _moved_backends(old, target.config, target.resolution)]
+    if any(pool.sticky or not pool.backends or not table.pools[pool.name].backends for pool in changed):
+        return ()
+    names = tuple(dict.fromkeys(pool.name for pool in changed))
+    return names if len(names) <= FEW * len(table.pools) else ()
 
 
 def changes_in_words(old: Prepare, target: Target, file: GoodConfig, renames: Renames) -> tuple[str, ...]:
@@ -154,8 +183,15 @@ def _other_functions(old: Prepare, config: Config, files: dict[str, bytes]) -> I
 
 def _other_addresses(old: Prepare, config: Config, resolution: Resolution) -> Iterator[str]:
     """Describe the backends whose names now have other addresses, although their entries in the file did not change."""
-    named = [(pool, backend) for pool in config.pools for backend in pool.backends if is_name(backend)]
-    if not named or not resolution.addresses:
+    for pool, backend in _moved_backends(old, config, resolution):
+        hosts = ", ".join(host for host, _, _ in resolution.addresses[pool.name, backend.name]) or "nothing"
+        yield f"pool {pool.name}: {backend.name} now means {hosts}"
+
+
+def _moved_backends(old: Prepare, config: Config, resolution: Resolution) -> Iterator[tuple[Pool, Backend]]:
+    with_names = (pool for pool in config.pools if pool.name in resolution.pools)
+    named = [(pool, backend) for pool in with_names for backend in pool.backends if is_name(backend)]
+    if not named:
         return
     before: dict[tuple[str, str], set[Address]] = {}
     for one in old.backends:
@@ -167,5 +203,4 @@ def _other_addresses(old: Prepare, config: Config, resolution: Resolution) -> It
         if entries.get((pool.name, backend.name)) == backend:
             now = resolution.addresses[pool.name, backend.name]
             if set(now) != before.get((pool.name, backend.name), set()):
-                hosts = ", ".join(host for host, _, _ in now) or "nothing"
-                yield f"pool {pool.name}: {backend.name} now means {hosts}"
+                yield pool, backend

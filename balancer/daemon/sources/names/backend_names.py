@@ -10,6 +10,8 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from dataclasses import dataclass, field
 from itertools import islice
 
+from msgspec.structs import replace
+
 from balancer.clock import monotonic
 from balancer.config.model import SERVICE, Backend, Config, Dns
 from balancer.daemon.sources.names.address_groups import Groups, GroupsInUse, Server, family, group
@@ -95,7 +97,7 @@ class BackendNames:
         """Do the waiting of `expand` and `resolve` in advance. `extend` adds backends between the two."""
         fetched = Prefetched(self.version)
         with_servers = await self.expand(config, keep=False, fetched=fetched)
-        await self.resolve(extend(with_servers), keep=False, fetched=fetched)
+        await self._find_names(extend(with_servers), again=True, keep=False, timeout=TIMEOUT, fetched=fetched)
         fetched.is_complete = True
         return fetched
 
@@ -139,6 +141,19 @@ class BackendNames:
         fetched: Prefetched | None = None,
     ) -> Resolution:
         """Return all addresses for `config` within about `timeout` seconds. `again` and `keep` are as for `expand`."""
+        names, groups = await self._find_names(config, again=again, keep=keep, timeout=timeout, fetched=fetched)
+        addresses: dict[Place, tuple[Address, ...]] = {}
+        backends = ((pool.name, backend) for pool in config.pools for backend in pool.backends)
+        for number, (place, backend) in enumerate(backends, start=1):
+            addresses[place, backend.name] = self._addresses(backend, groups)
+            if number % PER_TURN == 0:
+                await asyncio.sleep(0)
+        return replace(names, addresses=addresses)
+
+    async def _find_names(
+        self, config: Config, *, again: bool, keep: bool, timeout: float, fetched: Prefetched | None
+    ) -> tuple[Resolution, Mapping[str, Groups]]:
+        """Return the result of `resolve` without `addresses`, and the addresses of each host name."""
         hosts: dict[str, Sequence[str]] = {}
         services: dict[str, str] = {}
         pools: dict[str, dict[str, bool]] = {}
@@ -159,14 +174,8 @@ class BackendNames:
             new = (each for each in _servers(config, groups) if again or each not in self.servers)
             await self._try((each for each in new if not self._groups.is_settled(each, groups[each[0]])), groups)
         version = self.version if self._expanded_at == self._records_changed or not services else -1
-        addresses: dict[Place, tuple[Address, ...]] = {}
-        backends = ((pool.name, backend) for pool in config.pools for backend in pool.backends)
-        for number, (place, backend) in enumerate(backends, start=1):
-            addresses[place, backend.name] = self._addresses(backend, groups)
-            if number % PER_TURN == 0:
-                await asyncio.sleep(0)
         errors = {host: "" if known[host].means else known[host].error for host in hosts}
-        return Resolution(addresses, services | errors, version, pools=pools)
+        return Resolution({}, services | errors, version, pools=pools), groups
 
     def use(self, config: Config, resolution: Resolution) -> None:
         """Record that `config` is in use, with the addresses in `resolution`. O(backends)."""
@@ -279,7 +288,7 @@ class BackendNames:
             return (("", 0, backend.path),)
         if not backend.host:
             return ()  # the servers in the SRV records of this backend are not known
-        if not is_name(backend):
+        if backend.host not in groups:
             return ((backend.host, backend.port, ""),)
         used = self._groups.addresses((backend.host, backend.port), groups[backend.host])
         return tuple((address, backend.port, "") for address in used)
