@@ -38,19 +38,22 @@ class RestrictionRequests:
         self._operator = operator
         self._workers = workers
         self._config = config
+        self._networks: dict[str, str] = {}  # of the blocks in force, by name; parsing all again would be slow
         self.paths: Paths = {PATH: {**reading(self._list), "POST": self._obey}}
         live.on_restrictions(self._publish)
         self._publish()
 
     def _publish(self) -> None:
-        blocks, routes = {}, {}
+        blocks, routes, networks = {}, {}, {}
         for each in self._live.changes.restrictions(wall()):
             end = math.inf if each.until is None else each.until
             if each.kind == "maintenance":
                 routes[each.name] = end
                 continue
             with suppress(ValueError):  # a damaged key in the cluster must not end the workers
-                blocks[_network(each.name)] = end
+                network = networks[each.name] = self._networks.get(each.name) or _network(each.name)
+                blocks[network] = end
+        self._networks = networks
         message = Restrict(blocks, routes)
         if message != self._workers.restrictions:
             self._workers.restrictions = message
