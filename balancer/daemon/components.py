@@ -325,7 +325,7 @@ class Components:
         self._traffic = TrafficView(self.view, self.workers.pull_counters)
         self._requests = RequestView(self.workers.pull_counters, self.view.kept)
         explanations = Explanations(
-            self._generation, self.view.pools, self.standings.standing, lambda: self.workers.restrictions
+            self._generation, self.view.backends_of, self.standings.standing, lambda: self.workers.restrictions
         )
         further = self._traffic.paths | self._requests.paths | explanations.paths | self.view.cache.paths
         relay = None if self.coordination is None else self.coordination.orders

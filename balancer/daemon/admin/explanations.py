@@ -11,14 +11,16 @@ from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
+from msgspec.structs import replace
+
 from balancer.admin.api import Paths, json_response
 from balancer.admin.change_requests import BadRequestError, decoded_body
-from balancer.admin.status import PoolStatus
+from balancer.admin.status import BackendStatus
 from balancer.clock import wall
 from balancer.config.model import ResolvedBackend
 from balancer.daemon.workers.messages import Prepare, Restrict
 from balancer.diagnosis.explaining.backends import Running
-from balancer.diagnosis.explaining.explanation import Explanation
+from balancer.diagnosis.explaining.explanation import Explanation, PoolShares
 from balancer.diagnosis.explaining.question import Asked, Question, QuestionError, checked
 from balancer.diagnosis.explaining.way import explain
 from balancer.health.standing import Standing, removed_standing
@@ -32,19 +34,19 @@ _QUESTION_LIKE: Final = '{"method": "GET", "url": "http://shop.example/cart", "h
 
 
 class Explanations:
-    """Explains requests. `generation` returns the configuration in use, and `pools` returns the state of its backends.
-    `standing` returns the standing of the backend in a slot, or None if no backend has this slot.
+    """Explains requests. `generation` returns the configuration in use, and `backends_of` the state of a pool's
+    backends. `standing` returns the standing of the backend in a slot, or None if no backend has this slot.
     """
 
     def __init__(
         self,
         generation: Callable[[], Prepare],
-        pools: Callable[[], Awaitable[list[PoolStatus]]],
+        backends_of: Callable[[str], Awaitable[list[BackendStatus]]],
         standing: Callable[[int], Standing | None],
         restrictions: Callable[[], Restrict] = Restrict,
     ) -> None:
         self._generation = generation
-        self._pools = pools
+        self._backends_of = backends_of
         self._standing = standing
         self._restrictions = restrictions
         self._turn = asyncio.Lock()
@@ -60,7 +62,6 @@ class Explanations:
             raise BadRequestError(400, "bad_question", str(error)) from None
 
     async def _explanation(self, asked: Asked) -> Explanation:
-        pools = await self._pools()
         generation = self._generation()
         standings = []
         for place, backend in enumerate(generation.backends, start=1):
@@ -69,20 +70,26 @@ class Explanations:
             if place % _BACKENDS_PER_TURN == 0:
                 await asyncio.sleep(0)
         loop = asyncio.get_running_loop()
-        return await loop.run_in_executor(
-            self._thread, _explain, asked, generation, standings, pools, self._restrictions()
-        )
+        found = await loop.run_in_executor(self._thread, _explain, asked, generation, standings, self._restrictions())
+        if found.pool is not None:
+            found.pool = _with_states(found.pool, await self._backends_of(found.pool.name))
+        return found
 
 
-def _explain(
-    asked: Asked, generation: Prepare, standings: Sequence[Standing], pools: list[PoolStatus], restrict: Restrict
-) -> Explanation:
+def _with_states(pool: PoolShares, backends: Sequence[BackendStatus]) -> PoolShares:
+    by_name = {backend.name: backend for backend in backends}
+    rows = []
+    for row in pool.backends:
+        backend = None if row.state else by_name.get(row.name)  # an unresolved backend has its state
+        rows.append(row if backend is None else replace(row, state=backend.state, health=backend.health))
+    return replace(pool, backends=tuple(rows))
+
+
+def _explain(asked: Asked, generation: Prepare, standings: Sequence[Standing], restrict: Restrict) -> Explanation:
     """Explain a request. `standings` has one entry for each backend of the generation."""
     backends: dict[str, list[tuple[ResolvedBackend, Standing]]] = {pool.name: [] for pool in generation.config.pools}
     for backend, standing in zip(generation.backends, standings, strict=True):
         backends[backend.pool].append((backend, standing))
-    states = {(pool.name, backend.name): backend.state for pool in pools for backend in pool.backends}
-    healths = {(pool.name, backend.name): backend.health for pool in pools for backend in pool.backends}
     NETWORK_FILES.use(generation.files)  # in the supervisor, only this thread uses them
     restrictions = Restrictions(restrict.blocks, restrict.routes, wall())
-    return explain(generation.config, asked, Running(backends, states, generation.files, healths, restrictions))
+    return explain(generation.config, asked, Running(backends, generation.files, restrictions))

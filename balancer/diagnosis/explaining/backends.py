@@ -33,14 +33,11 @@ BACKENDS_MAX: Final = 20  # an explanation lists at most this number of backends
 class Running(NamedTuple):
     """What only a running daemon knows.
 
-    `backends` has the addresses of each pool with their standings. `states` has the state of each backend, by pool and
-    name. `files` has the secrets of sticky sessions, by path. `healths` is like `states`, with the words for people.
+    `backends` has the addresses of each pool with their standings. `files` has the secrets of sticky sessions, by path.
     """
 
     backends: Mapping[str, Sequence[tuple[model.ResolvedBackend, Standing]]]
-    states: Mapping[tuple[str, str], str]
     files: Mapping[str, bytes]
-    healths: Mapping[tuple[str, str], str] = {}
     restrictions: Restrictions | None = None
 
 
@@ -83,7 +80,6 @@ class PoolBackends:
             weights = dict.fromkeys(state.eligible[:1], 1.0)
         whole = sum(weights.values()) or 1.0
         backups = {backend.name for backend in pool.backends if backend.backup}
-        states = {} if self._running is None else self._running.states
         listed = heapq.nsmallest(
             BACKENDS_MAX, state.backends, key=lambda each: (each is not home, -weights.get(each, 0))
         )
@@ -93,8 +89,6 @@ class PoolBackends:
                 address=str(each.address) if each.address.port or each.address.path else each.host,
                 weight=each.weight,
                 share=round(weights.get(each, 0) / whole, 4),
-                state=states.get((pool.name, each.name), ""),
-                health="" if self._running is None else self._running.healths.get((pool.name, each.name), ""),
                 backup=each.name in backups,
             )
             for each in listed

@@ -53,7 +53,7 @@ def explained(config: model.Config, url: str = URL, *headers: str, api: bool = F
         for pool in config.pools
     }
     asked = checked(Question(url=url, headers=headers, **more))
-    return explain(config, asked, Running(backends, {}, {}) if api else None)
+    return explain(config, asked, Running(backends, {}) if api else None)
 
 
 # Conditions.

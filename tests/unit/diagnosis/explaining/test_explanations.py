@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from balancer.admin.status import PoolStatus
+from balancer.admin.status import BackendStatus
 from balancer.config.load import load
 from balancer.daemon.admin import explanations
 from balancer.daemon.workers.messages import Prepare
@@ -19,14 +19,14 @@ pools: {web: {backends: ["a.test:1"]}}
 """
 
 
-async def no_pools() -> list[PoolStatus]:
+async def no_backends(pool: str) -> list[BackendStatus]:
     return []
 
 
 def supervisor() -> explanations.Explanations:
     """The backend of this supervisor has no address."""
     generation = Prepare(1, load(FILE, "test.yaml", {}).config, ())
-    return explanations.Explanations(lambda: generation, no_pools, lambda slot: None)
+    return explanations.Explanations(lambda: generation, no_backends, lambda slot: None)
 
 
 async def ask(answering: explanations.Explanations) -> dict:
@@ -41,6 +41,12 @@ def test_a_backend_without_an_address_is_listed_and_the_request_gets_503() -> No
 
 def test_explanations_run_outside_the_thread_of_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     threads = []
-    monkeypatch.setattr(explanations, "explain", lambda *_: threads.append(threading.current_thread()))
+    explain = explanations.explain
+
+    def recorded(*arguments):
+        threads.append(threading.current_thread())
+        return explain(*arguments)
+
+    monkeypatch.setattr(explanations, "explain", recorded)
     asyncio.run(ask(supervisor()))
     assert threads not in ([], [threading.current_thread()])
