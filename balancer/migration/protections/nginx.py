@@ -1,6 +1,7 @@
 """The destinations of nginx, and its protections: logins, address lists, internal locations and refusals."""
 
 import re
+from collections import defaultdict
 from collections.abc import Iterator
 from itertools import groupby
 from typing import Final
@@ -80,11 +81,13 @@ def _sites(servers: list[Scope]) -> Iterator[tuple[Condition, Condition]]:
         for server in servers
     ]
     named = [AllOf([AnyOf([*map(_host, own)]), _bound(binds)]) for own, binds in zip(names, listens, strict=True)]
+    taken: dict[str, set[str]] = defaultdict(set)  # the names of earlier servers, by address
     for index, binds in enumerate(listens):
         default = _bound({bind: words for bind, words in binds.items() if defaults[bind] == index})
         exact = [name for name in names[index] if re.fullmatch(r"\w[\w.-]*", name)]
-        taken = {name.lower() for other in range(index) if listens[other].keys() & binds for name in names[other]}
-        wins = one_of("host", [name for name in exact if name.lower() not in taken])
+        wins = one_of("host", [name for name in exact if not any(name.lower() in taken[bind] for bind in binds)])
+        for bind in binds:
+            taken[bind].update(map(str.lower, names[index]))
         others = AnyOf([*named[:index], *named[index + 1 :]])
         yield AnyOf([named[index], default]), AllOf([Not(wins), others])
 
