@@ -29,7 +29,11 @@ _usual_tls = cache(Tls)
 
 # The settings in these texts have the same names in Python, in the configuration and on the command line.
 _TLS_ADVICE: Final = {
-    **dict.fromkeys((18, 19, 20, 21), "set `ca` to the file of its authority"),
+    **dict.fromkeys(
+        (18, 19, 20, 21),
+        "set `ca` to the file of its authority. After a rotation of the cluster token, "
+        "`balancer cluster credentials` makes new files",
+    ),
     **dict.fromkeys((62, 64), "connect to a name in the certificate, or set `server_name`"),
 }
 """The advice for X509_V_ERR codes of OpenSSL: the authority is not trusted, or the name is wrong."""

@@ -78,7 +78,7 @@ def trusting(pair: Pair | None = None, *, ca: str = "test authority", server_nam
             lambda: trusting(issued("a.test", usage="serverAuth")),
             "it refuses the client certificate, which is not for clients",
         ),
-        (server, "https", lambda: trusting(ca="another authority"), "set `ca` to the file of its authority"),
+        (server, "https", lambda: trusting(ca="another authority"), "its authority. After a rotation"),
         (
             server,
             "https",
