@@ -8,7 +8,6 @@ act as the wrong user.
 """
 
 import os
-import stat
 from contextlib import suppress
 from pathlib import Path
 
@@ -20,7 +19,7 @@ from balancer.daemon import secret_files
 from balancer.daemon.acme.messages import Account
 from balancer.daemon.acme.schedule import VERSION, Schedule
 from balancer.daemon.acme.wanted import Wanted
-from balancer.daemon.privileges.privileges import as_starter, is_out_of_reach, make_folder
+from balancer.daemon.privileges.privileges import as_starter, take_folder
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 from balancer.text_encoding import decoded
 
@@ -82,31 +81,7 @@ def _account_path(wanted: Wanted) -> str:
 
 
 def make_ready(config: Config) -> None:
-    """Create the folders for automatic certificates, and make the current user the owner of their files. Raises
-    OSError.
-
-    The files may belong to another user, because an earlier daemon ran as that user. For safety, the owner stays
-    unchanged if the current user could have planted files in the folder.
-    """
+    """Create or take over the folders for automatic certificates. Raises OSError."""
     settings = (listener.tls.acme for listener in config.listeners if listener.tls is not None)
     for folder in dict.fromkeys(acme.storage for acme in settings if acme is not None):
-        make_folder(folder)
-        if os.stat(folder).st_uid != os.getuid():
-            with as_starter():
-                if os.geteuid() != os.getuid() and is_out_of_reach(folder):
-                    _give(folder)
-
-
-def _give(folder: str) -> None:
-    """Change the owner of a folder and its regular files to the real user ID of this process. Do not follow links."""
-    for _, folders, files, descriptor in os.fwalk(folder, follow_symlinks=False):
-        for name in (*folders, *files):
-            with suppress(OSError):
-                item = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=descriptor)
-                try:
-                    found = os.fstat(item)
-                    if stat.S_ISDIR(found.st_mode) or (stat.S_ISREG(found.st_mode) and found.st_nlink == 1):
-                        os.fchown(item, os.getuid(), os.getgid())
-                finally:
-                    os.close(item)
-        os.fchown(descriptor, os.getuid(), os.getgid())
+        take_folder(folder)

@@ -53,6 +53,11 @@ class ThisMachine:
         return own_address.load(data_dir)
 
 
+def is_default_data_dir(path: str) -> bool:
+    """Whether a daemon with `user` has this data directory if the file names none."""
+    return path == ThisMachine(os.environ).data_dir(changes_user=True)
+
+
 def _route(family: socket.AddressFamily, ip: str) -> Route:
     source = _source_for(family, ip, "")
     if source != ip and family == socket.AF_INET:

@@ -93,6 +93,33 @@ def make_folder(path: str) -> None:
                 os.chown(path, os.getuid(), os.getgid())
 
 
+def take_folder(path: str) -> None:
+    """Like `make_folder`, and make the daemon's user the owner of all files in it. Raises OSError.
+
+    The files may belong to another user, because an earlier daemon ran as that user. For safety, the owner stays
+    unchanged if the current user could have planted files in the folder.
+    """
+    with as_starter():  # first, because the user may be unable to see the folder
+        if os.geteuid() != os.getuid() and is_out_of_reach(path):
+            _give(path)
+    make_folder(path)
+
+
+def _give(folder: str) -> None:
+    """Change the owner of a folder and its regular files to the real user ID of this process. Do not follow links."""
+    for _, folders, files, descriptor in os.fwalk(folder, follow_symlinks=False):
+        for name in (*folders, *files):
+            with suppress(OSError):
+                item = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=descriptor)
+                try:
+                    found = os.fstat(item)
+                    if stat.S_ISDIR(found.st_mode) or (stat.S_ISREG(found.st_mode) and found.st_nlink == 1):
+                        os.fchown(item, os.getuid(), os.getgid())
+                finally:
+                    os.close(item)
+        os.fchown(descriptor, os.getuid(), os.getgid())
+
+
 def become(account: Account) -> None:
     """Change to `account`. Raises PrivilegeError if this process may not do that.
 

@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from balancer.config.model import Config
 from balancer.daemon.acme import storage
+from balancer.daemon.loading.this_machine import is_default_data_dir
 from balancer.daemon.privileges import privileges
 from balancer.daemon.privileges.privileges import Account
 from balancer.daemon.starting.permissions import check_installation
@@ -24,7 +25,10 @@ def change_user(config: Config, account: Account | None, *, lenient: bool = Fals
     embedded = None if config.coordination is None else config.coordination.embedded
     if embedded is not None:
         with suppress(OSError):  # if this fails, traffic continues, and the cluster member reports the problem later
-            privileges.make_folder(embedded.data_dir)
+            if is_default_data_dir(embedded.data_dir):
+                privileges.take_folder(embedded.data_dir)
+            else:  # it may also have other files, such as the configuration
+                privileges.make_folder(embedded.data_dir)
     with suppress(OSError):  # if this fails, the first order of a certificate reports the problem
         storage.make_ready(config)
     access_log_file.make_all_ready(config, lenient=lenient)

@@ -23,6 +23,7 @@ from balancer.daemon.cluster.loopback_member import find_loopback
 from balancer.daemon.loading.file_checks import check_named_files, log_key
 from balancer.daemon.loading.folder_checks import internal_folders, served_folders
 from balancer.daemon.loading.function_checks import needed_files
+from balancer.daemon.loading.this_machine import is_default_data_dir
 from balancer.daemon.loading.tls_checks import Finding
 from balancer.daemon.privileges import privileges
 from balancer.daemon.privileges.privileges import Account, PrivilegeError, as_starter, is_out_of_reach
@@ -174,6 +175,8 @@ def _closed_to_us(folder: str) -> str | None:
         root_creates = os.geteuid() == 0 and above != folder and is_out_of_reach(above)
         # If the folder belongs to the user of an earlier daemon, root will transfer it to the present user.
         given = os.geteuid() == 0 and above == folder and os.lstat(folder).st_uid not in (0, os.getuid())
+        if os.geteuid() != os.getuid() and is_default_data_dir(folder) and is_out_of_reach(folder):
+            return None
     return what_is_closed(above, os.X_OK if root_creates or given else os.W_OK | os.X_OK)
 
 
