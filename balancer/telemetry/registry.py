@@ -46,7 +46,7 @@ class Known:
     def __init__(self, config: Config, further: Iterable[tuple[str, str]] = ()) -> None:
         self._backends = {(pool.name, backend.name) for pool in config.pools for backend in pool.backends}
         self._backends.update(further)
-        self._values: dict[str, Collection[str]] = {
+        values: dict[str, Collection[str]] = {
             "listener": {listener.name for listener in config.listeners},
             "route": {"-", *(route.name for route in config.routes)},
             "pool": {"-", *(pool.name for pool in config.pools), *(pool for pool, _ in self._backends)},
@@ -54,6 +54,10 @@ class Known:
                 *(limit.name for listener in config.listeners for limit in listener.rate_limits),
                 *(limit.name for route in config.routes for limit in route.rate_limits),
             },
+        }
+        self._limits = {
+            name: [(index, values[label]) for index, label in enumerate(family.labels) if label in values]
+            for name, family in FAMILIES.items()
         }
 
     def add(self, backends: Iterable[tuple[str, str]]) -> None:
@@ -64,10 +68,10 @@ class Known:
             return True
         if family in BACKEND_FAMILIES:
             return labels[:2] in self._backends
-        names = FAMILIES[family].labels
-        return all(
-            name not in self._values or value in self._values[name] for name, value in zip(names, labels, strict=True)
-        )
+        for index, values in self._limits[family]:  # noqa: SIM110 - twice as fast as `all`, and each series is asked
+            if labels[index] not in values:
+                return False
+        return True
 
 
 def _group_of(family: str, labels: tuple[str, ...]) -> _Group:

@@ -206,9 +206,10 @@ class Pool(Struct, frozen=True, kw_only=True):
     @property
     def tls_sections(self) -> dict[tuple[str, ...], PoolTls]:
         """All sections `tls` of the pool, by the keys that lead to them."""
-        of_check = None if self.health_check is None else self.health_check.tls
-        found = {("tls",): self.tls, ("health_check", "tls"): of_check}
-        return {keys: tls for keys, tls in found.items() if isinstance(tls, PoolTls)}
+        found: dict[tuple[str, ...], PoolTls] = {} if self.tls is None else {("tls",): self.tls}
+        if self.health_check is not None and isinstance(self.health_check.tls, PoolTls):
+            found["health_check", "tls"] = self.health_check.tls
+        return found
 
     @property
     def is_ordered(self) -> bool:

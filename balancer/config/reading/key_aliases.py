@@ -3,7 +3,7 @@
 Case, dashes and underscores make no difference, in our keys and in their aliases.
 """
 
-from functools import cache
+from functools import cache, lru_cache
 from typing import Final
 
 from balancer.config.schema.access import BasicAuth
@@ -90,6 +90,7 @@ NESTED: Final[dict[type[Base], dict[str, tuple[str, str]]]] = {
 """Keys that are one level deeper here."""
 
 
+@lru_cache(maxsize=1000)  # a large file has the same few keys many times
 def folded(word: str) -> str:
     return word.lower().replace("_", "").replace("-", "").replace(" ", "")
 

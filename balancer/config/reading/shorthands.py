@@ -22,10 +22,12 @@ class UniqueNames:
     """Gives out names that are not taken: `app`, then `app-2`."""
 
     def __init__(self, taken: Iterable[str]) -> None:
-        self._taken = set(taken)
+        self._unread = iter(taken)  # most files need no new name
+        self._taken: set[str] = set()
         self._numbers: Counter[str] = Counter()
 
     def add(self, stem: str) -> str:
+        self._taken.update(self._unread)
         name = stem
         while name in self._taken:
             self._numbers[stem] += 1

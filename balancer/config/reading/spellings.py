@@ -81,11 +81,13 @@ class _Walk:
         self._searches_left = PROBLEMS_MAX  # a search for a similar key is slow
 
     def section(self, node: Node, section: type[Base], path: Path) -> Node:
+        if isinstance(node, Omitted):
+            return node
         if isinstance(node, Sequence) and (joined := _without_dashes(node, section)):
             if section is not HealthCheck or len(node.items) > 1:  # Envoy has a list of checks
                 self._report(node, path, "a list is here instead of a mapping of keys; write the keys without - or [ ]")
             node = joined
-        if not isinstance(node, Mapping) or isinstance(node, Omitted):
+        if not isinstance(node, Mapping):
             return node
         entries = self._with_our_keys(node, section, path)
         self._nest(entries, section, path)

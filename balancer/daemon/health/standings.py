@@ -142,13 +142,15 @@ class Standings:
         """
         now, grouped = self._now(), by_pool(config.pools, backends)
         places_before, checked_before = self._places.copy(), set(self._checks)
+        without_gauges = {standings for standings, _ in self._gauges}
         self._forget(config, grouped)
         self._checksums = {pool.name: _checksum(pool) for pool in config.pools}
         self._kept_sessions.configure(config)
         yield
         taken = 0
         for pool in config.pools:
-            self._configure_pool(pool, grouped[pool.name], now, starting=starting)
+            if self._configure_pool(pool, grouped[pool.name], now, starting=starting):
+                without_gauges.add(self._pools[pool.name])
             taken += len(pool.backends)
             if taken >= BACKENDS_PER_SLICE:
                 taken = 0
@@ -163,7 +165,9 @@ class Standings:
         }
         # Bring the pools into the order of the file.
         self._pools = {pool.name: self._pools[pool.name] for pool in config.pools}
-        self._gauges = deque((standings, name) for standings in self._pools.values() for name in standings.names)
+        self._gauges = deque(
+            (pool, name) for pool in self._pools.values() if pool in without_gauges for name in pool.names
+        )
         self._stirred.set()
         self._set_gauges()
         for slot in self._trials.slots | {slot for standings in self._pools.values() for slot in standings.trials}:
@@ -212,13 +216,14 @@ class Standings:
         for name, standings in self._pools.items():
             standings.name = name
 
-    def _configure_pool(self, pool: Pool, backends: list[ResolvedBackend], now: float, *, starting: bool) -> None:
+    def _configure_pool(self, pool: Pool, backends: list[ResolvedBackend], now: float, *, starting: bool) -> bool:
+        """Return whether anything has changed."""
         standings = self._pools.get(pool.name) or PoolStandings(pool.name, self._rng)
         self._pools[pool.name] = standings
         is_unchanged = self._configured.get(standings) == (pool, backends)
         self._configured[standings] = pool, backends  # also if they are equal, so that the old ones are freed
         if is_unchanged:
-            return
+            return False
         self._forget_slots(standings)
         health_events = standings.configure(pool, backends, now, starting=starting)
         for backend in backends:
@@ -232,6 +237,7 @@ class Standings:
         self._happened(standings, health_events)
         self._counted.set(metrics.PANIC, (pool.name,), float(standings.panic))
         self._counted.set(metrics.POOL_HAS_ROLE, (pool.name,), float(standings.role is not None))
+        return True
 
     def _forget_slots(self, standings: PoolStandings) -> None:
         for slot in standings.slots:

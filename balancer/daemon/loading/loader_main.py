@@ -72,6 +72,7 @@ def serve(path: str, questions: BinaryIO, answers: BinaryIO) -> None:
         message = msgspec.msgpack.encode(answer)
         answers.write(len(message).to_bytes(LENGTH, "little") + message)
         answers.flush()
+        del answer  # otherwise the collector would visit the whole configuration
         gc.enable()
         # A full collection would cost more than a short list of bans.
         gc.collect(2 if isinstance(wanted, Sources) else 0)

@@ -47,6 +47,8 @@ class LiveStates:
         self._tokens = tokens
         self._deadlines = deadlines
         self._standings: dict[int, Standing] = {}
+        self._unapplied: set[int] = set()  # the slots of `store_standings`
+        self._workers: object = None  # what budgets, limits and queues know about the workers
         self._superseded: set[int] = set()
         self._down: frozenset[str] = frozenset()
         self._budgets: dict[str, tuple[int, RetryBudget]] = {}  # by pool, with the column in the table of tokens
@@ -69,13 +71,19 @@ class LiveStates:
         self._backends = {backend.slot: backend for backend in snapshot.backends.values()}
         self._standings = {slot: each for slot, each in self._standings.items() if slot in self._backends}
         self.settings = {pool.name: pool for pool in snapshot.config.pools}
+        workers = snapshot.config.workers, tuple(self._tables.others)
+        kept = snapshot.kept if workers == self._workers else frozenset()
+        self._workers = workers
         for pool in snapshot.config.pools:
-            self._attach(pool, snapshot.config.workers)
+            if pool.name not in kept:
+                self._attach(pool, snapshot.config.workers)
         self._budgets = {name: each for name, each in self._budgets.items() if name in self._plans}
         self._queues = {name: each for name, each in self._queues.items() if name in self._plans or len(each)}
         for name, plan in self._plans.items():
             plan.state.set_down(name in self._down, monotonic())
-        self._apply(self._standings.values(), again=True)
+        due = (slot for slot in self._standings if slot in self._unapplied or self._backends[slot].pool not in kept)
+        self._apply([self._standings[slot] for slot in due], again=True)
+        self._unapplied.clear()
         share_sessions([plan.affinity.codes for plan in self._plans.values() if plan.affinity is not None])
         self._backoffs.rebind(self._plans)
         self.look_again()  # there may be free backends now, or the queue may no longer be allowed
@@ -187,7 +195,9 @@ class LiveStates:
 
     def store_standings(self, changes: Iterable[Standing]) -> None:
         """Let the next commit apply `changes` before it wakes the queues. Only `apply_standings` offers trials."""
-        self._standings.update((one.slot, msgspec.structs.replace(one, trial=False)) for one in changes)
+        for one in changes:
+            self._standings[one.slot] = msgspec.structs.replace(one, trial=False)
+            self._unapplied.add(one.slot)
 
     def take_superseded(self, changes: Iterable[Standing]) -> list[int]:
         """Return the slots of the standbys that were not `superseded` before these changes."""

@@ -2,11 +2,12 @@
 
 A client connection keeps the plan of its listener until the plan is replaced and the connection is idle. An exchange
 keeps its route until it ends. Two generations share the parts that are equal in both (`snapshot_builder`), so a small
-change needs little memory. If only backends change, the next snapshot keeps all plans, and takes over `backends`.
+change needs little memory. If only backends change, the next snapshot keeps all plans, and takes over `backends`
+and `resolved`.
 """
 
 import ssl
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Mapping, Set
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -48,3 +49,5 @@ class Snapshot(msgspec.Struct, frozen=True):
     identity_headers: frozenset[str] = frozenset()
     sticky_cookies: frozenset[str] = frozenset()
     files: Mapping[str, bytes] = {}
+    resolved: dict[str, list[model.ResolvedBackend]] = {}  # by pool
+    kept: Set[str] = frozenset()  # the pools in which nothing has changed

@@ -137,6 +137,7 @@ class SnapshotBuilder:
         self._contexts: dict[Hashable, ssl.SSLContext] = {}
         self._backends: dict[BackendKey, BackendState] = {}
         self._pools: dict[str, PoolPlan] = {}
+        self._kept: set[str] = set()
         self._routes: dict[tuple[str, str], RoutePlan] = {}
         self._listeners: dict[str, ListenerPlan] = {}
         self._templates: dict[str, Template] = {}
@@ -160,7 +161,13 @@ class SnapshotBuilder:
             context = None
             if pool.tls is not None:
                 context = yield from self._client_context(pool.tls)
-            yield from self._pool(pool, before.get(former.get(pool.name, "")), context)
+            if self._keep_pool(pool, before.get(pool.name), context):
+                yield None
+            else:
+                yield from self._pool(pool, before.get(former.get(pool.name, "")), context)
+        changed = {name: entries for name, entries in self._by_pool.items() if name not in self._kept}
+        if self._old is not None and changed:  # after a change of backends, the old snapshot continues
+            self._updates.append(functools.partial(self._old.resolved.update, changed))
         yield from self._network_sets()
         yield from self._error_pages()
         yield from self._token_logins()
@@ -183,6 +190,8 @@ class SnapshotBuilder:
             identity_headers=self._identity_headers,
             sticky_cookies=self._sticky_cookies,
             files=self._files,
+            resolved=self._by_pool,
+            kept=self._kept,
         )
 
     # ---- TLS
@@ -237,6 +246,23 @@ class SnapshotBuilder:
         former = {name: owners[one.slot] for name, each in self._by_pool.items() for one in each if one.slot in owners}
         taken = set(former.values())
         return {name: name for name in self._by_pool if name not in taken} | former
+
+    def _keep_pool(self, pool: model.Pool, before: model.Pool | None, context: ssl.SSLContext | None) -> bool:
+        """Take over the plan and the backends of `pool`, if all that they are made from is the same."""
+        old = self._old
+        if old is None or pool != before or self._by_pool[pool.name] != old.resolved.get(pool.name):
+            return False
+        plan = old.pools[pool.name]
+        if plan.affinity is not None and plan.affinity.secret != self._session_secret(pool):
+            return False
+        backends = plan.state.backends
+        if context is not None and any(each.connections.tls is not context for each in backends):
+            return False
+        self._pools[pool.name] = plan
+        self._kept.add(pool.name)
+        for each in backends:
+            self._backends[each.pool, each.name, each.address] = each
+        return True
 
     def _pool(self, pool: model.Pool, before: model.Pool | None, context: ssl.SSLContext | None) -> Pauses:
         members = []
@@ -504,6 +530,8 @@ class SnapshotBuilder:
 
     def _pages_stayed(self, part: model.Listener | model.Route) -> bool:
         """Whether the error pages of a listener or route are unchanged since the old snapshot."""
+        if part.error_pages is None:
+            return True
         old: Templates = {} if self._old is None else self._old.templates
         return all(self._templates[path] is old.get(path) for path in page_files([part]))
 

@@ -41,15 +41,16 @@ class _Pool:
     held: set[BackendState] = field(default_factory=set)
     logged_at: dict[BackendState, float] = field(default_factory=dict)  # that it fell silent
     hangs: HangReports = field(default_factory=HangReports)
-    detection: model.OutlierDetection | None = None
+    settings: model.Pool | None = None
+    backends: Sequence[BackendState] = ()
 
     def configure(self, settings: model.Pool) -> None:
         recent = monotonic() - LOG_EVERY
         self.logged_at = {key: time for key, time in self.logged_at.items() if time > recent}
         self.watch.configure(settings)
         # Other settings may be the operator's answer to a false report. A true hang is found again.
-        self.hangs.keep_only(self.plan.state.backends if settings.outlier_detection == self.detection else ())
-        self.detection = settings.outlier_detection
+        is_same = self.settings is not None and settings.outlier_detection == self.settings.outlier_detection
+        self.hangs.keep_only(self.plan.state.backends if is_same else ())
 
 
 class SilenceWatch:
@@ -94,11 +95,13 @@ class SilenceWatch:
         self.update_pools(pools)
 
     def update_pools(self, pools: Iterable[model.Pool]) -> None:
-        """These pools have other backends."""
+        """These pools may have other backends."""
         for settings in pools:
             pool = self._pools[settings.name]
-            pool.configure(settings)
-            self._touched[settings.name] = None
+            if (settings, pool.plan.state.backends) != (pool.settings, pool.backends):
+                pool.configure(settings)
+                self._touched[settings.name] = None  # the next reports visit all its series
+            pool.settings, pool.backends = settings, pool.plan.state.backends
             if settings.finds_limit:
                 self._adaptive[settings.name] = pool.plan.state
         self._backends = sum(len(pool.plan.state.backends) for pool in self._awake)

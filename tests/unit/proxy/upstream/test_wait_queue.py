@@ -407,7 +407,7 @@ def test_a_trial_that_was_not_made_yet_continues_after_a_reload() -> None:
     scene = Scene(2)
     config = SimpleNamespace(pools=[model.Pool(name="p", retry=None)], workers=1)
     snapshot: Any = SimpleNamespace(
-        config=config, pools={"p": scene.pool}, backends={each.name: each for each in scene.backends}
+        config=config, kept=(), pools={"p": scene.pool}, backends={each.name: each for each in scene.backends}
     )
     live = LiveStates(scene.loads, Deadlines())
     live.rebind(snapshot)
