@@ -34,7 +34,7 @@ from balancer.cli.deploy.target import Target
 from balancer.cli.local_daemons import NoDaemonError
 from balancer.cli.other_balancers import missing_balancers
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, daemon_options
-from balancer.clock import monotonic
+from balancer.clock import monotonic, time_left
 from balancer.errors import BalancerError
 from balancer.health.canary import Verdict
 
@@ -383,8 +383,9 @@ class Run:
     def _work(self) -> str:
         in_flight = sum(target.seen.in_flight for target in self._targets)
         work = [f"{in_flight:,} requests or tunnels (see --end-tunnels)"] if in_flight else []
-        if any(target.keeps_sessions for target in self._targets):
-            work.append("sessions, until idle for `sticky.ends_after` (see --move-sessions)")
+        if waits := [target.seen.session_wait for target in self._targets if target.keeps_sessions]:
+            idle = time_left(max(waits)) if max(waits) >= 120 else f"{max(waits):g} s"
+            work.append(f"sessions, until idle for {idle} (see `sticky.ends_after` and --move-sessions)")
         return " and ".join(work)
 
     # ---- the end
