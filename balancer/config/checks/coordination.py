@@ -201,10 +201,10 @@ def _number(members: Sized, place: Path, source: Source) -> Iterator[Problem]:
         example = "10.0.0.1" if isinstance(members, list) else 'n1: "10.0.0.1:7001"'
         yield source.problem(place, f"is empty; write at least one, such as {example}")
     elif len(members) == 2:
-        yield source.problem(
-            place, "the cluster stops as soon as one of two members fails; use three members, or one", warning=True
-        )
-    elif len(members) % 2 == 0:
+        which = "the voter among" if isinstance(members, list) else "one of"
+        text = f"the cluster stops as soon as {which} two members fails; use three members, or one"
+        yield source.problem(place, text, warning=True)
+    elif len(members) % 2 == 0 and not isinstance(members, list):  # with a list, the cluster keeps its voters odd
         fewer = len(members) - 1
         yield source.problem(
             place, f"{len(members)} members survive no more failures than {fewer} do; use {fewer}", warning=True
