@@ -92,16 +92,29 @@ async def add(client: Coordination, peer_urls: tuple[str, ...], voter: bool) -> 
 @click.argument("member")
 @with_admin_client
 async def remove(client: Coordination, member: str) -> None:
-    """Remove MEMBER from the cluster permanently. It can return only as a new member, with an empty data directory."""
+    """Remove MEMBER from the cluster permanently. It can return only as a new member, without its data."""
     found = await _find(client, member)
     programs = await client.programs()  # first, because a removed member ends
+    has_token = any(program.trust == "token" for program in programs.values())
+    listed = await _listed_address(client, found) if has_token else ""
     left = await client.remove_member(found.ID)
     click.echo(f"member {named(found)} was removed; {len(left.members)} left")
-    if any(program.trust == "token" for program in programs.values()):
+    if listed:
+        click.echo(
+            f"`members` lists {listed}, and new machines ask only the listed addresses. Unless a machine returns "
+            "there, list a running one in its place in all files."
+        )
+    if has_token:
         click.echo(
             "Its machine still has the cluster token, and can join again. To lock it out, rotate the token: "
             "balancer cluster token FILE --rotate"
         )
+
+
+async def _listed_address(client: Coordination, member: Member) -> str:
+    """Return the member's address if an automatic membership lists it, else ""."""
+    seeds = (await client.survey()).seeds
+    return next((address for address in seeds if f"http://{address}" in member.peerURLs), "")
 
 
 @members.command("promote")

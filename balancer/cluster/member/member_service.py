@@ -134,7 +134,7 @@ class MemberService(CoordinationService):
         peers = tuple(await self._survey.states(asked))
         automatic, spares = bool(self.seeds), tuple(self.spares())
         self.tolerance = tolerance_of(members, (own, *peers), automatic=automatic, spares=spares) if members else None
-        return responses.PeerStatesResponse(self.header(0), peers, own, automatic, spares)
+        return responses.PeerStatesResponse(self.header(0), peers, own, automatic, spares, self.seeds)
 
     def _own_state(self) -> responses.PeerState:
         driver = self._running

@@ -223,6 +223,7 @@ class PeerStatesResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     own: PeerState | None = None  # of the member that answers
     automatic: bool = False  # whether the cluster manages its voters by itself
     spares: tuple[int, ...] = ()  # the ids of the members whose absence is no problem
+    seeds: tuple[str, ...] = ()  # the addresses in `members` of the member that answers, if that is a list
 
 
 class MemberAddResponse(msgspec.Struct, frozen=True, omit_defaults=True):
