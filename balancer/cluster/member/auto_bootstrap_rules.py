@@ -58,6 +58,11 @@ def has_moved(origin: Origin, name: str, address: str) -> bool:
     return origin.begun and origin.name != name and address not in former_addresses
 
 
+def is_blank_copy(origin: Origin, name: str) -> bool:
+    """Whether the directory is that of another member, which had neither agreed to a cluster nor restored a backup."""
+    return origin.name != name and not origin.cluster_id and origin.backup is None
+
+
 def running_clusters(own: Newcomer, answers: Mapping[str, Answer]) -> dict[str, Answer]:
     """Return the answers of members that have begun. If listed members run a cluster, other clusters do not count."""
     begun = {address: answer for address, answer in sorted(answers.items()) if answer.begun}

@@ -22,7 +22,7 @@ from balancer.cluster.engine.refusals import RestoreError, SafetyBrokenError
 from balancer.cluster.member import autopilot_rules
 from balancer.cluster.member.adaptive_tick import AdaptiveTick
 from balancer.cluster.member.auto_bootstrap import AutoBootstrap, MovedBootstrap
-from balancer.cluster.member.auto_bootstrap_rules import has_moved
+from balancer.cluster.member.auto_bootstrap_rules import has_moved, is_blank_copy
 from balancer.cluster.member.autopilot import Autopilot
 from balancer.cluster.member.bootstrap import (
     Bootstrap,
@@ -95,10 +95,6 @@ class MemberSettings:
     zookeeper: ZooKeeper | None = None
     hosts: frozenset[str] = frozenset()
 
-    @property
-    def is_unlisted(self) -> bool:
-        return bool(self.seeds) and self.members[self.name] not in self.seeds
-
 
 class _Snapshots:
     def __init__(self, storage: Storage) -> None:
@@ -149,6 +145,7 @@ class RunningMember:
         self._preferred_token = ""
         self._has_keys = asyncio.Event()
         self._former: Origin | None = None  # of the data directory, if this machine has moved
+        self._no_founding = "`join: true` forbids a new cluster" if settings.join else settings.no_founding
         self._is_new = False  # whether this is its first start
         self.service: MemberService | None = None
         self.driver: Driver | None = None
@@ -188,14 +185,15 @@ class RunningMember:
         if origin is not None and settings.seeds and has_moved(origin, settings.name, settings.members[settings.name]):
             self._former = origin
             return new_origin(settings.name)
-        if origin is None:
+        if origin is None or (settings.seeds and is_blank_copy(origin, settings.name)):
             origin = new_origin(settings.name)
             save_origin(self._disk, origin)
         check_settings(origin, settings.name, settings.engine, automatic=bool(settings.seeds))
         if not origin.removed:
             return origin
-        if not settings.is_unlisted:
+        if not settings.seeds:
             raise self._removed()
+        self._no_founding = "this member was removed from its cluster, and waits until a member of it answers"
         return discard_removed(self._disk, origin)
 
     def use_token(self, keys: tuple[CaKey, ...], preferred: str = "") -> None:
@@ -255,7 +253,7 @@ class RunningMember:
     def _removed(self) -> RemovedError:
         settings = self._settings
         address = settings.members.get(settings.name, "ADDRESS")
-        return RemovedError(settings.name, address, automatic=bool(settings.seeds), unlisted=settings.is_unlisted)
+        return RemovedError(settings.name, address, automatic=bool(settings.seeds))
 
     def _failed(self, error: Exception | str, code: int) -> int:
         words = str(error)
@@ -279,8 +277,7 @@ class RunningMember:
         if self._former is not None:
             first: Bootstrap = MovedBootstrap(self._disk, own, peers, settings.seeds, self._former)
         elif settings.seeds:
-            no_founding = "`join: true` forbids a new cluster" if settings.join else settings.no_founding
-            first = AutoBootstrap(self._disk, own, peers, settings.seeds, no_founding)
+            first = AutoBootstrap(self._disk, own, peers, settings.seeds, self._no_founding)
         else:
             first = Bootstrap(self._disk, own, peers.ask)
         peers.on_ask = first.answer
@@ -370,7 +367,7 @@ class RunningMember:
                 log.warning(events.MEMBER_MOVED, name=settings.name, reason=self.moved)
             if await _unless(stop, asyncio.ensure_future(_first(driver.failed, removed))):
                 await asyncio.to_thread(gate.save, removed=True)
-                if settings.is_unlisted and removed.result() >= autopilot_rules.DEAD_AFTER / 2:
+                if settings.seeds and removed.result() >= autopilot_rules.DEAD_AFTER / 2:
                     raise EvictedError(settings.name)
                 raise self._removed()
             await driver.hand_over()

@@ -11,7 +11,7 @@ behind.
 One case is not detected: a new member is removed before it has learned that it was added. Such a member keeps waiting
 to be added, and has no data.
 
-An unlisted member of an automatic membership *joins by starting*, also after a removal: it then discards its data. The
+A member of an automatic membership *joins by starting*, also after a removal: it then discards its data. The
 removal is committed, so a majority has everything that this data could add. If it was away for long, it was probably
 evicted, and starts again by itself. Otherwise an operator has removed it, and it waits for the next start.
 """
@@ -28,7 +28,7 @@ from balancer.cluster.member.bootstrap import new_origin, save_origin
 from balancer.cluster.member.bootstrap_rules import Origin, decode_members
 from balancer.cluster.peers.connection import PeerError
 from balancer.cluster.peers.frames import Answer, Ask
-from balancer.cluster.procedures import START_EMPTY, add_commands
+from balancer.cluster.procedures import add_commands
 from balancer.cluster.storage.disk import Disk
 from balancer.cluster.storage.errors import EXIT_REMOVED, EXIT_TRANSIENT
 from balancer.cluster.storage.identity import discard_log
@@ -46,11 +46,11 @@ class RemovedError(BalancerError):
 
     exit_code: ClassVar[int] = EXIT_REMOVED
 
-    def __init__(self, name: str, address: str, *, automatic: bool = False, unlisted: bool = False) -> None:
+    def __init__(self, name: str, address: str, *, automatic: bool = False) -> None:
         commands = add_commands(name, address)
         steps = f"move its data directory away, start it with `join: true`, and run {commands} at a running member"
         if automatic:
-            steps = "restart the balancer: it joins as a new member" if unlisted else START_EMPTY
+            steps = "restart the balancer: it joins as a new member"
         super().__init__(
             f"{name} was removed from the cluster. If this is permanent, remove `coordination` from its configuration "
             f"file. To add it again, {steps}"
@@ -58,7 +58,7 @@ class RemovedError(BalancerError):
 
 
 class EvictedError(BalancerError):
-    """The cluster has removed this unlisted member while it was away. Its next start joins again."""
+    """The cluster has removed this member while it was away. Its next start joins again."""
 
     exit_code: ClassVar[int] = EXIT_TRANSIENT
 

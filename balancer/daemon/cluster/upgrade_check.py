@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from balancer.clock import monotonic
-from balancer.cluster.member.auto_bootstrap_rules import has_moved
+from balancer.cluster.member.auto_bootstrap_rules import has_moved, is_blank_copy
 from balancer.cluster.member.bootstrap import StartRefusedError, check_settings, load_origin, origin_in
 from balancer.cluster.member.bootstrap_rules import Origin
 from balancer.cluster.procedures import REFOUND, START_EMPTY, move_steps, rejoin_steps
@@ -53,7 +53,8 @@ def check_member(cluster: EmbeddedCluster, supervisor: int, records: Sequence[st
 
 
 def _joins_anew(cluster: EmbeddedCluster, origin: Origin) -> bool:
-    return cluster.automatic and has_moved(origin, cluster.name, cluster.members[cluster.name])
+    name = cluster.name
+    return cluster.automatic and (is_blank_copy(origin, name) or has_moved(origin, name, cluster.members[name]))
 
 
 def _member_with_data(supervisor: int) -> PredecessorMember | None:

@@ -14,6 +14,7 @@ from structlog.testing import capture_logs
 
 from balancer.cluster.engine.refusals import RestoreError, SafetyBrokenError
 from balancer.cluster.member import auto_bootstrap, member
+from balancer.cluster.member.bootstrap import load_origin, save_origin
 from balancer.cluster.member.bootstrap_rules import Begin, Origin
 from balancer.cluster.member.member import MemberSettings, RunningMember
 from balancer.cluster.member.replica import Replica
@@ -117,9 +118,32 @@ def test_a_moved_member_keeps_its_data_until_its_own_cluster_has_added_it(tmp_pa
                 await until(lambda: moved.autopilot and moved.service and len(moved.service.members()) == 2, PATIENCE)
         assert files()["identity"] != before["identity"]
 
-    with (
-        patch.object(auto_bootstrap, "LISTEN_FOR", 0.0),
-        patch.object(auto_bootstrap, "_QUIET_FOR", 0.0),
-        capture_logs(),
-    ):
+    with patch.multiple(auto_bootstrap, LISTEN_FOR=0.0, _QUIET_FOR=0.0), capture_logs():
         asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("origin", "founds"),
+    [
+        pytest.param(Origin("other", b"o" * 16), True, id="an image of a machine that had no cluster"),
+        pytest.param(Origin("n1", b"o" * 16, 7, 1, begun=True, removed=True), False, id="a removed member"),
+    ],
+)
+def test_a_member_of_an_automatic_membership_begins_anew(tmp_path: Path, origin: Origin, founds: bool) -> None:
+    disk = OsDisk(str(tmp_path))
+    save_origin(disk, origin)
+
+    async def scenario() -> None:
+        settings = MemberSettings(name="n1", members={"n1": "n1:1"}, data_dir=str(tmp_path), seeds=("n1:1",))
+        running = RunningMember(settings, create_server(("127.0.0.1", 0)), create_server(("127.0.0.1", 0)))
+        stop = asyncio.Event()
+        run = asyncio.ensure_future(running.run(stop))
+        await until(lambda: running.autopilot or (running.bootstrap and running.bootstrap.waits_for), PATIENCE)
+        stop.set()
+        assert await run == 0
+
+    with patch.multiple(auto_bootstrap, LISTEN_FOR=0.0, _QUIET_FOR=0.0), capture_logs():
+        asyncio.run(scenario())
+    new = load_origin(disk)
+    assert new is not None
+    assert (new.name, new.begun, new.uuid == origin.uuid) == ("n1", founds, False)
