@@ -14,9 +14,9 @@ from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from random import Random
-from typing import Any
 
 from balancer.proxy.files.disk import _kernel_cache as kernel
+from balancer.proxy.files.disk.disks import packed_version
 from tests.fuzz.numbered import Campaign
 
 PIECES = (b"/file", b"/file", b"/in", b"/out", b"/sub", b"/sub/..", b"/", b"/.", b"x", b"/\xff", b"/" + b"n" * 5000)
@@ -66,14 +66,15 @@ def judge(seed: int, number: int) -> str:
 
 
 def _read_unchanged(rng: Random, site: Path, path: bytes) -> None:
-    file, folder = (site / "file").stat(), site.stat()
-    values = [file.st_dev, file.st_size, file.st_ino, file.st_ctime_ns, folder.st_ino, folder.st_ctime_ns]
-    version: Any = tuple(values)
+    file = (site / "file").stat()
+    folders = [each.stat() for each in (site, site.parent)[: rng.randint(1, 2)]]
+    version = packed_version(file.st_dev, file.st_size, [(each.st_ino, each.st_ctime_ns) for each in (file, *folders)])
     assert kernel.read_unchanged(bytes(site), path, version, -1) in (None, (site / "file").read_bytes())
-    assert kernel.read_unchanged(bytes(site), b"n" * rng.randint(4094, 4097) + b"/file", version, -1) is None
+    assert kernel.read_unchanged(bytes(site), b"n" * rng.randint(4093, 4097) + b"/file", version, -1) is None
+    assert kernel.read_unchanged(bytes(site), path, version[: rng.randrange(48)], -1) is None
+    values = memoryview(bytearray(version)).cast("Q")
     values[rng.randrange(len(values))] += 1
-    version = tuple(values)
-    assert kernel.read_unchanged(bytes(site), path, version, -1) is None
+    assert kernel.read_unchanged(bytes(site), path, values.tobytes(), -1) is None
 
 
 def _open(rng: Random, folder: int, root: bytes, path: bytes) -> str:

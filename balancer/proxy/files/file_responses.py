@@ -44,7 +44,7 @@ class Refusal(NamedTuple):
 class ReadyFile:
     """A complete response with status 200. It is sent many times, only with different dates."""
 
-    __slots__ = ("_after_date", "before_date", "rest")
+    __slots__ = ("_content", "before_date", "rest")
 
     outcome: ClassVar[Outcome] = COMPLETED
     status: ClassVar[int] = 200
@@ -52,14 +52,14 @@ class ReadyFile:
     def __init__(self, before_date: bytes, content: bytes) -> None:
         self.before_date = before_date
         joined = len(content) <= JOINED_MAX
-        self._after_date = b"\r\n\r\n" + content if joined else b"\r\n\r\n"
+        self._content = content if joined else b""
         self.rest = b"" if joined else content
 
     def text(self, date: bytes, *, close: bool, head: bool) -> bytes:
         """Return the response as it is sent. `head` means that the request has the method HEAD."""
         if close:
             date += b"\r\nConnection: close"
-        return b"".join((self.before_date, date, b"\r\n\r\n" if head else self._after_date))
+        return b"".join((self.before_date, date, b"\r\n\r\n", b"" if head else self._content))
 
 
 class ReadyForms:

@@ -41,8 +41,8 @@ static int open_cached(int folder, const char *path, int flags, unsigned resolve
 }
 
 /* A path may lead to a network by now. O_PATH and AT_STATX_DONT_SYNC keep its server from being asked. */
-static bool is_inode(int place, unsigned long long device, unsigned long long inode, struct statx *status) {
-    return statx(place, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_INO | STATX_CTIME, status) == 0 &&
+static bool is_inode(int place, const char *path, unsigned long long device, unsigned long long inode, struct statx *status) {
+    return statx(place, path, AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_INO | STATX_CTIME, status) == 0 &&
            status->stx_ino == inode && makedev(status->stx_dev_major, status->stx_dev_minor) == device;
 }
 
@@ -53,7 +53,7 @@ static PyObject *open_root(PyObject *Py_UNUSED(module), PyObject *args) {
     int root = open_cached(AT_FDCWD, path, O_PATH | O_DIRECTORY, 0);
     if (root < 0) return PyLong_FromLong(-errno);
     struct statx status;
-    if (is_inode(root, device, inode, &status)) return PyLong_FromLong(root);
+    if (is_inode(root, "", device, inode, &status)) return PyLong_FromLong(root);
     close(root);
     return PyLong_FromLong(-ESTALE);
 }
@@ -136,38 +136,53 @@ static PyObject *read_cached(PyObject *Py_UNUSED(module), PyObject *args) {
     return read_version(descriptor, file, size, atime_lasts);
 }
 
-static bool is_folder_unchanged(int root, const char *file, unsigned long long device, struct version version) {
-    char path[PATH_MAX];
-    const char *slash = strrchr(file, '/');
-    if (slash != NULL) {
-        if (slash - file >= PATH_MAX) return false;
-        *(char *)mempcpy(path, file, (size_t)(slash - file)) = '\0';
-    }
-    int folder = open_cached(root, slash != NULL ? path : ".", O_PATH | O_DIRECTORY, BELOW);
-    if (folder < 0) return false;
+static bool is_version(int place, const char *path, unsigned long long device, struct version version) {
     struct statx status;
-    bool unchanged = is_inode(folder, device, version.inode, &status) &&
-                     is_time((struct timespec){.tv_sec = status.stx_ctime.tv_sec, .tv_nsec = status.stx_ctime.tv_nsec}, version.changed);
-    close(folder);
-    return unchanged;
+    return is_inode(place, path, device, version.inode, &status) &&
+           is_time((struct timespec){.tv_sec = status.stx_ctime.tv_sec, .tv_nsec = status.stx_ctime.tv_nsec}, version.changed);
+}
+
+/* `versions` are those of `folder` and its nearest parents. ".." needs no lookup, so it never waits for a disk. */
+static bool are_folders_unchanged(int folder, unsigned long long device, const char *versions, size_t count) {
+    char path[PATH_MAX], *end = path;
+    *end = '\0';
+    for (size_t at = 0; at < count; at++) {
+        struct version version;
+        memcpy(&version, versions + at * sizeof version, sizeof version);
+        if (end + sizeof "../" > path + sizeof path || !is_version(folder, path, device, version)) return false;
+        end = stpcpy(end, "../");
+    }
+    return count > 0;
+}
+
+static int open_folder(const char *root_path, const char *below, size_t length) {
+    char path[PATH_MAX];
+    if (length >= sizeof path) return -1;
+    *(char *)mempcpy(path, below, length) = '\0';
+    int root = open_cached(AT_FDCWD, root_path, O_PATH | O_DIRECTORY, 0);
+    if (root < 0 || length == 0) return root;
+    int folder = open_cached(root, path, O_PATH | O_DIRECTORY, BELOW);
+    close(root);
+    return folder;
 }
 
 static PyObject *read_unchanged(PyObject *Py_UNUSED(module), PyObject *args) {
-    const char *root_path, *path;
-    unsigned long long device;
-    struct version file, folder;
-    Py_ssize_t size;
+    const char *root_path, *path, *packed;
+    struct { unsigned long long device; long long size; struct version version; } file;
+    Py_ssize_t length;
     long atime_lasts;
-    if (!PyArg_ParseTuple(args, "yy(KnKLKL)l", &root_path, &path, &device, &size, &file.inode, &file.changed, &folder.inode,
-                          &folder.changed, &atime_lasts))
-        return NULL;
-    int root = open_cached(AT_FDCWD, root_path, O_PATH | O_DIRECTORY, 0), descriptor = -1;
-    if (root < 0) Py_RETURN_NONE;
+    if (!PyArg_ParseTuple(args, "yyy#l", &root_path, &path, &packed, &length, &atime_lasts)) return NULL;
+    if ((size_t)length < sizeof file) Py_RETURN_NONE;
+    memcpy(&file, packed, sizeof file);
+    const char *slash = strrchr(path, '/'), *name = slash == NULL ? path : slash + 1;
+    int folder = open_folder(root_path, path, (size_t)(name - path)), descriptor = -1;
+    if (folder < 0) Py_RETURN_NONE;
     /* The folder is on the mount of the root, so its device also shows that the root is still local. */
-    if (is_folder_unchanged(root, path, device, folder)) descriptor = open_cached(root, path, O_RDONLY | O_NONBLOCK | O_NOCTTY, BELOW);
-    close(root);
+    if (are_folders_unchanged(folder, file.device, packed + sizeof file, ((size_t)length - sizeof file) / sizeof(struct version)))
+        descriptor = open_cached(folder, name, O_RDONLY | O_NONBLOCK | O_NOCTTY, BELOW);
+    close(folder);
     if (descriptor < 0) Py_RETURN_NONE;
-    PyObject *content = read_version(descriptor, file, size, atime_lasts);
+    PyObject *content = read_version(descriptor, file.version, (Py_ssize_t)file.size, atime_lasts);
     close(descriptor);
     return content;
 }

@@ -14,10 +14,8 @@ def read_cached(descriptor: int, version: tuple[int, int], size: int, atime_last
     and the read writes no access time. That lasts `atime_lasts` seconds; -1 means that the mount writes none.
     """
 
-def read_unchanged(
-    root: bytes, path: bytes, version: tuple[int, int, int, int, int, int], atime_lasts: int, /
-) -> bytes | None:
-    """Do all of the above for a `path` that is relative to `root`. Return None unless it has this `Version`."""
+def read_unchanged(root: bytes, path: bytes, version: bytes, atime_lasts: int, /) -> bytes | None:
+    """Do all of the above for a `path` that is relative to `root`. Return None unless it has this `packed_version`."""
 
 def is_local(descriptor: int, /) -> bool:
     """Whether the file system is ext4, XFS or Btrfs. This function blocks."""

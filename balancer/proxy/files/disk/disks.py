@@ -6,7 +6,9 @@ cache, a kernel before Linux 5.12 and a seccomp filter all have the same effect:
 
 import errno
 import os
+import struct
 import time
+from collections.abc import Sequence
 from typing import Final
 
 from balancer.proxy.files.disk.stored_file import read_all
@@ -25,9 +27,7 @@ _NO_SUCH_FILE: Final = -errno.ENOENT
 _ATIME_LASTS: Final = 86_399  # seconds; `relatime` renews an access time after a day
 _FOR_EVER: Final = -1
 _EXAMINED_AFTER: Final = 1.0  # seconds
-
-type Version = tuple[int, int, int, int, int, int]
-"""The device, size, inode and ctime of a file, and the inode and ctime of its folder."""
+_TIME_BITS: Final = 2**64 - 1  # a file system can report a time that does not fit
 
 
 class UncachedError(Exception):
@@ -196,10 +196,18 @@ class Mount:
     def relative(self, path: bytes) -> bytes:
         return path[len(self._path) + 1 :]
 
-    def read_unchanged(self, path: bytes, version: Version) -> bytes | None:
+    def read_unchanged(self, path: bytes, version: bytes) -> bytes | None:
         """Return the content at a relative path, if the kernel has cached this version. Its device must be local."""
         local = self._local
         return None if local is None else kernel.read_unchanged(self._path or b"/", path, version, local[2])
+
+
+def packed_version(device: int, size: int, inodes: Sequence[tuple[int, int]]) -> bytes:
+    """Describe a file for `read_unchanged`. `inodes` has the number and the ctime of the file, of its folder, and of
+    any number of that folder's parents, the nearest first.
+    """
+    packed = [struct.pack("QQ", inode, changed_ns & _TIME_BITS) for inode, changed_ns in inodes]
+    return struct.pack("QQ", device, size) + b"".join(packed)
 
 
 def _local_folder(path: bytes) -> tuple[int, int, int] | None:

@@ -19,7 +19,7 @@ from balancer.proxy.files.disk.evicted_contents import EVICTED
 from balancer.proxy.files.disk.file_lookup import Fact, Found, Look, Nothing, Result, changed, find_public
 from balancer.proxy.files.disk.listing_pages import LargePages
 from balancer.proxy.files.disk.private_files import PrivateFiles
-from balancer.proxy.files.disk.stored_file import IN_MEMORY_MAX, JOINED_MAX
+from balancer.proxy.files.disk.stored_file import IN_MEMORY_MAX
 from balancer.proxy.files.disk.stubs import COPIED_MAX, Stubs
 from balancer.proxy.files.disk.threads import FileThreads
 
@@ -88,8 +88,7 @@ class Entry:
         self.descriptors = 0
         if isinstance(look.result, Found):
             for file in look.result.all_files():
-                size = len(file.content or b"")
-                self.size += size * 2 if size <= JOINED_MAX else size
+                self.size += len(file.content or b"")
                 self.descriptors += int(file.descriptor >= 0)
 
     def is_fresh(self, now: float) -> bool:

@@ -14,7 +14,7 @@ IN_MEMORY_MAX: Final = 1024 * 1024
 and style sheets of web pages are smaller.
 """
 JOINED_MAX: Final = 16 * 1024
-"""Content up to this size is stored a second time, joined with the head of its response, so that one write sends both.
+"""Content up to this size is joined with the head of its response, so that one write sends both.
 
 For larger content, joining head and content for each response would cost more than a second write. Such copies would
 also stay in memory while slow clients read them.

@@ -3,33 +3,34 @@
 With a stub, a request needs no lookup. One call checks that the facts of the lookup still hold, and reads the content
 from the kernel's cache.
 
-Invariant: a stub decides nothing. It repeats a result while its file and that file's folder are unchanged, and the
-file is not private. This is checked at each use, so stubs cost nothing while they are idle.
+Invariant: a stub decides nothing. It repeats a result while its file and the folders that the lookup examined are
+unchanged, and the file is not private. This is checked at each use, so stubs cost nothing while they are idle.
 """
 
 from collections.abc import Sequence
 from typing import Final
 
-from balancer.proxy.files.disk.disks import Mount, Version
+from balancer.proxy.files.disk.disks import Mount, packed_version
 from balancer.proxy.files.disk.file_lookup import Fact
-from balancer.proxy.files.disk.private_files import PrivateFiles, original_of
+from balancer.proxy.files.disk.private_files import Inode, PrivateFiles, original_of
 
 COPIED_MAX: Final = 64 * 1024
 """Up to this size, a response may have its own copy of a file. Clients of a larger file share an entry of the cache."""
 STUB_BYTES_MAX: Final = 24 * 1024 * 1024  # about 40,000 stubs
-_OVERHEAD: Final = 384  # bytes of a stub without its paths and its head
+_OVERHEAD: Final = 320  # bytes of a stub without its paths, its version and its head
 
 
 class Stub:
     """`head` is the start of the response for this version of the file at `path`."""
 
-    __slots__ = ("head", "path", "size", "version")
+    __slots__ = ("device", "head", "inode", "path", "size", "version")
 
-    def __init__(self, key: bytes, path: bytes, version: Version, head: bytes) -> None:
+    def __init__(self, key: bytes, path: bytes, file: Inode, version: bytes, head: bytes) -> None:
         self.path = path
+        self.device, self.inode = file
         self.version = version
         self.head = head
-        self.size = _OVERHEAD + len(key) + len(path) + len(head)
+        self.size = _OVERHEAD + len(key) + len(path) + len(version) + len(head)
 
 
 class Stubs:
@@ -41,10 +42,9 @@ class Stubs:
 
     def add(self, mount: Mount, key: bytes, facts: Sequence[Fact], head: bytes) -> None:
         """Remember a file that was found with these facts, if a stub can check all of them."""
-        version = _version(mount, facts)
-        if version is None:
+        stub = _stub(mount, key, facts, head)
+        if stub is None:
             return
-        stub = Stub(key, mount.relative(facts[-2][0]), version, head)
         if self.size + stub.size > STUB_BYTES_MAX:
             self.clear()  # an order of use would cost time in each request
         stubs = self._by_mount.setdefault(mount, {})
@@ -59,7 +59,7 @@ class Stubs:
         """Return the head and the content, or None if the path needs a lookup."""
         stubs = self._by_mount.get(mount)
         stub = None if stubs is None else stubs.get(key)
-        if stub is None or private.may_include((stub.version[0], stub.version[2])):
+        if stub is None or private.may_include((stub.device, stub.inode)):
             return None
         content = mount.read_unchanged(stub.path, stub.version)
         return None if content is None else (stub.head, content)
@@ -69,17 +69,28 @@ class Stubs:
         self.size = 0
 
 
-def _version(mount: Mount, facts: Sequence[Fact]) -> Version | None:
-    """Return None unless the facts are only about one small file and its folder, and neither is new."""
+def _stub(mount: Mount, key: bytes, facts: Sequence[Fact], head: bytes) -> Stub | None:
+    """Return None unless the facts are only about one small file and the folders above it, and none of them is new."""
     path, file = facts[-2]
-    folder_path, folder = facts[-1]
-    if not isinstance(file, tuple) or not isinstance(folder, tuple) or folder_path != path.rpartition(b"/")[0]:
-        return None
-    if any(state != folder for _, state in facts[:-2]):  # the facts of an index begin with its folder
-        return None
-    device, inode, size, _, changed_ns, new_at = file
-    _, folder_inode, _, _, folder_changed_ns, folder_new_at = folder
     # A copy becomes private together with its original, which is no fact.
-    if new_at or folder_new_at or size > COPIED_MAX or not mount.is_local(device) or original_of(path) is not None:
+    if not isinstance(file, tuple) or facts[-1][0] != path.rpartition(b"/")[0] or original_of(path) is not None:
         return None
-    return device, size, inode, changed_ns, folder_inode, folder_changed_ns
+    device, inode, size, _, _, _ = file
+    if size > COPIED_MAX or not mount.is_local(device):
+        return None
+    states: dict[bytes, object] = {}
+    for name, state in facts:  # a folder can appear twice, as with an index
+        if states.setdefault(name.rstrip(b"/"), state) != state:
+            return None
+    inodes: list[tuple[int, int]] = []
+    name = path
+    while states:
+        state = states.pop(name, None)
+        if not isinstance(state, tuple):
+            return None
+        _, number, _, _, changed_ns, new_at = state
+        if new_at:
+            return None
+        inodes.append((number, changed_ns))
+        name = name.rpartition(b"/")[0]
+    return Stub(key, mount.relative(path), (device, inode), packed_version(device, size, inodes), head)

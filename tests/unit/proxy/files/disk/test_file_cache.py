@@ -243,7 +243,7 @@ async def test_a_missing_path_does_not_hide_files_below_it(tmp_path: Path) -> No
     assert folder.content(b"/old.php/a.css") == b"a"
 
 
-@pytest.mark.parametrize(("limit", "value"), [("ENTRIES_MAX", 3), ("BYTES_MAX", 3 * 3500), ("DESCRIPTORS_MAX", 3)])
+@pytest.mark.parametrize(("limit", "value"), [("ENTRIES_MAX", 3), ("BYTES_MAX", 3 * 2500), ("DESCRIPTORS_MAX", 3)])
 async def test_the_cache_stays_within_its_limits_and_keeps_files_in_use(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
 ) -> None:

@@ -20,7 +20,7 @@ from tests.support.running.kernel_cache import KERNEL_CACHE, PATIENCE
 from tests.unit.proxy.files.test_folder import Exchange
 
 pytestmark = KERNEL_CACHE
-PAGE = "/docs/index.html"
+PAGE, DEEP = "/docs/index.html", "/a/b/c/page.html"
 
 
 class Site:
@@ -60,7 +60,8 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
     monkeypatch.setattr(file_cache, "ENTRIES_MAX", 1)
     site, find_cached = Site(tmp_path / "site"), Lookup.find_cached
     (site.root / "docs").mkdir(parents=True)
-    for name in (PAGE[1:], "top.html", "app.js", "app.js.gz", "key.bak"):
+    (site.root / DEEP[1:]).parent.mkdir(parents=True)
+    for name in (PAGE[1:], DEEP[1:], "top.html", "app.js", "app.js.gz", "key.bak"):
         (site.root / name).write_text("content")
     (site.root / "large").write_bytes(bytes(stubs.COPIED_MAX + 1))
     tick = tmp_path / "tick"
@@ -79,6 +80,14 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
 @pytest.mark.parametrize("target", [PAGE, "/docs/", "/top.html?a=1"])
 async def test_a_known_file_needs_no_lookup(site: Site, target: str) -> None:
     assert await site.from_stub(target) == "content"
+
+
+@pytest.mark.parametrize("closed", ["a", "a/b", "a/b/c", DEEP[1:]])
+async def test_a_stub_checks_each_mode_on_the_way(site: Site, closed: str) -> None:
+    site.folder = Folder(FilesAction(root=str(site.root)), None, None, world_readable=True)
+    assert await site.from_stub(DEEP) == "content"
+    (site.root / closed).chmod(0o700)
+    assert await site.ask(DEEP) == "403"
 
 
 def move_out(docs: Path) -> None:
