@@ -194,7 +194,7 @@ class _Excerpt:
         routes = {route.name: route for route in loaded.config.routes}
         for route_part, (path, route, route_data) in self._routes.items():
             if route_part.written.chunk is not None:
-                route_part.shape = route_shape(route_data, route, route_part.pools, file)
+                route_part.shape = route_shape(route_data, route, file)
                 route_part.result = routes[route.name]
             route_part.is_mentioned = path in source.mentioned
             route_part.is_shadowed = path in source.shadowed

@@ -6,7 +6,7 @@ listed here, so a new key costs at worst time.
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -19,6 +19,7 @@ from balancer.config.model.acme import public_names
 from balancer.config.schema.file import File
 from balancer.config.schema.pools import Pool
 from balancer.config.schema.routes import Route
+from balancer.config.schema.tcp_pools import pools_of
 
 # Of these keys, other checks notice only that they are there, and which values of the request they use.
 _OWN_IN_ROUTES: Final = frozenset(
@@ -80,7 +81,7 @@ def claims_of(pool: Pool) -> tuple[str, ...]:
     return tuple(claims)
 
 
-def route_shape(data: Mapping[str, Any], route: Route, pools: Sequence[str], file: File) -> bytes:
+def route_shape(data: Mapping[str, Any], route: Route, file: File) -> bytes:
     """`data` is the route as in `Source.data`."""
     hosts = route.match.hosts
     has_acme = any(listener.tls is not None and listener.tls.acme is not None for listener in file.listeners.values())
@@ -88,7 +89,7 @@ def route_shape(data: Mapping[str, Any], route: Route, pools: Sequence[str], fil
         (
             list(_outline(data, _OWN_IN_ROUTES)),
             [listener.serves(route.name) for listener in file.listeners.values()],
-            sorted({file.pools[name].protocol for name in pools if name in file.pools}),
+            sorted({file.pools[name].protocol for name in pools_of(route) if name in file.pools}),
             bool(hosts),
             has_acme and bool(public_names(hosts)),
             entries_for(hosts, file) if file.hosts else (),

@@ -11,6 +11,7 @@ Parts with warnings are always loaded, so their positions are current. A new che
 here, and an edit in tests/support/samples/edited_sites.py.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Set
 from typing import Final
 
@@ -37,12 +38,13 @@ def select(old: Memo, new: Memo, loaded: Set[Part], used_elsewhere: Set[str]) ->
     edited_names = {pool.written.name for pool in edited_pools}
 
     routes = {route for route in new.routes if route in loaded or route.is_mentioned}
-    routes.update(route for route in new.routes if not edited_names.isdisjoint(route.pools))
-    routes.update(_stand_ins(new.routes), _overlapping(old.routes, new.routes))
+    affected = {route for route in new.routes if not edited_names.isdisjoint(route.pools)}
+    unaffected = (route for route in new.routes if route not in affected)  # the shapes of the others are outdated
+    routes.update(affected, _stand_ins(unaffected), _overlapping(old.routes, new.routes))
 
     pools = {pool for pool in new.pools if pool in loaded or pool.is_mentioned}
-    claims = {claim for pool in pools | edited_pools for claim in pool.claims}
-    pools.update(pool for pool in new.pools if not claims.isdisjoint(pool.claims))
+    claims = Counter(claim for pool in new.pools for claim in pool.claims)
+    pools.update(pool for pool in new.pools for claim in pool.claims if claims[claim] > 1)
     pools.update(_stand_ins(new.pools))
     wanted = {name for pool in pools for name in (pool.written.name, pool.was)}
     wanted.update(used_elsewhere, *(route.pools for route in routes | edited_routes))

@@ -122,6 +122,37 @@ def test_a_new_route_is_compared_with_the_omitted_ones() -> None:
     assert [each.path for each in loaded.warnings] == ["routes[5]"]
 
 
+def test_a_listener_keeps_http2_for_the_last_pool_that_speaks_it() -> None:
+    def site(*numbers: int) -> Inputs:
+        inputs = large(pools=dict.fromkeys(numbers, "{backends: [10.0.0.1:80], protocol: http2}"))
+        listeners = b"{inner: {bind: 8081, routes: [r5, r10, r15]}, web:"
+        return inputs._replace(text=inputs.text.replace(b"{web:", listeners))
+
+    loaded = after(site(2, 5, 10, 15, 20), site(2, 10, 20))
+    assert is_excerpt(loaded)
+    assert loaded.config.listeners[0].http2 is not None
+
+
+def test_a_mirror_that_speaks_http2_does_not_stand_in_for_such_a_pool() -> None:
+    route = "{{name: r{0}, match: {{hosts: [s{0}.test]}}, pool: p{0}, mirror: p{1}}}"
+    routes = {5: route.format(5, 10), 10: route.format(10, 9), 15: route.format(15, 10)}
+    pools = {10: "{backends: [10.0.0.1:80], protocol: http2}"}
+    before = large(routes, pools)
+    edited = before._replace(text=before.text.replace(b"s20.test", b"www.test"))
+    assert after(before, edited).config.listeners[0].http2 is not None
+
+
+def test_moved_pools_with_one_cookie_are_compared_in_their_new_order() -> None:
+    pool = "{{backends: [{}], sticky: {{cookie: {}}}}}"
+    servers = {10: "10.0.0.1:80", 11: "10.0.0.2:80", 12: "10.0.0.2:80, 10.0.0.3:80"}
+    pools = {n: pool.format(servers.get(n, "10.0.0.9:80"), "shop" if n in servers else f"c{n}") for n in range(30)}
+    before = large(pools=pools)
+    lines = before.text.splitlines(keepends=True)
+    lines[43], lines[44] = lines[44], lines[43]
+    loaded = after(before, before._replace(text=b"".join(lines)))
+    assert [each.path for each in loaded.warnings] == ["pools.p12.sticky.cookie"]
+
+
 def test_a_small_file_has_no_memo_and_an_unreadable_memo_is_ignored() -> None:
     assert load_again(large(sites=1)).memo == b""
     assert not is_excerpt(load_again(large(), b"of another version"))
