@@ -80,6 +80,7 @@ class Cutter:
     def __init__(self, known: Mapping[str, Written]) -> None:
         self._known = known
         self._sections: dict[str, tuple[str, list[_Section]]] = {}  # by file, with its text
+        self._omitted_files: dict[str, Document] = {}  # nothing changes these, so all rounds share them
         self._wanted: Set[str] = frozenset()
         self.chunks: dict[tuple[str, Path], Chunk] = {}
 
@@ -94,8 +95,11 @@ class Cutter:
             self._sections[name] = text, list(_sections_of(text))
         text, sections = self._sections[name]
         omitted = [[each in self._known and each not in self._wanted for each in section.texts] for section in sections]
-        if all(map(all, omitted)) and _has_only(sections, text):
-            document = _skeleton(sections)
+        omits_all = all(map(all, omitted))
+        if omits_all and name in self._omitted_files:
+            return self._omitted_files[name]
+        if omits_all and _has_only(sections, text):
+            document = self._omitted_files[name] = _skeleton(sections)
         else:
             document = nodes.compose_text(_shortened(text, sections, omitted), name)
         references = _References(document)

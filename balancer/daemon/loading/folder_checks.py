@@ -48,10 +48,11 @@ def check_folders(loaded: Loaded, in_use: Collection[str] = ()) -> Iterator[Find
     for route in loaded.config.routes:
         if message := _missing_prefix(route):
             yield (*loaded.routes[route.name], "files"), message, True
-    private = _folders_with_private(loaded)
+    served = list(served_folders(loaded))
+    private = _folders_with_private(loaded) if served else {}  # this visits each included file
     searched: set[str] = set()
     left = _ENTRIES_MAX
-    for place, files in served_folders(loaded):
+    for place, files in served:
         yield from _folder(place, files, in_use)
         root = os.path.realpath(files.root)
         if root in searched:
