@@ -81,6 +81,14 @@ class Watch:
         """Whether `event`, which the iteration has just returned, is the last one of its revision."""
         return not self._events or self._events[0].kv.mod_revision > event.kv.mod_revision
 
+    def _take_arrived(self) -> list[Event]:
+        """Return the events that the iteration would return without waiting, and count them as delivered."""
+        events = [*self._events]
+        if events:
+            self._events.clear()
+            self._delivered = self._batch
+        return events
+
     async def __aenter__(self) -> Self:
         attempt = 0
         while not self._streams:

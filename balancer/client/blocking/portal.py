@@ -46,6 +46,10 @@ class Portal:
     def __reduce__(self) -> tuple[type[Portal], tuple[Coordination]]:
         return Portal, (self._client,)
 
+    @property
+    def is_closed(self) -> bool:
+        return self._closed
+
     def call[T](self, work: Work[T]) -> T:
         """Run work that has a time limit of its own. The loss of a block around the call cancels it."""
         if self._closed:

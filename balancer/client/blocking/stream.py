@@ -42,7 +42,7 @@ class Stream[T]:
         """Return the next item. Raises TimeoutError after `timeout` seconds, and StopIteration at the end."""
         if self._source is None or self._process != this_process():
             raise RuntimeError("a stream can be read only inside its `with` block, by the process that entered it")
-        if not self._received:
+        if not self._received or self._portal.is_closed:  # `wait` then raises ClosedError
             self._portal.wait(partial(self._receive, self._source, timeout))
         if not self._received:
             raise StopIteration
@@ -65,3 +65,8 @@ class Watch(Stream[Event]):
         if self._received:
             return self._received[0].kv.mod_revision - 1
         return self._block.revision
+
+    async def _receive(self, source: AsyncIterator[Event], timeout: float | None) -> None:
+        """Take all events that have arrived, because a change of threads costs far more than an event."""
+        await super()._receive(source, timeout)
+        self._received += self._block._take_arrived()

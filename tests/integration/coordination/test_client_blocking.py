@@ -65,6 +65,17 @@ def test_a_watch_sees_a_key_end_with_its_lease(client: blocking.Coordination) ->
         next(watch)
 
 
+def test_a_watch_with_a_backlog_reports_only_what_was_read_and_ends_with_close(client: blocking.Coordination) -> None:
+    first = client.txn([], then=[put("k/a", "v"), put("k/b", "v")]).header.revision
+    client.txn([], then=[put("k/c", "v"), put("k/d", "v")])
+    with client.watch("k/", prefix=True, start_revision=first) as watch:
+        read = [(next(watch).kv.key, watch.revision) for _ in range(3)]
+        assert read == [(b"k/a", first - 1), (b"k/b", first), (b"k/c", first)]
+        client.close()
+        with pytest.raises(ClosedError):
+            next(watch)
+
+
 def test_a_lock_is_renewed_while_its_holder_blocks(client: blocking.Coordination) -> None:
     with client.lock("l", ttl=5) as grant:
         first_deadline = grant.lease._lease._deadline
