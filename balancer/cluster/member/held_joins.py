@@ -3,6 +3,9 @@
 Such a client cannot get the lock before that release anyway. So the leader holds its command until the next other
 command arrives, and proposes both together. A handover then costs one round of messages and syncs instead of two.
 
+Only joins of our own client are held, because it revokes its lease if it gives up before the answer. etcd's clients and
+its lock call leave their key behind then, and would get the lock without knowing it.
+
 Invariant: commands enter the log in the order in which they reached the leader, so nobody is overtaken. To its sender,
 a held command is only late, or lost with the leader, as in any network.
 """

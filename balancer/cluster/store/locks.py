@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from balancer.cluster.store.key_space import KeySpace
 from balancer.cluster.store.large_changes import LargeChanges
-from balancer.cluster.store.lock_values import limit_of
+from balancer.cluster.store.lock_values import identity_in, limit_of
 from balancer.cluster.store.requests import (
     Compare,
     CompareTarget,
@@ -88,14 +88,14 @@ def acquire(name: bytes, lease: int, value: bytes = b"") -> TxnRequest:
 
 
 def releases_needed(space: KeySpace, request: TxnRequest) -> float:
-    """If the transaction joins a queue, return how many keys at least must leave before its turn. Otherwise, 0.
+    """If our client joins a queue with this transaction, return how many keys at least must leave before its turn.
 
-    etcd's clients, ours and `acquire` all put their own key, and then read its queue in the order of creation.
+    Otherwise, return 0. All clients put their key, and then read its queue. Only ours names itself in the value.
     """
     match request.success:
         case RequestOp(request_put=PutRequest() as put), RequestOp(request_range=RangeRequest() as read):
             is_queue = read.sort_target is SortTarget.CREATE and put.key == owner_key(read.key[:-1], put.lease)
-            if is_queue and space.get(put.key) is None:
+            if is_queue and identity_in(put.value).pid and space.get(put.key) is None:
                 return max(0, space.count(read.key, read.range_end) + 1 - limit_of(put.value))
     return 0
 

@@ -119,8 +119,6 @@ async def waiting(services: Services, ask: Ask) -> asyncio.Task[msgspec.Struct]:
     await services.had(ask(services, 1, HOLDER))
     waits = asyncio.create_task(ask(services, 3, WAITER))
     await services.turns()
-    services.trio.pass_time(0.1)  # the leader holds the join for a moment
-    await services.turns()
     assert not waits.done()
     assert await services.keys() == [b"n/a", b"n/b"]
     return waits

@@ -23,7 +23,7 @@ def trio() -> Trio:
     return trio
 
 
-def join(trio: Trio, lease: int, value: bytes = b"") -> list[object]:
+def join(trio: Trio, lease: int, value: bytes = b'{"host": "a", "pid": 1}') -> list[object]:
     return trio.ask(1 + lease % 3, acquire(b"l", lease, value))
 
 
@@ -82,6 +82,11 @@ def test_the_held_joins_are_bounded(trio: Trio) -> None:
 )
 def test_a_join_that_may_find_room_is_not_held(trio: Trio, more: bytes, is_held: bool) -> None:
     assert bool(join(trio, 3, b'{"host": "a", "pid": 1, %b}' % more)) != is_held
+
+
+def test_the_join_of_another_client_is_not_held(trio: Trio) -> None:
+    """etcd's Mutex and its lock call leave their key behind if they give up before the answer."""
+    assert join(trio, 3, b"")
 
 
 def test_a_join_is_not_held_behind_releases_that_are_under_way(trio: Trio) -> None:
