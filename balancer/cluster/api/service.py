@@ -362,12 +362,13 @@ class CoordinationService(abc.ABC):
     async def turn(self, request: requests.TurnRequest, caller: Caller = ANYONE) -> responses.TurnResponse:
         """Apply a transaction, and then wait briefly for the turn of a key.
 
-        A caller that may not read the key's queue gets the answer of a plain transaction. A refusal would say that
-        nothing was changed.
+        A caller that may not read the key and its queue gets the answer of a plain transaction. A refusal would say
+        that nothing was changed.
         """
         done = await self.txn(requests.TxnRequest(request.compare, request.success, request.failure), caller)
         queue = locks.queue_of(request.turn)
-        read = requests.TxnRequest((requests.Compare(key=queue, range_end=prefix_end(queue)),))
+        whole_queue = requests.Compare(key=queue, range_end=prefix_end(queue))
+        read = requests.TxnRequest((whole_queue, requests.Compare(key=request.turn)))  # a key may lack the slash
         with suppress(CoordinationError):
             self.check(caller, read)
             token, moved = await self._turn_waits.wait(request.turn, max(0, request.wait_ms) / 1000)

@@ -414,3 +414,15 @@ def test_the_log_has_the_same_method_name_for_a_percent_encoded_path() -> None:
 
     refused, added = run(scenario)[-2:]
     assert (refused["method"], added["subject"]) == ("/v3/kv/put", r"'name a\u202eb'")
+
+
+@pytest.mark.parametrize(("name", "is_told"), [("/a", True), ("other/a", False), ("no-slash", False)])
+def test_a_turn_reveals_only_keys_that_the_user_may_read(name: str, is_told: bool) -> None:
+    async def scenario(api: Api) -> None:
+        readable = {"permType": "READ", "key": key("/"), "range_end": key("0")}
+        await api.must("auth/role/grant", api.root, name="app", perm=readable)
+        for each in name, "/later":
+            await api.must("kv/put", api.root, key=key(each))
+        assert ("token" in await api.must("kv/txn", api.app, turn=key(name))) == is_told
+
+    run(scenario)
