@@ -289,7 +289,8 @@ class RunningMember:
             return None
         begin = Begin(msgspec.structs.replace(begin.origin, engine=self._settings.engine))
         if self._former is not None:
-            await asyncio.to_thread(discard_log, self._disk)
+            # The former identity must be gone before an empty log exists, or it could vote with that log.
+            await asyncio.to_thread(discard_removed, self._disk, origin)
         if begin.origin.backup is not None:
             await asyncio.to_thread(make_log, self._disk, _identity_of(begin.origin), begin)
         storage, recovered = self._make_log(begin)

@@ -67,7 +67,7 @@ class EvictedError(BalancerError):
 
 
 def discard_removed(disk: Disk, origin: Origin) -> Origin:
-    """Empty the directory of a removed member. The origin goes last, so after a crash the next start continues."""
+    """Empty the directory of a removed or moved member. The origin goes last, so a start after a crash continues."""
     discard_log(disk)
     empty = new_origin(origin.name)
     save_origin(disk, empty)

@@ -3,7 +3,7 @@
 import asyncio
 import shutil
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from socket import create_server
@@ -84,32 +84,52 @@ def test_a_member_that_has_crashed_while_joining_discards_the_unused_log(tmp_pat
         assert asyncio.run(make_log(node_id)) == Identity(7, node_id, bytes([node_id]) * 16)
 
 
-def test_a_moved_member_keeps_its_data_until_its_own_cluster_has_added_it(tmp_path: Path) -> None:
+class Machines:
+    """Members of automatic memberships. Each name has an address of its own."""
+
+    def __init__(self, folder: Path, *names: str) -> None:
+        self._folder = folder
+        self._ports = dict(zip(names, free_ports(len(names)), strict=True))
+
+    def member(self, name: str, data_dir: str, *listed: str) -> RunningMember:
+        addresses = {each: f"127.0.0.1:{port}" for each, port in self._ports.items()}
+        seeds = tuple(addresses[each] for each in listed)
+        own = {name: addresses[name]}
+        settings = MemberSettings(name=name, members=own, data_dir=str(self._folder / data_dir), seeds=seeds)
+        return RunningMember(settings, create_server(("127.0.0.1", self._ports[name])), create_server(("127.0.0.1", 0)))
+
+    @asynccontextmanager
+    async def running(self, name: str, data_dir: str, *listed: str) -> AsyncIterator[RunningMember]:
+        started, stop = self.member(name, data_dir, *listed), asyncio.Event()
+        run = asyncio.ensure_future(started.run(stop))
+        try:
+            yield started
+        finally:
+            stop.set()
+            assert await run == 0
+
+
+@pytest.fixture
+def machines(tmp_path: Path) -> Iterator[Machines]:
+    """`old` has founded a cluster, and the directory `moved` is a copy of its data."""
+    machines = Machines(tmp_path, "old", "new", "stranger")
+
+    async def found() -> None:
+        async with machines.running("old", "old", "old") as old:
+            await until(lambda: old.autopilot, PATIENCE)
+
+    with patch.multiple(auto_bootstrap, LISTEN_FOR=0.0, _QUIET_FOR=0.0), capture_logs():
+        asyncio.run(found())
+        shutil.copytree(tmp_path / "old", tmp_path / "moved")
+        yield machines
+
+
+def test_a_moved_member_keeps_its_data_until_its_own_cluster_has_added_it(machines: Machines, tmp_path: Path) -> None:
     def files() -> dict[str, bytes]:
         return {each.name: each.read_bytes() for each in (tmp_path / "moved").iterdir()}
 
     async def scenario() -> None:
-        ports = dict(zip(("old", "new", "stranger"), free_ports(3), strict=True))
-        addresses = {name: f"127.0.0.1:{port}" for name, port in ports.items()}
-
-        @asynccontextmanager
-        async def running(name: str, folder: str, *listed: str) -> AsyncIterator[RunningMember]:
-            seeds = tuple(addresses[each] for each in listed)
-            own = {name: addresses[name]}
-            settings = MemberSettings(name=name, members=own, data_dir=str(tmp_path / folder), seeds=seeds)
-            sockets = create_server(("127.0.0.1", ports[name])), create_server(("127.0.0.1", 0))
-            started, stop = RunningMember(settings, *sockets), asyncio.Event()
-            run = asyncio.ensure_future(started.run(stop))
-            try:
-                yield started
-            finally:
-                stop.set()
-                assert await run == 0
-
-        async with running("old", "old", "old") as old:
-            await until(lambda: old.autopilot, PATIENCE)
-        shutil.copytree(tmp_path / "old", tmp_path / "moved")
-        before = files()
+        running, before = machines.running, files()
         async with running("stranger", "stranger", "stranger"), running("new", "moved", "old", "stranger") as moved:
             await until(lambda: moved.bootstrap and "belongs to cluster" in moved.bootstrap.unreached, PATIENCE)
             await until(lambda: moved.bootstrap and "snapshot save" in moved.bootstrap.waits_for, PATIENCE)
@@ -118,8 +138,21 @@ def test_a_moved_member_keeps_its_data_until_its_own_cluster_has_added_it(tmp_pa
                 await until(lambda: moved.autopilot and moved.service and len(moved.service.members()) == 2, PATIENCE)
         assert files()["identity"] != before["identity"]
 
-    with patch.multiple(auto_bootstrap, LISTEN_FOR=0.0, _QUIET_FOR=0.0), capture_logs():
-        asyncio.run(scenario())
+    asyncio.run(scenario())
+
+
+def test_an_interrupted_move_does_not_leave_the_former_voter_an_empty_log(machines: Machines, tmp_path: Path) -> None:
+    """Back at its former address, it would have forgotten its votes and the writes that it has confirmed."""
+
+    async def scenario() -> None:
+        async with asyncio.timeout(PATIENCE), machines.running("old", "old", "old"):
+            with patch.object(auto_bootstrap.MovedBootstrap, "begin", side_effect=OSError("the disk is full")):
+                assert await machines.member("new", "moved", "old").run(asyncio.Event()) == EXIT_TRANSIENT
+
+    asyncio.run(scenario())
+    left = load_origin(OsDisk(str(tmp_path / "moved")))
+    assert left is not None
+    assert not left.begun
 
 
 @pytest.mark.parametrize(
