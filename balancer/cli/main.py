@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import click
 
 from balancer import lazy_imports
+from balancer.cli.pydantic_plugins import without_pydantic_plugins
 from balancer.python_process import IS_LINUX, collect_rarely, permanent_imports, use_installed_modules
 
 
@@ -156,7 +157,7 @@ class LazyGroup(click.Group):
             return None
         if not IS_LINUX and cmd_name not in _PORTABLE:
             return _placeholder(cmd_name)
-        with self.importing():
+        with self.importing(), without_pydantic_plugins():
             command: click.Command = import_module(f"balancer.cli.{entry.module}").command
         command.short_help = entry.summary  # for the completion in shells
         return command

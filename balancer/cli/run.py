@@ -12,6 +12,7 @@ import click
 
 from balancer import python_process
 from balancer.cli.config_argument import config_argument
+from balancer.cli.pydantic_plugins import without_pydantic_plugins
 
 if TYPE_CHECKING:
     from balancer.daemon.cluster.early_member import EarlyMember
@@ -58,11 +59,18 @@ def command(config: str) -> None:
         with _streams_installed_afterwards(warning) as warnings:
             with redirect_stderr(warnings), python_process.permanent_imports():
                 member = _start_member_early(config) if predecessor is None else None
-                from balancer.daemon.preload import MAINS
+                from balancer.daemon.processes import lean_modules
+
+                lean_modules.install()
+                with without_pydantic_plugins():
+                    from balancer.daemon.preload import MAINS
                 from balancer.daemon.processes import fork_server
             fork_server.start(MAINS)
             # Only the supervisor uses this code. If the fork server had it too, each page in use would exist twice.
             with redirect_stderr(warnings), python_process.permanent_imports():
+                from balancer.daemon.processes import held_modules
+
+                held_modules.hold()
                 from balancer.daemon.handover import held_sockets
                 from balancer.daemon.handover.keeper_link import KeeperLink
                 from balancer.daemon.handover.takeover import Predecessor, inherited_sockets

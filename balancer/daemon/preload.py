@@ -1,7 +1,7 @@
 """Imports the code of workers and the loader, and what a daemon would import late. Then the fork server starts.
 
-Invariant: a daemon that serves imports no module of this package, because pip may have replaced the files. Large
-libraries that few configurations need are still imported on demand.
+Invariant: a worker or loader imports no module of this package, because pip may have replaced the files. Large
+libraries that few configurations need are still imported on demand. The supervisor has `held_modules`.
 """
 
 from contextlib import suppress

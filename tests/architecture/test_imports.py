@@ -106,10 +106,6 @@ def test_the_garbage_collector_runs_but_ignores_the_imported_modules(module: str
     assert b"<True True>" in result.stdout + result.stderr
 
 
-AT_THE_START = ("balancer.daemon.cluster.", "balancer.daemon.shared_config.", "balancer.daemon.acme.shared_orders")
-"""A supervisor with `coordination` imports these before it serves, and others never do."""
-
-
 def late_imports(path: Path) -> set[str]:
     """The dotted names that functions in this file import. Some are modules, and some their attributes."""
     names: set[str] = set()
@@ -127,17 +123,16 @@ def late_imports(path: Path) -> set[str]:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("last", ["preload", "starting.startup"], ids=["fork server", "supervisor"])
-def test_a_daemon_that_serves_imports_none_of_our_modules(project: Path, last: str) -> None:
+def test_workers_and_loaders_import_none_of_our_modules(project: Path) -> None:
     """pip may have replaced them. Import such a module at the top of the file, or in balancer/daemon/preload.py."""
-    code = f"import sys, balancer.daemon.preload, balancer.daemon.{last}; print(*sys.modules)"
+    code = "import sys, balancer.daemon.preload; print(*sys.modules)"
     loaded = set(subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60).split())
     files = {
         ".".join(path.relative_to(project).with_suffix("").parts): path for path in project.glob("balancer/**/*.py")
     }
     late = {name for module in loaded & files.keys() for name in late_imports(files[module])} & files.keys()
     assert "balancer.transport.tls.member_tls" in late
-    assert [name for name in late - loaded if not name.startswith(AT_THE_START)] == []
+    assert late - loaded == set()
 
 
 LAZY = re.compile(r"^lazy (import|from) |__lazy_modules__|set_lazy_imports", re.MULTILINE)
@@ -154,7 +149,7 @@ def test_only_commands_import_lazily(project: Path) -> None:
         for path in project.glob("balancer/**/*.py")
         if LAZY.search(path.read_text(encoding="utf-8"))
     }
-    lazy.remove("balancer.lazy_imports")  # it acts only for the commands that ask for it
+    lazy -= {"balancer.lazy_imports", "balancer.daemon.processes.held_modules"}  # both provide for replaced files
     assert "balancer.cli.status" in lazy
     assert {name for name in lazy if not name.startswith("balancer.cli.")} == set()
 

@@ -127,6 +127,7 @@ def test_a_daemon_needs_none_of_its_files_until_an_upgrade(tmp_path: Path, origi
         changed = configuration(origin, weight=4)
         login = {"issuer": f"http://127.0.0.1:{origin}", "audiences": ["shop"]}
         changed["routes"].insert(0, {"name": "api", "match": {"path_prefix": "/api"}, "pool": "web", "jwt": login})
+        changed["notify"] = f"http://127.0.0.1:{origin}/?size=1"
         daemon.write(changed)
         assert by_request(daemon).ok, daemon.stderr
         for worker in daemon.workers().values():
@@ -138,6 +139,8 @@ def test_a_daemon_needs_none_of_its_files_until_an_upgrade(tmp_path: Path, origi
         assert "version 1.0" in CliRunner().invoke(main, ["status", "--admin", daemon.admin]).output
         explained = CliRunner().invoke(main, ["explain", "--admin", daemon.admin, "GET", daemon.listening["web"][0]])
         assert explained.exit_code == 0, explained.output
+        notified = CliRunner().invoke(main, ["notify", "test", "--admin", daemon.admin])
+        assert notified.exit_code == 0, notified.output
 
         installation.put("2.0")
         assert upgrade(daemon)[0] == 200
