@@ -3,7 +3,8 @@ write the log.
 
 The replica decides the order of all steps. The driver only decides when they happen: one call of `pump` handles all
 inputs of one iteration of the event loop. The resulting messages are sent at once (but see commit_notices.py). Then the
-resulting writes go to the writer thread. A write that nothing waits for goes there with the next write or tick.
+resulting writes go to the writer thread. A write that nothing waits for goes there with the next write, or after a
+tick without one.
 """
 
 import asyncio
@@ -102,6 +103,7 @@ class Driver(Outlet):
         self._replica: Replica | None = None
         self._pumping = False
         self._write_due = False  # whether the next `_pump` wakes the writer
+        self._has_written = False  # since the last tick
         self._working = False
         self._ticker: Ticker | None = None
         self._saving = False
@@ -230,8 +232,9 @@ class Driver(Outlet):
 
     def _tick(self, now: float) -> None:
         self._do(self.replica.tick, now)
-        self._write_due = True
+        self._write_due |= not self._has_written
         self._pump()
+        self._has_written = False
 
     def _pump(self) -> None:
         self._pumping = False
@@ -251,6 +254,7 @@ class Driver(Outlet):
             self._ticker.reschedule()
         if self._write_due:  # the last step, because the thread needs the GIL as soon as it wakes
             self._write_due = False
+            self._has_written = True
             self._writer.flush()
 
     def _work_later(self) -> None:
@@ -348,6 +352,8 @@ class Driver(Outlet):
 
     def write(self, ready: Ready) -> None:
         self._writer.put(ready)
+        if ready.committed and ready.messages:
+            self._links.flush()  # the followers can apply these entries while this member does
         if ready.must_sync or ready.messages_after_sync:
             self._write_due = True
 

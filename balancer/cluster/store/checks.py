@@ -55,8 +55,14 @@ def check_put(request: PutRequest) -> None:
 def check_txn(request: TxnRequest) -> None:
     """Check a transaction. O(n log n) for n operations, including nested ones."""
     _check_operations(request, OPERATIONS_MAX)
-    _check_overlaps(request.success)
-    _check_overlaps(request.failure)
+    for operations in request.success, request.failure:
+        if _may_overlap(operations):
+            _check_overlaps(operations)
+
+
+def _may_overlap(operations: tuple[RequestOp, ...]) -> bool:
+    writes = [operation for operation in operations if operation.request_range is None]
+    return len(writes) > 1 or (len(writes) == 1 and writes[0].request_txn is not None)
 
 
 def _check_operations(request: TxnRequest, budget: int) -> None:

@@ -64,12 +64,13 @@ class Session:
     owner, and carries the commands of all users.
     """
 
-    __slots__ = ("answered_below", "answers", "owner", "size")
+    __slots__ = ("answered_below", "answers", "costs", "owner", "size")
 
     def __init__(self, answered_below: int = 0, owner: str = "") -> None:
         self.answered_below = answered_below
         self.owner = owner
         self.answers: dict[int, Answer] = {}
+        self.costs: dict[int, int] = {}  # the share of each answer in `size`
         self.size = 0
 
 
@@ -131,7 +132,7 @@ class Sessions:
         session = self._table_for(session_id).get(session_id)
         if session is None or seq in session.answers:
             raise ValueError(f"session {session_id} cannot contain this answer")
-        self._add(session, seq, answer)
+        self._add(session, seq, answer, size(answer))
 
     def is_repeated(self, command: Command) -> bool:
         session = self._table_for(command.session).get(command.session)
@@ -167,7 +168,8 @@ class Sessions:
         added = size(answer)
         if added > ANSWER_SIZE_MAX or session.size + added > SESSION_SIZE_MAX:
             answer = ANSWER_TOO_LARGE.error()
-        self._add(session, command.seq, _unraised(answer))
+            added = 0
+        self._add(session, command.seq, _unraised(answer), added)
         for sessions in (self._of_clients, self._of_members):
             while self.size > SIZE_MAX and sessions and next(iter(sessions.values())) is not session:
                 self._evict(sessions, next(iter(sessions)))
@@ -175,9 +177,10 @@ class Sessions:
     def _evict(self, sessions: dict[int, Session], session_id: int) -> None:
         self.size -= sessions.pop(session_id).size
 
-    def _add(self, session: Session, seq: int, answer: Answer) -> None:
-        cost = ANSWER_COST + size(answer)
+    def _add(self, session: Session, seq: int, answer: Answer, answer_size: int) -> None:
+        cost = ANSWER_COST + answer_size
         session.answers[seq] = answer
+        session.costs[seq] = cost
         session.size += cost
         self.size += cost
 
@@ -192,7 +195,8 @@ class Sessions:
         else:
             confirmed = [seq for seq in range(session.answered_below, answered_below) if seq in answers]
         for seq in confirmed:
-            cost = ANSWER_COST + size(answers.pop(seq))
+            del answers[seq]
+            cost = session.costs.pop(seq)
             session.size -= cost
             self.size -= cost
         session.answered_below = answered_below

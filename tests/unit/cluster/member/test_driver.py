@@ -195,6 +195,7 @@ def test_a_commit_index_alone_is_written_at_the_next_occasion(occasion: str) -> 
         if occasion == "entries":
             follower.hears_entries(2, 2)
         elif occasion == "tick":
+            follower.driver._tick(monotonic())  # a member that has just written expects further entries
             follower.driver._tick(monotonic())
         else:
             follower.driver.close()
