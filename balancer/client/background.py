@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import Callable, Collection, Coroutine
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
 from balancer.client.errors import CoordinationError
-from balancer.client.loop_local import LoopLocal
+from balancer.client.loop_local import LoopLocal, running_loop
 from balancer.client.retries import is_transient, log
 
 LAST_TRY = 1.0
@@ -24,11 +25,35 @@ class Cleanup(NamedTuple):
     subject: str
 
 
+class Delayed:
+    """A task that starts after some seconds. Until then it is only a timer, which is much cheaper to cancel."""
+
+    def __init__(self, seconds: float, start: Callable[[], asyncio.Task[None]], waiting: set[Delayed]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._waiting = waiting
+        self._step: asyncio.TimerHandle | asyncio.Task[None] = self._loop.call_later(seconds, self._begin, start)
+        waiting.add(self)
+
+    def cancel(self) -> None:
+        """Any thread may call this. The task cannot cancel itself."""
+        if self._loop is not running_loop():
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self.cancel)
+        elif self._step is not asyncio.current_task():
+            self._waiting.discard(self)
+            self._step.cancel()
+
+    def _begin(self, start: Callable[[], asyncio.Task[None]]) -> None:
+        self._waiting.discard(self)
+        self._step = start()
+
+
 class _Tasks:
     """The tasks in one event loop."""
 
     def __init__(self) -> None:
         self.running: set[asyncio.Task[Any]] = set()
+        self.delayed: set[Delayed] = set()  # not yet in `running`
         self.cleanups: set[asyncio.Task[Any]] = set()
         self.deferred: dict[Cleanup, None] = {}  # not yet due, failed, or cancelled
         self.renewals = asyncio.Semaphore(_REQUESTS_MAX)
@@ -43,6 +68,15 @@ class _Tasks:
         except CoordinationError as error:
             return error
         return None
+
+    async def cancel_running(self) -> None:
+        for delayed in [*self.delayed]:
+            delayed.cancel()
+        await cancel_all(self.running)
+
+    async def aclose(self) -> None:
+        await self.cancel_running()  # `asyncio.run` has cancelled only the tasks that had started
+        await self.finish_deferred()
 
     async def finish_deferred(self, timeout: float = LAST_TRY) -> None:
         """`asyncio.run` cancels all tasks at its end. Without this, a key would block its lock for a TTL."""
@@ -63,7 +97,7 @@ class Background:
     """A set of tasks. No task runs after `close`."""
 
     def __init__(self) -> None:
-        self._tasks = LoopLocal(_Tasks, _Tasks.finish_deferred)
+        self._tasks = LoopLocal(_Tasks, _Tasks.aclose)
         self.closing = False
         """Whether `close` was called."""
         self.closed = False
@@ -94,17 +128,23 @@ class Background:
         task.add_done_callback(_raise_error)
         return task
 
+    def later(self, seconds: float, work: Callable[[], Coroutine[Any, Any, None]], name: str) -> Delayed:
+        """Like `unawaited`, for work that begins after `seconds` and is usually cancelled before."""
+        return Delayed(seconds, lambda: self.unawaited(work(), name), self._tasks.get().delayed)
+
     def cleanup[T](self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Start a cleanup task. `close` gives it some time to finish."""
         return self._started(work, name, self._tasks.get().cleanups)
 
-    def insist(self, cleanup: Cleanup) -> asyncio.Task[CoordinationError | None]:
+    def insist(self, cleanup: Cleanup, *, at_once: bool = False) -> asyncio.Task[CoordinationError | None]:
         """Repeat a cleanup until it has worked. The returned task ends with the first attempt, and gives its error.
 
-        To wait for the TTL is not enough, because a new leader of the cluster starts each TTL again.
+        To wait for the TTL is not enough, because a new leader of the cluster starts each TTL again. With `at_once`,
+        the attempt begins inside this call.
         """
         self.defer(cleanup)
-        return self.cleanup(self._attempt_first(cleanup), f"release {cleanup.subject}")
+        name = f"release {cleanup.subject}"
+        return self._started(self._attempt_first(cleanup), name, self._tasks.get().cleanups, at_once=at_once)
 
     def defer(self, cleanup: Cleanup) -> None:
         """Try a cleanup when the client or the event loop ends."""
@@ -138,7 +178,7 @@ class Background:
         if tasks is None:
             self.closed = True
             return
-        await cancel_all(tasks.running)
+        await tasks.cancel_running()
         await self.finish(grace)
         self.closed = True
         await cancel_all(tasks.cleanups | tasks.running)
@@ -163,8 +203,14 @@ class Background:
         if error is not None:
             _warn(cleanup, f"may stay until its TTL ends: {error}")
 
-    def _started[T](self, work: Coroutine[Any, Any, T], name: str, where: set[asyncio.Task[Any]]) -> asyncio.Task[T]:
-        task = asyncio.get_running_loop().create_task(work, name=name)
+    def _started[T](
+        self, work: Coroutine[Any, Any, T], name: str, where: set[asyncio.Task[Any]], *, at_once: bool = False
+    ) -> asyncio.Task[T]:
+        loop = asyncio.get_running_loop()
+        if at_once and not self.closed:
+            task = asyncio.Task(work, loop=loop, name=name, eager_start=True)  # a loop's task factory may not know this
+        else:
+            task = loop.create_task(work, name=name)
         if self.closed:  # a cancelled task may still start a cleanup
             task.cancel()
         where.add(task)

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
-from balancer.client.background import LAST_TRY, Cleanup
+from balancer.client.background import LAST_TRY, Cleanup, Delayed
 from balancer.client.errors import CoordinationError, LeaseLostError, LockLostError, RefusedError
 from balancer.client.holder import printable
 from balancer.client.kv import TXN, comparison, created_at, delete, prefix_range, transaction
@@ -55,7 +55,7 @@ class Grant:
         self._lease = lease
         self._reusable = reusable
         self._unanswered_changes = context.calls.endpoints.unanswered_changes
-        self._watching: asyncio.Task[None] | None = None
+        self._watching: Delayed | None = None
 
     def __repr__(self) -> str:
         if self.held:
@@ -125,7 +125,8 @@ class Grant:
         return LockLostError(f"{self.key.decode('utf-8', 'replace')} was lost: {self.why or 'it was given up'}")
 
     def watch_key(self) -> None:
-        self._watching = self._context.background.unawaited(self._watch(), f"holding {self.key!r}")
+        watch = partial(self._watch, asyncio.get_running_loop().time() + _WATCH_AFTER)
+        self._watching = self._context.background.later(_WATCH_AFTER, watch, f"holding {self.key!r}")
 
     async def release(self) -> None:
         """End this grant, from any task. Raises LockLostError if it was lost. Further calls do nothing."""
@@ -146,7 +147,8 @@ class Grant:
         if self.given_up or self.inherited:
             return
         self.given_up = True
-        self._stop_watching()
+        if self._watching is not None:
+            self._watching.cancel()
         if self.why == CLIENT_CLOSED:
             await release_after_close(self._lease, self._context, self._context.calls.endpoints.patience + LAST_TRY)
             return
@@ -155,7 +157,8 @@ class Grant:
             self._lease.abandon()
             return
         self._lease.retire()
-        releasing = self._context.background.insist(Cleanup(partial(self._release, also), self._lease.subject))
+        cleanup = Cleanup(partial(self._release, also), self._lease.subject)
+        releasing = self._context.background.insist(cleanup, at_once=True)  # the next holder waits for it
         await asyncio.wait([releasing], timeout=self._context.calls.endpoints.timeout + LAST_TRY)
 
     async def write(self, request: PutRequest) -> None:
@@ -189,18 +192,9 @@ class Grant:
         if on_release is not None:
             on_release()
 
-    def _stop_watching(self) -> None:
-        if self._watching is None:
-            return
-        loop = self._watching.get_loop()
-        if loop is asyncio.get_running_loop():
-            self._watching.cancel()
-        else:
-            with suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(self._watching.cancel)
-
-    async def _watch(self) -> None:
+    async def _watch(self, due: float) -> None:
         try:
+            await self._until_loop_has_time(due)
             await self._follow_key()
         except Exception:
             self._lease.lose("an internal error has ended the watch of its key")
@@ -208,7 +202,6 @@ class Grant:
 
     async def _follow_key(self) -> None:
         """Watch our key, because another client may delete the key while the lease still exists."""
-        await self._until_loop_has_time()
         context = self._context
         queue = prefix_range(self.key[: self.key.rindex(b"/") + 1])
         revision = self.token
@@ -226,14 +219,12 @@ class Grant:
         if self.why != CLIENT_CLOSED:
             untrack(self._lease)
 
-    async def _until_loop_has_time(self) -> None:
+    async def _until_loop_has_time(self, due: float) -> None:
         """Wait while the program keeps the GIL for long. Each system call for a new connection would wait for it."""
         now = asyncio.get_running_loop().time
-        while True:
+        while now() - due >= self._lease.ttl / _TURNS_PER_TTL:
             due = now() + _WATCH_AFTER
             await asyncio.sleep(_WATCH_AFTER)
-            if now() - due < self._lease.ttl / _TURNS_PER_TTL:
-                return
 
     async def _check_key(self) -> int:
         """Return the revision at which our key was read, or 0 if the cluster did not answer."""

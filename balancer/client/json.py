@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 import msgspec
+from msgspec.structs import astuple
 
 from balancer.client.errors import RefusedError
 from balancer.cluster.store.errors import Code
@@ -15,6 +16,8 @@ from balancer.cluster.store.responses import Event, EventType, KeyValue, Respons
 
 # The error code for each HTTP status, if an answer lacks etcd's JSON. A proxy or another program sends such answers.
 _CODES = {404: Code.UNIMPLEMENTED, 405: Code.UNIMPLEMENTED, 501: Code.UNIMPLEMENTED, 400: Code.INVALID_ARGUMENT}
+
+_SCALARS = frozenset({bytes, int, bool, str})
 
 _NO_GATEWAY = (
     "HTTP status 404: there is no JSON API; an etcd serves it with `enable-grpc-gateway: true` in its configuration"
@@ -64,13 +67,8 @@ class StreamItem(msgspec.Struct):
 
 def fields(message: msgspec.Struct) -> dict[str, Any]:
     """Return the fields of a request, without zero values. O(size)."""
-    defaults = message.__struct_defaults__
-    found = {}
-    for name, default in zip(message.__struct_fields__, defaults, strict=True):
-        value = getattr(message, name)
-        if value != default:
-            found[name] = _plain(value)
-    return found
+    values = zip(message.__struct_fields__, astuple(message), message.__struct_defaults__, strict=True)
+    return {name: value if type(value) in _SCALARS else _plain(value) for name, value, zero in values if value != zero}
 
 
 def _plain(value: Any) -> Any:

@@ -22,7 +22,7 @@ from random import Random
 from typing import NamedTuple, NoReturn, Self
 
 from balancer.client.admission import Admission
-from balancer.client.background import LAST_TRY, Background, Cleanup
+from balancer.client.background import LAST_TRY, Background, Cleanup, Delayed
 from balancer.client.calls import Calls
 from balancer.client.deadline import Deadline
 from balancer.client.deletions import Deletions
@@ -110,7 +110,7 @@ class Lease:
         self._is_revoked = False
         self._watchers: list[Callable[[], None]] = []
         self._timer: Deadline | None = None
-        self._renewing: asyncio.Task[None] | None = None
+        self._renewing: Delayed | None = None
 
     @property
     def margin(self) -> float:
@@ -175,7 +175,7 @@ class Lease:
             self.retire()
             self._context.background.cleanup(self._take_back(granting), "take back a lease")
             raise
-        self._renewing = self._context.background.unawaited(self._renew(), f"lease {self.id:x}")
+        self._renew_later()
         return self
 
     async def end_wait(self) -> None:
@@ -188,7 +188,7 @@ class Lease:
         with suppress(CoordinationError):  # the new task tries again
             async with background.renewals:
                 await self._renew_once()
-        self._renewing = background.unawaited(self._renew(), f"lease {self.id:x}")
+        self._renew_later()
 
     def another(self) -> Lease:
         """Return a new lease with the same settings."""
@@ -368,6 +368,9 @@ class Lease:
         interval = min(self.ttl / _RENEWALS, (self.ttl - self.margin) / 2)
         return self._renewed_at + interval - self._context.clock()
 
+    def _renew_later(self) -> None:
+        self._renewing = self._context.background.later(self._until_renewal(), self._renew, f"lease {self.id:x}")
+
     async def _renew(self) -> None:
         background = self._context.background
         wait = self._until_renewal()
@@ -426,5 +429,5 @@ class Lease:
             return  # the timer and the task belong to another loop, and end when they next run
         if self._timer is not None:
             self._timer.cancel()
-        if self._renewing is not None and self._renewing is not asyncio.current_task():
+        if self._renewing is not None:
             self._renewing.cancel()

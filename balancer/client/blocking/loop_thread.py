@@ -21,7 +21,7 @@ _IDLE = 0.25  # seconds
 _SKIPS_MAX = 8  # turns of the event loop without a poll; enough to pass an answer on to its caller
 
 _loops: dict[Process, asyncio.AbstractEventLoop] = {}
-_tasks: set[asyncio.Task[Any]] = set()  # a loop refers to its tasks only weakly
+_tasks: set[asyncio.Task[Any] | None] = set()  # a loop refers to its tasks only weakly
 
 
 class Call[T]:
@@ -32,7 +32,7 @@ class Call[T]:
         self._process = this_process()
         self._loop = _loops.get(self._process) or _start_loop()
         self._done = ThreadEvent()
-        self._task: asyncio.Task[T] | None = None
+        self._task: asyncio.Task[Any] | None = None
         self._outcome: asyncio.Future[T] | None = None
 
     def start(self) -> None:
@@ -66,31 +66,39 @@ class Call[T]:
             self._task.cancel()
             await asyncio.wait([self._task])
 
-    async def _run_work(self) -> T:
-        """The call itself can raise, as for a wrong keyword. Outside the task, the caller would never get that."""
-        return await self._work()
-
     def _create_task(self) -> None:
-        self._task = self._loop.create_task(self._run_work())
-        _tasks.add(self._task)
-        self._task.add_done_callback(_tasks.discard)
-        self._task.add_done_callback(self._finish)
+        self._loop.create_task(self._run_work(), eager_start=True)
 
-    def _finish(self, task: asyncio.Task[T]) -> None:
-        """The caller must not free the task, because its finalizer would drop the exception of a signal handler."""
+    async def _run_work(self) -> None:
+        """The task starts at once and wakes the caller itself, because each turn of the loop delays a lock's handover.
+
+        The caller must not free the task, because its finalizer would drop the exception of a signal handler.
+        """
+        self._task = asyncio.current_task()
+        _tasks.add(self._task)
+        outcome: asyncio.Future[T] = self._loop.create_future()
+        try:
+            outcome.set_result(await self._work())
+        except asyncio.CancelledError:
+            outcome.cancel()
+        except GeneratorExit:  # the interpreter ends
+            raise
+        except BaseException as error:  # noqa: BLE001 - the caller gets it
+            outcome.set_exception(error)
+        _tasks.discard(self._task)
         self._task = None
-        self._outcome = self._loop.create_future()
-        if task.cancelled():
-            self._outcome.cancel()
-        elif (error := task.exception()) is not None:
-            self._outcome.set_exception(error)
-        else:
-            self._outcome.set_result(task.result())
+        self._outcome = outcome
         self._done.set()
 
 
 class _Loop(asyncio.SelectorEventLoop):
     _csock: socket.socket
+    _ssock: socket.socket
+
+    def _read_from_self(self) -> None:
+        """asyncio reads until the socket is empty, and each read gives the GIL away. This loop handles no signals."""
+        with suppress(BlockingIOError):
+            self._ssock.recv(4096)
 
     def _write_to_self(self) -> None:
         """asyncio ignores each OSError here, and so also the TimeoutError of a caller's signal handler."""

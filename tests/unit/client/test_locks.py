@@ -339,7 +339,7 @@ def test_a_crowd_takes_few_places_and_is_served_in_order(limit: float) -> None:
 
 
 @pytest.mark.parametrize("limit", [1, 3, inf])
-@pytest.mark.parametrize("timeout", [0.5, 20])
+@pytest.mark.parametrize("timeout", [0.5, 19])  # no renewal is due at these moments
 def test_the_traffic_does_not_grow_with_the_waiters(limit: float, timeout: float) -> None:
     async def requests_of(store: Store, waiters: int) -> int:
         client, _ = store.client()
