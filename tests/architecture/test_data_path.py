@@ -44,6 +44,8 @@ ALLOWED_CHANGES = {
     ("silence_watch", "pool.looked_at"): RECORD,
     ("silence_watch", "pool.suspension_logged_at"): RECORD,
     ("silence_watch", "pool.plan"): RECORD,
+    ("silence_watch", "pool.backends"): RECORD,
+    ("silence_watch", "pool.settings"): RECORD,
 }
 """Changes of another object's fields, (module, target), with the reason."""
 
