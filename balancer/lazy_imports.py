@@ -10,6 +10,7 @@ import gc
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from importlib import import_module
 from typing import Final
 
 # The packages whose imports become lazy. Others may rely on the side effects of an import.
@@ -50,8 +51,15 @@ def finish() -> None:
     while _deferred:
         module, names = _deferred.pop()
         with suppress(ImportError):  # a `lazy import` may name a module of another system; its use still raises
-            __import__(module, fromlist=names)
+            _import(module, names)
     _keep_objects()
+
+
+def _import(name: str, members: tuple[str, ...]) -> None:
+    module = import_module(name)
+    for member in members if hasattr(module, "__path__") else ():
+        if not hasattr(module, member):
+            import_module(f"{name}.{member}")
 
 
 def _keep_objects() -> None:
