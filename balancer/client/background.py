@@ -136,15 +136,13 @@ class Background:
         """Start a cleanup task. `close` gives it some time to finish."""
         return self._started(work, name, self._tasks.get().cleanups)
 
-    def insist(self, cleanup: Cleanup, *, at_once: bool = False) -> asyncio.Task[CoordinationError | None]:
+    def insist(self, cleanup: Cleanup) -> asyncio.Task[CoordinationError | None]:
         """Repeat a cleanup until it has worked. The returned task ends with the first attempt, and gives its error.
 
-        To wait for the TTL is not enough, because a new leader of the cluster starts each TTL again. With `at_once`,
-        the attempt begins inside this call.
+        To wait for the TTL is not enough, because a new leader of the cluster starts each TTL again.
         """
         self.defer(cleanup)
-        name = f"release {cleanup.subject}"
-        return self._started(self._attempt_first(cleanup), name, self._tasks.get().cleanups, at_once=at_once)
+        return self.cleanup(self._attempt_first(cleanup), f"release {cleanup.subject}")
 
     def defer(self, cleanup: Cleanup) -> None:
         """Try a cleanup when the client or the event loop ends."""
@@ -203,14 +201,8 @@ class Background:
         if error is not None:
             _warn(cleanup, f"may stay until its TTL ends: {error}")
 
-    def _started[T](
-        self, work: Coroutine[Any, Any, T], name: str, where: set[asyncio.Task[Any]], *, at_once: bool = False
-    ) -> asyncio.Task[T]:
-        loop = asyncio.get_running_loop()
-        if at_once and not self.closed:
-            task = asyncio.Task(work, loop=loop, name=name, eager_start=True)  # a loop's task factory may not know this
-        else:
-            task = loop.create_task(work, name=name)
+    def _started[T](self, work: Coroutine[Any, Any, T], name: str, where: set[asyncio.Task[Any]]) -> asyncio.Task[T]:
+        task = asyncio.get_running_loop().create_task(work, name=name)
         if self.closed:  # a cancelled task may still start a cleanup
             task.cancel()
         where.add(task)

@@ -157,8 +157,7 @@ class Grant:
             self._lease.abandon()
             return
         self._lease.retire()
-        cleanup = Cleanup(partial(self._release, also), self._lease.subject)
-        releasing = self._context.background.insist(cleanup, at_once=True)  # the next holder waits for it
+        releasing = self._context.background.insist(Cleanup(partial(self._release, also), self._lease.subject))
         await asyncio.wait([releasing], timeout=self._context.calls.endpoints.timeout + LAST_TRY)
 
     async def write(self, request: PutRequest) -> None:
