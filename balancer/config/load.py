@@ -50,6 +50,7 @@ class Loaded(msgspec.Struct, frozen=True):
     routes: dict[str, Path]  # the place of each route in the file, by name
     disabled: tuple[str, ...] = ()  # routes with `enabled: false`, which `config` leaves out
     texts: Texts = Texts()  # for the caller to set
+    named_secrets: tuple[str, ...] = ()
     missing_secrets: tuple[MissingSecret, ...] = ()
     memo: bytes = b""  # for the next load of a large configuration; see `config.excerpt`
 
@@ -163,7 +164,9 @@ def judge(inputs: Inputs, parsed: Parsed, convert: Convert = convert) -> Loaded:
     if not _is_good(problems):
         raise ConfigError(_bounded(problems))
     disabled = tuple(route.name for route in file.routes if not route.enabled)
-    return Loaded(config, problems[:PROBLEMS_MAX], source, places, disabled, missing_secrets=missing)
+    named = tuple(sorted(parsed.secrets))
+    warnings = problems[:PROBLEMS_MAX]
+    return Loaded(config, warnings, source, places, disabled, named_secrets=named, missing_secrets=missing)
 
 
 def _shared_pools(config: model.Config, source: Source) -> frozenset[str]:

@@ -13,7 +13,7 @@ from typing import BinaryIO
 
 import msgspec
 
-from balancer.config.model.config import SCHEME, Config, is_secret
+from balancer.config.model.config import SCHEME, is_secret
 
 
 class Secret(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,12 +51,6 @@ def use_secrets(text: bytes | None) -> Collection[str]:
     for path in _contents.keys() - contents.keys():
         del _contents[path]
     return secrets.keys()
-
-
-def secrets_named_by(config: Config, names: Collection[str]) -> list[str]:
-    """Return those of `names` that stand anywhere in `config`. An encoded text begins with its length."""
-    encoded = msgspec.msgpack.encode(config) if names else b""
-    return [name for name in names if msgspec.msgpack.encode(SCHEME + name) in encoded]
 
 
 def open_named(path: str) -> BinaryIO:

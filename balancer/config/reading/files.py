@@ -22,6 +22,7 @@ class Texts(msgspec.Struct, frozen=True):
 
     main: bytes = b""
     included: dict[bytes, list[tuple[bytes, bytes]]] = {}
+    named_secrets: tuple[str, ...] = ()
     missing_secrets: tuple[str, ...] = ()
     missing_side_secrets: tuple[str, ...] = ()
 

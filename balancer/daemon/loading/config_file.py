@@ -58,7 +58,9 @@ def load_texts(texts: Texts, path: str, further: Further, load: Load = load_whol
 def _with_texts(loaded: Loaded, texts: Texts) -> Loaded:
     missing = tuple(dict.fromkeys(each.name for each in loaded.missing_secrets if each.stops_traffic))
     of_side_tasks = tuple(dict.fromkeys(each.name for each in loaded.missing_secrets if each.name not in missing))
-    return replace(loaded, texts=replace(texts, missing_secrets=missing, missing_side_secrets=of_side_tasks))
+    named = loaded.named_secrets
+    texts = replace(texts, named_secrets=named, missing_secrets=missing, missing_side_secrets=of_side_tasks)
+    return replace(loaded, texts=texts)
 
 
 def _saved_places(text: bytes, path: str) -> tuple[str | None, str | None]:

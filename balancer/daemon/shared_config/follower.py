@@ -35,7 +35,6 @@ from balancer.daemon.loading.saved_shared import Copies, Copy
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit
 from balancer.daemon.saved_state.saved_file import REMEDY
-from balancer.daemon.secret_files import secrets_named_by
 from balancer.daemon.shared_config.current_versions import NO_VERSION, CurrentVersions
 from balancer.daemon.shared_config.lost_pools import LostPools
 from balancer.daemon.shared_config.orders import Order, Verdict, shortened
@@ -221,7 +220,7 @@ class Follower:
             trial.confirmed_at = monotonic()  # nothing has looked at the cluster meanwhile
             if problems:
                 await self._end_trial()
-            used = secrets_named_by(self._reloader.generation.config, order.secrets)
+            used = [name for name in order.secrets if name in trial.after.named_secrets]
             return Verdict(problems=shortened(problems), warnings=shortened(unusable), used_secrets=used)
 
     def _trial_sources(self, trial: _Trial) -> Sources:

@@ -96,6 +96,12 @@ def test_each_kind_of_file_comes_from_the_cluster():
     assert load_texts(good.texts, "machine.yaml", lambda _: []).config == good.config
 
 
+@pytest.mark.parametrize("missing", ["", "site.key"])
+def test_each_kind_of_file_counts_as_a_use_of_its_secret_and_a_header_does_not(missing):
+    secrets = {name: content for name, content in contents().items() if name != missing} | {"eu": b"unused"}
+    assert read(SITE, secrets).texts.named_secrets == tuple(sorted(contents()))
+
+
 @pytest.mark.parametrize("name", ["site.key", "ca", "banned", "webhook"])
 def test_a_wrong_content_is_refused_at_its_place(name):
     problem = read(SITE, contents() | {name: b"nonsense\n"}).problems[0]
