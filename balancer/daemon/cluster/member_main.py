@@ -67,12 +67,6 @@ class MemberProgram:
         self._survey: asyncio.Task[object] | None = None
         self._survey_due = 0.0
         self._surveyed: object = None  # what this member knew when the last survey began
-        self._channel: Channel[MemberMessage] = Channel(
-            socket.socket(fileno=orders.channel),
-            MemberMessage,
-            received=self._received,
-            lost=lambda _: self._stop.set(),
-        )
         cluster = orders.cluster
         settings = MemberSettings(
             name=cluster.name,
@@ -96,6 +90,13 @@ class MemberProgram:
         zookeeper = _listening(orders.zookeeper) if orders.zookeeper >= 0 else None
         self._member = RunningMember(settings, _listening(orders.peer), _listening(orders.client), zookeeper)
         self._member.admin_token.admin_url = ""
+        # Last, because a member that fails to start cannot handle a message.
+        self._channel: Channel[MemberMessage] = Channel(
+            socket.socket(fileno=orders.channel),
+            MemberMessage,
+            received=self._received,
+            lost=lambda _: self._stop.set(),
+        )
 
     async def run(self) -> int:
         """Run the member until it is asked to stop, or fails. Returns the exit code."""
