@@ -5,7 +5,6 @@ import os
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
 import time
@@ -13,7 +12,6 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -23,18 +21,13 @@ import yaml
 
 from loadtest.harness.builds import CHECKOUT
 from loadtest.harness.processes import environment
+from tests.support.network.ports import free_ports
 
 CONNECTIONS = (1, 16, 64, 256)
 PATIENCE = 60.0
 PUT = '{"key":"Zm9v","value":"YmFyYmFyYmFyYmFyYmFyYmFyYmFyYmFyYmFyYmFyYmFy"}'
 GET = '{"key":"Zm9v"}'
 _NAMES = ("n1", "n2", "n3")
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports that nobody has at this moment."""
-    with ExitStack() as held:
-        return [held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
 
 
 def ask(port: int, path: str, body: dict[str, Any], seconds: float = 2.0) -> dict[str, Any] | None:

@@ -17,13 +17,14 @@ from kazoo.exceptions import KazooException
 
 from balancer.client import CoordinationError, blocking
 from loadtest.cluster.coordination import CONTENDERS
-from loadtest.cluster.trio import PATIENCE, Member, Trio, free_ports, ours
+from loadtest.cluster.trio import PATIENCE, Member, Trio, ours
 from loadtest.harness.builds import CHECKOUT
 from loadtest.harness.processes import RunError
 from loadtest.harness.proxies import OURS
 from loadtest.harness.report import shown
 from loadtest.harness.statistics import in_turn, ratio
 from tests.support.cluster.zookeeper import JARS, word
+from tests.support.network.ports import free_ports
 
 PROGRAM = "/usr/share/zookeeper/bin/zkServer.sh"
 WARM_UP_SECONDS = 20  # Java compiles the code that it runs often

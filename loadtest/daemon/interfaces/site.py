@@ -18,11 +18,12 @@ from typing import Any
 import yaml
 
 from balancer.clock import cpu_time
-from loadtest.cluster.trio import PATIENCE, Trio, free_ports, ours
+from loadtest.cluster.trio import PATIENCE, Trio, ours
 from loadtest.daemon.interfaces.inputs import Size, write_inputs
 from loadtest.daemon.large_proxies import running_backends
 from loadtest.harness.builds import CHECKOUT
 from loadtest.harness.processes import RunError, cpu_seconds, environment, tree, wait_quiet
+from tests.support.network.ports import free_ports
 
 VALUE = b"v" * 100
 _CLIENTS = Path(__file__).with_name("python_clients.py")
