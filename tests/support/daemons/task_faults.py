@@ -10,6 +10,7 @@ import os
 import socket
 import sys
 from collections.abc import Coroutine, Iterator
+from importlib import import_module
 from itertools import count
 from pathlib import Path
 from types import FrameType
@@ -119,8 +120,8 @@ def _answer(listener: socket.socket) -> None:
 
 def _new_loop() -> uvloop.Loop:
     modules: dict[str, Any] = sys.modules
-    if certificates := modules.get("balancer.daemon.acme.automatic_certificates"):
-        certificates._AFTER_ERROR = 0.1
+    certificates: Any = import_module("balancer.daemon.acme.automatic_certificates")
+    certificates._AFTER_ERROR = 0.1
     modules["balancer.transport.scheduling.containment"].LONGEST_PAUSE = 0.1
     loop = uvloop.Loop()
     loop.set_task_factory(lambda loop, work, **options: asyncio.Task(_Work(work), loop=loop, **options))

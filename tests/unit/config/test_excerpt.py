@@ -76,7 +76,7 @@ def play(seed: int) -> list[str]:
 @pytest.mark.parametrize(
     "seeds",
     [
-        pytest.param(range(4), marks=pytest.mark.ci),
+        range(4),
         pytest.param(range(4, scaled(120)), marks=[pytest.mark.full, pytest.mark.timeout(scaled(900))]),
     ],
     ids=str,

@@ -158,3 +158,16 @@ def test_the_status_of_a_leader_shows_how_far_each_peer_has_learned() -> None:
         PeerStatus(3, 0, 2, "probe", active=True, voter=True),
         PeerStatus(4, 0, 2, "snapshot", active=True, voter=False),
     )
+
+
+def test_nothing_is_sent_during_the_quiet_ticks() -> None:
+    assert Alone().node.quiet_ticks() == 0, "it knows no leader"
+    follower = Alone(promised=2, election_ticks=30, heartbeat_ticks=5)
+    follower.gets(Accept)
+    follower.node.read_index()
+    for member in (leader(election_ticks=30, heartbeat_ticks=5), follower):
+        member.output()
+        quiet = member.node.quiet_ticks()
+        assert quiet > 0
+        assert member.ticks(quiet) == []
+        assert member.node.quiet_ticks() == 0
