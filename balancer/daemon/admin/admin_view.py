@@ -484,11 +484,12 @@ class AdminView:
         failing = {labels[0] for labels, cells in self.traffic.failed_attempts.each() if cells}
         seconds = self._seconds()
         deployment_of = self._operator.values.deployment
+        busy = self._busy_slots()
         summaries = []
         for place, pool in enumerate(self.config.pools, start=1):
             if pool.name not in failing and self._is_plain(pool):
                 clients = traffic["pool"][pool.name]
-                summaries.append(self._plain_summary(pool, clients, seconds, deployment_of(pool.name)))
+                summaries.append(self._plain_summary(pool, clients, seconds, deployment_of(pool.name), busy))
             else:
                 summaries += map(summary_of, await self._statuses((pool,), traffic))
                 await asyncio.sleep(0)
@@ -502,7 +503,9 @@ class AdminView:
             return False
         return self._standings.is_each_up(pool.name)
 
-    def _plain_summary(self, pool: Pool, clients: Tally, seconds: float, deployment: str) -> PoolSummary:
+    def _plain_summary(
+        self, pool: Pool, clients: Tally, seconds: float, deployment: str, busy: set[int]
+    ) -> PoolSummary:
         slots = [backend.slot for backend in self._by_pool.get(pool.name, ())]
         words = [self._standings.health(slot) for slot in slots]
         return PoolSummary(
@@ -511,7 +514,7 @@ class AdminView:
             backends=len(slots),
             up=words.count(UP),
             unchecked=words.count(UNCHECKED),
-            in_flight=sum(map(self._in_flight, slots)),
+            in_flight=sum(map(self._in_flight, busy.intersection(slots))),
             requests=round(clients.requests),
             per_second=round(clients.requests / seconds, 2),
             errors=round(clients.errors),
@@ -615,6 +618,16 @@ class AdminView:
         slots = self._slots.get((pool, name), ())
         kept = self._operator.conditions(pool, name, self._in_flight).values() if slots else ()
         return sum(map(self._in_flight, slots)) + any(each.keeps_sessions for each in kept)
+
+    def _busy_slots(self) -> set[int]:
+        """Return the slots of backends for which `_in_flight` may be above 0."""
+        end = max(chain.from_iterable(self._slots.values()), default=-1) + 1
+        busy = self._memory.used_columns(Area.IN_FLIGHT, end)
+        for series in self.counted.all_series(metrics.BACKEND_IN_FLIGHT):
+            if series.values[0]:
+                pool, name = series.labels
+                busy.update(self._slots.get((pool, name), ()))
+        return busy
 
     def _in_flight(self, slot: int) -> int:
         """Return the number of requests in flight to the address with this slot.

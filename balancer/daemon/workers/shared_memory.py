@@ -11,6 +11,7 @@ number. Each row begins on a cache line of its own, so that workers do not slow 
 import os
 from collections.abc import Callable, Hashable, Iterable, Mapping, MutableSequence, Sequence
 from enum import IntEnum
+from itertools import compress, count
 from threading import Lock
 from typing import cast
 
@@ -144,6 +145,12 @@ class SharedMemory:
     def total(self, area: Area, column: int) -> int:
         """Return the sum of a column over all rows. O(rows)."""
         return sum([row[column] for row in self._all_rows[area]])
+
+    def used_columns(self, area: Area, end: int) -> set[int]:
+        """Return the columns below `end` in which any row is not 0. This is much faster than `total` for each."""
+        empty = bytes(end * CELL)
+        rows = (row[:end] for row in self._all_rows[area])
+        return {column for row in rows if row.tobytes() != empty for column in compress(count(), row)}
 
     def clear_row(self, row: int) -> None:
         """Set the row of a dead worker to 0, except for the counters that the next worker takes over.

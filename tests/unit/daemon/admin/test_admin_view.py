@@ -7,6 +7,7 @@ from typing import cast
 
 import pytest
 
+from balancer.admin.status import TABLES_MAX
 from balancer.config.model import Backend, Config, HealthCheck, Http2, Listener, Pool, ResolvedBackend
 from balancer.config.model.tcp import Tcp
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
@@ -19,10 +20,11 @@ from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.daemon.workers.messages import BackendStates, Restrict
-from balancer.daemon.workers.shared_memory import SharedMemory
+from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
+from balancer.telemetry.registry import Sample
 
 
 class NoWorkers:
@@ -44,6 +46,7 @@ NO_CHANGES = SimpleNamespace(
     drained=lambda *_: False,
     drained_by=lambda *_: (),
     source=lambda *_: "file",
+    deployment=lambda *_: "",
 )
 
 
@@ -100,6 +103,29 @@ def test_a_backend_without_a_standing_is_shown_with_its_configured_weight() -> N
     states.set_live("p", "a", weight=5)
     aggregate = asyncio.run(view.aggregate())
     assert aggregate.values(metrics.BACKEND_WEIGHT, ("p", "a")) == [5.0]
+    memory.close()
+
+
+def test_summaries_count_the_requests_in_flight_of_all_workers_and_of_a_predecessor() -> None:
+    names = [f"p{number}" for number in range(TABLES_MAX + 1)]
+    pools = tuple(Pool(name=name, backends=(Backend(name="a", port=1),)) for name in names)
+    config = Config(user="www", listeners=(), routes=(), pools=pools)
+    backends = [
+        ResolvedBackend(pool=name, name="a", host="h", address=("10.0.0.1", 1, ""), slot=slot, weight=1)
+        for slot, name in enumerate(names)
+    ]
+    memory = SharedMemory.create(rows=2, backends=len(names))
+    states, counted = standings(), Aggregate()
+    states.configure(config, backends)
+    view = view_of(config, memory, NoWorkers(), states, counted)
+    view.serve_generation(1, config, backends)
+    memory.row(Area.IN_FLIGHT, 0)[TABLES_MAX] = 1
+    memory.row(Area.IN_FLIGHT, 1)[TABLES_MAX] = 2
+    counted.add(7, [Sample(metrics.BACKEND_IN_FLIGHT, ("p1", "a"), [4.0])])
+    counted.set(metrics.BACKEND_IN_FLIGHT, ("p2", "a"), 5.0)  # left from an earlier scrape
+    excerpt = asyncio.run(view.excerpt())
+    assert excerpt is not None
+    assert {each.name: each.in_flight for each in excerpt.summaries if each.in_flight} == {"p1": 4, names[-1]: 3}
     memory.close()
 
 

@@ -40,6 +40,17 @@ def test_all_cells_are_independent() -> None:
     memory.close()
 
 
+def test_used_columns_are_those_with_a_count_in_any_row() -> None:
+    memory = SharedMemory.create(rows=3, backends=1)
+    assert memory.used_columns(Area.IN_FLIGHT, 10) == set()
+    for row, column, value in ((0, 0, 1), (2, 0, 2), (2, 9, 256), (1, 10, 1)):
+        memory.row(Area.IN_FLIGHT, row)[column] = value
+    memory.row(Area.STREAMS, 1)[5] = 1
+    assert memory.used_columns(Area.IN_FLIGHT, 10) == {0, 9}
+    assert memory.used_columns(Area.IN_FLIGHT, 0) == set()
+    memory.close()
+
+
 def test_the_areas_have_room_for_backends_that_a_reload_adds() -> None:
     memory = SharedMemory.create(rows=1, backends=3)
     assert len(memory.row(Area.IN_FLIGHT, 0)) == BACKEND_COLUMNS_MIN
