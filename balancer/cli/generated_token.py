@@ -5,7 +5,6 @@ Invariant: the answer of a listener is not trusted. It yields a token only if th
 
 import hmac
 import os
-import secrets
 import socket
 from typing import NamedTuple
 
@@ -45,7 +44,7 @@ def look_up(connection: Connection) -> Lookup:
     sock = connection.socket
     if sock.family != socket.AF_UNIX and not plain_ip(connection.peer[0]).is_loopback:
         return Lookup()
-    nonce, name = secrets.token_hex(16), name_at_client(sock, connection.peer)
+    nonce, name = os.urandom(16).hex(), name_at_client(sock, connection.peer)
     answer = connection.ask("GET", f"{PATH}?nonce={nonce}")
     try:
         offer = msgspec.json.decode(answer.body, type=TokenProof)

@@ -82,7 +82,10 @@ def _time_left(until: float) -> float:
 
 
 def _resolve(host: str, port: int, until: float) -> list[_Place]:
-    """The lookup runs in a thread, because neither a timeout nor Ctrl-C can interrupt it."""
+    """The lookup of a name runs in a thread, because neither a timeout nor Ctrl-C can interrupt it."""
+    with suppress(OSError, ValueError):
+        socket.inet_pton(socket.AF_INET, host)
+        return [(socket.AF_INET, (host, port))]
     results: SimpleQueue[list[_Place] | Exception] = SimpleQueue()
 
     def look_up() -> None:

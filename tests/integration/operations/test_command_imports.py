@@ -25,7 +25,8 @@ _balancer_command.main()
 """
 NEVER = ("uvloop", "structlog", "cryptography", "prometheus_client", "balancer.proxy.server", "rich")
 CHECKING = ("pydantic", "yaml", "balancer.config.load")
-FOR_ADMIN = (*NEVER, *CHECKING, "asyncio", "ssl", "json", "dataclasses", "tempfile", "balancer.config.model")
+STANDARD = ("asyncio", "ssl", "json", "dataclasses", "tempfile", "random", "queue", "encodings.idna")
+FOR_ADMIN = (*NEVER, *CHECKING, *STANDARD, "balancer.config.model")
 COMPILED = "balancer.clock"  # like each module of the data path, it loads the library with all of them
 
 
