@@ -22,5 +22,11 @@ def main() -> None:
 
     with permanent_imports():
         from balancer.cli.main import main as run_command
+        from balancer.lazy_imports import exit_if_brief
 
-    run_command()
+    try:
+        run_command()
+    except SystemExit as end:
+        if isinstance(end.code, int):
+            exit_if_brief(end.code)
+        raise

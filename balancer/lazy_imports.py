@@ -6,8 +6,11 @@ Invariant: a process that may run for long, or that gives up rights, has called 
 meanwhile, and another user may not be allowed to read them.
 """
 
+import atexit
 import gc
+import os
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from importlib import import_module
@@ -53,6 +56,20 @@ def finish() -> None:
         with suppress(ImportError):  # a `lazy import` may name a module of another system; its use still raises
             _import(module, names)
     _keep_objects()
+
+
+def exit_if_brief(status: int) -> None:
+    """End a brief process without taking its modules apart, which costs a twentieth of its time.
+
+    Returns if the usual exit has more to do: wait for threads, or report output that cannot be written.
+    """
+    if not is_active() or threading.active_count() > 1:
+        return
+    atexit._run_exitfuncs()
+    with suppress(OSError, ValueError):
+        for stream in filter(None, (sys.stdout, sys.stderr)):
+            stream.flush()
+        os._exit(status)
 
 
 def _import(name: str, members: tuple[str, ...]) -> None:

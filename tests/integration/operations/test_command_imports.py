@@ -3,6 +3,7 @@
 The commands run in new interpreters, as those of users do: a process that has its modules already defers nothing.
 """
 
+import json
 import os
 import subprocess
 import sys
@@ -85,6 +86,19 @@ def test_a_command_that_waits_needs_none_of_its_files(daemon: Daemon, tmp_path: 
     result = subprocess.run([*lock, "sh", "-c", script], env=environ, cwd=tmp_path, capture_output=True, timeout=60)
     assert (result.returncode, b"Traceback" in result.stderr) == (7, False), result.stderr
     assert modules_of("cluster lock upgrade --timeout 0 -- true", tmp_path)
+
+
+def test_a_brief_command_ends_with_its_whole_output_and_its_status(daemon: Daemon) -> None:
+    """`status --json` leaves its output in the buffer."""
+    command = [sys.executable, "-c", _COMMAND, "status"]
+    environ = os.environ | {"PYTHONUNBUFFERED": ""}
+    shown = subprocess.run([*command, "--problems", "--json"], env=environ, capture_output=True, timeout=60)
+    assert shown.returncode == bool(json.loads(shown.stdout)["problems"])
+    refused = subprocess.run([*command, "nothing"], env=environ, capture_output=True, timeout=60)
+    assert (refused.returncode, b"unknown pool nothing" in refused.stderr) == (1, True)
+    with open("/dev/full", "wb") as full:
+        lost = subprocess.run([*command, "--problems", "--json"], env=environ, stdout=full, timeout=60)
+    assert lost.returncode == 120
 
 
 def test_finish_imports_what_was_deferred(tmp_path: Path) -> None:
