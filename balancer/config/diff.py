@@ -255,6 +255,8 @@ def _listener(old: model.Listener, new: model.Listener) -> Iterator[str]:
 
 
 def _routes(old: Sequence[model.Route], new: Sequence[model.Route], disabled: Collection[str]) -> Iterator[str]:
+    if old == new:
+        return
     sides = _Sides(old, new)
     yield from sides.words("route", _route, disabled)
     places = {route.name: place for place, route in enumerate(old)}

@@ -152,7 +152,7 @@ class Components:
             copy_of_cluster=None if coordination is None else self._state.shared_changes,
         )
         self._make_sources(folder, rng)
-        loader = Loader(config_path, memo=opened.memo)
+        loader = Loader(config_path, config=config, memo=opened.memo)
         self._automatic = AutomaticCertificates(self.workers, counted, rng, coordination)
         session_secret = SessionSecret(self._state.session_secret)
         self._session_history = SessionHistory(self._state.session_history)

@@ -16,6 +16,8 @@ from typing import cast
 import msgspec
 from msgspec.structs import replace
 
+from balancer.config.model import Config
+from balancer.daemon.loading.answer_decoder import AnswerDecoder
 from balancer.daemon.loading.file_contents import FileContents
 from balancer.daemon.loading.loader_messages import (
     LENGTH,
@@ -38,15 +40,25 @@ DEADLINE = 30.0
 IDLE = 30.0  # the process ends after this many seconds without a question
 _ENDS_WITHIN = 1.0  # a process that does not answer has this many seconds to end before it is killed
 
-_DECODER: msgspec.msgpack.Decoder[Answer] = msgspec.msgpack.Decoder(Answer)
-
 
 class Loader:
-    """Loads the configuration at `path` and the files that it refers to, as often as needed."""
+    """Loads the configuration at `path` and the files that it refers to, as often as needed.
 
-    def __init__(self, path: str, *, memo: bytes = b"", deadline: float = DEADLINE, idle: float = IDLE) -> None:
+    `config` and `memo` come from an earlier load, and make the first one cheaper.
+    """
+
+    def __init__(
+        self,
+        path: str,
+        *,
+        config: Config | None = None,
+        memo: bytes = b"",
+        deadline: float = DEADLINE,
+        idle: float = IDLE,
+    ) -> None:
         self._path = os.path.abspath(path)
         self._memo = memo  # kept here, because the process ends between reloads
+        self._decoder = AnswerDecoder(config)
         self._deadline = deadline
         self._idle = idle
         self._reading: AnsweringProcess | None = None
@@ -120,8 +132,7 @@ class Loader:
         finally:
             answer.cancel()
 
-    @staticmethod
-    async def _exchange(reading: AnsweringProcess, question: bytes) -> Answer | None:
+    async def _exchange(self, reading: AnsweringProcess, question: bytes) -> Answer | None:
         try:
             reading.questions.write(question + b"\n")
             await reading.questions.drain()
@@ -129,7 +140,7 @@ class Loader:
             message = await reading.answers.readexactly(length)
         except asyncio.IncompleteReadError, ConnectionError:
             return None
-        return _DECODER.decode(message)
+        return self._decoder.decode(message)
 
     def _spawn(self, channel: int, errors: int) -> Child:
         streams = {0: channel, 1: channel, 2: errors}

@@ -89,8 +89,8 @@ class LocalWorker(worker_main.Worker):
 
 
 class _LocalLoader(Loader):
-    def __init__(self, path: str, *, memo: bytes) -> None:
-        super().__init__(path, memo=memo)
+    def __init__(self, path: str, *, config: Config, memo: bytes) -> None:
+        super().__init__(path, config=config, memo=memo)
         self._path = path
 
     async def _answer(self, question: bytes) -> Answer:
