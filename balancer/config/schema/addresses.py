@@ -17,6 +17,7 @@ UNIX_PATH_MAX = 107  # sun_path has 108 bytes, and the last one is a NUL
 _OCTET = "(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
 _IPV4 = re.compile(rf"(?:{_OCTET}\.){{3}}{_OCTET}")  # the normal form; `ipaddress` takes many times as long
 _LABEL = re.compile(r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?", re.ASCII)
+_VARIABLE = re.compile(r"\$([A-Z_][A-Z0-9_]*)")
 _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+", re.ASCII)
 _NAME = re.compile(r"[A-Za-z0-9_\[][A-Za-z0-9_.:@/\[\]-]*", re.ASCII)
 _NAME_SIGN = re.compile(r"[A-Za-z0-9_.:@/\[\]-]", re.ASCII)
@@ -161,7 +162,7 @@ def server_with_port(text: str, port: int) -> tuple[str, int]:
 
 def _host_name(text: str) -> str:
     """Check a host name (RFC 1123). Underscores are allowed, because real host names have them."""
-    if variable := re.search(r"\$([A-Z_][A-Z0-9_]*)", text):
+    if variable := _VARIABLE.search(text):
         raise ValueError(f"{shown(text)} is not a host name; for an environment variable, write ${{{variable[1]}}}")
     name = text.lower().removesuffix(".")
     if not name.isascii():

@@ -111,6 +111,8 @@ def folded_beginning(pattern: str) -> bytes:
 
 def has_alternatives(pattern: str) -> bool:
     """Whether the pattern has a `|` outside of parentheses."""
+    if "|" not in pattern:
+        return False
     inner, outer = "", re.sub(r"\\.|\[[^\]]*\]", "", pattern)
     while inner != outer:
         inner, outer = outer, re.sub(r"\([^()]*\)", "", outer)
