@@ -15,6 +15,7 @@ from balancer.config.excerpt.chunks import Chunk, Cutter, OmittedChunk, WholeLoa
 from balancer.config.excerpt.memo import Memo, PoolPart, RoutePart, claims_of, hashed, pool_shape, route_shape
 from balancer.config.excerpt.selection import Part, select
 from balancer.config.load import Inputs, Loaded, Parsed, judge, parse
+from balancer.config.model.base import with_shared_defaults
 from balancer.config.model.config import SCHEME
 from balancer.config.reading import yaml_nodes as nodes
 from balancer.config.reading.files import Found, Reader, UnreadableError
@@ -31,6 +32,7 @@ from balancer.version import COMMIT
 PARTS_MIN = 40  # a configuration with fewer routes and pools gets no memo, because it loads in a few milliseconds
 _ROUNDS_MAX: Final = 3  # the first round finds the edit, and the second one adds what the checks need
 _SECTIONS: Final = ("routes", "pools")
+_MEMO_DECODER: Final = msgspec.msgpack.Decoder(Memo)  # built before the fork, so that no loader process repeats it
 
 
 def load_again(inputs: Inputs, memo: bytes = b"") -> Loaded:
@@ -52,7 +54,7 @@ def _decoded(memo: bytes, environ: Mapping[str, str]) -> Memo:
     if not memo:
         raise WholeLoadNeededError
     try:
-        old = msgspec.msgpack.decode(memo, type=Memo)
+        old = _MEMO_DECODER.decode(memo)
     except msgspec.DecodeError as error:  # another version has made it
         raise WholeLoadNeededError from error
     if any(environ.get(name) != value for name, value in old.variables.items()):
@@ -195,16 +197,18 @@ class _Excerpt:
         for route_part, (path, route, route_data) in self._routes.items():
             if route_part.written.chunk is not None:
                 route_part.shape = route_shape(route_data, route, file)
-                route_part.result = routes[route.name]
+                route_part.result = routes[route.name] = with_shared_defaults(routes[route.name])
             route_part.is_mentioned = path in source.mentioned
             route_part.is_shadowed = path in source.shadowed
         pools = {pool.name: pool for pool in loaded.config.pools}
         for pool_part, (path, pool, pool_data) in self._pools.items():
             if pool_part.written.chunk is not None:
                 pool_part.shape = pool_shape(pool_data, pool)
-                pool_part.result = pools[pool_part.written.name]
+                name = pool_part.written.name
+                pool_part.result = pools[name] = with_shared_defaults(pools[name])
             pool_part.is_mentioned = path in source.mentioned
-        return replace(loaded, memo=msgspec.msgpack.encode(self.memo))
+        config = replace(loaded.config, routes=tuple(routes.values()), pools=tuple(pools.values()))
+        return replace(loaded, config=config, memo=msgspec.msgpack.encode(self.memo))
 
 
 class _Replay:

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from copy import deepcopy
 from random import Random
 
+import msgspec
 import pytest
 
 from balancer.config import model
@@ -156,3 +157,11 @@ def test_moved_pools_with_one_cookie_are_compared_in_their_new_order() -> None:
 def test_a_small_file_has_no_memo_and_an_unreadable_memo_is_ignored() -> None:
     assert load_again(large(sites=1)).memo == b""
     assert not is_excerpt(load_again(large(), b"of another version"))
+
+
+def test_a_large_configuration_is_encoded_without_its_defaults() -> None:
+    inputs = large()
+    whole, loaded = load_whole(inputs).config, load_again(inputs).config
+    encoded = msgspec.msgpack.encode(loaded)
+    assert msgspec.msgpack.decode(encoded, type=model.Config) == whole
+    assert b"queue_timeout" not in encoded
