@@ -11,10 +11,10 @@ import time
 from functools import cache
 from pathlib import Path
 
-RELEASE = "0.9.0"
+RELEASE = "0.10.0"
 """The latest release in CHANGELOG.md."""
 
-RELEASE_AUTHORED = 1799428772
+RELEASE_AUTHORED = 1799530152
 """The author time by which the commit of that release knows itself. `.ci/commit-release` sets it.
 
 A commit cannot contain its own hash. A rebase keeps the author time, and a merge cannot repeat it like a subject.
