@@ -21,6 +21,7 @@ pytestmark = pytest.mark.skipif(bool(TLS_MISSING), reason=TLS_MISSING)
 
 KIB = 1024
 CLIENTS = 80
+UNREAD_IN_STREAM = 64 * KIB  # a limit of HTTP/2 alone, in docs/reference/http2-and-http3.md
 CONTENT = random.Random(1).randbytes(3 * KIB * KIB)
 RESPONSES = {
     "/export": ok(CONTENT, "Connection: close"),
@@ -70,8 +71,13 @@ def connect(scene: Scene, protocol: str) -> socket.socket:
     return context.wrap_socket(sock)
 
 
-def anonymous_memory(pid: int) -> int:
-    return int(Path(f"/proc/{pid}/status").read_text("ascii").partition("RssAnon:")[2].split()[0]) * KIB
+def resident(pid: int, kind: str) -> int:
+    return int(Path(f"/proc/{pid}/status").read_text("ascii").partition(f"Rss{kind}:")[2].split()[0]) * KIB
+
+
+def peak_without_code(pid: int) -> int:
+    """The first client with TLS maps more than 1 MiB of libraries, which all processes share."""
+    return peak_memory(pid) - resident(pid, "File")
 
 
 @pytest.mark.parametrize(
@@ -87,7 +93,7 @@ def test_a_burst_of_slow_clients_takes_little_memory_and_returns_it(scene: Scene
     expected = scene.ask("plain", target).body
     assert CONTENT.startswith(expected)
     reset_peak_memory(worker)
-    peak_before, before = peak_memory(worker), anonymous_memory(worker)
+    peak_before, before = peak_without_code(worker), resident(worker, "Anon")
     with ExitStack() as stack:
         socks = [stack.enter_context(connect(scene, protocol)) for _ in range(CLIENTS)]
         for sock in socks:
@@ -101,6 +107,6 @@ def test_a_burst_of_slow_clients_takes_little_memory_and_returns_it(scene: Scene
         assert eventually(lambda: scene.metric("balancer_backend_in_flight") == 0)
         if protocol != "h2":
             assert Talk(socks[0]).response().body == expected
-        each = (peak_memory(worker) - peak_before) // CLIENTS
-        assert each < 256 * KIB
-    assert eventually(lambda: anonymous_memory(worker) - before < 6 * KIB * KIB)
+        each = (peak_without_code(worker) - peak_before) // CLIENTS
+        assert each < 256 * KIB + (UNREAD_IN_STREAM if protocol == "h2" else 0)
+    assert eventually(lambda: resident(worker, "Anon") - before < 6 * KIB * KIB)
