@@ -27,6 +27,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 class Answer(BaseHTTPRequestHandler):
     def do_GET(self):
         self.send_response(200)
+        self.send_header("Content-Length", len(sys.argv[1]))  # or an answer that the kill cuts off would look whole
         self.end_headers()
         self.wfile.write(sys.argv[1].encode())
 
