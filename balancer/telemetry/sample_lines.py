@@ -11,7 +11,6 @@ Invariant: the lines equal those that the library would write for the whole fami
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
-from itertools import repeat
 from operator import add
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -30,7 +29,7 @@ _GAP = "?"  # the place for that label's value in a template
 _HEADING_LINES = 2  # HELP and TYPE
 _NUMBERS_MAX = 4096  # less than 1 MB
 
-type _Column = Iterable[str]
+type _Column = str | list[str]  # a single text is the same for all series
 
 
 class _Collector(NamedTuple):
@@ -72,7 +71,16 @@ def _labelled_lines(
     """Return the columns of one line for each of `labels`, which fill the `_GAP`."""
     starts = [name + series.label_texts[1] for series in batch]
     rests = [series.label_texts[2] for series in batch]
-    return [column for label, end in zip(labels, ends, strict=True) for column in (starts, repeat(label), rests, end)]
+    return [column for label, end in zip(labels, ends, strict=True) for column in (starts, label, rests, end)]
+
+
+def _joined(columns: Sequence[_Column], rows: int) -> str:
+    """Return the rows as one text. Slices interleave the columns in about half the time of `zip`."""
+    parts = [column if isinstance(column, str) else "" for column in columns] * rows
+    for place, column in enumerate(columns):
+        if not isinstance(column, str):
+            parts[place :: len(columns)] = column
+    return "".join(parts)
 
 
 class SampleLines:
@@ -106,8 +114,8 @@ class SampleLines:
             columns = self._code_columns(batch)
         else:
             labels = [series.label_texts[0] for series in batch]
-            columns = [repeat(self._family.name), labels, self._ends.column([series.values[0] for series in batch])]
-        return "".join(map("".join, zip(*columns, strict=False)))
+            columns = [self._family.name, labels, self._ends.column([series.values[0] for series in batch])]
+        return _joined(columns, len(batch))
 
     def _code_columns(self, batch: Sequence[Series]) -> list[_Column]:
         cells = zip(*[series.values for series in batch], strict=True)
@@ -123,9 +131,9 @@ class SampleLines:
             ends = self._with_exemplars(batch, counts) if self._is_openmetrics else counts
             columns += _labelled_lines(f"{name}_bucket", batch, _BUCKETS, ends)
         if "_sum" in self._suffixes:
-            columns += repeat(f"{name}_sum"), labels, self._ends.column(sums)
+            columns += f"{name}_sum", labels, self._ends.column(sums)
         if "_count" in self._suffixes:
-            columns += repeat(f"{name}_count"), labels, counts[-1]
+            columns += f"{name}_count", labels, counts[-1]
         return columns
 
     def _cumulative_counts(self, cells: Sequence[Sequence[float]]) -> list[list[str]]:

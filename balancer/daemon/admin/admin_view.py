@@ -585,18 +585,17 @@ class AdminView:
     def _gauges(self, by_pool: Mapping[str, Sequence[ResolvedBackend]]) -> Iterator[None]:
         """Set the gauges of all backends. Yields after each gauge."""
         at_former_addresses = self._operator.removed.work()
+        busy = self._busy_slots()
         for pool, backends in by_pool.items():
             in_flight: dict[str, int] = {}  # the key is the name of the backend, which may have several addresses
             for backend in backends:
-                in_flight[backend.name] = in_flight.get(backend.name, 0) + self._memory.total(
-                    Area.IN_FLIGHT, backend.slot
-                )
+                count = self._memory.total(Area.IN_FLIGHT, backend.slot) if backend.slot in busy else 0
+                in_flight[backend.name] = in_flight.get(backend.name, 0) + count
                 self.counted.set(metrics.BACKEND_WEIGHT, (pool, backend.name), float(self._weight(backend)))
                 yield
             for name, count in in_flight.items():
-                self.counted.set(
-                    metrics.BACKEND_IN_FLIGHT, (pool, name), float(count + at_former_addresses[pool, name])
-                )
+                labels = (pool, name)
+                self.counted.set(metrics.BACKEND_IN_FLIGHT, labels, float(count + at_former_addresses.get(labels, 0)))
                 yield
 
     def _resting_pools(self) -> Collection[str | None]:
