@@ -11,6 +11,7 @@ from balancer.cluster.member.member import MemberSettings, RunningMember
 from tests.support.cluster.admin_token import NoTokenNeeded
 from tests.support.cluster.engines import chosen_engine
 from tests.support.etcd.etcd_http import EtcdHttp
+from tests.support.etcd.etcd_streams import PROGRESS_SECONDS
 
 START_SECONDS = 100.0
 
@@ -39,6 +40,7 @@ class MemberEtcd:
                 await asyncio.sleep(0.02)
         await http.close()
         assert member.service is not None
+        member.service.progress_interval = PROGRESS_SECONDS
         member.service.users.passwords = Passwords(cost=4)  # the usual cost takes 50 ms for each password
         return self
 

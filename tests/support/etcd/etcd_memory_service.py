@@ -20,6 +20,7 @@ from balancer.cluster.store.state_machine import StateMachine
 from balancer.cluster.store.users import MEMBER_USER
 from balancer.transport.api.http_server import HttpServer
 from tests.support.cluster.admin_token import ADMIN_DIGEST, NoTokenNeeded
+from tests.support.etcd.etcd_streams import PROGRESS_SECONDS
 
 IDENTITY = 0x1234_5678_9ABC_DEF0
 LEAST_TTL = 1  # seconds
@@ -105,6 +106,7 @@ class MemoryEtcd:
     def __init__(self, *, like_etcd: bool = False) -> None:
         self.service = MemoryService()
         if like_etcd:
+            self.service.progress_interval = PROGRESS_SECONDS
             self.service.users.admin_token = NoTokenNeeded(lambda: self.service)
         self.url = ""
         self._server: HttpServer | None = None

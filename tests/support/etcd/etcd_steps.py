@@ -49,7 +49,7 @@ class Page:
 
 @dataclass(frozen=True)
 class Watch:
-    """Open the stream `name` of watches with these requests. `answers`: how many etcd answers at least.
+    """Open the stream `name` of watches with these requests. `answers`: as `etcd_streams.controls` counts them.
 
     All requests of a stream go out at once, in less than 500 bytes: the HTTP server that etcd 3.4 and 3.5 have reads
     no more of a body once it has begun to answer.

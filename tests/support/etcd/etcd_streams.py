@@ -11,6 +11,7 @@ from typing import Any
 from tests.support.etcd.etcd_answers import Normal
 
 PROGRESS = "progress"
+PROGRESS_SECONDS = 600.0  # etcd's default; with ours, a stream that is open for 5 s would differ
 
 
 class StreamFaultError(AssertionError):
@@ -43,8 +44,10 @@ def _check_events(events: Sequence[Any], revision: int) -> None:
 
 
 def controls(messages: Sequence[Any]) -> int:
-    """How many messages are answers to requests, rather than events."""
-    return sum("events" not in message.get("result", {}) for message in messages)
+    """Count the answers that must come: one for each creation, and one for all requests for progress."""
+    results = [message.get("result") for message in messages]
+    has_progress = any(result.keys() - {"watch_id"} == {"header"} for result in filter(None, results))
+    return sum(result is None or "created" in result for result in results) + has_progress
 
 
 def observed(messages: Sequence[Any], normal: Normal) -> list[Any]:

@@ -6,7 +6,7 @@ from typing import Any
 from tests.support.etcd.etcd_sequences import ENDS, Sequence
 from tests.support.etcd.etcd_steps import Await, Call, Leave, Observe, Observed, Rev, Step, Wait, Watch
 
-_BODY_MAX = 480  # see `Watch`
+_BODY_MAX = 470  # see `Watch`; one short request may follow
 
 
 class WatchSequence(Sequence):
@@ -48,7 +48,9 @@ class WatchSequence(Sequence):
                     body.pop(name, None)
             if len(json.dumps([*made, request], default=str)) < _BODY_MAX:
                 made.append(request)
-        made = made or [{"create_request": {}}]
+        # Only a creation always has its own answer. So the last one shows that the server has handled all requests.
+        if not made or not any("create" in name for name in made[-1]):
+            made.append({"create_request": {}})
         names = [name for one in made for name in one]
         # Requests for progress may be answered together.
         answers = sum("create" in name for name in names) + any("progress" in name for name in names)
