@@ -21,7 +21,6 @@ pytestmark = pytest.mark.skipif(bool(TLS_MISSING), reason=TLS_MISSING)
 
 KIB = 1024
 CLIENTS = 80
-UNREAD_IN_STREAM = 64 * KIB  # a limit of HTTP/2 alone, in docs/reference/http2-and-http3.md
 CONTENT = random.Random(1).randbytes(3 * KIB * KIB)
 RESPONSES = {
     "/export": ok(CONTENT, "Connection: close"),
@@ -71,13 +70,22 @@ def connect(scene: Scene, protocol: str) -> socket.socket:
     return context.wrap_socket(sock)
 
 
-def resident(pid: int, kind: str) -> int:
-    return int(Path(f"/proc/{pid}/status").read_text("ascii").partition(f"Rss{kind}:")[2].split()[0]) * KIB
+def send_request(sock: socket.socket, protocol: str, target: str) -> None:
+    if protocol == "h2":
+        request_over_http2(FrameClient(Talk(sock), STREAM_WINDOW), "localhost", [target])
+    else:
+        sock.sendall(request(target))
 
 
-def peak_without_code(pid: int) -> int:
-    """The first client with TLS maps more than 1 MiB of libraries, which all processes share."""
-    return peak_memory(pid) - resident(pid, "File")
+def warm_up(scene: Scene, protocol: str) -> None:
+    """A worker's first client with TLS maps more than 1 MiB of libraries, which belong to no client."""
+    with connect(scene, protocol) as sock:
+        send_request(sock, protocol, "/missing")
+        assert eventually(lambda: scene.metric("balancer_requests_total", code="4xx") == 1)
+
+
+def anonymous_memory(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/status").read_text("ascii").partition("RssAnon:")[2].split()[0]) * KIB
 
 
 @pytest.mark.parametrize(
@@ -92,21 +100,19 @@ def test_a_burst_of_slow_clients_takes_little_memory_and_returns_it(scene: Scene
     [worker] = scene.daemon.workers().values()
     expected = scene.ask("plain", target).body
     assert CONTENT.startswith(expected)
+    warm_up(scene, protocol)
     reset_peak_memory(worker)
-    peak_before, before = peak_without_code(worker), resident(worker, "Anon")
+    peak_before, before = peak_memory(worker), anonymous_memory(worker)
     with ExitStack() as stack:
         socks = [stack.enter_context(connect(scene, protocol)) for _ in range(CLIENTS)]
         for sock in socks:
-            if protocol == "h2":
-                request_over_http2(FrameClient(Talk(sock), STREAM_WINDOW), "localhost", [target])
-            else:
-                sock.sendall(request(target))
+            send_request(sock, protocol, target)
         assert eventually(
             lambda: scene.metric("balancer_bytes_total", direction="out") > len(expected) + CLIENTS * 64 * KIB
         )
         assert eventually(lambda: scene.metric("balancer_backend_in_flight") == 0)
         if protocol != "h2":
             assert Talk(socks[0]).response().body == expected
-        each = (peak_without_code(worker) - peak_before) // CLIENTS
-        assert each < 256 * KIB + (UNREAD_IN_STREAM if protocol == "h2" else 0)
-    assert eventually(lambda: resident(worker, "Anon") - before < 6 * KIB * KIB)
+        each = (peak_memory(worker) - peak_before) // CLIENTS
+        assert each < 256 * KIB
+    assert eventually(lambda: anonymous_memory(worker) - before < 6 * KIB * KIB)
