@@ -75,7 +75,7 @@ def _labelled_lines(
 
 
 def _joined(columns: Sequence[_Column], rows: int) -> str:
-    """Return the rows as one text. Slices interleave the columns in about half the time of `zip`."""
+    """Return the rows as one text. Slices interleave the columns faster than `zip`."""
     parts = [column if isinstance(column, str) else "" for column in columns] * rows
     for place, column in enumerate(columns):
         if not isinstance(column, str):
