@@ -224,6 +224,7 @@ class Components:
             self.coordination.connect(self.reloader.reapply, session_secret)
             self.coordination.changes.connect(self._live, self.reloader.update_pools, lambda: self.tokens.signers())
             self.coordination.rotation.connect(lambda: self.tokens.signers())
+            self.coordination.revocations.connect(self._state.revocations)
             self.coordination.limits.connect(self.memory, self.workers)
             self.coordination.purges.connect(self.workers.cache)
 
@@ -347,7 +348,7 @@ class Components:
         further |= self._own_report.paths | history_paths(self.history, self.coordination)
         further |= RestrictionRequests(self._live, self.operator, self.workers, lambda: self._generation().config).paths
         if self.coordination is not None:
-            further |= self.coordination.rotation.paths
+            further |= self.coordination.rotation.paths | self.coordination.revocations.paths
         if generated is not None:
             further |= generated.paths
         if self.stored_deployments is not None:

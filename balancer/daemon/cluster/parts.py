@@ -20,6 +20,7 @@ from balancer.daemon.cluster.nodes import Nodes
 from balancer.daemon.cluster.order_relay import OrderRelay
 from balancer.daemon.cluster.releases import Releases
 from balancer.daemon.cluster.reports import Reports
+from balancer.daemon.cluster.revocations import RevokedCredentials
 from balancer.daemon.cluster.roster import Roster
 from balancer.daemon.cluster.shared_limits import SharedLimits
 from balancer.daemon.cluster.shared_session_secret import SharedSessionSecret
@@ -60,6 +61,7 @@ class ClusterParts:
         self.releases = Releases(link, self.nodes, self.reports)
         self.roster = Roster(link, self.nodes, self.reports, self.membership, self.releases)
         self.problems = ClusterProblems(link, self.nodes, self.reports, self.roster, self.releases)
+        self.revocations = RevokedCredentials(link, self.nodes, self.roster)
         self.told = ToldIncidents(link, self.nodes)
         self.survey = Survey(link, self.nodes, self.membership)
         self.duties = Duties(link, counted)
@@ -110,6 +112,8 @@ class ClusterParts:
         }
         if self.token.path is not None:
             works["token rotation"] = self.rotation.run
+        if self.link.embedded or self.token.path is not None:
+            works["revoked credentials"] = self.revocations.run
         if not self.link.embedded:
             works["cluster roster"] = self.roster.stay_known
             works["etcd version"] = partial(warn_of_faults, self.link)

@@ -37,11 +37,12 @@ LIVE_CHANGES = "live-changes.json"
 SHARED_CHANGES = "cluster-changes.json"
 DEPLOYMENT_MARKS = "cluster-deployments.json"  # which of the stored deployments this balancer has dealt with
 HISTORY = "history.json"  # the local entries of `balancer history`
+REVOCATIONS = "revoked-credentials.json"
 SESSION_HISTORY = "session-history.json"  # the former names of the backends of sticky pools
 SESSION_SECRET = "session-secret"  # the secret for the cookies of sticky sessions
 GENERATED_TOKEN = "generated-token"  # the admin token, unless the configuration names one
 EARLIER_MEMBER = "member-data-dir"  # the path of the data directory of the last cluster member that served
-_SAVED = (LIVE_CHANGES, SHARED_CHANGES, DEPLOYMENT_MARKS, SESSION_SECRET, SESSION_HISTORY, EARLIER_MEMBER)
+_SAVED = (LIVE_CHANGES, SHARED_CHANGES, DEPLOYMENT_MARKS, SESSION_SECRET, SESSION_HISTORY, EARLIER_MEMBER, REVOCATIONS)
 # Caches, which the next daemon uses until their sources answer:
 REGISTERED_BACKENDS = "registered-backends.json"
 KNOWN_NAMES = "known-names.json"

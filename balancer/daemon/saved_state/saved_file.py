@@ -131,7 +131,7 @@ class SavedFile:
         self.problem = problem
         if self.path.name == runtime_dir.HISTORY:
             log.warning(events.HISTORY_LOST, path=str(self.path), error=error)
-        elif self.survives_restart or self.path.name == runtime_dir.GENERATED_TOKEN:
+        elif self.survives_restart or self.path.name in (runtime_dir.GENERATED_TOKEN, runtime_dir.REVOCATIONS):
             log.warning(events.STATE_NOT_SAVED, path=folder, error=error, remedy=REMEDY)
         elif self.path.name == runtime_dir.SESSION_SECRET:
             log.warning(events.SESSION_SECRET_NOT_SAVED, path=str(self.path), error=error)

@@ -72,6 +72,7 @@ class StateFolder:
         self.session_secret = self._file(runtime_dir.SESSION_SECRET)
         self.session_history = self._file(runtime_dir.SESSION_HISTORY)
         self.member_data_dir = self._file(runtime_dir.EARLIER_MEMBER)
+        self.revocations = self._file(runtime_dir.REVOCATIONS)
         self._files = [
             self.live_changes,
             self.shared_changes,
@@ -80,6 +81,7 @@ class StateFolder:
             self.member_data_dir,
             self.session_history,
             self.history,
+            self.revocations,
         ]
         # Not in `_files`: the daemon can make another one, so a failed save holds nothing up.
         self.generated_token = self._file(runtime_dir.GENERATED_TOKEN)
@@ -147,6 +149,7 @@ class StateFolder:
             "the secret of sticky sessions": self.session_secret,
             "the path of the member's data": self.member_data_dir,
             "the history of sticky backends": self.session_history,
+            "the copy of the revoked credentials": self.revocations,
         }
         found = [f"{what} cannot be saved, so {file.risk}" for what, file in files.items() if file.risk]
         token = self.generated_token

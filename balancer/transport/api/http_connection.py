@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, Final, Protocol, cast
 
 from balancer.clock import DateField
+from balancer.rights import credential_of
 from balancer.transport.api.connection_names import name_at_server
 from balancer.transport.api.grpc_refusal import FIRST_BYTES
 from balancer.transport.api.http_message import (
@@ -516,5 +517,7 @@ class Connection(asyncio.Protocol):
 
 def _client_of(transport: asyncio.BaseTransport) -> Client:
     address = transport.get_extra_info("peername")
-    common_name = common_name_of(transport.get_extra_info("peercert"))
-    return Client(str(address[0]) if isinstance(address, tuple) else "", common_name, name_at_server(transport))
+    certificate = transport.get_extra_info("peercert")
+    common_name = common_name_of(certificate)
+    host = str(address[0]) if isinstance(address, tuple) else ""
+    return Client(host, common_name, name_at_server(transport), credential_of(common_name, certificate))

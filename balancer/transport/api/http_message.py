@@ -15,6 +15,7 @@ import msgspec
 
 from balancer.errors import BalancerError, ProtocolError
 from balancer.protocols.http1.framing import ChunkedDecoder
+from balancer.rights import NamedCredential
 
 HEAD_MAX = 16 * 1024  # bytes; the head of a normal API request is much smaller
 STREAM_BUFFER_MAX = 64 * 1024  # the server stops reading when more bytes than this wait for the handler
@@ -84,12 +85,13 @@ class BodyStream:
 class Client(msgspec.Struct, frozen=True):
     """The client of a connection. `common_name` comes from its verified certificate, and is "" if there is none.
 
-    `connection` is as in `connection_names`.
+    `connection` is as in `connection_names`. `credential` is set with `common_name`, and may have been revoked.
     """
 
     address: str = ""
     common_name: str = ""
     connection: str = ""
+    credential: NamedCredential | None = None
 
 
 UNKNOWN_CLIENT = Client()

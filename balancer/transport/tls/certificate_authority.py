@@ -27,11 +27,12 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from balancer.cluster_token import CaKey
+from balancer.rights import NamedCredential
 
 AUTHORITY_LIFE: Final = timedelta(days=3650)
 """Ten years, because operators must copy a new authority to all members and clients."""
 LIFE: Final = timedelta(days=730)
-"""Two years. A certificate cannot be revoked, so a thief can use a stolen key until its certificate ends.
+"""Two years. Only a client's certificate can be revoked, so a thief can use a member's key until its certificate ends.
 
 With a shorter life, operators would have to copy files to all machines more often. A much longer life is impossible,
 because Apple's systems refuse server certificates that are valid for more than 825 days.
@@ -127,12 +128,16 @@ class Authority:
     def member(self, name: str, hosts: Sequence[str], now: datetime) -> Issued:
         """Make the certificate of a member. `hosts` are the names and IP addresses at which it is reached."""
         unit = x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, f"member {name}"[:COMMON_NAME_MAX])
-        names = x509.SubjectAlternativeName([_general_name(host) for host in hosts])
-        return self._issue(x509.Name([unit]), now, names)
+        names = [_general_name(host) for host in hosts]
+        return self._issue(x509.Name([unit]), now, names, is_server=True)
 
-    def client(self, user: str, now: datetime) -> Issued:
-        """Make the certificate of a client that acts as `user`, a name with 1 to 64 characters."""
-        return self._issue(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, user)]), now)
+    def client(self, user: str, now: datetime, uris: Sequence[str] = ()) -> Issued:
+        """Make the certificate of a client that acts as `user`, a name with 1 to 64 characters.
+
+        `uris` come from `NamedCredential.uris`.
+        """
+        names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri) for uri in uris]
+        return self._issue(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, user)]), now, names, is_server=False)
 
     def renewal_reason(self, certificate: bytes, key: bytes, hosts: Sequence[str], now: datetime) -> str:
         """Return the reason why `certificate` must be replaced, or "" if it can stay.
@@ -157,7 +162,7 @@ class Authority:
     def subject_of(self, certificate: bytes) -> tuple[str, tuple[str, ...]]:
         """Return the name and the hosts with which `member` or `client` has made it. Raises AuthorityError."""
         found = self._own(certificate)
-        hosts = tuple(str(name.value) for name in _names_of(found))
+        hosts = tuple(str(name.value) for name in _names_of(found) if not _is_uri(name))
         kind = NameOID.ORGANIZATIONAL_UNIT_NAME if hosts else NameOID.COMMON_NAME
         if [attribute.oid for attribute in found.subject] != [kind] or _serves(found) is not bool(hosts):
             raise AuthorityError("was not made for a member or client by this command")
@@ -172,15 +177,15 @@ class Authority:
             raise AuthorityError("is not a certificate of this authority") from None
         return found
 
-    def _issue(self, subject: x509.Name, now: datetime, names: x509.SubjectAlternativeName | None = None) -> Issued:
-        """Make a certificate for clients and, if `names` are given, for servers."""
+    def _issue(self, subject: x509.Name, now: datetime, names: list[x509.GeneralName], *, is_server: bool) -> Issued:
         key = _new_key()
         ends = min(now + LIFE, self.ends)
         purposes = [ExtendedKeyUsageOID.CLIENT_AUTH]
         builder = _builder(subject, self._certificate.subject, key, now, ends)
-        if names is not None:
+        if is_server:
             purposes.append(ExtendedKeyUsageOID.SERVER_AUTH)
-            builder = builder.add_extension(names, critical=False)
+        if names:
+            builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
         issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
         signed = (
             builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -200,6 +205,17 @@ def is_due(certificate: bytes, now: datetime) -> bool:
 def end_of(certificate: bytes) -> datetime:
     """Return the time at which a certificate ends. `certificate` must be valid PEM."""
     return x509.load_pem_x509_certificate(certificate).not_valid_after_utc
+
+
+def credential_in(certificate: bytes) -> NamedCredential:
+    """`certificate` must be valid PEM of a client's certificate."""
+    found = x509.load_pem_x509_certificate(certificate)
+    name = str(found.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
+    return NamedCredential.from_uris(name, (str(each.value) for each in _names_of(found) if _is_uri(each)))
+
+
+def _is_uri(name: x509.GeneralName) -> bool:
+    return isinstance(name, x509.UniformResourceIdentifier)
 
 
 def _new_key() -> ec.EllipticCurvePrivateKey:
