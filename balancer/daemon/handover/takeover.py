@@ -77,6 +77,7 @@ class Inheritance(msgspec.Struct):
     folder: tuple[str, int] | None = None
     state: str = ""  # the predecessor's state folder
     replaced: Replaced | None = None
+    level: int = 0  # the predecessor's `upgrade_rule.LEVEL`
 
 
 class Predecessor:
@@ -137,7 +138,8 @@ class Predecessor:
                     (lock,) = descriptors
                     inheritance.folder = path, lock
                     inheritance.state = state
-                case Offered():
+                case Offered(level):
+                    inheritance.level = level
                     done.set_result(None)
 
         def lost(reason: str) -> None:

@@ -89,6 +89,8 @@ class Folder(Struct, frozen=True, tag=True):
 class Offered(Struct, frozen=True, tag=True):
     """The end of the offer: all addresses and the folder were sent."""
 
+    level: int = 0  # `upgrade_rule.LEVEL` of the sender; 0.10.0 sends none
+
 
 class Prepared(Struct, frozen=True, tag=True):
     """Successor: its workers are ready to accept connections."""

@@ -34,7 +34,7 @@ from balancer.daemon.handover.takeover_messages import (
     UdpAddress,
     WorkerGone,
 )
-from balancer.daemon.handover.upgrade_rule import objection_to_successor
+from balancer.daemon.handover.upgrade_rule import LEVEL, objection_to_successor
 from balancer.daemon.privileges.runtime_dir import RuntimeDir
 from balancer.daemon.workers.listening_sockets import InheritedAddress
 from balancer.daemon.workers.ticket_secret import SharedTicketSecret
@@ -104,7 +104,7 @@ class Successor:
             self._offer(addresses, admin=False)
             self._offer(admin, admin=True)
             self._channel.send(Folder(str(runtime.path), str(state)), [runtime.lock])
-            self._channel.send(Offered())
+            self._channel.send(Offered(LEVEL))
             await self._next(Prepared, PREPARE_TIMEOUT, "was not ready")
             if (memory := self._cache_memory()) is not None:
                 self._channel.send(CacheMemory(FORMAT), [memory])

@@ -1,4 +1,4 @@
-"""Which versions may meet in an upgrade: those from 0.9.0 on, and only forwards. This is the one place that refuses.
+"""Which versions may meet in an upgrade: those from 0.9.0 on, and only forwards. See also `upgrade_steps`.
 
 Invariant: a refusal comes before any socket or file changes hands, so the running daemon serves on. The replacement of
 a crashed supervisor is no upgrade, and is never refused.
@@ -7,7 +7,7 @@ a crashed supervisor is no upgrade, and is never refused.
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.takeover_messages import Hello
 
-LEVEL = 2
+LEVEL = 3
 """Raise it when a version writes saved state that the version before it cannot read."""
 
 

@@ -29,6 +29,7 @@ from balancer.daemon.cluster.early_member import EarlyMember
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.takeover import Inheritance, Predecessor, Replaced, TakeoverError
 from balancer.daemon.handover.upgrade_rule import objection_to_predecessor
+from balancer.daemon.handover.upgrade_steps import RunningSite, missing_steps
 from balancer.daemon.handover.vacancy_notice import answer_waiting
 from balancer.daemon.loading import saved_shared
 from balancer.daemon.loading.config_file import UnusableFileError, included_in, load_texts, read_config
@@ -142,6 +143,7 @@ def _supervise(
             inheritance = predecessor.offer()
             if inheritance.addresses and (refusals := refusals_of(texts)):
                 raise UnableError(refusals[0], BAD_CONFIGURATION)
+            _check_steps(config, predecessor, inheritance)
         shared = saved_shared.load(saved_shared.directories(config_path, config.runtime_dir), config.token_file)
         files, tokens = _read_named_files(config, inheritance.replaced, lenient=lenient)
         change_user(config, privileges.find_account(config.user, config.group), lenient=lenient)
@@ -208,6 +210,12 @@ def _read_named_files(config: Config, replaced: Replaced | None, *, lenient: boo
 
 def _site(config_path: str, loaded: Loaded) -> Site:
     return site_of(given_path.find(config_path, os.environ), loaded.texts.main, loaded.config)
+
+
+def _check_steps(config: Config, predecessor: Predecessor, inheritance: Inheritance) -> None:
+    folders = _predecessor_folders(inheritance)
+    if folders and (steps := missing_steps(RunningSite(config, inheritance.level, predecessor.pid, *folders))):
+        raise UnableError("\n".join(steps), BAD_CONFIGURATION)
 
 
 def _check_member(config: Config, predecessor: Predecessor, inherited: PredecessorFolders | None) -> None:
