@@ -11,10 +11,6 @@ from tests.fuzz.random_sites.applications import USERS, application_routes
 type Settings = dict[str, Any]
 
 ROUTES = 80
-ALLOWLIST_MARK = "X-Allowlist"
-"""Listeners and routes with `allow` add this header to their responses."""
-GUARD_MARK = "X-Guard"
-"""Guarded routes add this header to their responses, with their name."""
 _GUARDS = {"allow", "deny", "basic_auth", "rate_limits", "respond"}
 LISTENERS = ("plain", "edited", "behind", "secure")
 _VALUES = (
@@ -194,12 +190,6 @@ def configuration(draw: Random, ports: Mapping[str, int], backends: Sequence[int
     listeners["secure"] |= {"tls": {"certificates": [{"cert": str(cert), "key": str(key)}]}, "request_id": "replace"}
     rest = {"name": "rest", "match": {"methods": ["GET"], "hosts": ["*.example"]}, "pool": "usual"}
     routes = [*application_routes(draw), *(_route(draw, number) for number in range(ROUTES)), rest]
-    for section in (*listeners.values(), *routes):
-        if "allow" in section:
-            _edits(section, "response", "add")[ALLOWLIST_MARK] = "yes"
-    for route in routes:
-        if route.keys() & _GUARDS:
-            _edits(route, "response", "add")[GUARD_MARK] = route["name"]
     return {
         "workers": 1,
         "log": {"access": str(folder / "access.log")},

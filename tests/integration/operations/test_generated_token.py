@@ -217,14 +217,14 @@ def test_without_a_state_directory_the_daemon_serves_and_stays_closed(tmp_path: 
         assert daemon.stop() == 0
 
 
-def test_an_upgrade_from_the_baseline_closes_the_api_and_commands_go_on(tmp_path: Path) -> None:
+def test_an_upgrade_from_the_baseline_keeps_the_api_closed_and_commands_go_on(tmp_path: Path) -> None:
     installation = Installation(tmp_path / "site")
     installation.put_commit(BASELINE)
     with Daemon(configuration(workers=1), tmp_path, environ=installation.environ, current_folder=tmp_path) as daemon:
-        assert ask(daemon.admin, "POST", "/api/v1/reload")[0] == 200
-        assert "has no token" in run("token", "--admin", daemon.admin).stderr
+        assert ask(daemon.admin, "POST", "/api/v1/reload")[0] == 401
+        token = daemon.token
         installation.put("2.0")
         upgraded = run("upgrade", "--admin", daemon.admin)
-        assert (upgraded.exit_code, upgraded.stderr) == (0, "")
+        assert (upgraded.exit_code, upgraded.stderr, daemon.token) == (0, "", token)
         assert ask(daemon.admin, "POST", "/api/v1/reload")[0] == 401
         assert [run(*words, "--admin", daemon.admin).exit_code for words in (DRAIN, ["stop"])] == [0, 0]

@@ -34,6 +34,7 @@ pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
 
 THIS = "this"
 TOO_OLD = "ea6340d"  # 0.8.0, whose keeper replaces supervisors, but does not announce stops
+BEFORE_BASELINE = "4a5e11bbe"  # 0.9.0
 SOON = 60.0
 
 
@@ -201,7 +202,7 @@ def test_an_older_daemon_is_refused_but_its_crashed_supervisor_is_replaced(tmp_p
 def test_an_older_successor_is_refused(tmp_path: Path, origin: int) -> None:
     with replaced(THIS, configuration(origin), tmp_path) as (daemon, load):
         installation = Installation(tmp_path / "site")
-        installation.put_commit(BASELINE)
+        installation.put_commit(BEFORE_BASELINE)
         status, answer = upgrade(daemon)
         assert (status, "restore a backup" in str(answer)) == (409, True), answer
         installation.put("2.0")
@@ -210,13 +211,11 @@ def test_an_older_successor_is_refused(tmp_path: Path, origin: int) -> None:
 
 @pytest.mark.ci
 def test_a_file_that_needs_an_edit_is_refused_while_the_old_daemon_serves_on(tmp_path: Path, origin: int) -> None:
-    internal = {"bind": "127.0.0.1:0", "allow": "10.0.0.0/8", "routes": ["ops"]}
-    file = configuration(origin, listeners={"web": {"bind": "127.0.0.1:0"}, "internal": internal})
-    file["routes"].append({"name": "ops", "match": {"hosts": ["ops.example"]}, "pool": "web"})
+    file = configuration(origin)
     with replaced(BASELINE, file, tmp_path) as (daemon, load):
+        daemon.write(file | {"wokers": 1})
         result = CliRunner().invoke(main, ["upgrade", "--admin", daemon.admin])
-        assert (result.exit_code, "write routes: [all] here" in result.output) == (1, True), result.output
-        assert status_of(daemon, "ops.example") == 200
-        file["listeners"]["web"]["routes"] = ["all"]
+        assert (result.exit_code, "wokers" in result.output) == (1, True), result.output
+        assert status_of(daemon, "test.example") == 200
         daemon.write(file)
     assert load.failures == []

@@ -7,9 +7,13 @@ import base64
 import http.client
 import inspect
 import json
+import os
 import pkgutil
 import shutil
+import subprocess
+import sys
 import tarfile
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -35,6 +39,7 @@ STORES = [
     for engine, folder in (("raft", release), ("paxos", release / "paxos"))
     if folder.is_dir()
 ]
+BLOCK_AND_MAINTENANCE_END = 1830883825  # 2028-01-07, as stored in `site.tar.xz`
 
 
 def test_released_configurations_are_accepted() -> None:
@@ -160,6 +165,26 @@ def test_a_new_release_keeps_a_shared_configuration_and_its_deployment(
         assert wait_until(lambda: used_backends() == ["127.0.0.1:23532"], PATIENCE), daemon.stderr
         assert wait_until(lambda: get(daemon.admin_address, "/readyz")[0] == 200, PATIENCE)
         assert get(("127.0.0.1", web), "/word") == (200, b"second")
+
+
+@pytest.mark.real_part("unshare", "ip")
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("site", sorted(FOLDER.glob("*/site.tar.xz")), ids=lambda path: path.parent.name)
+def test_a_new_release_keeps_the_site_of_a_cluster_with_a_token(site: Path, project: Path) -> None:
+    if os.geteuid() != 0:
+        pytest.skip("needs root")
+    program = [sys.executable, "-m", "tests.integration.releases.stored_site", str(site)]
+    done = subprocess.run(["unshare", "--net", "--mount", *program], cwd=project, stdout=subprocess.PIPE, check=True)
+    have_expired = time.time() > BLOCK_AND_MAINTENANCE_END
+    assert json.loads(done.stdout) == {
+        "backends": ["deployed"],
+        "banned by the secret": 403,
+        "blocked": 200 if have_expired else 403,
+        "in maintenance": 200 if have_expired else 503,
+        "history": True,
+        "configuration": True,
+        "secret": True,
+    }
 
 
 def unpack_store(folder: Path, target: Path) -> None:
