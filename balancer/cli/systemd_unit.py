@@ -61,8 +61,8 @@ ProtectKernelTunables=yes
 LockPersonality=yes
 RestrictNamespaces=yes
 RestrictRealtime=yes
-RestrictSUIDSGID=yes
 SystemCallArchitectures=native
+# RestrictSUIDSGID would block openat2, with which workers read cached files.
 
 [Install]
 WantedBy=multi-user.target

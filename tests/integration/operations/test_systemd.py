@@ -1,7 +1,9 @@
 """A real systemd runs the unit of `balancer systemd-unit`. Clients continue during start, reload, restart and stop."""
 
+import json
 import os
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -10,6 +12,8 @@ import pytest
 import yaml
 
 from balancer import python_process
+from balancer.cli import systemd_unit
+from tests.integration.operations import system_calls
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.daemons.daemon import children_of, is_alive, wait_until
 from tests.support.daemons.queries import PATIENCE, get
@@ -131,3 +135,19 @@ def test_a_stop_frees_the_port_and_leaves_no_process(service: Service) -> None:
         get(("127.0.0.1", service.port), "/")
     assert running(service.path) == []
     assert not any(map(is_alive, processes))
+
+
+def test_the_restrictions_of_the_unit_allow_the_system_calls_of_the_daemon(systemd: RealSystemd) -> None:
+    def results(*settings: str) -> dict[str, str]:
+        output = systemd.folder / "calls.json"
+        program = f"ExecStart={sys.executable} {system_calls.__file__} {output}"
+        (systemd.units / "calls.service").write_text("\n".join(["[Service]", "Type=oneshot", program, *settings]))
+        assert systemd.ctl("daemon-reload").returncode == 0
+        assert systemd.ctl("start", "calls").returncode == 0, systemd.errors()
+        return dict(json.loads(output.read_text()))
+
+    service = systemd_unit.unit(["balancer"], "/etc/balancer.yaml", None).split("[Service]")[1].split("[Install]")[0]
+    restrictions = [line for line in service.splitlines() if not line.startswith(("Type=", "Exec", "Restart"))]
+    free = results()
+    assert results(*restrictions) == free
+    assert results(*restrictions, "RestrictSUIDSGID=yes") == free | {"openat2": "ENOSYS"}, "the control"
