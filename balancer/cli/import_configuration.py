@@ -14,7 +14,7 @@ from balancer.diagnosis.import_audit import Audit, Verdict, audit
 from balancer.errors import ConfigError
 from balancer.migration.credentials import has_credentials
 from balancer.migration.detect import NAMES
-from balancer.migration.importing import import_file
+from balancer.migration.importing import Imported, import_file
 from balancer.migration.plan import MigrationError
 
 OPEN = 1
@@ -59,7 +59,9 @@ def _write(text: str, output: str | None, *, private: bool) -> None:
         sys.exit(UNUSABLE)
 
 
-def _failure(found: Audit) -> str:
+def _failure(imported: Imported, found: Audit) -> str:
+    if imported.unread:
+        return "An included file was not read"
     if any(each.verdict is Verdict.OPEN for each in found.protections):
         return "A protection is open"
     if any(each.cause is None for each in found.lost):
@@ -72,28 +74,44 @@ def _failure(found: Audit) -> str:
 @click.option("--from", "product", type=click.Choice(NAMES), help="The product. Default: found out from the content.")
 @click.option("-o", "--output", metavar="FILE", help="Write to this new file. Default: standard output.")
 @click.option("--force", is_flag=True, help="Replace the file if it exists.")
-@click.option("--allow-open", is_flag=True, help="Write the result even if a protection is open or a backend is lost.")
+@click.option(
+    "--allow-dir",
+    multiple=True,
+    type=click.Path(exists=True, file_okay=False),
+    help="Also read included files below this directory; repeatable.",
+)
+@click.option("--allow-open", is_flag=True, help="Write the result even if a protection is open or a part is lost.")
 @click.option("-v", "--verbose", is_flag=True, help="Also list details, and the test of each protection.")
-def command(file: str, product: str | None, output: str | None, force: bool, allow_open: bool, verbose: bool) -> None:
+def command(
+    file: str,
+    *,
+    product: str | None,
+    output: str | None,
+    force: bool,
+    allow_dir: tuple[str, ...],
+    allow_open: bool,
+    verbose: bool,
+) -> None:
     """Convert FILE, a configuration of nginx, HAProxy, Caddy or Traefik, into a configuration of the balancer.
 
     FILE can also be a directory of Traefik files. Comments in the result name the origin of each part. A list on
     standard error says what you must do, and what visitors may notice. The import also tests that the result keeps
     the protections, backends and directories of the original.
 
-    Exit status: 0 converted, 1 nothing was written, because a protection is open, or a backend or directory is lost
-    without a note, 2 the file cannot be read or the result cannot be written.
+    Exit status: 0 converted, 1 nothing was written, because an included file was not read, a protection is open, or a
+    backend or directory is lost without a note, 2 the file cannot be read or the result cannot be written.
     """
     if output is not None and not force and os.path.lexists(output):
         click.echo(f"{output} exists already; write another name, or --force to replace it", err=True)
         sys.exit(UNUSABLE)
     try:
-        imported = import_file(file, product or "", os.environ)
+        imported = import_file(file, product or "", os.environ, allow_dir)
         found = audit(file, imported, os.environ)
     except MigrationError as error:
-        click.echo(str(error), err=True)
+        for line in str(error).splitlines():
+            click.echo(printable(line), err=True)
         sys.exit(UNUSABLE)
-    failure = "" if allow_open else _failure(found)
+    failure = "" if allow_open else _failure(imported, found)
     private = has_credentials(imported.text)
     if not failure:
         _write(imported.text, output, private=private)

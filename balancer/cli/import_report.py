@@ -21,6 +21,7 @@ _OF_OPERATION: Final = re.compile(
 
 def report(imported: Imported, audit: Audit, errors: list[str], *, verbose: bool) -> Iterator[str]:
     """Yield the lines of the list. `errors` are those that `balancer check` finds in the result."""
+    yield from _section("The original includes these files, and the import has not read them:", imported.unread)
     yield from _section("The original can reach these, and the new file cannot:", [*map(_lost, audit.lost)])
     yield from _section("What you must do:", _tasks(imported, audit, errors, verbose=verbose))
     noticeable = [each for each in imported.remarks if isinstance(each, Noticeable)]

@@ -82,7 +82,7 @@ def audit(path: str, imported: Imported, environ: Mapping[str, str]) -> Audit:
     configs = None if config is None else HostConfigs(config)
     by_place: dict[Place, list[Finding]] = {}
     destinations: list[Destination] = []
-    for found in _FINDERS[imported.product](SourceFiles(path), environment):
+    for found in _FINDERS[imported.product](SourceFiles(path, imported.allowed_folders), environment):
         place = _without_values(found.place, environment)
         if isinstance(found, Destination):
             destinations.append(replace(found, place=place))

@@ -7,7 +7,7 @@ variable stays a reference only if the result is then equivalent.
 import glob
 import os
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -40,6 +40,7 @@ class Imported(Struct):
 
     `notes` maps the heading of each site to the parts that were left out, the worst first. `needless` maps reasons
     to the directives that the balancer does not need. `guesses` has the stand-ins for variables that are not set.
+    `unread` has a sentence for each included file that is left out.
     """
 
     text: str
@@ -49,6 +50,8 @@ class Imported(Struct):
     remarks: list[str]
     guesses: dict[str, str]
     network_files: dict[str, list[str]] = {}  # as in `Plan`
+    unread: list[str] = []
+    allowed_folders: Sequence[str] = ()
 
     @property
     def omissions(self) -> dict[str, list[str]]:
@@ -67,7 +70,7 @@ class _Draft(Struct):
         return is_garbled(" ".join([self.text, *map(str, self.plan.omissions), *self.plan.remarks]))
 
 
-def import_file(path: str, product: str, environ: Mapping[str, str]) -> Imported:
+def import_file(path: str, product: str, environ: Mapping[str, str], allowed_folders: Sequence[str] = ()) -> Imported:
     """Import the configuration at `path`.
 
     If `product` is "", it is detected from the content. Raises MigrationError.
@@ -82,7 +85,7 @@ def import_file(path: str, product: str, environ: Mapping[str, str]) -> Imported
         raise MigrationError(f"{path}: the file is empty, so there is nothing to import")
     if not kind:
         raise MigrationError(f"{path}: {_LABELS if _TRAEFIK.search(content) else _UNKNOWN}")
-    template = _Template(path, kind, environ)
+    template = _Template(path, kind, environ, allowed_folders)
     draft = template.best_draft()
     text, plan, environment = draft.text, draft.plan, draft.environment
     for name, value in environment.unset.items():
@@ -97,15 +100,24 @@ def import_file(path: str, product: str, environ: Mapping[str, str]) -> Imported
     for directive, reason in sorted(plan.needless.items()):
         needless.setdefault(reason, []).append(directive)
     return Imported(
-        text, plan.product, plan.omissions_by_site(), needless, plan.remarks, environment.unset, plan.network_files
+        text=text,
+        product=plan.product,
+        notes=plan.omissions_by_site(),
+        needless=needless,
+        remarks=plan.remarks,
+        guesses=environment.unset,
+        network_files=plan.network_files,
+        unread=plan.unread,
+        allowed_folders=allowed_folders,
     )
 
 
 class _Template:
     """An original that may have variables. `fixed` are the unset ones whose stand-ins cannot be references."""
 
-    def __init__(self, path: str, kind: str, environ: Mapping[str, str]) -> None:
+    def __init__(self, path: str, kind: str, environ: Mapping[str, str], allowed_folders: Sequence[str]) -> None:
         self._path = path
+        self._allowed_folders = allowed_folders
         self._kind = kind
         self._environ = environ
         self._guesses: dict[str, str] = {}
@@ -166,9 +178,13 @@ class _Template:
         return _Draft(write(plan, self._environ), plan, environment)
 
     def _read(self, kept: Collection[str] = ()) -> tuple[Plan, Environment]:
-        files = SourceFiles(self._path)
+        files = SourceFiles(self._path, self._allowed_folders)
         environment = Environment(self._environ, self._guesses, kept=kept, fixed=self.fixed)
-        plan = _READERS[self._kind](files, environment)
+        try:
+            plan = _READERS[self._kind](files, environment)
+        except MigrationError as error:  # an unread file is often the cause
+            raise MigrationError("\n".join([str(error), *files.unread.values()])) from None
+        plan.unread = list(files.unread.values())
         plan.source = files.name(files.main)
         plan.original = "\n".join(files.texts)
         return plan, environment

@@ -226,6 +226,7 @@ class Plan(Struct):
     remarks: list[str] = field(default_factory=list)
     blocks: dict[tuple[str, int], list[Place]] = field(default_factory=dict)  # the blocks around each line of a file
     network_files: dict[str, list[str]] = field(default_factory=dict)  # the present networks, by `file:PATH`
+    unread: list[str] = []  # a sentence for each included file that is left out
     original: str = ""  # the text of all files of the original
 
     def enclose(self, block: Place, inner: Place) -> None:

@@ -1,14 +1,18 @@
 """Reads the files of a foreign configuration, within bounds.
 
-The files may come from other people. So the import limits their number and size. It reads an included file only if the
-file is below the main file's folder, or below a usual folder of the products. The exception is a YAML or TOML file
-that a Compose file mounts from beside its own folder.
+The files may come from other people. So the import limits their number and size. It reads an included file only if its
+path is below the main file's folder, a usual folder of the products, or a folder that the user allows. From there it
+follows links, as the products do. A Compose file may also mount YAML and TOML files from beside its own folder.
+
+Invariant: each file that an include matches is either yielded, or listed in `unread`.
 """
 
 import glob
 import os
 import re
-from collections.abc import Iterator
+import shlex
+from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Final
 
 from balancer.config.hints.pasted_text import other_format
@@ -39,12 +43,17 @@ def refuse_template(text: str, name: str) -> None:
 
 
 class SourceFiles:
-    """The main file of a configuration, and the files that it includes."""
+    """The main file of a configuration, and the files that it includes.
 
-    def __init__(self, main: str) -> None:
+    `unread` has a sentence for each included file that is left out, by its path.
+    """
+
+    def __init__(self, main: str, allowed_folders: Sequence[str] = ()) -> None:
         self.main = os.path.abspath(main)
         self.folder = os.path.dirname(self.main)
         self.texts: list[str] = []
+        self.unread: dict[str, str] = {}
+        self._folders = (self.folder, *_USUAL_FOLDERS, *map(os.path.abspath, allowed_folders))
         self._mounted: list[str] = []
         self._count = 0
         self._bytes = 0
@@ -72,14 +81,52 @@ class SourceFiles:
         self.texts.append(text)
         return text
 
-    def included(self, pattern: str) -> Iterator[str]:
-        """Yield the files that `pattern` includes, by name. A relative pattern starts at the main file's folder."""
+    def included(self, pattern: str, *, optional: bool = False) -> list[str]:
+        """Return the files that `pattern` includes, by name. A relative pattern starts at the main file's folder.
+
+        With `optional`, the import does not need the files, so those that it cannot read are not listed in `unread`.
+        """
+        found: list[str] = []
+        unread: dict[str, str] = {}
         for candidate in self._candidates(pattern):
-            found = sorted(path for path in glob.iglob(candidate) if os.path.isfile(path) and self._allowed(path))
-            found = [path for path in found if os.path.realpath(path) != os.path.realpath(self.main)]
+            found, obstacles = self._matches(candidate)
+            copies = {os.path.basename(path) for path in found}  # a copy beside the main file replaces its original
+            unread = {path: why for path, why in unread.items() if os.path.basename(path) not in copies} | obstacles
             if found:
-                yield from found[:FILES_MAX]
-                return
+                break
+        if not optional:
+            self.unread |= unread
+        return found
+
+    def _matches(self, pattern: str) -> tuple[list[str], dict[str, str]]:
+        """Return the files that the import may read, and a sentence for each of the others."""
+        found: list[str] = []
+        obstacles: dict[str, str] = {}
+        folder = os.path.dirname(pattern)
+        if os.path.isdir(folder) and not os.access(folder, os.R_OK | os.X_OK) and not os.path.exists(pattern):
+            obstacles[folder] = f"{folder} cannot be read; run the import with sudo"
+        for match in sorted(glob.iglob(pattern)):
+            path = self._in_copy(match)
+            if os.path.isdir(path) or os.path.realpath(path) in (os.path.realpath(self.main), os.devnull):
+                continue
+            if why := self._obstacle(path):
+                obstacles[match] = f"{self.name(match)} {why}"
+            else:
+                found.append(path)
+        return found, obstacles
+
+    def _obstacle(self, path: str) -> str:
+        if not self._allowed(path):
+            option = shlex.join(["--allow-dir", os.path.dirname(os.path.abspath(path))])
+            return f"is outside of {self.folder}; to read it, add {option}"
+        if os.path.islink(path) and not os.path.exists(path):
+            return f"is a link to {os.readlink(path)}, which is missing or hidden from you; provide that file"
+        return "" if os.path.isfile(path) else "is no regular file; replace it by one"
+
+    def _in_copy(self, path: str) -> str:
+        """In a copy of /etc/nginx, links such as those of `sites-enabled` still lead to the original place."""
+        target = os.readlink(path) if os.path.islink(path) else ""
+        return next((copy for copy in self._copies(target) if os.path.isfile(copy)), path)
 
     def mount(self, path: str) -> None:
         """Allow the YAML and TOML files at a relative `path`, unless it leaves the parent of the main file's folder."""
@@ -89,10 +136,7 @@ class SourceFiles:
 
     def why_missing(self, pattern: str) -> str:
         """Return why `included` finds no file, as the end of a sentence about several files."""
-        if self.exists_outside(pattern):
-            advice = "copy them into this folder, and change their path in the file"
-            return f"are outside of {self.folder}, and the import reads nothing there; {advice}"
-        return "are not here"
+        return f"are outside of {self.folder}" if self.exists_outside(pattern) else "are not here"
 
     def exists_outside(self, pattern: str) -> bool:
         """Whether `pattern` matches a file outside of the folders that the import may read."""
@@ -112,10 +156,7 @@ class SourceFiles:
         The user may have copied the configuration from another machine. So `/etc/nginx/conf.d/*.conf` may also mean
         `conf.d/*.conf` beside the main file. Such a folder wins over that of this machine's own installation.
         """
-        for usual in _USUAL_FOLDERS:
-            rest = pattern.removeprefix(f"{usual}/")
-            if rest != pattern and "/" in rest and not _is_below(os.path.realpath(self.folder), usual):
-                yield os.path.join(self.folder, rest)
+        yield from self._copies(pattern)
         yield os.path.join(self.folder, pattern)
         parts = pattern.strip("/").split("/")
         is_at_home = pattern.startswith(f"{self.folder}/") and os.path.isdir(os.path.dirname(pattern))
@@ -124,10 +165,22 @@ class SourceFiles:
             for start in range(1, len(parts) - bool(_NO_SITES.search(pattern))):
                 yield os.path.join(self.folder, *parts[start:])
 
+    def _copies(self, path: str) -> Iterator[str]:
+        """If `path` is in a usual folder, yield its place in a copy of that folder around the main file."""
+        for usual in _USUAL_FOLDERS:
+            rest = path.removeprefix(f"{usual}/")
+            if rest != path and "/" in rest and not _is_below(os.path.realpath(self.folder), usual):
+                yield os.path.join(self.folder, rest)
+
     def _allowed(self, path: str) -> bool:
-        real = os.path.realpath(path)
-        mounted = self._mounted if real.endswith((".yml", ".yaml", ".toml")) or os.path.isdir(real) else ()
-        return any(_is_below(real, folder) for folder in (self.folder, *_USUAL_FOLDERS, *mounted))
+        """Whether `path` passes through a folder that the import may read. A later `..` can leave that folder."""
+        is_mountable = path.endswith((".yml", ".yaml", ".toml")) or os.path.isdir(path)
+        mounted = self._mounted if is_mountable else ()
+        passed = [Path(path)]
+        while passed[-1].name not in ("", ".."):
+            passed.append(passed[-1].parent)
+        places = [os.path.realpath(each) for each in passed]
+        return any(_is_below(place, folder) for folder in (*self._folders, *mounted) for place in places)
 
 
 def _is_below(real: str, folder: str) -> bool:

@@ -32,6 +32,7 @@ class Draft(msgspec.Struct):
     new_path: Section = {}  # `regex` and `to` of a rewrite, which come last
     retry: Section = {}
     sections: dict[str, Section] = {}  # additions to `pools`, `rate_limits` and `maps`, by section and name
+    omitted: list[str] = []  # a sentence for each setting that is left out, because it protects nothing
 
     @property
     def is_protected(self) -> bool:
@@ -45,6 +46,11 @@ class Draft(msgspec.Struct):
         """Set a key of the route. Raises LabelError if another middleware has set a different value."""
         if self.route.setdefault(key, value) != value:
             raise LabelError(f"two middlewares of the same type cannot be combined here (`{key}` of a route)")
+
+    def set_first(self, key: str, value: object) -> None:
+        """Set a key of the route that protects nothing. If middlewares disagree, the first one wins."""
+        if self.route.setdefault(key, value) != value:
+            self.omitted.append(f"two middlewares set `{key}`, so only the first one applies")
 
     def fields(self, part: str, kind: str) -> Any:
         """Return the header fields that the route changes. `part` is `request` or `response`, and `kind` is `set` or

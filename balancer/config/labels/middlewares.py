@@ -26,6 +26,7 @@ from balancer.config.model.compression import DEFAULT_TYPES
 from balancer.config.schema.scalars import shown
 
 CHAIN: Final = "chain"
+_ATTEMPTS_MAX: Final = 10
 _EVENTS: Final = "text/event-stream"
 """Traefik's documentation recommends to exclude this type from compression. This is not needed here, because the
 balancer sends each event at once, even with compression.
@@ -46,9 +47,12 @@ def _compress(draft: Draft, _name: str, options: Options) -> None:
         if len(kept) + len(excluded) != len(DEFAULT_TYPES) and any(
             re.fullmatch(re.escape(kind).replace(r"\*", ".*"), one) for kind in kept for one in excluded
         ):
-            raise LabelError("excludedcontenttypes cannot be used here; write includedcontenttypes")
+            draft.omitted.append(
+                "excludedcontenttypes cannot be used here, so nothing is compressed; write includedcontenttypes"
+            )
+            return
         settings["types"] = kept
-    draft.set_once("compress", settings or "on")
+    draft.set_first("compress", settings or "on")
 
 
 def _buffering(draft: Draft, _name: str, options: Options) -> None:
@@ -65,7 +69,9 @@ def _retry(draft: Draft, _name: str, options: Options) -> None:
     attempts = options.number("attempts")
     if attempts < 1:
         raise LabelError("retry has no attempts")
-    draft.retry = {"attempts": attempts}
+    if attempts > _ATTEMPTS_MAX:
+        draft.omitted.append(f"retry makes at most {_ATTEMPTS_MAX} attempts")
+    draft.retry = {"attempts": min(attempts, _ATTEMPTS_MAX)}
     if statuses := options.words("status"):
         draft.retry["when"] = ["connect_failure", "reset", "timeout", *statuses]
     if options.boolean("retrynonidempotentmethod"):

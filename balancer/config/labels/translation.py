@@ -214,6 +214,7 @@ def written_routers(
     for name, router in known.routers.items():
         try:
             planned.append(_plan(name, router, known, around))
+            problems += [_problem(router, name, text) for text in planned[-1].draft.omitted]
         except LabelError as error:
             problems.append(_problem(router, name, error))
             planned += _closed(name, router, around)

@@ -3,6 +3,7 @@
 Each import is replaced by the snippet or the file that it names.
 """
 
+import os
 import re
 from collections.abc import Iterable
 from typing import Final
@@ -148,7 +149,9 @@ class _Reader:
         name = filled(name)
         if name in self._snippets:
             return self._snippets[name]
-        lines = [each for path in self._files.included(name) for each in self.lines(path)]
+        folder = os.path.dirname(place.file)  # Caddy starts a relative path at the file that imports it
+        paths = self._files.included(os.path.join(folder, name)) if folder else []
+        lines = [each for path in paths or self._files.included(name) for each in self.lines(path)]
         if not lines and self._files.exists_outside(name):
             raise MigrationError(f"{place.file}:{place.line}: the files {name} {self._files.why_missing(name)}")
         if not lines and not any(sign in name for sign in "*?"):

@@ -169,7 +169,7 @@ class Proxies:
     def _retry(self, settings: dict[str, Any], **limits: object) -> None:
         """Either a number of retries or a time for them also makes Caddy repeat requests that were sent."""
         settings.setdefault("retry", {}).update(limits, when=["connect_failure", "reset", "timeout"])
-        self._plan.remark(_REPEATS)
+        self._plan.warn(_REPEATS)
 
     def _tls(self, line: Directive, tls: dict[str, Any]) -> None:
         name, text = line.name, " ".join(line.args)

@@ -372,7 +372,7 @@ class Acls:
         return any(RATE.match(word.partition("(")[0]) for word in words)
 
     def _found(self, path: str) -> str:
-        found = next(self._others.files.included(path), "")
+        found = next(iter(self._others.files.included(path)), "")
         if not found:
             raise UnsupportedConditionError(f"there is no file {path} with its patterns")
         return found

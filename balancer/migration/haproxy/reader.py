@@ -398,7 +398,7 @@ class _Reader:
         if "%[" not in text:
             return [(text, match)]
         found = _MAP.match(text)
-        path = next(self._files.included(found[2]), "") if found is not None else ""
+        path = next(iter(self._files.included(found[2])), "") if found is not None else ""
         if found is None or not path:
             return None
         made: list[tuple[str, Match]] = []

@@ -348,5 +348,5 @@ def _retry(section: Section, plan: Plan, *, tcp: bool) -> dict[str, Any]:
     when = [] if tcp else listed or _FAILURES["conn-failure"]
     if set(when) - {"connect_failure"}:
         retries = retries or _RETRIES
-        plan.remark("`retry-on` also repeats POST. Here only routes with `retry_non_idempotent: true` do.")
+        plan.warn("`retry-on` also repeats POST. Here only routes with `retry_non_idempotent: true` do.")
     return present(retry=present(attempts=retries and at_most(retries + 1, 10), when=when))

@@ -66,7 +66,7 @@ class TlsReader:
 
     def _listed(self, listener: Listener, line: Line, path: str) -> None:
         """Add the certificates in a `crt-list` file."""
-        file = next(self._files.included(path), "")
+        file = next(iter(self._files.included(path)), "")
         text = self._files.read(file) if file else ""
         reason = "" if file else f"there is no file {path}, which can demand client certificates"
         # Each line has a certificate, its options in brackets, and host names.

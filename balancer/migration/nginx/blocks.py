@@ -187,13 +187,14 @@ class _Reader:
         if pattern.endswith("mime.types"):
             return
         is_one = not any(sign in pattern for sign in "*?[")
-        found = list(self._files.included(pattern))
+        found = self._files.included(pattern, optional=_KNOWN_INCLUDES.search(pattern) is not None)
         for path in found:
             try:
                 yield from self.file(path, around)
             # The pattern may also match files that are no nginx configuration.
             except MigrationError as error:
                 self._plan.omit(place, f"this file is left out: {error}", Loss.BROKEN)
+                self._files.unread[path] = str(error)
                 yield from _missing(path, place, is_one=is_one)
         if not found and pattern.endswith("proxy_params"):
             yield Directive("proxy_set_header", ["Host", "$host"], place)
@@ -204,9 +205,7 @@ class _Reader:
         directives = _missing(pattern, place, is_one=is_one)
         yield from directives
         if self._files.exists_outside(pattern):
-            self._plan.omit(
-                place, "the file is in a foreign folder; copy it beside the main file, and import again", Loss.TASK
-            )
+            self._plan.omit(place, "the file is in a foreign folder; import again with --allow-dir", Loss.TASK)
         elif not directives and (is_one or not self._files.has_folder(pattern)):
             self._plan.omit(place, "there is no such file; add it, and import again", Loss.TASK)
         elif not directives:

@@ -3,6 +3,7 @@
 The settings of each object become options. They have the same names as in labels, such as `basicauth.users`.
 """
 
+import glob
 import os
 import re
 import textwrap
@@ -15,7 +16,7 @@ from msgspec import Struct, field
 from balancer.config.labels.definitions import Settings, option_name
 from balancer.config.reading.yaml_nodes import Mapping, Node, Scalar, Sequence, compose
 from balancer.errors import ConfigError
-from balancer.migration.plan import MigrationError, Place
+from balancer.migration.plan import MigrationError, Place, Task
 from balancer.migration.source_files import SourceFiles
 from balancer.migration.traefik.compose import Option, Service, traefik_service
 from balancer.migration.traefik.templates import chosen_branches
@@ -43,7 +44,7 @@ _UNFILLED: Final = (
 )
 _OWN: Final = re.compile(r"^(?:\s*\[+)?(?i:entrypoints|providers|services)\b", re.MULTILINE)
 _OF_FLAGS: Final = ("accesslog", "api", "certificatesresolvers", "entrypoints", "log", "metrics", "providers")
-_SECTIONS: Final = re.compile(r"^(?:\s*\[+)?(?i:http|tcp|udp|tls)\b", re.MULTILINE)
+_SECTIONS: Final = re.compile(r"""^(?:\s*\[+|\{\s*)?["']?(?i:http|tcp|udp|tls)\b""", re.MULTILINE)
 
 
 class Entry(Struct):
@@ -110,7 +111,7 @@ def read(files: SourceFiles, environment: Environment) -> TraefikFiles:
     found = TraefikFiles(Entry(Place(files.name(path), 1)), service)
     found.add(options, files.name(path))
     own = found.own.settings
-    found.remarks += [f"The import does not read {each}. Compare its settings." for each in service.unread]
+    found.remarks += [Task(f"The import does not read {each}. Compare its settings.") for each in service.unread]
     if mounted and any(steps[0].lower() in _OF_FLAGS for steps, _, _ in service.settings):
         found.remarks.append(f"As in Traefik, {files.name(path)} replaces the options in the Compose file.")
     if found["entrypoints"] and found["http.routers"] and not any(key.startswith("providers.file") for key in own):
@@ -162,18 +163,17 @@ def _copied(name: str, found: TraefikFiles, file: str) -> str:
 
 
 def _files_at(files: SourceFiles, place: str) -> list[str]:
-    """Return the file at `place`, or the files in this folder and up to four levels below it."""
-    if (single := list(files.included(place))) or (os.path.splitext(place)[1].startswith((".y", ".toml"))):
+    """Return the file at `place`, or the files in this folder and below it."""
+    if (single := files.included(place)) or (os.path.splitext(place)[1].startswith((".y", ".toml"))):
         return single
-    found = list(files.included(os.path.join(place, FILES)))
-    start = os.path.dirname(found[0]) if found else place
-    start = os.path.normpath(os.path.join(files.folder, start))
-    below = [
-        os.path.normpath(each)
-        for depth in range(1, 5)
-        for each in files.included(os.path.join(start, *"*" * depth, FILES))
-    ]
-    return found + [path for path in below if path.startswith(start + os.sep) and path not in found]
+    found = files.included(os.path.join(place, FILES))
+    start = os.path.dirname(found[0]) if found else os.path.join(files.folder, place)
+    for folder, folders, names in os.walk(start):
+        folders[:] = sorted(name for name in folders if not name.startswith("."))  # Kubernetes keeps copies in these
+        for name in sorted(names):
+            if name.lower().endswith((".yml", ".yaml", ".toml")):
+                found += files.included(glob.escape(os.path.join(folder, name)))
+    return list(dict.fromkeys(map(os.path.normpath, found)))
 
 
 def _options(node: Node, steps: tuple[str, ...] = (), lines: tuple[int, ...] = ()) -> Iterator[Option]:

@@ -139,7 +139,7 @@ def _note_sources(found: TraefikFiles, files: SourceFiles, plan: Plan) -> None:
     if any(label.startswith("traefik.http.") for label in service.labels.get(service.name, ())):
         plan.advise(f"The service {service.name} has labels itself. Move them to the service that runs the balancer.")
     for place in found.missing:
-        plan.advise(f"The files in {place} {files.why_missing(place)}. Import again when they are beside this file.")
+        plan.advise(f"The files in {place} {files.why_missing(place)}. Import again when it can read them.")
     for text in found.remarks:
         plan.remark(text)
 
