@@ -113,7 +113,7 @@ SUPERVISOR_REPLACED = _event(
 )
 PART_MISSING = _event(
     "daemon.part_missed",
-    "The daemon starts without a folder, an error page, an access log or an address.",
+    "The daemon starts without a folder, an error page, a TLS file, an access log or an address.",
     "part",
     "problem",
 )

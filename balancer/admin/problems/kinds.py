@@ -604,7 +604,7 @@ FILE_NEEDS_CARE = _kind(
 PART_MISSING = _kind(
     "part_missing",
     "configuration",
-    "The daemon has started without a folder, an error page, an access log or an address.",
+    "The daemon has started without a folder, an error page, a TLS file, an access log or an address.",
     "Provide it; the balancer then uses it without a reload. `balancer check` shows its place in the file.",
 )
 ADDRESS_LIST_UNUSABLE = _kind(

@@ -21,7 +21,7 @@ from balancer.daemon.loading.login_files import check_login_files
 from balancer.daemon.loading.network_files import check_network_files
 from balancer.daemon.loading.page_checks import check_pages
 from balancer.daemon.loading.password_files import check_passwords
-from balancer.daemon.loading.tls_checks import Finding, check_tls_files, unreadable_because
+from balancer.daemon.loading.tls_checks import Finding, check_service_tls, check_site_tls, unreadable_because
 from balancer.daemon.loading.webhook_file import check_webhook
 from balancer.daemon.secret_files import open_named
 from balancer.daemon.sources.kubernetes.credentials import CredentialsError, of_kubeconfig
@@ -64,7 +64,7 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
         if listener.http3 is not None and (why := libraries.missing()):
             yield ("listeners", listener.name, "http3"), f"clients cannot use HTTP/3: {why}", True
     yield from _http2_to_backends(config)
-    yield from check_tls_files(config, wall())
+    yield from check_service_tls(config, wall())
     yield from check_passwords(loaded)
     yield from check_network_files(loaded)
     yield from check_login_files(loaded)
@@ -88,6 +88,7 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
 
 
 def _of_single_parts(loaded: Loaded, folders_in_use: Collection[str]) -> Iterator[Finding]:
+    yield from check_site_tls(loaded.config, wall())
     yield from check_pages(loaded)
     yield from check_folders(loaded, folders_in_use)
     for path, place in log_places(loaded.config).items():

@@ -24,9 +24,9 @@ Finding = tuple[Path, str, bool]
 """A place in the configuration, the problem there, and whether it is only a warning."""
 
 
-def check_tls_files(config: Config, now: float) -> Iterator[Finding]:
-    """Yield findings for missing and unsuitable files, and for certificates that expire or do not fit their
-    listener.
+def check_site_tls(config: Config, now: float) -> Iterator[Finding]:
+    """Check the files of listeners and pools: missing and unsuitable ones, and certificates that expire or do not fit
+    their listener.
     """
     for listener in config.listeners:
         if listener.tls is None:
@@ -44,6 +44,10 @@ def check_tls_files(config: Config, now: float) -> Iterator[Finding]:
         if listener.tls.client_ca is not None:
             yield from check_authorities((*place, "client_ca"), listener.tls.client_ca, Purpose.CLIENT_CA, now)
     yield from _pools(config, now)
+
+
+def check_service_tls(config: Config, now: float) -> Iterator[Finding]:
+    """Check the files for tracing, notifications and the cluster."""
     if config.tracing is not None and config.tracing.ca is not None:
         yield from check_authorities(("tracing", "ca"), config.tracing.ca, Purpose.BACKEND_CA, now)
     if config.notify is not None and config.notify.ca is not None:

@@ -36,8 +36,8 @@ class TlsFiles(msgspec.Struct, frozen=True):
         return (self.certificates,) if self.key is None else (self.certificates, self.key)
 
 
-def tls_files(config: Config) -> Iterator[TlsFiles]:
-    """Yield every use of a TLS file in `config`, in the order of the configuration."""
+def site_files(config: Config) -> Iterator[TlsFiles]:
+    """Yield the uses of TLS files by listeners and pools."""
     for listener in config.listeners:
         if listener.tls is not None:
             user = f"listener {listener.name}"
@@ -52,6 +52,11 @@ def tls_files(config: Config) -> Iterator[TlsFiles]:
                 yield TlsFiles(user, Purpose.BACKEND_CA, tls.ca)
             if tls.cert is not None:
                 yield TlsFiles(user, Purpose.CLIENT, tls.cert, tls.key)
+
+
+def tls_files(config: Config) -> Iterator[TlsFiles]:
+    """Yield every use of a TLS file in `config`, in the order of the configuration."""
+    yield from site_files(config)
     embedded = None if config.coordination is None else config.coordination.embedded
     if embedded is not None and embedded.tls is not None:
         # For these certificates, the supervisor watches only the expiry time. The member reads the files itself. So the

@@ -15,6 +15,7 @@ from balancer.daemon.loading.network_files import UnfitNetworksError, read_all_n
 from balancer.daemon.loading.page_files import UnfitPageError, read_page
 from balancer.daemon.loading.tls_checks import unreadable_because
 from balancer.daemon.loading.tls_files import named_files
+from balancer.daemon.loading.unusable_tls import unusable_tls_files
 from balancer.daemon.secret_files import read_named
 from balancer.errors import BalancerError
 from balancer.text_encoding import as_utf8
@@ -51,9 +52,9 @@ def as_used(key: str, content: bytes) -> bytes:
     return as_utf8(content).strip() if is_text else content
 
 
-def _dispensable_files(config: Config) -> dict[str, bytes]:
-    """Return UNREAD for each unusable file that no guard and no listener needs."""
-    unread = []
+def _dispensable_files(config: Config, known: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Return UNREAD for each unusable file that costs only its own part, and opens no guard."""
+    unread = list(unusable_tls_files(config, known))
     for path in error_pages(config):
         try:
             read_page(path)
@@ -70,7 +71,7 @@ def read_files(config: Config, *, lenient: bool = False, known: Mapping[str, byt
 
     Raises FilesError.
     """
-    files = _dispensable_files(config) if lenient else {}
+    files = _dispensable_files(config, known) if lenient else {}
     failures: list[str] = []
     paths = (*named_files(config), *error_pages(config), *passwords(config), *session_secrets(config))
     of_logins = login_files(config)

@@ -1,7 +1,7 @@
-"""What a start does without: folders, error pages, access logs, and addresses that the machine does not have yet.
+"""What a start does without: folders, error pages, TLS files, access logs, and addresses that the machine lacks.
 
-Each part heals by itself: workers look for folders and logs at each use, `ReplacedFiles` reads a page when it appears,
-and the socket of an address is bound ahead. This module shows the parts as problems until then.
+Each part heals by itself: workers look for folders and logs at each use, `ReplacedFiles` reads a file when it is
+usable, and the socket of an address is bound ahead. This module shows the parts as problems until then.
 """
 
 import asyncio
@@ -16,6 +16,8 @@ from balancer.config.model import Config, FilesAction, Listener
 from balancer.config.model.effective_access_log import NO_FILES, log_places
 from balancer.config.model.errors import UNREAD
 from balancer.daemon.admin.servers import as_listeners
+from balancer.daemon.loading.tls_files import Purpose, site_files
+from balancer.daemon.loading.unusable_tls import can_offer_tls
 from balancer.daemon.loading.worker_files import error_pages, served_paths
 from balancer.daemon.sources.names.look_up import LookUpThreads
 from balancer.daemon.workers import access_log_file
@@ -32,8 +34,14 @@ EVERY: Final = 1.0
 class _Kind(Enum):
     FOLDER = "the folder {} is missing, so clients get none of its files"
     PAGE = "the error page {} cannot be used, so clients get the built-in page"
+    SERVER = "the certificate with the file {} cannot be used, so TLS fails for its hosts"
+    CLIENT_CA = "the CA {} cannot be used, so no client certificate is accepted"
+    POOL_TLS = "the TLS file {} cannot be used, so its pools cannot connect"
     LOG = "the access log {} cannot be written, so its lines are lost"
     ADDRESS = "this machine does not have the address {}, so no client can connect there"
+
+
+_OF_LISTENERS: Final = {Purpose.SERVER: _Kind.SERVER, Purpose.CLIENT_CA: _Kind.CLIENT_CA}
 
 
 class _Part(NamedTuple):
@@ -49,7 +57,7 @@ class _Part(NamedTuple):
         match self.kind:
             case _Kind.FOLDER:
                 return _lacks_folder(self.name)
-            case _Kind.PAGE:
+            case _Kind.PAGE | _Kind.SERVER | _Kind.CLIENT_CA | _Kind.POOL_TLS:
                 return files.get(self.name) == UNREAD
             case _Kind.LOG:
                 return access_log_file.is_unwritable(self.name)
@@ -99,6 +107,8 @@ def can_serve(config: Config) -> bool:
 
 
 def _is_reachable(listener: Listener) -> bool:
+    if listener.tls is not None and not can_offer_tls(listener.tls):
+        return False
     return any(bind.path or not lacks_address(bind.host) for bind in listener.bind)
 
 
@@ -109,6 +119,8 @@ def _has_no_files(action: object) -> bool:
 def _parts_of(config: Config) -> Iterator[_Part]:
     yield from (_Part(_Kind.FOLDER, folder) for folder in served_paths(config))
     yield from (_Part(_Kind.PAGE, path) for path in error_pages(config))
+    for one in site_files(config):
+        yield from (_Part(_OF_LISTENERS.get(one.purpose, _Kind.POOL_TLS), path) for path in one.paths)
     yield from (_Part(_Kind.LOG, path) for path in log_places(config) if path not in NO_FILES)
     for listener in (*config.listeners, *as_listeners(config).listeners):
         yield from (_Part(_Kind.ADDRESS, bind.host) for bind in listener.bind if not bind.path)

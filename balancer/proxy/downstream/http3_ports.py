@@ -137,7 +137,7 @@ class Http3Port:
         assert isinstance(plan.tls, ListenerContext)
         context = plan.tls.certificates.context_for(name)
         assert isinstance(context, CertificateContext)
-        if context not in _loaded:
+        if context.pairs and context not in _loaded:
             pairs = sorted(context.pairs, key=lambda pair: pair.chain[0].key_type == "RSA")  # RSA is the slowest
             try:
                 _loaded[context] = certificates((b"".join(one.pem for one in pair.chain), pair.key) for pair in pairs)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from balancer.config import model
+from balancer.config.model.errors import UNREAD
 from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.transport.tls.key_pairs import Files, KeyPair, UnusableFileError, content, load_pair, prove
 from balancer.transport.tls.listener_context import ListenerContext, ShownCertificates
@@ -119,9 +120,14 @@ def shown_certificates(
     if not tls.certificates:
         raise ValueError("tls has no certificate; give at least one cert and key")
     trust = (tls.client_auth, None if tls.client_ca is None else _digest(tls.client_ca, files), tls.alpn)
-    made_of = tuple((trust, _digest(each.cert, files), _digest(each.key, files)) for each in tls.certificates)
+    certificates = [each for each in tls.certificates if not _lacks_any(files, each.cert, each.key)]
+    made_of = tuple((trust, _digest(each.cert, files), _digest(each.key, files)) for each in certificates)
     if before is not None and before.made_of == made_of:
         return before
+    if not certificates:
+        empty = CertificateContext(ssl.PROTOCOL_TLS_SERVER)  # each handshake fails
+        empty.pairs = ()
+        return ShownCertificates(made_of, {}, {}, empty)
     contexts: dict[Hashable, CertificateContext] = {}
 
     def context_of(places: tuple[int, ...], pairs: Sequence[KeyPair] = ()) -> CertificateContext:
@@ -131,7 +137,7 @@ def shown_certificates(
         if not isinstance(found, CertificateContext):
             found = CertificateContext(ssl.PROTOCOL_TLS_SERVER)
             _set_up(found, tls.min_version, tls.alpn)
-            found.pairs = tuple(pairs) or (_proven(found, tls.certificates[places[0]], files),)
+            found.pairs = tuple(pairs) or (proven_pair(found, certificates[places[0]], files),)
             for pair in pairs:
                 pair.load_into(found)
             # After SNI, OpenSSL verifies client certificates with the context of the server name. So this context needs
@@ -179,6 +185,9 @@ def client_context(tls: model.PoolTls, files: Files) -> ssl.SSLContext:
         context.set_ciphers(f"{tls.ciphers}:{model.NEVER_OFFERED}")
     if tls.renegotiation:
         context.options &= ~ssl.OP_NO_RENEGOTIATION
+    if _lacks_any(files, tls.ca, tls.cert, tls.key):
+        context.check_hostname = False
+        return context  # it trusts no CA, so each handshake fails
     if tls.ca is not None:
         load_authorities(context, tls.ca, files)
         context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
@@ -268,7 +277,8 @@ def _trust_clients(context: ssl.SSLContext, tls: model.ListenerTls, files: Files
     a public authority in the file would otherwise admit all its customers.
     """
     if tls.client_ca is not None:
-        load_authorities(context, tls.client_ca, files)
+        if not _lacks_any(files, tls.client_ca):  # otherwise no certificate is valid
+            load_authorities(context, tls.client_ca, files)
         context.verify_mode = ssl.CERT_REQUIRED if tls.client_auth == "required" else ssl.CERT_OPTIONAL
 
 
@@ -280,7 +290,7 @@ def _set_up(context: ssl.SSLContext, min_version: str, protocols: Sequence[str])
         context.set_alpn_protocols(protocols)
 
 
-def _proven(context: ssl.SSLContext, certificate: model.Certificate, files: Files) -> KeyPair:
+def proven_pair(context: ssl.SSLContext, certificate: model.Certificate, files: Files) -> KeyPair:
     """Load a certificate and its key. Make a test handshake only for unusual kinds, which clients may not accept.
 
     For usual kinds, OpenSSL finds all mistakes while it loads them. Testing all certificates would be slow: a test
@@ -294,6 +304,11 @@ def _proven(context: ssl.SSLContext, certificate: model.Certificate, files: File
     except ssl.SSLError as error:
         raise UnusableFileError(certificate.cert, f"cannot serve TLS: {error}") from error
     return pair
+
+
+def _lacks_any(files: Files, *paths: str | None) -> bool:
+    """Whether the daemon has started without one of these files."""
+    return any(path is not None and files.get(path) == UNREAD for path in paths)
 
 
 def _digest(path: str, files: Files) -> bytes:
