@@ -1,10 +1,11 @@
 """`why` and `status` show refused heads and connections. A scanner hides no failure, and is no problem."""
 
 import msgspec
+import pytest
 
 from balancer.admin.kept_requests import REFUSALS_MAX, RequestList
 from balancer.cli.why import life
-from tests.support.virtual.backends import Reply
+from tests.support.virtual.backends import RESET, Reply
 from tests.support.virtual.daemon import CLIENT, VirtualDaemon
 
 SITE = """
@@ -66,3 +67,34 @@ def test_a_bare_lf_cannot_forge_the_fields_of_a_trusted_proxy(virtual: VirtualDa
     mixed = b"GET / HTTP/1.0\r\nA: b\nX-Forwarded-For: 10.0.0.9\r\n\r\n"
     assert [status_of(virtual, mixed, source) for source in (CLIENT, "10.9.0.1")] == [200, 400]
     assert status_of(virtual, b"GET / HTTP/1.0\n\n", "10.9.0.1") == 200
+
+
+@pytest.mark.parametrize(
+    ("request_head", "status"),
+    [
+        (b"GET / HTTP/1.0", 502),
+        (b"GET / HTTP/1.0\r\nAccept: application/json", 502),
+        (b"GET / HTTP/1.0\r\nX-Request-Id: own-1", 502),
+        (b"GET / HTTP/1.0\r\nX-Request-Id: <script>", 502),
+        (b"GET / HTTP/1.0\r\nCookie: " + b"a" * 70_000, 431),
+    ],
+    ids=["text", "JSON", "given", "invalid", "unreadable"],
+)
+def test_an_own_error_shows_the_id_that_why_knows(virtual: VirtualDaemon, request_head: bytes, status: int) -> None:
+    virtual.start(SITE)
+    virtual.backends()[0].reply = RESET
+    response = virtual.connect().send(request_head + b"\r\n\r\n").response()
+    virtual.advance(1)
+    [kept] = msgspec.convert(virtual.admin("/api/v1/requests"), RequestList).requests
+    assert response.status == status
+    if b"json" in request_head:
+        assert msgspec.json.decode(response.body)["error"]["request_id"] == kept.id
+    else:
+        assert response.body.decode().splitlines()[1:] == [f"Request ID: {kept.id}"]
+    assert "<" not in kept.id
+
+
+def test_a_refusal_that_reaches_no_backend_has_its_id_in_the_log(virtual: VirtualDaemon) -> None:
+    virtual.start(SITE.replace("trusted_proxies", "allow"))
+    response = virtual.ask("/secret")
+    assert response.body.decode() == f"403 Forbidden\nRequest ID: {virtual.logged(target='/secret')['id']}\n"

@@ -1,7 +1,6 @@
-"""The balancer's own responses. They are short, and never repeat anything from the request.
+"""The balancer's own responses. They are short, and repeat nothing from the request but its validated id.
 
-Invariant: Content-Length is always correct. Only `fields` and `body` add variable text to a response. Their content
-comes from the configuration or from our code, never from the request.
+Invariant: Content-Length is always correct. Only `fields`, `body` and `request_id` add variable text to a response.
 """
 
 import re
@@ -90,10 +89,11 @@ def answer(
     fields: bytes = b"",
     body: bytes | None = None,
     content_type: bytes = b"text/plain; charset=utf-8",
+    request_id: bytes = b"",
 ) -> bytes:
     """Return a whole final response, with head and body in one piece.
 
-    - Without `body`, the body is the status in words. `json` makes it JSON.
+    - Without `body`, the body is the status in words, and `request_id`, which needs no escaping. `json` makes it JSON.
     - `head` means that this is the answer to a HEAD request. It has a Content-Length but no body (RFC 9110 section
       9.3.2).
     - Responses with 204 and 304 have no body, and no fields that describe a body (sections 8.6, 15.3.5 and 15.4.5). The
@@ -111,7 +111,7 @@ def answer(
         if status == 205:
             body = b""
         elif body is None:
-            body, content_type = _default_body(status, json=json, content_type=content_type)
+            body, content_type = _default_body(status, request_id, json=json, content_type=content_type)
         if body and content_type:
             lines.append(b"Content-Type: %b\r\n" % content_type)
         lines.append(b"Content-Length: %d\r\n" % len(body))
@@ -124,10 +124,11 @@ def answer(
     return b"".join(lines)
 
 
-def _default_body(status: int, *, json: bool, content_type: bytes) -> tuple[bytes, bytes]:
+def _default_body(status: int, request_id: bytes, *, json: bool, content_type: bytes) -> tuple[bytes, bytes]:
     if json:
-        return json_error(status), JSON
-    return b"%d %b\n" % (status, REASONS.get(status, b"Unknown")), content_type
+        return json_error(status, request_id), JSON
+    known = b"Request ID: %b\n" % request_id if request_id else b""
+    return b"%d %b\n%b" % (status, REASONS.get(status, b"Unknown"), known), content_type
 
 
 def json_error(status: int, request_id: bytes = b"") -> bytes:

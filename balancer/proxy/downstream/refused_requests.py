@@ -26,9 +26,10 @@ def refuse(
     listener, server = client.listener, client.context
     pages = listener.error_pages
     page = None if pages is None else pages.page(outcome.status, None)
-    reply = for_outcome(outcome, None, listener.edits.edit_error, page=page)
+    request_id = server.next_request_id()
+    reply = for_outcome(outcome, None, listener.edits.edit_error, page=page, request_id=request_id)
     out = reply.text(server.date.refresh(), close=close, head=request[0] == b"HEAD")
-    _record(client, outcome, detail, request, out=out, seconds=seconds)
+    _record(client, outcome, detail, request, out=out, seconds=seconds, request_id=request_id)
     return out
 
 
@@ -40,11 +41,13 @@ def _record(
     *,
     out: bytes = b"",
     seconds: float = 0.0,
+    request_id: bytes = b"",
 ) -> None:
     """Count and log a refusal. `request` is the method and the target, and `out` the response."""
     listener, server = client.listener, client.context
     report_refusal(server, listener, client.peer_bytes, outcome, request=request, out=out, seconds=seconds)
-    server.recorder.add_refusal(listener.name, client.peer, outcome, detail, None if request == UNREADABLE else request)
+    readable = None if request == UNREADABLE else request
+    server.recorder.add_refusal(listener.name, client.peer, outcome, detail, readable, request_id=request_id)
     server.refusals.happened(
         listener=listener.name, client=client.peer, outcome=outcome, detail=detail, method=request[0], target=request[1]
     )

@@ -314,14 +314,18 @@ class Exchange(Requester):
         downstream = self.downstream
         return downstream.view(self.head).address if downstream.trusted else downstream.peer
 
-    def values(self) -> RequestValues:
+    def ensure_id(self) -> bytes:
+        """Return the id of the request. It is generated only when something needs it."""
         self.request_id = self.request_id or self.server.next_request_id()
+        return self.request_id
+
+    def values(self) -> RequestValues:
         downstream = self.downstream
         admission = self.admission
         return RequestValues(
             self.head,
             downstream.view(self.head),
-            self.request_id,
+            self.ensure_id(),
             downstream,
             tables=downstream.listener.lookup_tables,
             capture=None if self.route is None else self.route.capture,

@@ -44,7 +44,8 @@ _KEPT = re.compile(
 class LocalReply:
     """A complete response. `fields` are header fields, each with its CRLF.
 
-    If `body` is None, the body is the text of the status, such as `Bad Gateway`. It is JSON if `json` is true.
+    If `body` is None, the body is the text of the status, such as `Bad Gateway`, and `request_id`. It is JSON if
+    `json` is true.
     `content_type` is empty if the response has no Content-Type, or if `fields` already contains that header.
     """
 
@@ -54,6 +55,7 @@ class LocalReply:
     body: bytes | None = None
     content_type: bytes = TEXT
     json: bool = False
+    request_id: bytes = b""
     rest: ClassVar[bytes] = b""
 
     def text(self, date: bytes, *, close: bool, head: bool) -> bytes:
@@ -67,6 +69,7 @@ class LocalReply:
             fields=self.fields,
             body=self.body,
             content_type=self.content_type,
+            request_id=self.request_id,
         )
 
 
@@ -98,6 +101,7 @@ def for_outcome(
     page: ErrorPage | None = None,
     *,
     retry_after: int = 1,
+    request_id: bytes = b"",
 ) -> LocalReply:
     """Return the response for `outcome`. `page` replaces the usual text. `head` is None for unreadable requests."""
     status = outcome.status
@@ -105,13 +109,16 @@ def for_outcome(
     if page is not None:
         return LocalReply(outcome, status, edited(fields + NO_CACHE, edit), page.body, page.content_type)
     json = head is not None and prefers_json(head.field(b"accept"))
-    return LocalReply(outcome, status, edited(fields, edit), json=json)
+    return LocalReply(outcome, status, edited(fields, edit), json=json, request_id=request_id)
 
 
 def refusal(exchange: Exchange, outcome: Outcome, fields: bytes = b"") -> LocalReply:
     """Return the response that ends an exchange with `outcome`. `fields` are header fields, each ended by CRLF."""
     edit, page = _edit(exchange), _page(exchange, outcome.status)
-    return for_outcome(outcome, exchange.head, edit, fields, page, retry_after=_retry_after(exchange, outcome))
+    retry_after = _retry_after(exchange, outcome)
+    return for_outcome(
+        outcome, exchange.head, edit, fields, page, retry_after=retry_after, request_id=exchange.ensure_id()
+    )
 
 
 def _retry_after(exchange: Exchange, outcome: Outcome) -> int:
@@ -146,7 +153,9 @@ def with_status(exchange: Exchange, status: int, fields: bytes) -> LocalReply:
     edit = _edit(exchange)
     if page is not None:
         return LocalReply(COMPLETED, status, edited(fields + NO_CACHE, edit), page.body, page.content_type)
-    return LocalReply(COMPLETED, status, edited(fields, edit), json=prefers_json(exchange.head.field(b"accept")))
+    json = prefers_json(exchange.head.field(b"accept"))
+    request_id = exchange.ensure_id() if status >= 400 else b""
+    return LocalReply(COMPLETED, status, edited(fields, edit), json=json, request_id=request_id)
 
 
 def without_route(exchange: Exchange) -> LocalReply:

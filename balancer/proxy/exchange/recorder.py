@@ -63,7 +63,14 @@ class Recorder:
             self._records.append(_record(exchange, seconds, kept_as, traced))
 
     def add_refusal(
-        self, listener: str, client: str, outcome: Outcome, detail: str, request: tuple[bytes, bytes] | None = None
+        self,
+        listener: str,
+        client: str,
+        outcome: Outcome,
+        detail: str,
+        request: tuple[bytes, bytes] | None = None,
+        *,
+        request_id: bytes = b"",
     ) -> None:
         """Record a refusal without an exchange. `request` is the method and the target, if they are readable."""
         if outcome.reason not in REFUSALS:
@@ -73,7 +80,7 @@ class Recorder:
             return
         method, target = (b"", b"") if request is None else request
         record = RequestRecord(
-            id=self._next_id().decode("ascii"),
+            id=(request_id or self._next_id()).decode("ascii"),
             time=datetime.fromtimestamp(wall(), UTC),
             client=client or "unix",
             protocol="",

@@ -184,10 +184,12 @@ def configuration(draw: Random, ports: Mapping[str, int], backends: Sequence[int
     listeners["behind"] |= {
         "trusted_proxies": ["127.0.0.0/16"],
         "trusted_for": ["address", "scheme", "host"],
+        "error_pages": "on",
         "forwarded": draw.random() < 0.5,
     }
     cert, key = make_certificate(folder)
     listeners["secure"] |= {"tls": {"certificates": [{"cert": str(cert), "key": str(key)}]}, "request_id": "replace"}
+    listeners["secure"]["error_pages"] = "on"
     rest = {"name": "rest", "match": {"methods": ["GET"], "hosts": ["*.example"]}, "pool": "usual"}
     routes = [*application_routes(draw), *(_route(draw, number) for number in range(ROUTES)), rest]
     return {

@@ -57,7 +57,7 @@ def statuses(daemon: Daemon, clients: Iterable[int]) -> list[int]:
                 "".join(f"GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: {address(each)}\r\n\r\n" for each in some)
             )
             seen: list[bytes] = []
-            while len(seen) < len(some) or not talk.buffer.endswith((b"\r\n\r\n", b"Requests\n")):
+            while len(seen) < len(some) or not re.search(rb"(\r\n\r|Request ID: \w+)\n\Z", talk.buffer):
                 assert talk.more()
                 seen = _status.findall(talk.buffer)
             talk.buffer = b""

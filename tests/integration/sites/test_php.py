@@ -211,7 +211,7 @@ def test_curl_shows_the_refusal_of_an_upload_over_http2(scene: Scene, tmp_path: 
     command = ["curl", "-sS", "--http2-prior-knowledge", "-T", "-", f"http://{host}:{port}/little/most"]
     with file.open("rb") as film:
         done = subprocess.run(command, stdin=film, capture_output=True, text=True, timeout=PATIENCE)
-    assert (done.stdout, done.stderr) == ("413 Content Too Large\n", "")
+    assert (done.stdout.splitlines()[0], done.stderr) == ("413 Content Too Large", "")
 
 
 def test_chunked_bodies_that_cannot_be_stored_are_refused(scene: Scene, php: PhpFpm) -> None:
