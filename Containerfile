@@ -47,6 +47,8 @@ ENV PATH=/opt/balancer/bin:$PATH
 # A new named volume gets the owner of the folder at which it is mounted.
 RUN install -d -o 1000 -g 1000 -m 700 /var/lib/balancer /var/lib/balancer-certificates /var/lib/balancer-state
 ENV STATE_DIRECTORY=/var/lib/balancer-state
+# Buffered bodies need a disk, also with `--read-only`.
+VOLUME /var/tmp
 USER 1000:1000
 EXPOSE 8080 8443 8443/udp
 # The check ignores HTTP_PROXY, which would send it to another machine.

@@ -72,7 +72,8 @@ proxy/exchange: admission client_side encoded_body encoded_response exchange grp
        logged_refusal recorder report route_entry route_plan session_fields special_responses tracer tunnel upload
 proxy/upstream: accounting affinity attempt backend_counters context dispatch hedge journal judging local_stream
        long_responses mirror own_request picker pool_plan pool_shares replay request requester session_codes
-       session_cookies session_header buffered_response call_attempt client split_pins stopwatch stream wait_queue
+       session_cookies session_header buffered_response call_attempt client server_probes split_pins stopwatch stream
+       wait_queue
 proxy/upstream/connections: fastcgi http1 http2 http2_backend_stream http2_liveness http2_pool http2_window pool tcp
        upstream
 """

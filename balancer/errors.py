@@ -436,8 +436,8 @@ WRONG_PROTOCOL = _row(
 )
 UPLOAD_NOT_STORED = _row(
     "upload_not_stored", _I, Phase.REQUEST_BODY, 503, proxy_status="proxy_internal_error",
-    cause="uploads cannot be stored on the disk",
-    remedy="Make room on the disk of the balancer.",
+    cause="uploads of unknown length cannot be stored, and the backend needs their length",
+    remedy="Give `TMPDIR` of the balancer a writable directory with room, or raise `buffer_space`.",
 )
 CONNECTIONS = _row(
     "connections", _I, Phase.CONNECTION, 503,

@@ -620,14 +620,19 @@ FUNCTION_PRINTED = _event(
 )
 UPLOAD_NOT_STORED = _event(
     "upload.not_stored",
-    "The body of a request could not be stored on the disk, so its backend gets it directly from the client.",
+    "The body of a request could not be stored on the disk or in `buffer_space`, and its backend needs the length. So "
+    "the request got 503.",
     *("folder", "error", "unlogged"),
 )
 UPLOAD_NOT_BUFFERED = _event(
     "upload.not_buffered",
-    "With `buffer_requests: auto`, an upload could not be stored on the disk, so it is streamed. Give "
-    "`TMPDIR` a writable directory, or write `buffer_requests: off`.",
+    "An upload could not be stored on the disk, so it is streamed. Give `TMPDIR` a writable directory.",
     *("folder", "error", "unlogged"),
+)
+UPLOAD_DELAYED = _event(
+    "upload.delayed",
+    "A body of unknown length had not ended after 5 s, so its backend gets it as a stream from now on.",
+    *("pool", "unlogged"),
 )
 RESPONSE_NOT_STORED = _event(
     "response.not_stored",

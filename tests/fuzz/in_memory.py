@@ -278,6 +278,7 @@ def _config() -> Config:
             Pool(
                 name="p",
                 retry=None,  # a fault is judged by what it does to its own exchange
+                buffer_requests_is_auto=False,  # each chunk is judged as it passes
                 keepalive=Keepalive(idle=3600.0, max_requests=UNBOUNDED),
                 backends=(Backend(name="b", host="127.0.0.1", port=BACKEND_PORT),),
             ),

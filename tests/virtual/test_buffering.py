@@ -236,9 +236,11 @@ def test_off_wins_over_the_kind_of_the_backend(virtual: VirtualDaemon) -> None:
     ("server", "fields", "streams"),
     [
         (SYNC, (CHUNKED,), False),
-        (THREADS, (CHUNKED,), True),
-        ((CLOSE,), (CHUNKED,), True),
-        (SYNC, (CHUNKED, "Trailer: Digest"), True),
+        (THREADS, (CHUNKED,), False),
+        ((), (CHUNKED,), False),
+        ((), (CHUNKED, "Incremental: ?1"), True),
+        ((), (CHUNKED, "Incremental: ?0"), False),
+        ((), (CHUNKED, "Upload-Complete: ?1"), True),
         (THREADS, (LENGTH, "Expect: 100-continue"), False),
         ((CLOSE,), (LENGTH, "Expect: 100-continue"), False),
         (SYNC, (LENGTH, "Upload-Offset: 0"), True),
@@ -253,58 +255,6 @@ def test_uploads_that_may_depend_on_streaming_keep_it(
     backend = start(virtual)
     introduce(virtual, backend, server)
     assert is_streamed(virtual, backend, *fields) == streams
-
-
-@pytest.mark.parametrize(("size", "seconds"), [(4, 0.5), (100_000, 3)])
-def test_a_client_that_waits_for_an_answer_to_its_chunk_gets_it(
-    virtual: VirtualDaemon, size: int, seconds: float
-) -> None:
-    backend = start(virtual)
-    introduce(virtual, backend, SYNC)
-    backend.reply = HOLD
-    began = virtual.now
-    client = virtual.connect().send(request("/talk", CHUNKED, method="POST") + encode_chunk([BODY[:size]]))
-    served = backend.take()
-    assert virtual.now - began == on_time(seconds)
-    served.send(f"HTTP/1.1 200 OK\r\n{CHUNKED}\r\n\r\n4\r\npong\r\n")
-    client.until(b"pong")
-    client.send(encode_chunk([b"more"]) + LAST_CHUNK)
-    assert served.body() == BODY[:size] + b"more"
-
-
-@pytest.mark.parametrize("server", ["uwsgi", "gunicorn"])
-@pytest.mark.parametrize("size", [0, 5, 200_000])
-@pytest.mark.parametrize("ends_later", [False, True])
-def test_chunks_get_a_length_however_they_arrive(
-    virtual: VirtualDaemon, server: str, size: int, ends_later: bool
-) -> None:
-    """Without it, uWSGI and Django read an empty body."""
-    backend = start(virtual)
-    if server == "uwsgi":
-        close_after(virtual, backend, 0)
-    else:
-        introduce(virtual, backend, SYNC)
-    backend.reply = HOLD
-    beginning = request("/photo", CHUNKED, method="POST") + (encode_chunk([BODY[:size]]) if size else b"")
-    client = virtual.connect()
-    if ends_later:
-        client.send(beginning)
-        virtual.advance(0.1)
-    client.send(LAST_CHUNK if ends_later else beginning + LAST_CHUNK)
-    assert backend.take().body() == BODY[:size]
-    assert backend.requests[-1].field("content-length") == str(size)
-
-
-def test_chunks_from_a_slow_link_are_buffered_to_their_end(virtual: VirtualDaemon) -> None:
-    backend = start(virtual)
-    introduce(virtual, backend, SYNC)
-    client = virtual.connect().send(request("/photo", CHUNKED, method="POST"))
-    for _ in range(20):
-        client.send(encode_chunk([BODY[:10_000]]))
-        virtual.advance(2)
-    assert backend.targets == ["/first"]
-    assert client.send(LAST_CHUNK).response().status == 200
-    assert backend.requests[-1].field("content-length") == "200000"
 
 
 @pytest.mark.parametrize("limit", ["buffer_space", "disk"])
@@ -323,7 +273,7 @@ def test_an_upload_without_room_is_streamed(virtual: VirtualDaemon, directory: P
     assert client.response().status == 200
     assert (virtual.metric(LIMITS, limit=limit), virtual.metric(USED)) == (1, 0)
     virtual.advance(5)
-    assert not virtual.events("upload.not_stored"), "that event is a problem, but the upload was served as always"
+    assert not virtual.events("upload.not_stored"), "that event means a refused request"
 
 
 def test_uploads_that_fit_only_alone_do_not_exceed_the_space(virtual: VirtualDaemon) -> None:

@@ -73,7 +73,8 @@ def test_an_idle_connection_is_closed_without_a_response(virtual: VirtualDaemon)
 
 
 @pytest.mark.parametrize("framing", ["Content-Length: 10", "Transfer-Encoding: chunked"])
-def test_a_long_pause_in_a_request_body_causes_408(virtual: VirtualDaemon, framing: str) -> None:
+def test_a_long_pause_in_a_request_body_causes_408(virtual: VirtualDaemon, framing: str, backend: Backend) -> None:
+    backend.reply = Reply(fields=("Server: gunicorn",))  # it gets no stream, whose start would restart the timeout
     began = virtual.now
     answer = virtual.connect().send(request("/", framing, method="POST") + b"3\r\n").response()
     assert (answer.status, answer.field("connection"), virtual.now - began) == (408, "close", on_time(BODY_IDLE))
@@ -113,7 +114,7 @@ def test_only_a_steady_upload_of_known_length_outlasts_its_answer_for_long(
     virtual: VirtualDaemon, backend: Backend, framing: str, per_second: int, seconds: int
 ) -> None:
     backend.reply = HOLD
-    client = virtual.connect().send(request("/", framing, method="POST") + b"1\r\na\r\n")
+    client = virtual.connect().send(request("/", framing, "Incremental: ?1", method="POST") + b"1\r\na\r\n")
     backend.take().answer(Reply(403))
     assert client.response().status == 403
     began = virtual.now

@@ -51,7 +51,7 @@ def test_the_service_gets_no_forged_identity_and_the_backend_gets_its_answer(vir
 def test_a_trailer_forges_no_identity(virtual: VirtualDaemon, target: str, pause: float) -> None:
     virtual.start(text_of(OPEN, BY_SERVICE))
     app = virtual.backend("10.0.0.1:80")
-    app.reply = HOLD
+    app.reply = lambda head: HOLD if head.method == "POST" else Reply()
     client = virtual.connect()
     client.send(f"POST {target} HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n".encode())
     if pause:

@@ -23,6 +23,7 @@ REPEATED = 75.0  # a problem's duration in seconds, if its event is logged once 
 SHORT = 45.0  # a problem's duration, if its event is logged at least every 20 s while the cause lasts
 PAST = 120.0  # a problem's duration, if the failure has ended but may happen again
 LONG = 600.0  # a problem's duration, if its event is logged only once and its end is not logged
+OFTEN = 3  # events within LONG
 HANG_RATIO = 1.5  # a silence counts as a hang only if it is this many times as long as the pool's slowest answer
 
 type _Fields = Mapping[str, Value]
@@ -44,6 +45,7 @@ class _Row(msgspec.Struct, frozen=True):
     by: tuple[str, ...] = ()
     ended_by: str = ""
     remedy: str = ""
+    at_least: int = 1  # events, with those that were not logged
 
 
 def _worker_ended(fields: _Fields) -> str:
@@ -79,6 +81,12 @@ _NOT_SAVED = (
     (events.PROVIDERS_NOT_SAVED, "the keys of providers"),
     (events.SESSION_SECRET_NOT_SAVED, "the secret of sticky sessions"),
 )
+_NOT_BUFFERED = (
+    (events.UPLOAD_NOT_STORED, "uploads of unknown length get 503, because they"),
+    (events.UPLOAD_NOT_BUFFERED, "uploads"),
+    (events.RESPONSE_NOT_STORED, "responses for slow clients"),
+)
+_BUFFER_REMEDY = "Give `TMPDIR` a writable directory with room. If `buffer_space` is full, raise it."
 _ROWS = (
     _Row(
         events.CLIENT_FLOODS,
@@ -174,7 +182,18 @@ _ROWS = (
         by=("path",),
         ended_by=events.ACCESS_LOG_REOPENED,
     ),
-    _Row(events.UPLOAD_NOT_STORED, kinds.NOT_SAVED, REPEATED, "uploads cannot be stored in {folder}: {error}"),
+    *(
+        _Row(event, kinds.NOT_SAVED, REPEATED, what + " cannot be stored in {folder}: {error}", remedy=_BUFFER_REMEDY)
+        for event, what in _NOT_BUFFERED
+    ),
+    _Row(
+        events.UPLOAD_DELAYED,
+        kinds.UPLOADS_DELAYED,
+        LONG,
+        "request bodies of unknown length often wait 5 s for their end, and are then streamed",
+        by=("pool",),
+        at_least=OFTEN,
+    ),
     _Row(events.CERTIFICATE_NOT_SAVED, kinds.NOT_SAVED, LONG, "the certificate {file} cannot be saved: {error}"),
     *(
         _Row(event, kinds.NOT_SAVED, LONG, what + " cannot be saved in {path} for the next start: {error}")
@@ -230,6 +249,8 @@ def _of_row(row: _Row, recent: RecentEvents, started: float, now: float, longest
         else:
             groups.pop(key, None)
     for logged in list(groups.values())[-EACH_MAX:]:
+        if row.at_least > 1 and sum(map(_cases, logged)) < row.at_least:
+            continue
         fields = logged[-1].fields
         began = logged[0].time
         if row.event == events.BACKEND_HANGS:
@@ -247,6 +268,10 @@ def _of_row(row: _Row, recent: RecentEvents, started: float, now: float, longest
             yield row.kind.problem(
                 text, remedy=row.remedy, since=since, listener=listener, pool=pool, backend=backend, reason=reason
             )
+
+
+def _cases(event: LoggedEvent) -> int:
+    return event.count + int(str(event.fields["unlogged"]))
 
 
 def _is_usual_silence(fields: _Fields, longest: _LongestAnswer) -> bool:

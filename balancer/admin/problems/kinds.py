@@ -601,10 +601,17 @@ FILE_NEEDS_CARE = _kind(
     "A certificate expires soon or has expired, or a replaced file cannot be used.",
     "Replace or correct the file or secret. The balancer then uses it without a reload.",
 )
+UPLOADS_DELAYED = _kind(
+    "uploads_delayed",
+    "configuration",
+    "Within ten minutes, three request bodies of unknown length had not ended after 5 s of buffering.",
+    "Write `buffer_requests: off` in the pool to stream them at once, or `buffer_requests: on` if its backends need a "
+    "Content-Length. For a container, add the label `balancer.buffer_requests=off` or `=on`.",
+)
 PART_MISSING = _kind(
     "part_missing",
     "configuration",
-    "The daemon has started without a folder, an error page, a TLS file, an access log or an address.",
+    "The daemon has started without a folder, an error page, a TLS file, an access log, an address or buffer files.",
     "Provide it; the balancer then uses it without a reload. `balancer check` shows its place in the file.",
 )
 ADDRESS_LIST_UNUSABLE = _kind(
@@ -707,8 +714,8 @@ LOG_STALLED = _kind(
 NOT_SAVED = _kind(
     "not_saved",
     "disk",
-    "Uploads, certificates or the state for the next start could not be written, or the access log could not be "
-    "opened again.",
+    "Buffered bodies, certificates or the state for the next start could not be written, or the access log could not "
+    "be opened again.",
     "Make room on the disk, or let the user of the balancer write to the folder.",
 )
 INTERNAL_ERROR = _kind(

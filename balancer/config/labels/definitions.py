@@ -13,7 +13,7 @@ import msgspec
 
 from balancer.config.labels.container import ENDING, Container
 from balancer.config.labels.options import LabelError, truth
-from balancer.config.labels.services import of_all_servers
+from balancer.config.labels.services import BUFFER_REQUESTS, of_all_servers
 from balancer.config.model.containers import Containers
 from balancer.config.schema.scalars import shown
 
@@ -138,6 +138,9 @@ def labels_of(container: Container, default_host: str) -> Labels:
     found = defined_by(container.labels)
     if not found.has_others or found.routers or found.services or found.middlewares:
         _add_defaults(found, container, default_host)
+    if BUFFER_REQUESTS in container.labels:
+        for settings in found.services.values():
+            settings[BUFFER_REQUESTS] = container.labels[BUFFER_REQUESTS]
     return found
 
 

@@ -10,6 +10,8 @@ from balancer.config.labels.options import LabelError, Options
 from balancer.config.model import Containers
 from balancer.config.schema.scalars import shown
 
+BUFFER_REQUESTS: Final = "balancer.buffer_requests"
+"""A label for all services of its container. Traefik would refuse an unknown one below `traefik.`."""
 _SERVER: Final = "loadbalancer.server."
 _STRATEGIES: Final = {"": "", "wrr": "", "p2c": "least_connections", "hrw": "consistent_hash", "leasttime": "adaptive"}
 """The strategies of Traefik, and our names for them. "" means our default strategy."""
@@ -49,6 +51,8 @@ def pool_of(settings: Mapping[str, str]) -> dict[str, Any]:
         pool["strategy"] = _STRATEGIES[strategy]
     if strategy == "leasttime":
         pool["adaptive_concurrency"] = False  # Traefik holds no request back
+    if buffering := options.text(BUFFER_REQUESTS):
+        pool["buffer_requests"] = buffering
     options.ignore("loadbalancer.responseforwarding.flushinterval")  # the balancer always sends data at once
     options.below("loadbalancer.passivehealthcheck")  # each pool has outlier detection by default
     check = Options(options.below("loadbalancer.healthcheck"))

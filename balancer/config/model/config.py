@@ -100,6 +100,12 @@ class Config(Struct, frozen=True, kw_only=True):
     pools: tuple[Pool, ...]
 
     @property
+    def may_buffer(self) -> bool:
+        """Whether bodies can go to temporary files."""
+        has_buffers = self.containers is not None or any(pool.may_buffer for pool in self.pools)
+        return has_buffers and any(listener.is_http for listener in self.listeners)
+
+    @property
     def token_file(self) -> str | None:
         """That of the cluster token."""
         return None if self.coordination is None else self.coordination.token_file

@@ -165,7 +165,7 @@ class Pool(Struct, frozen=True, kw_only=True):
     fair_by: str | None = None  # a template that identifies the client of a waiting request; None means off
     respect_retry_after: float | None = None  # the longest Retry-After that is obeyed, in seconds; None means off
     fastcgi: FastCgi | None = None  # None means HTTP
-    # A request body of at most this size is collected before a backend gets it; None means that no body is collected.
+    # A body with at most this Content-Length, or with none, is collected before a backend gets it; None: auto or off.
     buffer_requests: int | None = None
     # Without a size, the kind of the backends decides. The wire format has only a number in that field.
     buffer_requests_is_auto: bool = True
@@ -173,6 +173,11 @@ class Pool(Struct, frozen=True, kw_only=True):
     # Only deployments set these two. `version` identifies the last one in the keys of the cache.
     version: str = ""
     rollout: Rollout | None = None
+
+    @property
+    def may_buffer(self) -> bool:
+        of_requests = self.buffer_requests_is_auto or self.buffer_requests is not None or self.fastcgi is not None
+        return of_requests or self.buffer_responses is not None
 
     @property
     def check_tls(self) -> PoolTls | None:

@@ -250,8 +250,8 @@ class File(Base):
     )
     buffer_space: Annotated[int | str, or_auto(size("1MiB", "100TiB"))] = key(
         "auto",
-        description="Disk space of all workers for buffered responses, and for uploads that `buffer_requests: auto` "
-        "buffers. Above it, backends wait for slow clients. auto: 4GiB, or 128MiB if the temporary directory is in "
+        description="Disk space of all workers for buffered responses and uploads. Above it, backends wait for slow "
+        "clients, and uploads that need a length get 503. auto: 4GiB, or 128MiB if the temporary directory is in "
         "memory.",
     )
     cache: CacheStore = key(CacheStore, description="The memory for routes with `cache`.")

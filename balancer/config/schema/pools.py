@@ -402,9 +402,9 @@ class Pool(Base):
     )
     buffer_requests: Annotated[int | str | None, buffer_size("1B", "1TiB", on=REQUEST_BUFFER)] = key(
         "auto",
-        description="Buffer request bodies of at most this size, so that slow clients occupy no backend (see "
-        "docs/reference/buffering.md). on means 64MiB. auto: all that fit into `buffer_space`, for `fastcgi`, "
-        "gunicorn and backends that close each connection.",
+        description="Buffer request bodies up to this Content-Length, and all without one, so that slow clients occupy "
+        "no backend (see docs/reference/buffering.md). on means 64MiB. auto: bodies of unknown length, and others for "
+        "`fastcgi`, gunicorn and backends that close each connection.",
     )
     buffer_responses: Annotated[int | str | None, buffer_size("64KiB", "1TiB", on=RESPONSE_BUFFER)] = key(
         "auto",

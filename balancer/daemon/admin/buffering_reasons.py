@@ -12,7 +12,6 @@ _CAUSES: Final = {
     Kind.SILENTLY_CLOSING: "backends close each connection",
     Kind.CLOSING: "backends close each connection",
     Kind.GUNICORN: "backends run gunicorn",
-    Kind.GUNICORN_SYNC: "backends run gunicorn",
 }
 
 

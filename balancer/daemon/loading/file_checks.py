@@ -27,6 +27,7 @@ from balancer.daemon.secret_files import open_named
 from balancer.daemon.sources.kubernetes.credentials import CredentialsError, of_kubeconfig
 from balancer.errors import Problem
 from balancer.protocols.http2 import session as http2
+from balancer.proxy.upstream import buffer_directory
 from balancer.telemetry.log_probe import probe
 from balancer.text_encoding import EncodingError, as_utf8, decoded
 from balancer.transport.quic import libraries
@@ -85,6 +86,10 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
     if etcd is not None and etcd.password_file is not None:
         yield from _word(("coordination", "etcd", "password_file"), etcd.password_file, "password")
     yield from _bodies(loaded)
+    if config.may_buffer and (unusable := buffer_directory.folder_problem()):
+        cause = f"{buffer_directory.folder()} {unusable}"
+        effect = "bodies cannot be buffered, and large uploads without a length can fail"
+        yield ("buffer_space",), f"{cause}, so {effect}; set TMPDIR to another directory", True
 
 
 def _of_single_parts(loaded: Loaded, folders_in_use: Collection[str]) -> Iterator[Finding]:

@@ -1,4 +1,4 @@
-"""What a start does without: folders, error pages, TLS files, access logs, and addresses that the machine lacks.
+"""What a start does without: folders, error pages, TLS files, access logs, buffers, and missing addresses.
 
 Each part heals by itself: workers look for folders and logs at each use, `ReplacedFiles` reads a file when it is
 usable, and the socket of an address is bound ahead. This module shows the parts as problems until then.
@@ -22,6 +22,7 @@ from balancer.daemon.loading.worker_files import error_pages, served_paths
 from balancer.daemon.sources.names.look_up import LookUpThreads
 from balancer.daemon.workers import access_log_file
 from balancer.daemon.workers.messages import Prepare
+from balancer.proxy.upstream import buffer_directory
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.sockets.listening import lacks_address
@@ -39,6 +40,7 @@ class _Kind(Enum):
     POOL_TLS = "the TLS file {} cannot be used, so its pools cannot connect"
     LOG = "the access log {} cannot be written, so its lines are lost"
     ADDRESS = "this machine does not have the address {}, so no client can connect there"
+    BUFFERS = "bodies cannot be buffered in {}, so large uploads without a length can fail; set TMPDIR"
 
 
 _OF_LISTENERS: Final = {Purpose.SERVER: _Kind.SERVER, Purpose.CLIENT_CA: _Kind.CLIENT_CA}
@@ -63,6 +65,8 @@ class _Part(NamedTuple):
                 return access_log_file.is_unwritable(self.name)
             case _Kind.ADDRESS:
                 return lacks_address(self.name)
+            case _Kind.BUFFERS:
+                return bool(buffer_directory.folder_problem())
 
 
 class MissingParts:
@@ -124,6 +128,8 @@ def _parts_of(config: Config) -> Iterator[_Part]:
     yield from (_Part(_Kind.LOG, path) for path in log_places(config) if path not in NO_FILES)
     for listener in (*config.listeners, *as_listeners(config).listeners):
         yield from (_Part(_Kind.ADDRESS, bind.host) for bind in listener.bind if not bind.path)
+    if config.may_buffer:
+        yield _Part(_Kind.BUFFERS, buffer_directory.folder())
 
 
 def _folders_of(files: FilesAction) -> list[str]:

@@ -72,7 +72,7 @@ from balancer.errors import ConfigError
 from balancer.protocols.logins.messages import ProviderState
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.server import ProxyServer
-from balancer.proxy.upstream import body_buffer
+from balancer.proxy.upstream import buffer_directory
 from balancer.proxy.upstream.outcome_reports import FailureReport, SuccessReport
 from balancer.telemetry import events, logs, metrics, standard_streams
 from balancer.telemetry.access_logs import OPEN_MAX, AccessLogs
@@ -321,7 +321,7 @@ class Worker:
             queue_tables=self._queues,
             kinds=self._memory.kinds(),
         )
-        server.upstream.buffer_space.examine(body_buffer.folder())
+        server.upstream.buffer_space.examine(buffer_directory.folder())
         server.upstream.buffer_space.share(self._memory.table(Area.BUFFERED, own))
         server.rate_limits.share(*limit_memory.attach(self._start.limits, self._start.rows), self._start.worker)
         server.rate_limits.shared_use.send = self._report_limit_use

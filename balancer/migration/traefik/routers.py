@@ -36,7 +36,7 @@ from balancer.migration.words import use
 _OF_LISTENERS: Final = (*ACCESS, "compress", "cors", "rate_limits", "max_body")
 _ACTIONS: Final = ("pool", "redirect", "respond")
 _TO_HTTPS: Final = re.compile(r"https://\{host\}(?::(\d+))?\{target\}")
-_BUFFER: Final = "1GiB"  # larger bodies are sent as they arrive
+_BUFFER: Final = "1GiB"  # a body with a larger Content-Length is streamed
 _ABOUT_COPIES: Final = (
     "As in Traefik, a `mirror` also gets POST and all other methods (`unsafe_methods`). No copy is sent for a body "
     "over its `max_body`, which is 1 MiB by default and at most 16 MiB."

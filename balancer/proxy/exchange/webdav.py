@@ -1,7 +1,7 @@
 """The URLs in the header fields of COPY and MOVE (RFC 4918 sections 10.3 and 10.4), translated like the target."""
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from balancer.errors import ProtocolError
 from balancer.proxy.exchange.route_entry import route_for
@@ -15,15 +15,13 @@ if TYPE_CHECKING:
     from balancer.proxy.exchange.route_plan import RoutePlan
     from balancer.proxy.upstream.request import BackendRequest
 
-_GUNICORN: Final = (Kind.GUNICORN, Kind.GUNICORN_SYNC)
-
 
 def translate_urls(exchange: Exchange, request: BackendRequest, backend: BackendState) -> None:
     if exchange.route is None or not exchange.route.translates:
         return
     view = exchange.downstream.view(exchange.head)
     scheme = b"http" if backend.connections.tls is None else b"https"
-    if backend.connections.kind() in _GUNICORN:  # it gives its application the scheme in X-Forwarded-Proto
+    if backend.connections.kind() is Kind.GUNICORN:  # it gives its application the scheme in X-Forwarded-Proto
         scheme = view.scheme
     site = b"%b://%b" % (scheme, request.host)
     client = view.authority

@@ -1,4 +1,5 @@
-"""Finds the backends at which a slow upload occupies a worker. Responses and health checks show that.
+"""Finds the backends at which a slow upload occupies a worker, and those that can read a chunked body. Responses,
+health checks and `server_probes` show that.
 
 All processes of a daemon share one cell for each slot. Any of them may write it, and the last observation wins.
 
@@ -22,14 +23,14 @@ _KIND_BITS: Final = 8
 
 
 class Kind(IntEnum):
-    """Each kind gets the buffering of the kinds before it, except that SILENTLY_CLOSING also gets that of chunks."""
+    """The kinds from CLOSING on have few workers, and may give their application an empty body in place of chunks."""
 
     UNKNOWN = 0
-    CONCURRENT = 1  # it keeps connections, so it can probably serve many at once
-    SILENTLY_CLOSING = 2  # it closes each connection, although its responses promise to keep it, as those of uWSGI do
+    CONCURRENT = 1  # it promises to keep connections, as uWSGI also does
+    KEEPING = 2  # it has answered two requests on one connection
     CLOSING = 3  # it closes each connection, and says so
-    GUNICORN = 4  # with threads or greenlets, or known only from a health check
-    GUNICORN_SYNC = 5  # gunicorn that closes each connection
+    SILENTLY_CLOSING = 4  # it closes each connection, although its responses promise to keep it, as those of uWSGI do
+    GUNICORN = 5  # any of its WSGI workers
 
 
 _KINDS: Final = tuple(Kind)
@@ -58,25 +59,25 @@ class KindCell:
         self._cells[self._slot] = self._stamp << _KIND_BITS | kind
 
     def note_gunicorn(self) -> None:
-        """A response names gunicorn, but does not show whether connections are kept."""
-        self._set(max(self.kind, Kind.GUNICORN))
+        self._set(Kind.GUNICORN)
 
     def note_first_response(self, head: ResponseHead, number: int, *, could_keep: bool) -> None:
         """Learn from the first response on a connection. `number` counts all responses of the backend to this worker.
         `could_keep` means that the request gave the backend no reason to close.
         """
-        is_gunicorn = names_gunicorn(head.raw)
-        if head.keep_alive:
-            if is_gunicorn or self.kind is not Kind.SILENTLY_CLOSING:
-                self._set(Kind.GUNICORN if is_gunicorn else Kind.CONCURRENT)
-        elif could_keep and head.status < 400 and not (head.length < 0 and is_live(head)):
-            self._note_close(number, is_gunicorn=is_gunicorn)
-        elif is_gunicorn:
+        if names_gunicorn(head.raw):
             self.note_gunicorn()
+        elif head.keep_alive:
+            if self.kind not in (Kind.SILENTLY_CLOSING, Kind.KEEPING):
+                self._set(Kind.CONCURRENT)
+        elif could_keep and head.status < 400 and not (head.length < 0 and is_live(head)):
+            self._note_close(number)
 
     def note_silent_close(self) -> None:
         """The backend has closed a connection right after the first response, which had promised to keep it."""
         self._needed_closes -= 1
+        if self.kind is Kind.KEEPING:  # another server may have taken the address
+            self._set(Kind.CONCURRENT)
         if self._needed_closes <= 0 and self.kind in (Kind.CONCURRENT, Kind.CLOSING):
             self._set(Kind.SILENTLY_CLOSING)
 
@@ -86,23 +87,38 @@ class KindCell:
         if self.kind is Kind.SILENTLY_CLOSING:
             self._set(Kind.CONCURRENT)
 
-    def _note_close(self, number: int, *, is_gunicorn: bool) -> None:
+    def note_second_response(self) -> None:
+        """Only this proves a kept connection, because uWSGI stays silent while its application cleans up."""
+        if self.kind is not Kind.GUNICORN:
+            self._set(Kind.KEEPING)
+
+    def note_no_second_response(self) -> None:
+        """The backend has answered a probe, but not twice on one connection."""
+        if self.kind <= Kind.CONCURRENT:
+            self._set(Kind.CLOSING)
+
+    def _note_close(self, number: int) -> None:
         self._closes = self._closes + 1 if number == self._last_close + 1 else 1
         self._last_close = number
-        if is_gunicorn:
-            self._set(Kind.GUNICORN_SYNC)
-        elif self.kind is Kind.SILENTLY_CLOSING:  # uWSGI's responses without a length show the close
+        if self.kind is Kind.SILENTLY_CLOSING:  # uWSGI's responses without a length show the close
             return
-        elif self.kind is not Kind.CONCURRENT or self._closes >= CLOSES_IN_A_ROW:
-            self._set(Kind.CLOSING)
+        is_concurrent = self.kind in (Kind.CONCURRENT, Kind.KEEPING)
+        self._set(Kind.CONCURRENT if is_concurrent and self._closes < CLOSES_IN_A_ROW else Kind.CLOSING)
 
 
 def kind_of_pool(kinds: Iterable[Kind]) -> Kind:
     """Return the least known kind, because an upload is buffered before its backend is picked."""
     least = Kind.UNKNOWN
     for kind in islice(kinds, POOL_SAMPLE):
-        if kind is Kind.CONCURRENT:
+        if kind is Kind.CONCURRENT or kind is Kind.KEEPING:
             return kind
         if kind is not Kind.UNKNOWN and (least is Kind.UNKNOWN or kind < least):
             least = kind
     return least
+
+
+def can_read_chunks(kinds: Iterable[Kind]) -> bool:
+    """Whether a pool with these kinds may get a body without a length. Probe first: a backend whose kind is still open
+    after that does not answer, so the others speak for it.
+    """
+    return max(kinds, default=Kind.UNKNOWN) is Kind.KEEPING

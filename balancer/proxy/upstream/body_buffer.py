@@ -8,7 +8,6 @@ The file has no name, so the kernel deletes it when it is closed, even if the pr
 
 import asyncio
 import errno
-import math
 import os
 import tempfile
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -16,28 +15,14 @@ from concurrent.futures import ThreadPoolExecutor
 from threading import Lock
 from typing import IO
 
+from balancer.proxy.upstream.buffer_directory import folder, usable_bytes
+
 MEMORY_BYTES = 64 * 1024  # bytes of a body that stay in memory; most forms fit, and 10,000 bodies need 640 MB
 PIECE_BYTES = 256 * 1024  # bytes per read from the disk; the event loop reads the same amount from a socket
-# This share of a disk stays free, because other programs need room as well, and clients decide how much they send.
-FREE_SHARE = 0.05
-FREE_BYTES_MAX = 1024**3  # the share alone would refuse uploads while a disk of 4 TB has 200 GB free
 
 # This module has its own thread pool, so a hanging disk cannot block the default pool, which reloads need. The threads
 # start when they are needed.
 THREADS = ThreadPoolExecutor(4, "bodies")
-
-
-def folder() -> str:
-    """Return the folder for the temporary files: TMPDIR, or /var/tmp, which is on a disk even if /tmp is in memory."""
-    return os.environ.get("TMPDIR") or "/var/tmp"
-
-
-def _usable_bytes(descriptor: int) -> float:
-    disk = os.fstatvfs(descriptor)
-    if not disk.f_blocks:  # ramfs, and tmpfs with size=0, have no limit
-        return math.inf
-    reserve = min(disk.f_blocks * disk.f_frsize * FREE_SHARE, FREE_BYTES_MAX)
-    return disk.f_bavail * disk.f_frsize - reserve
 
 
 class TemporaryFile:
@@ -76,7 +61,7 @@ class TemporaryFile:
     def _with_room_for(self, size: int) -> IO[bytes]:
         if self._file is None:
             self._file = tempfile.TemporaryFile(buffering=0, dir=folder())  # noqa: SIM115
-        if size and size > _usable_bytes(self._file.fileno()):
+        if size and size > usable_bytes(os.fstatvfs(self._file.fileno())):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return self._file
 

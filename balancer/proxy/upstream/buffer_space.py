@@ -59,6 +59,10 @@ class BufferSpace:
     def resize(self, size: Literal["auto"] | int) -> None:
         self._size = self._auto_size if size == "auto" else size
 
+    @property
+    def size(self) -> int:
+        return self._size
+
     def has_room(self, size: int) -> bool:
         return self._used.total(0) + size <= self._size
 

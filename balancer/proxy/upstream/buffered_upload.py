@@ -1,35 +1,36 @@
-"""A request body that is collected before a backend is picked, because the pool has `buffer_requests` or speaks
-FastCGI. So a slow client does not occupy a backend.
+"""A request body that is collected before a backend is picked. So a slow client does not occupy a backend, and a body
+of unknown length gets a Content-Length.
 
-- A body that arrives together with the head is not collected, unless the client sent chunks. The backend gets every
-  collected body with a Content-Length, and without trailers.
+Invariant: no limit and no delay sends chunks to a server that may need the length. Django, for example, would read an
+empty body, and answer 200. Such a request waits for the end of its body, or fails.
+
+- With `buffer_requests: auto`, a server that reads chunks gets them as a stream after STREAM_AFTER seconds, or when
+  they reach a limit. It also gets the chunks of a body with trailers. `server_probes` finds out which servers do.
+- A body with a Content-Length is streamed when it reaches a limit.
 - A complete body is kept until the response begins. So the request can be sent again, however large it is.
-- If a body is larger than `buffer_requests`, or the disk is full, the backend gets the body as it arrives, as if the
-  pool did not buffer. A chunked body for a FastCGI pool is the exception, because PHP needs the length. Such a body is
-  always collected completely, and the request fails if the disk is full. Only `max_body` limits the size of this body,
-  as for all uploads.
-- `buffer_requests: auto` has no size of its own. The backend gets the body as it arrives if `buffer_space` is full, if
-  the disk hangs, or if its chunks come as slowly as the messages of a live stream.
 - For reloads and drains, see `collecting_uploads`. For clients that leave after their last byte, see `departed_client`.
 """
 
 import asyncio
 import errno
+import math
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from balancer.clock import monotonic
 from balancer.errors import UPLOAD_NOT_STORED, Outcome
 from balancer.protocols.http1.message import CHUNKED
-from balancer.proxy.upstream.body_buffer import MEMORY_BYTES, BodyBuffer, folder
+from balancer.proxy.upstream.body_buffer import MEMORY_BYTES, BodyBuffer
+from balancer.proxy.upstream.buffer_directory import folder
 from balancer.proxy.upstream.buffer_space import DAEMON, DISK
 from balancer.proxy.upstream.client import Client
 from balancer.proxy.upstream.request import BackendRequest
+from balancer.proxy.upstream.server_probes import ANSWER_WITHIN, are_known_to_read_chunks
 from balancer.proxy.upstream.stream import BackendStream
 from balancer.telemetry import events
-from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
 
 if TYPE_CHECKING:
@@ -37,24 +38,28 @@ if TYPE_CHECKING:
     from balancer.proxy.upstream.pool_plan import PoolPlan
 
 log: Final = get_logger()
-_unlogged: Final = LineLimit(2)  # one line for each of two events
 EXPECT: Final = re.compile(rb"\r\nExpect:[^\r]*", re.IGNORECASE)
-# Chunks count as a live stream after LIVE_AFTER seconds, unless they earn more time.
-LIVE_AFTER: Final = 0.5
-LIVE_RATE: Final = 4096  # bytes that earn one second; a poor mobile link sends more per second
-LIVE_AFTER_MAX: Final = 3.0  # the longest pause, because a client may wait for an answer to a large message
+_TRAILER: Final = re.compile(rb"\r\nTrailer:[^\r]*", re.IGNORECASE)
+STREAM_AFTER: Final = 5.0  # seconds; most bodies end sooner, and a live stream can bear this delay
+PROBE_AFTER: Final = STREAM_AFTER - ANSWER_WITHIN - 0.5
+DECIDE_EVERY: Final = 1.0  # seconds, while the server is not known to read chunks
+SPACE_SHARE: Final = 0.25  # of `buffer_space`, for chunks that could also be streamed
 TAIL_BYTES: Final = 1024 * 1024  # this much of the end of a body may wait in memory while the disk is busy
 DISK_PATIENCE: Final = 5.0  # seconds for one write; a busy disk needs far less
+DISK_PATIENCE_MAX: Final = 60.0  # if the request would otherwise fail
 LEAVES_WITHIN: Final = 1.0  # seconds after its last byte, for a client that wants no answer
 
 type Callback = Callable[[], None]
 type OnFailure = Callable[[Outcome, str], None]
 
 
+class SpaceFullError(OSError):
+    """The body does not fit into `buffer_space`."""
+
+
 class BufferedUpload:
     """The body of `request`, which keeps only its head. `source` is paused and resumed.
 
-    - `lacks_length` means that the backend gets chunks, because they were not collected completely.
     - `is_auto` means that only `buffer_requests: auto` asks for the buffer.
     - `delay` is the number of seconds for which `auto` has held the request back.
     """
@@ -66,15 +71,19 @@ class BufferedUpload:
         "_collecting",
         "_drained",
         "_end_early",
+        "_keeps_chunks",
         "_length",
+        "_lines",
         "_loop",
+        "_pool",
+        "_probes",
         "_sending",
         "_source",
         "_space",
         "_taken",
+        "_trailers",
         "delay",
         "is_auto",
-        "lacks_length",
     )
 
     def __init__(self, context: UpstreamContext, request: BackendRequest, source: Client, is_auto: bool) -> None:
@@ -92,7 +101,11 @@ class BufferedUpload:
         self._chunked = request.length == CHUNKED
         self._length = request.length
         self._drained = asyncio.Event()
-        self.lacks_length = False
+        self._lines = context.upload_lines
+        self._probes = context.server_probes
+        self._pool: PoolPlan | None = None  # the last one for which the body was collected
+        self._trailers = request.trailers
+        self._keeps_chunks = False  # for the sake of the trailers, even if the body is complete
         last = request.ended
         self._buffer.add(request.take_body(), last=last)
 
@@ -104,7 +117,8 @@ class BufferedUpload:
     def is_sending(self) -> bool:
         return self._sending is not None
 
-    def add(self, content: bytes, *, last: bool) -> None:
+    def add(self, content: bytes, trailers: bytes, *, last: bool) -> None:
+        self._trailers = trailers
         self._buffer.add(content, last=last)
         if self._buffer.waiting > MEMORY_BYTES and not last and not self._is_near_end():
             self._source.pause_reading()
@@ -114,87 +128,125 @@ class BufferedUpload:
         missing = self._length - self._buffer.size
         return self.is_auto and not self._chunked and self._buffer.waiting + missing <= TAIL_BYTES
 
-    def allow_streaming(self, pool: PoolPlan, end_collecting: Callback) -> None:
-        """Let `stream_now` call `end_collecting`, unless the backend may depend on a length that is not known yet."""
-        if not (self._chunked and pool.stores_bodies):
-            self._end_early = end_collecting
+    def must_wait_for(self, pool: PoolPlan) -> bool:
+        """Whether `collect` must run before a backend of `pool` gets the request. A fallback pool may need the length
+        of chunks that the first pool would have got as a stream.
+        """
+        if not self._chunked:
+            return self._pool is None and not self._buffer.complete
+        return pool is not self._pool and (not self._buffer.complete or bool(self._trailers))
+
+    def begin_collecting(self, pool: PoolPlan, end_collecting: Callback) -> None:
+        """`stream_now` may call `end_collecting`."""
+        self._pool = pool
+        self._keeps_chunks = False
+        self._end_early = None if self._chunked else end_collecting
 
     def stream_now(self) -> None:
         if self._end_early is not None:
             self._end_early()
 
-    async def collect(self, pool: PoolPlan) -> None:
-        """Wait until a backend of `pool` may get the request. Raises OSError if it never may."""
-        needs_all = self._chunked and pool.is_fastcgi
-        if self.is_auto and not needs_all:
-            await self._collect_for_auto(pool.name)
-            return
-        buffer = self._buffer
-        while not buffer.complete:
-            await buffer.more()
-            if buffer.size > pool.buffer_max and not needs_all:
-                return
-            if buffer.waiting > MEMORY_BYTES:
-                try:
-                    await buffer.save()
-                except OSError as error:
-                    _log_not_stored(error)
-                    if needs_all:
-                        raise
-                    return
-            self._source.resume_reading()
+    async def collect(self, pool: PoolPlan, request: BackendRequest) -> None:
+        """Wait until a backend of `pool` may get `request`. Raises OSError if it never may."""
+        if self._chunked:
+            await self._collect_chunks(pool, request)
+            self._keeps_chunks = bool(self._trailers) and await self._may_stream(pool, request)
+        else:
+            await self._collect_with_length(pool)
 
-    async def _collect_for_auto(self, pool: str) -> None:
-        buffer = self._buffer
-        if self._length > MEMORY_BYTES and not self._space.has_room(
-            self._length
-        ):  # it would only take room from others
-            self._space.count_limit(pool, DAEMON)
+    async def _collect_with_length(self, pool: PoolPlan) -> None:
+        if self._length > max(MEMORY_BYTES, pool.buffer_max) and not self._space.has_room(self._length):
+            self._space.count_limit(pool.name, DAEMON)  # it would only take room from others
             return
-        patience = min(LIVE_AFTER + buffer.size / LIVE_RATE, LIVE_AFTER_MAX)
+        while not self._buffer.complete:
+            await self._buffer.more()
+            try:
+                await self._save(pool, DISK_PATIENCE)
+            except OSError as error:
+                self._log_not_stored(error, events.UPLOAD_NOT_BUFFERED)
+                return
+
+    async def _collect_chunks(self, pool: PoolPlan, request: BackendRequest) -> None:
+        buffer = self._buffer
+        stream_at = self._began + STREAM_AFTER
+        decide_at = math.inf if pool.stores_bodies else self._began + PROBE_AFTER
+        is_large = False
         while not buffer.complete:
-            if self._chunked:
-                patience = await self._await_chunks(patience)
+            await self._more_until(decide_at)
+            if not await self._try_save_chunks(pool, request):
+                return
+            if not is_large and buffer.size >= self._space.size * SPACE_SHARE:
+                is_large = True
+                stream_at = decide_at = 0.0
+            if buffer.complete or monotonic() < decide_at:
+                continue
+            if not await self._may_stream(pool, request):
+                decide_at = monotonic() + DECIDE_EVERY
+            elif monotonic() < stream_at:
+                decide_at = stream_at
             else:
-                await buffer.more()
-            if patience <= 0.0:
+                self._report_streaming(pool.name, is_large=is_large)
                 return
-            if buffer.waiting > MEMORY_BYTES and not await self._try_save(pool):
-                return
-            self._source.resume_reading()
 
-    async def _await_chunks(self, seconds: float) -> float:
-        """Wait at most `seconds` for more of the body. Return the seconds for the next wait, or 0 for a live stream."""
-        size = self._buffer.size
-        deadline = monotonic() + seconds
-        try:
+    async def _may_stream(self, pool: PoolPlan, request: BackendRequest) -> bool:
+        return not pool.stores_bodies and await self._probes.can_read_chunks(pool.state, request)
+
+    async def _more_until(self, deadline: float) -> None:
+        # The event loop rounds its timers to milliseconds. An early one would make the caller spin.
+        seconds = None if deadline == math.inf else deadline - monotonic() + 0.001
+        with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._buffer.more()
-        except TimeoutError:
-            return 0.0
-        earned = (self._buffer.size - size) / LIVE_RATE
-        return min(deadline - monotonic() + earned, LIVE_AFTER_MAX)
 
-    async def _try_save(self, pool: str) -> bool:
-        size = self._buffer.waiting
-        if not self._space.try_take(size):
-            self._space.count_limit(pool, DAEMON)
-            return False
-        self._taken += size
+    async def _try_save_chunks(self, pool: PoolPlan, request: BackendRequest) -> bool:
+        """Return False if the backend gets the body without the disk. Raises OSError if it cannot."""
+        if self._buffer.waiting <= MEMORY_BYTES:
+            self._source.resume_reading()
+            return True
+        has_choice = not pool.stores_bodies and are_known_to_read_chunks(pool.state)
         try:
-            await self._save_in_time()
+            await self._save(pool, DISK_PATIENCE if has_choice else DISK_PATIENCE_MAX)
         except OSError as error:
-            _log_not_stored(error, events.UPLOAD_NOT_BUFFERED)
-            self._space.count_limit(pool, DISK)
-            return False
+            if await self._may_stream(pool, request) or self._buffer.complete:
+                self._log_not_stored(error, events.UPLOAD_NOT_BUFFERED)
+                return False
+            self._log_not_stored(error)
+            raise
         return True
 
-    async def _save_in_time(self) -> None:
+    async def _save(self, pool: PoolPlan, patience: float) -> None:
+        """Move the content to the disk if the memory is full, and read on. Raises OSError."""
+        if self._buffer.waiting > MEMORY_BYTES:
+            self._take_space(pool)
+            try:
+                await self._save_within(patience)
+            except OSError:
+                self._space.count_limit(pool.name, DISK)
+                raise
+        self._source.resume_reading()
+
+    def _take_space(self, pool: PoolPlan) -> None:
+        """The bytes up to a written size do not count for `buffer_space`."""
+        missing = self._buffer.size - pool.buffer_max - self._taken
+        if missing <= 0:
+            return
+        if not self._space.try_take(missing):
+            self._space.count_limit(pool.name, DAEMON)
+            raise SpaceFullError("`buffer_space` is full")
+        self._taken += missing
+
+    async def _save_within(self, seconds: float) -> None:
         try:
-            async with asyncio.timeout(DISK_PATIENCE):
+            async with asyncio.timeout(seconds):
                 await self._buffer.save()
         except TimeoutError as error:
-            raise OSError(errno.ETIMEDOUT, f"the disk has not answered for {DISK_PATIENCE:g} s") from error
+            raise OSError(errno.ETIMEDOUT, f"the disk has not answered for {seconds:g} s") from error
+
+    def _report_streaming(self, pool: str, *, is_large: bool) -> None:
+        if is_large:
+            self._space.count_limit(pool, DAEMON)
+        elif (unlogged := self._lines.admit((events.UPLOAD_DELAYED, pool), monotonic())) is not None:
+            log.info(events.UPLOAD_DELAYED, pool=pool, unlogged=unlogged)
 
     def end_collecting(self, now: float) -> None:
         self._end_early = None
@@ -209,8 +261,9 @@ class BufferedUpload:
     def describe(self, request: BackendRequest) -> None:
         """Adapt the head of `request` to the collected body."""
         request.replace_lines(EXPECT)  # we have already asked the client for the body
-        self.lacks_length = self._chunked and not self._buffer.complete
-        if self._chunked and self._buffer.complete:
+        if self._chunked and self._buffer.complete and not self._keeps_chunks:
+            self._trailers = b""
+            request.replace_lines(_TRAILER)
             request.set_length(self._buffer.size)
 
     def start_sending(self, stream: BackendStream, progress: Callback, sent: Callback, failed: OnFailure) -> None:
@@ -236,12 +289,12 @@ class BufferedUpload:
                 elif not stream.congested:
                     self._source.resume_reading()
         except OSError as error:
-            _log_not_stored(error)
+            self._log_not_stored(error)
             self._sending = None
             failed(UPLOAD_NOT_STORED, str(error))
             return
         if not stream.closed:
-            stream.send_end(b"", b"")
+            stream.send_end(b"", self._trailers)
             self._sending = None
             sent()
 
@@ -259,8 +312,9 @@ class BufferedUpload:
         self._collecting.discard(self)
         self._buffer.close(partial(self._space.give_back, self._taken))
 
-
-def _log_not_stored(error: OSError, event: str = events.UPLOAD_NOT_STORED) -> None:
-    unlogged = _unlogged.admit(event, monotonic())
-    if unlogged is not None:
-        log.warning(event, folder=folder(), error=str(error), unlogged=unlogged)
+    def _log_not_stored(self, error: OSError, event: str = events.UPLOAD_NOT_STORED) -> None:
+        if isinstance(error, SpaceFullError) and event == events.UPLOAD_NOT_BUFFERED:  # a limit that costs no request
+            return
+        unlogged = self._lines.admit(event, monotonic())
+        if unlogged is not None:
+            log.warning(event, folder=folder(), error=str(error), unlogged=unlogged)

@@ -1,6 +1,6 @@
 """Decides which uploads and responses are buffered. No I/O.
 
-Invariant: `auto` leaves alone each upload that may depend on being streamed. A size has no such exceptions.
+Invariant: `auto` leaves alone each upload that its client marks as a stream. A size has no such exception.
 """
 
 import re
@@ -9,15 +9,17 @@ from typing import Final, Literal
 
 from balancer.balancing.backend import BackendState
 from balancer.config.model.pools import RESPONSE_BUFFER
-from balancer.protocols.http1.message import CHUNKED, RequestHead, ResponseHead
+from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.proxy.upstream.backend_kinds import Kind, kind_of_pool
 from balancer.proxy.upstream.long_responses import is_open_ended
 
 _OPTS_OUT: Final = re.compile(rb"\r\nx-accel-buffering:[ \t]*no[ \t]*\r", re.IGNORECASE).search
 _MEDIA: Final = re.compile(rb"\r\ncontent-type:[ \t]*(?:audio|video)/", re.IGNORECASE).search
-# The backend must get the beginning of a resumable upload even if the client breaks off. Buffering drops trailers.
-_NEEDS_STREAMING: Final = re.compile(
-    rb"\r\n(?:upload-offset|upload-complete|tus-resumable|content-range|trailer):", re.IGNORECASE
+# The backend must get the beginning of a resumable upload even if the client breaks off. For `Incremental`, see
+# draft-ietf-httpbis-incremental.
+_MARKS_STREAM: Final = re.compile(
+    rb"\r\n(?:(?:upload-offset|upload-complete|tus-resumable|content-range):|incremental:[ \t]*\?1[ \t;\r])",
+    re.IGNORECASE,
 ).search
 
 
@@ -32,14 +34,13 @@ def suits_buffer(head: ResponseHead, limit: int) -> bool:
     return head.length <= limit and not is_open_ended(head) and not is_broadcast and _OPTS_OUT(head.raw) is None
 
 
-def is_collected_by_auto(head: RequestHead, backends: Iterable[BackendState]) -> bool:
-    """Whether `buffer_requests: auto` collects the body of `head` for a pool with these backends."""
-    kind = kind_of_pool(_kinds(backends))
-    if kind <= Kind.CONCURRENT or _NEEDS_STREAMING(head.raw) is not None:
-        return False
-    # Chunks may be a stream that lasts for hours. But a sync worker could not serve that, and uWSGI gives its
-    # application an empty body in place of chunks.
-    return head.length != CHUNKED or kind is Kind.GUNICORN_SYNC or kind is Kind.SILENTLY_CLOSING
+def is_marked_as_stream(head: RequestHead) -> bool:
+    return _MARKS_STREAM(head.raw) is not None
+
+
+def has_few_workers(backends: Iterable[BackendState]) -> bool:
+    """Whether a slow upload would occupy one of the few workers of these backends."""
+    return kind_of_pool(_kinds(backends)) >= Kind.CLOSING
 
 
 def _kinds(backends: Iterable[BackendState]) -> Iterator[Kind]:

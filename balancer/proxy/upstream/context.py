@@ -9,7 +9,9 @@ from balancer.errors import Outcome
 from balancer.proxy.upstream.buffer_space import BufferSpace
 from balancer.proxy.upstream.collecting_uploads import CollectingUploads
 from balancer.proxy.upstream.outcome_reports import OutcomeReports
+from balancer.proxy.upstream.server_probes import ServerProbes
 from balancer.telemetry import events, metrics
+from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import Deadlines, TimerWheel
@@ -55,6 +57,8 @@ class UpstreamContext:
         self.mirrors = MirrorUse()
         self.buffer_space = BufferSpace(registry)
         self.collecting = CollectingUploads(loads)
+        self.server_probes = ServerProbes(self.loop)
+        self.upload_lines = LineLimit(100)  # in the log
 
     def count_retry(self, pool: str, reason: str) -> None:
         self.registry.cells(metrics.RETRIES, pool, reason)[0] += 1

@@ -68,8 +68,8 @@ from balancer.proxy.upstream.pool_plan import (
     Destination,
     PoolPlan,
     is_maintenance,
+    may_buffer,
     needs_buffer,
-    needs_length,
 )
 from balancer.proxy.upstream.queue_keys import client_of, priority_in
 from balancer.proxy.upstream.replay import REPLAY_BYTES, Replay
@@ -482,28 +482,26 @@ class Dispatch:
     def _buffer_and_pick(
         self, destination: Destination, request: BackendRequest, now: float, again: bool
     ) -> Outcome | None:
+        pool = destination.pool
+        requester = self.requester
+        is_call = requester.call is not None
         upload = self.replay.upload
-        if upload is not None:
-            if destination.pool.is_fastcgi and upload.lacks_length:
-                return POOL_DOWN
+        if upload is None and needs_buffer(pool, requester.head, request, is_call):
+            upload = BufferedUpload(self._context, request, requester.client, pool.buffers_by_auto)
+            self.replay.keep_upload(upload)
+        if upload is None:
+            if request.length == CHUNKED and request.ended and not request.trailers and may_buffer(pool, is_call):
+                request.set_length(len(request.body))
+        elif may_buffer(pool, is_call) and upload.must_wait_for(pool):
+            self._context.collecting.add(upload, requester)
+            upload.begin_collecting(pool, partial(self._end_collecting, upload, destination, request, again))
+            requester.open_journal().begin_wait(UPLOAD, now)
+            self.state = COLLECTING
+            self._task = self._context.loop.create_task(self._collect(upload, destination, request, again))
+            return None
+        else:
             upload.describe(request)
             self._context.collecting.before_pick(upload)
-        elif needs_buffer(destination.pool, self.requester.head, request, self.requester.call is not None):
-            context = self._context
-            upload = BufferedUpload(context, request, self.requester.client, destination.pool.buffers_by_auto)
-            self.replay.keep_upload(upload)
-            if not upload.is_complete:
-                context.collecting.add(upload, self.requester)
-                upload.allow_streaming(
-                    destination.pool, partial(self._end_collecting, upload, destination, request, again)
-                )
-                self.requester.open_journal().begin_wait(UPLOAD, now)
-                self.state = COLLECTING
-                self._task = self._context.loop.create_task(self._collect(upload, destination, request, again))
-                return None
-            upload.describe(request)
-        elif needs_length(destination.pool, self.requester.head, request, self.requester.call is not None):
-            request.set_length(len(request.body))
         return self._pick(destination, request, now, again)
 
     async def _collect(
@@ -511,7 +509,7 @@ class Dispatch:
     ) -> None:
         self.requester.invite_body()
         try:
-            await upload.collect(destination.pool)
+            await upload.collect(destination.pool, request)
         except OSError as error:
             self._task = None
             self.fail(UPLOAD_NOT_STORED, str(error))
@@ -542,7 +540,7 @@ class Dispatch:
         if last:
             attempt.account.upload_arrived(monotonic())
         if replay.upload is not None:
-            replay.upload.add(content, last=last)
+            replay.upload.add(content, trailers, last=last)
             return
         request = replay.request
         if attempt.stream is None:

@@ -19,7 +19,7 @@ from balancer.health.retry_budget import RetryBudget
 from balancer.protocols.http1.forwarding import OF_BACKEND
 from balancer.protocols.http1.message import CHUNKED, RequestHead
 from balancer.proxy.upstream.affinity import Affinity
-from balancer.proxy.upstream.buffering import is_collected_by_auto
+from balancer.proxy.upstream.buffering import has_few_workers, is_marked_as_stream
 from balancer.proxy.upstream.queue_keys import key_text
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.versions import Side, Versions
@@ -67,10 +67,10 @@ class PoolPlan:
 
     - `host` is the Host field for the backend, or None to keep the client's Host. If `backend_host` is true, `host` is
       OF_BACKEND, and each backend gets its own name. The header changes of a route can replace the field in each case.
-    - `buffer_max` is the largest request body, in bytes, that is collected before a backend is picked.
-    - With `is_fastcgi`, all chunked bodies are collected, because scripts need the length of a body.
-    - `stores_bodies` means that bodies are collected because of `buffer_max` or `is_fastcgi`.
-    - `buffers_by_auto` means `buffer_requests: auto`. Without FastCGI, the kind of the backends then decides.
+    - `buffer_max` is the largest Content-Length of a request whose body is collected before a backend is picked.
+    - `stores_bodies` means that bodies are collected because of `buffer_max` or `is_fastcgi`. Such a pool never gets
+      chunks.
+    - `buffers_by_auto` means `buffer_requests: auto`, without HTTP/2.
     - `events_idle` is for `AttemptTimeouts`.
     - `reports_clients` means that connections to the backends begin with the address of the client (PROXY protocol).
     - `affinity` is None if any backend may serve any request.
@@ -273,21 +273,21 @@ class Destination:
 
 
 def needs_buffer(pool: PoolPlan, head: RequestHead, request: BackendRequest, is_call: bool) -> bool:
-    """Whether the body must be complete before a backend of `pool` gets it. A call of gRPC may never complete it."""
-    if not pool.stores_bodies:
-        may_collect = pool.buffers_by_auto and not request.ended and not is_call
-        return may_collect and is_collected_by_auto(head, pool.state.backends)
-    if is_call and pool.is_http2:
+    """Whether the body is collected before a backend of `pool` gets it."""
+    if request.ended and not request.trailers:
         return False
-    if request.length == CHUNKED:
-        return pool.stores_bodies
-    return not request.ended and (pool.buffers_by_auto or request.length <= pool.buffer_max)
+    if not may_buffer(pool, is_call):
+        return False
+    if pool.stores_bodies:
+        return request.length == CHUNKED or pool.buffers_by_auto or request.length <= pool.buffer_max
+    return (request.length == CHUNKED or has_few_workers(pool.state.backends)) and not is_marked_as_stream(head)
 
 
-def needs_length(pool: PoolPlan, head: RequestHead, request: BackendRequest, is_call: bool) -> bool:
-    """Whether `auto` gives a Content-Length to chunks that came with their head, as it does to those it collects."""
-    is_complete = request.length == CHUNKED and request.ended and not request.trailers
-    return is_complete and pool.buffers_by_auto and not is_call and is_collected_by_auto(head, pool.state.backends)
+def may_buffer(pool: PoolPlan, is_call: bool) -> bool:
+    """A call of gRPC may never complete its body."""
+    if pool.stores_bodies:
+        return not (is_call and pool.is_http2)
+    return pool.buffers_by_auto and not is_call
 
 
 def is_maintenance(destination: Destination | None, status: int) -> bool:

@@ -17,7 +17,8 @@ from functools import partial
 from typing import Final
 
 from balancer.clock import monotonic
-from balancer.proxy.upstream.body_buffer import PIECE_BYTES, THREADS, TemporaryFile, folder
+from balancer.proxy.upstream.body_buffer import PIECE_BYTES, THREADS, TemporaryFile
+from balancer.proxy.upstream.buffer_directory import folder
 from balancer.proxy.upstream.buffer_space import DAEMON, DISK, RESPONSE, BufferSpace
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit

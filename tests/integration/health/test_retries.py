@@ -88,7 +88,7 @@ def scene(
     pools = {
         "refused": pool(refusing),
         "web": pool(bad.port, retry={"when": every}),
-        "sized": pool(bad.port),
+        "sized": pool(bad.port) | {"buffer_requests": "off"},
         "again": pool(bad.port, retry={"when": every}),
         "usual": {
             **pool(bad.port, outlier_detection={}, strategy="round_robin"),

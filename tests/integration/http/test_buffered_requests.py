@@ -75,30 +75,25 @@ def test_a_backend_gets_the_request_when_the_buffered_body_is_complete(scene: Sc
     assert scene.logged(target=path)["bytes_in"] == size + len(head(path, length=size))
 
 
-def test_a_buffered_chunked_body_is_sent_with_its_length(scene: Scene, origin: Origin) -> None:
-    origin.on("/chunks", answers)
+@pytest.mark.parametrize("path", ["/chunks", "/small/chunks"])
+def test_a_chunked_body_of_any_size_is_sent_with_its_length(scene: Scene, origin: Origin, path: str) -> None:
+    origin.on(path, answers)
     with scene.connect("web") as client:
-        client.send(request("/chunks", "Transfer-Encoding: chunked", method="PUT"))
+        client.send(request(path, "Transfer-Encoding: chunked", method="PUT"))
         client.send(encode_chunk([CONTENT])).send(b"0\r\n\r\n")
         assert client.response().status == 200
-    (seen,) = origin.seen("/chunks")
+    (seen,) = origin.seen(path)
     assert (seen.field("content-length"), seen.field("transfer-encoding")) == (str(len(CONTENT)), "")
     assert seen.body == CONTENT
 
 
-@pytest.mark.parametrize("chunked", [False, True])
-def test_larger_bodies_are_sent_as_they_arrive(scene: Scene, origin: Origin, chunked: bool) -> None:
-    path = f"/small/{chunked}"
+def test_a_larger_content_length_is_sent_as_it_arrives(scene: Scene, origin: Origin) -> None:
+    path = "/small/length"
     origin.on(path, lambda talk, message: answers(talk, talk._with_body(message, until_close=False)), head_only=True)
     with scene.connect("web") as client:
-        if chunked:
-            client.send(request(path, "Transfer-Encoding: chunked", method="PUT"))
-            client.send(encode_chunk([CONTENT[:500_000]]))
-        else:
-            client.send(head(path)).send(CONTENT[:500_000])
+        client.send(head(path)).send(CONTENT[:500_000])
         assert eventually(lambda: origin.seen(path))
-        client.send(encode_chunk([CONTENT[500_000:]]) + b"0\r\n\r\n" if chunked else CONTENT[500_000:])
-        assert client.response().status == 200
+        assert client.send(CONTENT[500_000:]).response().status == 200
 
 
 @pytest.mark.parametrize("path", ["/expect", "/down/expect"])
@@ -154,7 +149,7 @@ def test_a_client_that_leaves_does_not_occupy_memory(scene: Scene, origin: Origi
     assert not list(folder.iterdir())
 
 
-def test_bodies_are_streamed_if_they_cannot_be_stored(scene: Scene, origin: Origin, folder: Path) -> None:
+def test_without_a_disk_only_a_body_with_a_length_is_streamed(scene: Scene, origin: Origin, folder: Path) -> None:
     origin.on("/full", answers)
     folder.rmdir()
     try:
@@ -162,10 +157,10 @@ def test_bodies_are_streamed_if_they_cannot_be_stored(scene: Scene, origin: Orig
             assert client.send(head("/full")).send(CONTENT).response().status == 200
         with scene.connect("web") as client:
             client.send(request("/full", "Transfer-Encoding: chunked", method="PUT"))
-            client.send(encode_chunk([CONTENT])).send(b"0\r\n\r\n")
-            assert client.response().status == 200
+            client.send(encode_chunk([CONTENT[:100_000]]))
+            assert client.response().status == 503
     finally:
         folder.mkdir()
-    assert [seen.body == CONTENT for seen in origin.seen("/full")] == [True] * 2
+    assert [seen.body == CONTENT for seen in origin.seen("/full")] == [True]
     assert eventually(lambda: scene.daemon.events("upload.not_stored"))
     assert scene.daemon.events("upload.not_stored")[0]["folder"] == str(folder)

@@ -64,7 +64,7 @@ def test_a_request_without_a_body_has_no_chunks(
     assert (seen.all("content-length"), seen.all("transfer-encoding")) == (length, [])
 
 
-def test_content_that_arrives_later_is_sent_in_chunks(scene: Scene, origin: Origin) -> None:
+def test_content_that_arrives_later_gets_a_length(scene: Scene, origin: Origin) -> None:
     with FrameClient(scene.connect("web")) as client:
         begin(client, "/content")
         client.send(frame(DATA, 0, 1) + frame(PING, payload=bytes(8))).until(PING)
@@ -72,7 +72,7 @@ def test_content_that_arrives_later_is_sent_in_chunks(scene: Scene, origin: Orig
         client.send(frame(DATA, END_STREAM, 1, b"two"))
         assert client.answer(1)[0] == 200
     [seen] = origin.seen("/content")
-    assert (seen.field("transfer-encoding"), seen.body) == ("chunked", b"one two")
+    assert (seen.field("content-length"), seen.body) == ("7", b"one two")
 
 
 def test_a_client_may_wait_for_the_response_before_it_sends_content(scene: Scene) -> None:

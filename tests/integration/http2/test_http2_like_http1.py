@@ -108,6 +108,7 @@ def scene(origin: Origin, refusing: int, tmp_path_factory: pytest.TempPathFactor
         "away": {"match": {"path": "/away"}, "redirect": {"to": "https://{host}/there"}},
         "dead": {"pool": "dead", "match": {"path_prefix": "/dead"}},
         "fresh": {"pool": "fresh", "match": {"path_prefix": "/fresh"}},
+        "streamed": {"pool": "streamed", "match": {"path_prefix": "/streamed"}},
         "private": {"pool": "web", "match": {"path_prefix": "/private"}, "basic_auth": {"users": USER}},
         "checked": {
             "pool": "web",
@@ -145,6 +146,7 @@ def scene(origin: Origin, refusing: int, tmp_path_factory: pytest.TempPathFactor
             "pools": {
                 "web": {"backends": [here]},
                 "again": {"backends": [here], "retry": {"attempts": 3, "when": ["503"]}},
+                "streamed": {"backends": [here], "buffer_requests": "off"},
                 "dead": {"backends": [f"127.0.0.1:{refusing}"]},
                 "sticky": {"backends": [here], "sticky": "cookie"},
                 "hashed": {"backends": [here, here.replace("127.0.0.1", "localhost")], **HASHED},
@@ -317,7 +319,7 @@ CASES = {
     "upload-empty": Ask("/", "POST", pieces=()),
     "upload-empty-without-length": Ask("/", "POST", pieces=(), length=False),
     "upload-without-length": Ask("/", "POST", pieces=(b"hello", b"world"), length=False),
-    "upload-trailers": Ask("/", "POST", pieces=(b"hello",), length=False, trailers=(("x-sum", "5"),)),
+    "upload-trailers": Ask("/streamed", "POST", pieces=(b"hello",), length=False, trailers=(("x-sum", "5"),)),
     "upload-large": Ask("/", "PUT", pieces=(MIB, MIB, MIB)),
     "upload-large-without-length": Ask("/", "PUT", pieces=(MIB, MIB, MIB), length=False),
     "get-with-a-body": Ask("/", pieces=(b"hello",)),

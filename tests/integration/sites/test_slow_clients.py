@@ -6,7 +6,6 @@ import random
 import signal
 import socket
 import ssl
-import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -20,19 +19,19 @@ from balancer.protocols.http1.framing import LAST_CHUNK, encode_chunk
 from tests.support.clients.http2_talk import Http2Client
 from tests.support.clients.http3_client import Http3Client
 from tests.support.clients.visitors import MBIT, Visitor, connect_tls, visit
-from tests.support.daemons.daemon import READY_SECONDS, is_alive, wait_until
+from tests.support.daemons.daemon import is_alive
 from tests.support.daemons.queries import peak_memory, reset_peak_memory
 from tests.support.daemons.scripted import PATIENCE, Message, Origin, Scene, Talk, eventually, ok, request
 from tests.support.network.certificates import issued
-from tests.support.network.ports import free_ports, is_listening
+from tests.support.network.ports import is_listening
 from tests.support.real_parts.php_fpm import CHILDREN, PhpFpm
-from tests.support.real_parts.programs import RECIPES_PYTHON, require_program
+from tests.support.real_parts.wsgi_servers import GUNICORNS, gunicorn, uwsgi
 
 MIB = 1024 * 1024
 EXPORT = random.Random(1).randbytes(12 * MIB)  # more than the kernel's buffers of both connections take
 PHOTO = EXPORT[:900_000]
 READING = EXPORT[:2000]
-GUNICORNS = {"sync": ["--workers", "2"], "threads": ["--threads", "2"]}
+APP = Path(__file__).with_name("slow_app.py")
 CAPACITY = {"sync": 2, "threads": 2, "uwsgi": 1, "php": CHILDREN}
 PHP = """
 $name = basename(strtok($_SERVER['REQUEST_URI'], '?'));
@@ -53,33 +52,6 @@ USED = "balancer_buffer_space_used_bytes"
 STORED = "balancer_buffered_response_bytes_total"
 
 
-@contextmanager
-def gunicorn(directory: Path, options: list[str]) -> Iterator[str]:
-    [port] = free_ports(1)
-    command = [str(require_program(RECIPES_PYTHON)), "-m", "gunicorn", "slow_app", "--bind", f"127.0.0.1:{port}"]
-    command += ["--pythonpath", str(Path(__file__).parent), "--timeout", "0", "--no-control-socket", *options]
-    with subprocess.Popen([*command, "--log-level", "critical"], cwd=directory, process_group=0) as process:
-        try:
-            assert wait_until(lambda: is_listening(port), READY_SECONDS)
-            yield f"127.0.0.1:{port}"
-        finally:
-            os.killpg(process.pid, signal.SIGKILL)
-
-
-@contextmanager
-def uwsgi(directory: Path) -> Iterator[str]:
-    """It has one worker, and closes each connection without saying so."""
-    [port] = free_ports(1)
-    command = [str(require_program("uwsgi_python3")), "--http-socket", f"127.0.0.1:{port}", "--logto", os.devnull]
-    command += ["--wsgi-file", str(Path(__file__).with_name("slow_app.py"))]
-    with subprocess.Popen(command, cwd=directory, process_group=0, stdin=subprocess.DEVNULL) as process:
-        try:
-            assert wait_until(lambda: is_listening(port), READY_SECONDS)
-            yield f"127.0.0.1:{port}"
-        finally:
-            os.killpg(process.pid, signal.SIGKILL)
-
-
 @pytest.fixture(scope="module")
 def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     with ExitStack() as stack:
@@ -88,8 +60,8 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         (php.root / "export").write_bytes(EXPORT)
         pools: dict[str, Any] = {"php": {"fastcgi": str(php.root), "backends": [php.address]}}
         for name, options in GUNICORNS.items():
-            pools[name] = {"backends": [stack.enter_context(gunicorn(php.root, options))]}
-        pools["uwsgi"] = {"backends": [stack.enter_context(uwsgi(php.root))]}
+            pools[name] = {"backends": [stack.enter_context(gunicorn(APP, php.root, options))]}
+        pools["uwsgi"] = {"backends": [stack.enter_context(uwsgi(APP, php.root))]}
         pools["single"] = {
             "backends": [{"address": pools["sync"]["backends"][0], "max_connections": 1}],
             "queue_timeout": "30s",
@@ -151,10 +123,8 @@ def test_a_buffered_response_arrives_over_http3(scene: Scene) -> None:
     assert scene.metric(STORED, pool="sync") > before
 
 
-@pytest.mark.parametrize(
-    ("pool", "chunked"),
-    [("threads", False), *((pool, chunked) for pool in ("sync", "uwsgi", "php") for chunked in (False, True))],
-)
+@pytest.mark.parametrize("chunked", [False, True])
+@pytest.mark.parametrize("pool", CAPACITY)
 def test_other_pages_are_served_beside_unfinished_uploads(scene: Scene, pool: str, chunked: bool) -> None:
     framing = "Transfer-Encoding: chunked" if chunked else f"Content-Length: {len(PHOTO)}"
     body = encode_chunk([PHOTO]) + LAST_CHUNK if chunked else PHOTO
@@ -202,9 +172,10 @@ def test_a_resumable_upload_reaches_the_application_as_it_arrives(scene: Scene, 
 
 
 @pytest.mark.parametrize("pool", GUNICORNS)
-def test_a_duplex_stream_is_answered_before_its_end(scene: Scene, pool: str) -> None:
+def test_an_incremental_stream_is_answered_before_its_end(scene: Scene, pool: str) -> None:
+    fields = "Transfer-Encoding: chunked", "Incremental: ?1"
     with scene.connect("web") as client:
-        client.send(request(f"/{pool}/echo", "Transfer-Encoding: chunked", method="POST") + encode_chunk([READING]))
+        client.send(request(f"/{pool}/echo", *fields, method="POST") + encode_chunk([READING]))
         client.until(b"<got a part>")
         client.send(LAST_CHUNK).until(b"<got all>")
 

@@ -42,6 +42,7 @@ PACKAGES = {
     "systemd-analyze": "systemd",
     "systemd-socket-activate": "systemd",
     "unshare": "util-linux",
+    "django-admin": "python3-django",
     "uwsgi_python3": "uwsgi-plugin-python3",
     "wordpress": "wordpress wordpress-theme-twentytwentythree",
     "wrk": "wrk",

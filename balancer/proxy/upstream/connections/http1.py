@@ -203,6 +203,8 @@ class Http1Upstream(Upstream):
         cell = self.connections.kind_cell
         if self.requests == 2:
             self._note_kept()
+            if cell is not None:
+                cell.note_second_response()
         elif cell is not None:
             could_keep = self._request_ended and self._upgrade is None
             self._promises = could_keep and head.keep_alive and head.status < 400

@@ -323,6 +323,13 @@ def test_other_labels_of_traefik_are_reported() -> None:
     assert "labels of Traefik 1" in Made(container("a", "traefik.frontend.rule=Host:a")).problems[0]
 
 
+@pytest.mark.parametrize(("word", "size"), [("off", None), ("on", 64 * 1024**2)])
+def test_a_label_sets_the_buffering_of_the_default_service(word: str, size: int | None) -> None:
+    made = Made(container("a", f"balancer.buffer_requests={word}"))
+    assert made.problems == []
+    assert (made.pools["a"].buffer_requests, made.pools["a"].buffer_requests_is_auto) == (size, False)
+
+
 def test_settings_of_a_service_are_translated() -> None:
     service = "traefik.http.services.a.loadbalancer."
     made = Made(

@@ -37,6 +37,14 @@ def test_the_files_for_an_etcd_are_checked(tmp_path: Path, etcd: str, words: str
     assert words.format(folder=tmp_path) in problem
 
 
+@pytest.mark.parametrize(("pool", "warnings"), [("", 1), ("buffer_requests: off, buffer_responses: off", 0)])
+def test_an_unusable_directory_for_buffers_is_a_warning(tmp_path: Path, monkeypatch, pool: str, warnings: int) -> None:
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "none"))
+    text = f"listeners: {{web: {{bind: 127.0.0.1:80, pool: a}}}}\npools: {{a: {{backends: [10.0.0.1:80], {pool}}}}}"
+    found = check_named_files(load(text.encode(), "f.yaml", {}, cores=1, base=str(tmp_path)))
+    assert [f"warning: {tmp_path}/none does not exist" in str(each) for each in found] == [True] * warnings
+
+
 def test_valid_password_and_certificate_files_for_an_etcd_cause_no_problem(tmp_path: Path) -> None:
     pair = issued("lb")
     (tmp_path / "secret").write_text("secret\n")
