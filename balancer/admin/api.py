@@ -2,7 +2,8 @@
 
 Every request is checked twice. Its Host field must be an IP address, `localhost` or a configured name. Without this
 check, a web page could reach the API through a browser, with a domain that resolves to this machine (DNS rebinding).
-Then its token decides what it may do (see `tokens`). /livez and /readyz need none.
+Then its token (see `tokens`) or its certificate (see `route_rights`) decides what it may do.
+/livez and /readyz need none.
 Error messages explain the mistake in the request and reveal nothing about the daemon.
 """
 
@@ -14,7 +15,8 @@ from urllib.parse import parse_qs, unquote
 import msgspec
 
 from balancer import __version__
-from balancer.admin import deployments, token_proof
+from balancer.admin import deployments
+from balancer.admin.authors import Author
 from balancer.admin.cache import CacheStatus
 from balancer.admin.change_requests import BadRequestError, ChangeRequests, check_change
 from balancer.admin.changes import (
@@ -33,10 +35,12 @@ from balancer.admin.listener_status import Http3Status, UdpStatus
 from balancer.admin.pool_summary import Excerpt
 from balancer.admin.problems.kinds import Problem
 from balancer.admin.refusal_status import RefusalStatus
+from balancer.admin.route_rights import right_for, sees_values
 from balancer.admin.scrape import Scrapes
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import PROBES, READABLE, Access, Tokens, TokenSource, TrustedRequest, problems_without_values
 from balancer.config.schema.addresses import normal_name
+from balancer.rights import NamedCredential
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.api.host_check import HostCheck
 from balancer.transport.api.http_server import Request, Response, error_response
@@ -119,11 +123,17 @@ class SupervisorView(Protocol):
         """Return the number of the configuration in use, or 0 early in the start."""
 
 
+class KnownRevocations(Protocol):
+    is_loaded: bool  # False until this process has read them from the cluster
+
+    def is_revoked(self, credential: NamedCredential) -> bool: ...
+
+
 class AdminApi:
     """Answers the requests of an `HttpServer`.
 
     `hosts` are additional host names, without a port, that the Host field may contain. `further` has more API paths,
-    whose handlers are in other parts of the daemon.
+    whose handlers are in other parts of the daemon. Without `revocations`, no certificate is accepted.
     """
 
     def __init__(
@@ -133,8 +143,11 @@ class AdminApi:
         hosts: frozenset[str],
         changes: SupervisorChanges,
         further: Paths | None = None,
+        *,
+        revocations: KnownRevocations | None = None,
     ) -> None:
         self._view = view
+        self._revocations = revocations
         self._public_reports = _Reports(view, changes, shown=problems_without_values)
         self._full_reports = _Reports(view, changes, shown=list)
         self._tokens = tokens
@@ -178,12 +191,20 @@ class AdminApi:
         tokens = Tokens() if is_probe else await self._tokens.current()
         access = tokens.access(request.headers.get("authorization", ""))
         has_token = access is Access.FULL
-        if has_token or (is_owner and tokens.full is None):
-            request = TrustedRequest(*msgspec.structs.astuple(request))
-        elif refusal := _refusal(request, access, is_written=tokens.full is not None):
-            return refusal
         address, names = _pattern_of(request.path)
         methods = self._addresses.get(address)
+        credential = request.client.credential
+        if has_token or (is_owner and tokens.full is None):
+            request = TrustedRequest(*msgspec.structs.astuple(request))
+        elif credential is not None and not is_probe:
+            refusal = self._refusal_of_name(credential)
+            if refusal is None and methods is not None and request.method in methods:
+                refusal = _lack_of_right(credential, request, address)
+            if refusal is not None:
+                return refusal
+            request = _as_request_of(credential, request)
+        elif refusal := _refusal(request, access, is_written=tokens.full is not None):
+            return refusal
         if methods is None:
             return error_response(404, "not_found", f"unknown path; the known paths are {', '.join(self._addresses)}")
         handler = methods.get(request.method)
@@ -206,6 +227,15 @@ class AdminApi:
             return error_response(503, "out_of_reach", str(error))
         except UncertainChangeError as error:
             return error_response(504, "outcome_unknown", str(error))
+
+    def _refusal_of_name(self, credential: NamedCredential) -> Response | None:
+        revocations = self._revocations
+        if revocations is not None and revocations.is_revoked(credential):
+            return error_response(403, "revoked", f"the credential {credential.name} was revoked")
+        if revocations is None or not revocations.is_loaded:
+            reason = "this balancer has not reached its cluster since its start, so it cannot check credentials"
+            return error_response(503, "not_ready", reason)
+        return None
 
     async def _livez(self, request: Request) -> Response:
         return Response(200, b"live\n")
@@ -312,9 +342,26 @@ class _Reports:
         return msgspec.json.encode(known) + b"\n"
 
 
+def _lack_of_right(credential: NamedCredential, request: Request, pattern: str) -> Response | None:
+    right = right_for(pattern, is_change=request.method not in READ)
+    if right is None:
+        return error_response(403, "not_allowed", "this needs the admin token, which no credential replaces")
+    if credential.may(right):
+        return None
+    remedy = f"`balancer cluster credentials` gives it with --may {right}"
+    return error_response(403, "not_allowed", f"the credential {credential.name} lacks the right `{right}`; {remedy}")
+
+
+def _as_request_of(credential: NamedCredential, request: Request) -> Request:
+    """The handlers read the author from the headers, where the caller could write any name."""
+    author = Author.from_headers(request.headers).certified_as(credential.name)
+    request = msgspec.structs.replace(request, headers=request.headers | dict(author.headers()))
+    return TrustedRequest(*msgspec.structs.astuple(request)) if sees_values(credential) else request
+
+
 def _refusal(request: Request, access: Access, *, is_written: bool) -> Response | None:
     """Return the answer to a request without full access, or None if it may pass."""
-    is_readable = request.method in READ and (request.path in READABLE or request.path == token_proof.PATH)
+    is_readable = request.method in READ and request.path in READABLE
     if (access is Access.READ and is_readable) or (access is Access.NONE and request.path in PROBES):
         return None
     if access is Access.READ and is_written:

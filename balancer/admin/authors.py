@@ -1,7 +1,8 @@
 """Who has given a command, and why.
 
 Commands send both in headers, because a daemon of the release before refuses unknown fields in a body. The caller
-states the name itself, so it informs colleagues and proves nothing.
+states the name itself, so it informs colleagues and proves nothing. The daemon puts the name of the caller's
+certificate before it.
 """
 
 from collections.abc import Mapping
@@ -29,6 +30,11 @@ class Author(msgspec.Struct, frozen=True, omit_defaults=True):
     @classmethod
     def from_headers(cls, headers: Mapping[str, str]) -> Author:
         return cls(unquote(headers.get(BY_HEADER, "")), unquote(headers.get(MESSAGE_HEADER, "")))
+
+    def certified_as(self, name: str) -> Author:
+        """Return, for example, `ci (alice@laptop)`."""
+        stated = self.by[: BY_MAX - len(f"{name} ()")]
+        return Author(f"{name} ({stated})" if stated else name, self.message)
 
     def headers(self) -> list[tuple[str, str]]:
         texts = {BY_HEADER: self.by, MESSAGE_HEADER: self.message}

@@ -10,6 +10,7 @@ from typing import Annotated, Final, Literal, NamedTuple
 import msgspec
 
 PATH: Final = "/api/v1/shared-config"
+ANOTHER_PUSH: Final = "another push is running; try again when it has ended"
 PUSH_PATH: Final = f"{PATH}/push"
 TEXT_MAX: Final = 768 * 1024  # bytes, enough for 10,000 backends; a request to the admin API or to etcd has about 1 MiB
 KEPT: Final = 20  # versions of one name

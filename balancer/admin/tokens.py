@@ -45,7 +45,7 @@ class Access(Enum):
 
 
 class TrustedRequest(Request, frozen=True):
-    """A request with full access."""
+    """A request whose caller may see the values of the configuration."""
 
 
 class Tokens(NamedTuple):

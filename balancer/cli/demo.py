@@ -21,6 +21,7 @@ from pathlib import Path
 import click
 
 from balancer import python_process
+from balancer.cli.admin_access import Access
 from balancer.cli.demo_clients import FAILED, TARGET, Clients
 from balancer.cli.local_daemons import NoDaemonError
 from balancer.cli.running_daemon import RefusedError, RunningDaemon
@@ -172,7 +173,7 @@ class Demo:
         for label, url in urls.items():
             click.echo(f"{label} {url}")
         self._url = _reachable(urls["listening demo"])
-        self._admin = RunningDaemon(_reachable(urls["admin"]), token)
+        self._admin = RunningDaemon(_reachable(urls["admin"]), Access(token, allows_plaintext=True))
         self._token = token or (folder / GENERATED_TOKEN).read_text(encoding="ascii").strip()
         self._clients = Clients(self._url.removeprefix("http://"))
         self._due = time.monotonic()  # when the last request was due
@@ -181,9 +182,9 @@ class Demo:
         program = [sys.argv[0]] if Path(sys.argv[0]).name == "balancer" else python_process.balancer()
         status = [*program, "status", "--admin", self._admin.url]
         metrics = ["curl", f"{self._admin.url}/metrics"]
-        if self._admin.token:
+        if self._admin.access.token:
             status += ["--token-file", str(self._configuration.with_name(_TOKEN_FILE))]
-            metrics += ["--oauth2-bearer", self._admin.token]
+            metrics += ["--oauth2-bearer", self._admin.access.token]
         commands = {"metrics": shlex.join(metrics), "status": shlex.join(status)}
         click.echo()
         self._print_dashboard()

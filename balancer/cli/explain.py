@@ -6,8 +6,9 @@ from typing import Final
 import click
 import msgspec
 
+from balancer.cli.admin_access import admin_option, token_option
 from balancer.cli.explanation_lines import lines_of
-from balancer.cli.running_daemon import admin_option, daemon_at, token_option
+from balancer.cli.running_daemon import daemon_at
 from balancer.diagnosis.explaining.explanation import Explanation
 from balancer.diagnosis.explaining.question import Asked, Question, QuestionError, checked
 from balancer.errors import ConfigError

@@ -21,6 +21,7 @@ def send_test(daemon: RunningDaemon) -> None:
 
     Exit status: 0 the webhook has accepted it, 1 it has not, will not show it, or `notify` is off, 2 no daemon reached.
     """
+    daemon.stay()  # another balancer's success would hide that this one does not reach the webhook
     answer = daemon.ask("/api/v1/notify/test", "POST", {}, timeout=_TIMEOUT)
     click.echo("the webhook has accepted the test message")
     if json.loads(answer.body).get("format") == "teams":

@@ -34,6 +34,7 @@ def command(daemon: RunningDaemon, dry_run: bool, discard_live: bool, message: s
     path = f"/api/v1/reload?{query}" if query else "/api/v1/reload"
     answer = daemon.ask(path, "POST", good=(200, 422), timeout=_TIMEOUT, message=message)
     result = daemon.decoded(answer, ReloadResult)
+    daemon.note_only_here()
     for problem in result.problems:
         click.echo(for_same_daemon(problem), err=True)
     if not result.ok:

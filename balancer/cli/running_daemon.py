@@ -1,4 +1,11 @@
-"""The options with which commands name a daemon, and their requests to its admin address."""
+"""The requests of a command to the admin address of a daemon.
+
+Of several addresses, a command uses the first whose balancer can serve it. It stays there after its first change,
+because what follows depends on that balancer's state.
+
+Invariant: a change that may have arrived is never sent to another balancer here, and nothing confidential leaves this
+machine without TLS, unless the user allows it.
+"""
 
 import functools
 import getpass
@@ -6,33 +13,35 @@ import os
 import re
 import shlex
 import socket
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
 
 import click
 import msgspec
 from click.core import ParameterSource
 
 from balancer.admin.authors import Author
-from balancer.cli.generated_token import Lookup, look_up
-from balancer.cli.local_daemons import Intent, LocalDaemons, NoDaemonError, WrittenToken
+from balancer.cli.admin_access import IN_PLAIN_TEXT, Access, admin_option, token_option, typed_options
+from balancer.cli.local_daemons import Intent, LocalDaemons, NoDaemonError
+from balancer.cli.local_tokens import Found, LocalTokens
+from balancer.cli.terminal import printable
 from balancer.errors import BalancerError
-from balancer.text_encoding import EncodingError, decoded
-from balancer.token_prefix import has_cluster_token
-from balancer.transport.api.blocking_client import Connection
+from balancer.transport.api.blocking_client import Connection, TlsError
 from balancer.transport.api.http_client import ExchangeError, HttpClientError, Response
-lazy from balancer.cluster_token import TokenError, parse_token
+lazy from balancer.admin.changes import STOPPING
 
 REFUSED = click.ClickException.exit_code
 NOT_REACHED = 2
 _MAY_APPLY = "but the balancer may still carry out this command; `balancer status` shows the result"
-_WHEN_FOUND = (
-    "The token of a local daemon is found if this account may read its file, and if --admin is left out or has the "
-    "first address of `admin.bind`"
+_FOR_TLS = (
+    "A balancer has TLS if it has a cluster token. `balancer cluster credentials` makes the files for a command, and "
+    "`admin.hosts` adds names to the balancer's certificate"
 )
+_PROCESS_PATH = "/api/v1/process"
+_ATTEMPTS = 5  # enough for each token of a local daemon
 _TIMEOUT = 10.0
 _DAEMON_OPTIONS = {"url": "--admin", "token_file": "--token-file"}
 # A whole command that changes a daemon, in backticks. Without its arguments, `balancer drain` is only a name.
@@ -71,18 +80,48 @@ class Changed(msgspec.Struct):
     notes: list[str] = []
 
 
-class RunningDaemon:
-    """The daemon with the admin address `url`. Raises NoDaemonError if this is not a valid address.
+class _UnavailableError(BalancerError):
+    """This balancer has done nothing, and another one may do better."""
 
-    With `local`, it looks for the token: a generated one for each request, and a written one if the daemon asks for it.
+    def __init__(self, error: NoDaemonError | RefusedError) -> None:
+        super().__init__(str(error))
+        self.error = error
+
+
+class RunningDaemon:
+    """The daemon at one of the `addresses` of --admin. Raises NoDaemonError if they are not valid.
+
+    With `local`, a daemon of this machine gets the token from its own files, unless `access` has a credential.
     """
 
-    def __init__(self, url: str, token: str | None = None, local: LocalDaemons | None = None) -> None:
-        self.url = _normal(url)
-        self.token = token
-        self._local = local
-        self._written: WrittenToken | None = None
-        self._obstacle = ""  # why the last request had no generated token
+    def __init__(self, addresses: str, access: Access | None = None, local: LocalDaemons | None = None) -> None:
+        self.access = access or Access()
+        self.urls = self.access.urls_in(addresses)
+        self.url = self.urls[0]  # the one in use
+        self._stays = False
+        self._local = {} if local is None else {url: LocalTokens(local) for url in self.urls}
+        self._found = Found()  # for the last request
+
+    def stay(self) -> None:
+        """Use no other balancer from now on."""
+        self._stays = True
+
+    def note_only_here(self) -> None:
+        """Call this after a change that affects one balancer alone."""
+        if len(self.urls) > 1:
+            print_notes([f"this concerns only the balancer at {self.url}; name another one with --admin"])
+
+    def fail_over(self, path: str) -> Response:
+        """Move to the next balancer that answers a GET of `path`, even after a change. Raises as `ask` does."""
+        before, stays = self.url, self._stays
+        self.url, self._stays = self._in_turn()[1 % len(self.urls)], False
+        try:
+            return self.ask(path)
+        except BalancerError:
+            self.url = before
+            raise
+        finally:
+            self._stays = stays
 
     def ask(
         self,
@@ -101,52 +140,69 @@ class RunningDaemon:
         """
         body = b"" if change is None else msgspec.json.encode(change)
         headers = [] if method == "GET" else Author(_user_at_host(), message).headers()
+        failures: list[_UnavailableError] = []
+        first = self.url
+        for url in [first] if self._stays else self._in_turn():
+            self.url = url
+            try:
+                answer = self._ask_here(method, path, body, headers, timeout, good=good)
+            except _UnavailableError as failure:
+                failures.append(failure)
+                continue
+            if failures:
+                print_notes([printable(f"using {url}, because {'; '.join(map(str, failures))}")])
+            self._stays |= method != "GET"
+            return answer
+        self.url = first
+        raise _combined(failures)
+
+    def _in_turn(self) -> list[str]:
+        place = self.urls.index(self.url)
+        return self.urls[place:] + self.urls[:place]
+
+    def _ask_here(
+        self,
+        method: str,
+        path: str,
+        body: bytes,
+        headers: list[tuple[str, str]],
+        timeout: float,
+        *,
+        good: Collection[int],
+    ) -> Response:
         try:
             answer = self._exchange(method, path, body, headers, timeout)
-            if answer.status == 401 and self._find_token():
-                answer = self._exchange(method, path, body, headers, timeout)
+        except TlsError as error:
+            raise _UnavailableError(NoDaemonError(str(error))) from error
         except HttpClientError as error:
             if method != "GET" and isinstance(error, ExchangeError) and error.sent:
                 raise NoDaemonError(f"{error}, {_MAY_APPLY}") from None
-            raise NoDaemonError(f"{error}; is the daemon running, and is this its admin address?") from None
+            raise _UnavailableError(NoDaemonError(str(error))) from None
         except KeyboardInterrupt:
             if method == "GET":
                 raise
             raise RefusedError(f"interrupted, {_MAY_APPLY}") from None
-        if answer.status not in good:
-            raise self._token_refusal() if answer.status == 401 else _refusal(self.url, answer)
-        return answer
+        if answer.status in good:
+            return answer
+        refusal = self._token_refusal() if answer.status == 401 else _refusal(self.url, answer)
+        if answer.status == 503 or str(refusal) == STOPPING:
+            if len(self.urls) > 1:
+                refusal = RefusedError(f"{self.url}: {refusal}", refusal.code)
+            raise _UnavailableError(refusal)
+        raise refusal
 
     def local_token(self) -> str:
-        """Return the token that this account can find. Raises the exceptions of `ask`."""
-        answer = self.ask("/api/v1/status", good=(200, 401))  # only a daemon with a written token refuses this
-        if answer.status == 401 and not self._obstacle:
-            raise RefusedError(f"{self.url} has its token in `admin.token_file`. {_WHEN_FOUND}")
-        self._find_token()  # that of a cluster token works at all balancers
-        if self._written is not None:
-            return self._written.newer or self._written.value
-        try:
-            with closing(Connection(self.url, _TIMEOUT)) as connection:
-                lookup = look_up(connection)
-        except HttpClientError as error:
-            raise NoDaemonError(str(error)) from None
-        if lookup.token is None:
-            raise self._token_refusal() if lookup.obstacle else RefusedError(f"{self.url} has no token")
-        return lookup.token
+        """Return the best token that this account can find. Raises the exceptions of `ask`."""
+        for _ in range(2):  # the first request makes the daemon replace a deleted token
+            self.ask(_PROCESS_PATH, good=(200, 403))
+            if self._found.tokens:
+                return self._found.tokens[0]
+        raise self._token_refusal()
 
     def _token_refusal(self) -> RefusedError:
-        if self._obstacle:
-            return RefusedError(f"{self.url} requires a token. {self._obstacle}")
-        if self.token is not None:
+        if self.access.token is not None:
             return RefusedError(f"{self.url} refused the token; check that --token-file names the file of this daemon")
-        return RefusedError(f"{self.url} requires a token; add --token-file FILE. {_WHEN_FOUND}")
-
-    def _find_token(self) -> bool:
-        """Return whether there is a new written token. It can be rotated during a long command."""
-        refused = self._written
-        if self._local is not None:
-            self._written = self._local.token_for(self.url)
-        return self._written not in (None, refused)
+        return RefusedError(f"{self.url} requires a token. {self._found.advice}")
 
     def decoded[T](self, answer: Response, kind: type[T]) -> T:
         try:
@@ -176,32 +232,58 @@ class RunningDaemon:
     def _exchange(
         self, method: str, path: str, body: bytes, headers: list[tuple[str, str]], timeout: float
     ) -> Response:
-        with closing(Connection(self.url, timeout)) as connection:
-            token = self.token
-            if self._written is not None and self._written.may_go_to(connection):
-                token = self._written.value
-            elif self._local is not None:
-                lookup = self._look_up(connection)
-                if lookup.answer is not None and lookup.answer.status == 503:
-                    return lookup.answer  # no supervisor runs, or it has too many connections
-                token = lookup.token
-            if connection.is_reusable:
-                authorization = [("authorization", f"Bearer {token}")] if token else []
-                return connection.ask(method, path, body, headers + authorization)
-        # The server has closed the connection. If it was a daemon that steps down, its successor needs a new proof.
-        if token is not None:
-            return self._exchange(method, path, body, headers, timeout)
-        with closing(Connection(self.url, timeout)) as connection:
-            return connection.ask(method, path, body, headers)
+        """A local daemon gets its tokens in turn. It may not have read a new one yet, or may just have made one."""
+        local, tried = self._local.get(self.url), set[str | None]()
+        answer = None
+        for _ in range(_ATTEMPTS):
+            with closing(self._connect(timeout)) as connection:
+                untried = [token for token in self._tokens_for(connection) if token not in tried]
+                if answer is not None and not untried:
+                    break
+                token = untried[0]
+                if token is not None or body:
+                    self._require_privacy(connection)
+                authorization = [] if token is None else [("authorization", f"Bearer {token}")]
+                answer = connection.ask(method, path, body, headers + authorization)
+            if answer.status != 401 or local is None or self.access.token is not None:
+                break
+            tried.add(token)
+            local.forget_daemon()
+        assert answer is not None, "the first attempt sends the request"
+        return answer
 
-    def _look_up(self, connection: Connection) -> Lookup:
-        try:
-            lookup = look_up(connection)
-        except ExchangeError as error:
-            error.sent = False  # the command itself was not
-            raise
-        self._obstacle = lookup.obstacle
-        return lookup
+    def _connect(self, timeout: float) -> Connection:
+        if not self.url.startswith("https:"):
+            return Connection(self.url, timeout)
+        tls = self.access.tls
+        return Connection(self.url, timeout, tls.context(), tls.server_name)
+
+    def _tokens_for(self, connection: Connection) -> Sequence[str | None]:
+        """None stands for a request without a token."""
+        local = self._local.get(self.url)
+        if self.access.token is not None or local is None or (connection.is_encrypted and self.access.has_certificate):
+            return [self.access.token]
+        self._found = local.find(connection)
+        return self._found.tokens or [None]
+
+    def _require_privacy(self, connection: Connection) -> None:
+        """At another address of this machine than loopback, a relay could pass the request on."""
+        if connection.is_encrypted or connection.is_loopback or self.access.allows_plaintext:
+            return
+        local = self._local.get(self.url)
+        if local is None or local.daemon_at(connection) is None:
+            raise RefusedError(IN_PLAIN_TEXT.format(what="a token or a secret", url=self.url))
+
+
+def _combined(failures: Sequence[_UnavailableError]) -> NoDaemonError | RefusedError:
+    """The refusal of a balancer that has answered decides the exit status."""
+    text = "\n".join(map(str, failures))
+    for failure in failures:
+        if isinstance(failure.error, RefusedError):
+            return RefusedError(text, failure.error.code)
+    if any(isinstance(failure.__cause__, TlsError) for failure in failures):
+        return NoDaemonError(f"{text.removesuffix('.')}. {_FOR_TLS}")
+    return NoDaemonError(f"{text}; is the daemon running, and is this its admin address?")
 
 
 def _user_at_host() -> str:
@@ -219,15 +301,16 @@ def backend_path(pool: str, backend: str) -> str:
 
 def daemon_options() -> list[str]:
     """Return the options with which another command reaches the same daemon as the running command."""
-    settings = click.get_current_context().params
-    given = {option: settings.get(name) for name, option in _DAEMON_OPTIONS.items()}
-    return [word for option, value in given.items() if value for word in (option, str(value))]
+    context = click.get_current_context()
+    given = {option: context.params.get(name) for name, option in _DAEMON_OPTIONS.items()}
+    return [word for option, value in given.items() if value for word in (option, str(value))] + typed_options(context)
 
 
 def for_same_daemon(text: str) -> str:
     """Add the options that the user has typed to the commands that `text` advises, so they change no other daemon."""
     context = click.get_current_context(silent=True)
-    if context is None or ParameterSource.COMMANDLINE not in map(context.get_parameter_source, _DAEMON_OPTIONS):
+    typed = (*_DAEMON_OPTIONS, "ca", "cert", "key", "plaintext")
+    if context is None or ParameterSource.COMMANDLINE not in map(context.get_parameter_source, typed):
         return text
     options = shlex.join(daemon_options())
     return _ADVISED_CHANGE.sub(lambda found: found[0] if options in found[1] else f"`{found[1]} {options}`", text)
@@ -236,25 +319,6 @@ def for_same_daemon(text: str) -> str:
 def print_notes(notes: Iterable[str]) -> None:
     for note in notes:
         click.echo(f"note: {for_same_daemon(note)}", err=True)
-
-
-token_option = click.option(
-    "--token-file",
-    type=click.Path(dir_okay=False, path_type=Path),
-    envvar="BALANCER_ADMIN_TOKEN_FILE",
-    help="File with the admin token. Default: the local daemon's own file, if you may read it.",
-)
-
-
-def admin_option(parameter: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
-    """Return the option --admin. The command gets its value as `parameter`."""
-    return click.option(
-        "--admin",
-        parameter,
-        metavar="URL",
-        envvar="BALANCER_ADMIN",
-        help="Admin address: http://HOST:PORT or unix:/PATH. Default: $BALANCER_ADMIN, else the local daemon.",
-    )
 
 
 def with_daemon(function: Callable[..., None], *, intent: Intent = "change") -> Callable[..., None]:
@@ -290,40 +354,12 @@ def daemon_at(
     try:
         url = admin or local.choose(intent)
         print_notes(local.notes)
-        yield RunningDaemon(url, _token_of(token_file), None if token_file else local)
+        yield RunningDaemon(url, Access.of_command(token_file), local)
     except NoDaemonError as error:
         raise _NotReachedError(f"{error}\nOr {instead}." if instead else str(error)) from None
     except RefusedError as error:
         kind = OutOfReachExit if error.code == "out_of_reach" else click.ClickException
         raise kind(for_same_daemon(str(error))) from None
-
-
-def _token_of(file: Path | None) -> str | None:
-    if file is None:
-        return None
-    try:
-        content = file.read_bytes()
-        text = decoded(content).strip()
-        return parse_token(content, str(file)).admin_tokens[-1] if has_cluster_token(text) else text
-    except (OSError, EncodingError, TokenError) as error:
-        raise NoDaemonError(f"cannot read the token file {file}: {error}") from None
-
-
-def _normal(url: str) -> str:
-    """Return `url` as the client accepts it. HOST:PORT is allowed, because `admin.bind` has this form."""
-    text = url.strip()
-    if text.startswith("unix:"):
-        return text
-    whole = text if "://" in text else f"http://{text}"
-    try:
-        parts = urlsplit(whole)
-        usable = parts.scheme == "http" and parts.hostname and parts.path in ("", "/") and not parts.query
-        usable = usable and (parts.port is None or parts.port > 0)
-    except ValueError:
-        usable = False
-    if not usable or not whole.isascii() or not whole.isprintable() or " " in whole:
-        raise NoDaemonError(f"{url!r} is not an admin address; write http://HOST:PORT or unix:/PATH")
-    return whole.removesuffix("/")
 
 
 def _refusal(url: str, answer: Response) -> RefusedError:

@@ -17,6 +17,7 @@ import click
 import msgspec
 
 from balancer.admin.shared_config import (
+    ANOTHER_PUSH,
     PATH,
     PUSH_PATH,
     TEXT_MAX,
@@ -49,6 +50,8 @@ from balancer.text_encoding import EncodingError, as_utf8, decoded
 
 _LOOK_EVERY = 0.1  # seconds
 _ANSWER_WITHIN = 60.0  # seconds; the daemon answers slowly while it reloads a large configuration
+_REPEAT_WITHIN = 60.0  # seconds; the push of a dead balancer blocks others until its lease of 30 s has ended
+_REPEAT_EVERY = 1.0
 _STDIN = "-"
 _ANY = "any"
 _NUMBER = re.compile(r"[1-9][0-9]{0,17}")
@@ -338,23 +341,63 @@ def _push(daemon: RunningDaemon, request: PushRequest, source: str, message: str
 def follow_push(
     daemon: RunningDaemon, begin: Callable[[], bytes], listing: str, edit: Callable[[str], str] = str
 ) -> Push:
-    """Print the progress until the push has ended. The command `listing` shows what is stored."""
-    printed = 0
+    """Print the progress until the push has ended. The command `listing` shows what is stored.
+
+    If the balancer fails meanwhile, another one repeats the push. This is safe, because the first push has either
+    rolled back, or stored the same text.
+    """
+    balancers_left = len(daemon.urls) - 1
+    repeat_until = 0.0
     with _deferred_ctrl_c() as interrupts:
-        push = msgspec.json.decode(begin(), type=Push)
-        while push.result == "running":
-            time.sleep(_LOOK_EVERY)
-            if interrupts:
-                interrupts.clear()
-                _progress(daemon, push, listing, cancel=True)
-                click.echo("interrupted; rolling back", err=True)
-            push = _progress(daemon, push, listing)
-            for line in push.lines[printed:]:
-                is_for_one = " --local`" in line  # the command is for the balancer that the line names
-                advice = line if is_for_one else for_same_daemon(line)
-                click.echo(printable(edit(advice)))
-            printed = len(push.lines)
+        while True:
+            may_repeat = time.monotonic() < repeat_until
+            try:
+                push = _print_progress(daemon, begin(), listing, edit, interrupts)
+            except NoDaemonError:
+                if interrupts or not balancers_left or not _fail_over(daemon):
+                    raise
+                balancers_left -= 1
+                repeat_until = time.monotonic() + _REPEAT_WITHIN
+                continue
+            except RefusedError as error:
+                if interrupts or not may_repeat or error.code != "out_of_reach":
+                    raise
+            else:
+                if interrupts or not may_repeat or not push.summary.startswith(ANOTHER_PUSH):
+                    break
+            time.sleep(_REPEAT_EVERY)
     click.echo(printable(push.summary), err=push.result != "done")
+    return push
+
+
+def _fail_over(daemon: RunningDaemon) -> bool:
+    lost = daemon.url
+    try:
+        daemon.fail_over("/api/v1/status")
+    except NoDaemonError, RefusedError:  # the caller reports the first failure, which says what became of the push
+        return False
+    print_notes([f"{lost} has failed during the push, so {daemon.url} repeats it as soon as the cluster allows"])
+    return True
+
+
+def _print_progress(
+    daemon: RunningDaemon, first_answer: bytes, listing: str, edit: Callable[[str], str], interrupts: list[int]
+) -> Push:
+    push = msgspec.json.decode(first_answer, type=Push)
+    printed = 0
+    is_cancelled = False
+    while push.result == "running":
+        time.sleep(_LOOK_EVERY)
+        if interrupts and not is_cancelled:
+            is_cancelled = True
+            _progress(daemon, push, listing, cancel=True)
+            click.echo("interrupted; rolling back", err=True)
+        push = _progress(daemon, push, listing)
+        for line in push.lines[printed:]:
+            is_for_one = " --local`" in line  # the command is for the balancer that the line names
+            advice = line if is_for_one else for_same_daemon(line)
+            click.echo(printable(edit(advice)))
+        printed = len(push.lines)
     return push
 
 

@@ -10,35 +10,45 @@ from itertools import islice, takewhile
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from balancer.cli.daemon_processes import is_daemon
 from balancer.transport.api.connection_names import plain_ip
 
 _TCP_LISTEN = "0A"
 
 
 def owners_with_parents(url: str) -> dict[int, int]:
-    """Only processes of this network namespace that this user may inspect are found."""
-    inodes = _unix_inodes(url.removeprefix("unix:")) if url.startswith("unix:") else _tcp_inodes(url)
-    sockets = {f"socket:[{inode}]" for inode in inodes}
     owners = {}
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # it has ended, or belongs to another user
-            if not sockets.isdisjoint(_open_files(process)):
-                after_name = (process / "stat").read_bytes().rpartition(b")")[2]
-                owners[int(process.name)] = int(after_name.split()[1])
+    for process in _owners(url):
+        with suppress(OSError):  # it has ended
+            after_name = (process / "stat").read_bytes().rpartition(b")")[2]
+            owners[int(process.name)] = int(after_name.split()[1])
     return owners
 
 
-def files_of_owners(url: str) -> Iterator[Path]:
-    """Yield the files that the processes of `owners_with_parents` have open."""
-    for pid in owners_with_parents(url):
+def files_of_owners(url: str) -> Iterator[tuple[Path, str]]:
+    """Yield the descriptors in /proc of the listening processes, each with the name of its file."""
+    for process in _owners(url):
         with suppress(OSError):  # it has ended
-            yield from (Path(name) for name in _open_files(Path("/proc", str(pid))) if name.startswith("/"))
+            yield from _open_files(process)
 
 
-def _open_files(process: Path) -> Iterator[str]:
+def _owners(url: str) -> Iterator[Path]:
+    """Only processes of this network namespace that this user may inspect are found.
+
+    Those of `balancer run` come first, because a worker can have a hundred thousand descriptors to look through.
+    """
+    inodes = _unix_inodes(url.removeprefix("unix:")) if url.startswith("unix:") else _tcp_inodes(url)
+    sockets = {f"socket:[{inode}]" for inode in inodes}
+    for process in sorted(Path("/proc").glob("[0-9]*"), key=lambda each: not is_daemon(int(each.name))):
+        with suppress(OSError):  # it has ended, or belongs to another user
+            if any(name in sockets for _, name in _open_files(process)):
+                yield process
+
+
+def _open_files(process: Path) -> Iterator[tuple[Path, str]]:
     for descriptor in (process / "fd").iterdir():
         with suppress(FileNotFoundError):  # it was just closed
-            yield os.readlink(descriptor)
+            yield descriptor, os.readlink(descriptor)
 
 
 def _unix_inodes(path: str) -> Iterator[str]:

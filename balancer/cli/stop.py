@@ -39,6 +39,8 @@ def command(daemon: RunningDaemon, member: bool) -> None:
     The command sends SIGTERM, so run it on the daemon's machine, as root or as the user who started the daemon. Exit
     status: 0 it has ended, 1 it cannot be stopped from here or has not ended in time, 2 no daemon reached.
     """
+    if len(daemon.urls) > 1:
+        raise click.UsageError("this command stops one balancer, so give --admin only its address")
     if member:
         daemon.ask(STOP_PATH, "POST", timeout=ANSWERS_WITHIN)
         click.echo("the cluster member has stopped, and traffic continues; `balancer upgrade` starts it again")

@@ -78,6 +78,8 @@ def unit(program: list[str], path: str, config: Config | None) -> str:
             reload += ["--admin", url(config.admin.bind)]
         if config.admin.token_file:
             reload += ["--token-file", config.admin.token_file]
+    if "--admin" not in reload:  # with another daemon beside it, the directory of the file decides
+        reload = ["/usr/bin/env", "-C", os.path.dirname(path), *reload]
     return _UNIT.format(
         version=__version__,
         config=path.replace("%", "%%"),

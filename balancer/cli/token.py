@@ -2,7 +2,8 @@
 
 import click
 
-from balancer.cli.running_daemon import admin_option, daemon_at
+from balancer.cli.admin_access import admin_option
+from balancer.cli.running_daemon import daemon_at
 
 
 @click.command("token")

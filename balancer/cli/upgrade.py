@@ -31,6 +31,7 @@ def command(daemon: RunningDaemon) -> None:
     Exit status: 0 done, 1 refused or the new member is down, 2 no daemon reached.
     """
     result = daemon.decoded(daemon.ask("/api/v1/upgrade", "POST", timeout=_TIMEOUT), _Upgraded)
+    daemon.note_only_here()
     member = _final_member_state(daemon)
     if failure := member.failure(result.version):
         raise RefusedError(failure)

@@ -100,6 +100,7 @@ from balancer.transport.scheduling.containment import (
 )
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
+    from balancer.daemon.admin.admin_tls import AdminTls
     from balancer.daemon.shared_config.requests import SharedConfigRequests
 
 
@@ -349,8 +350,6 @@ class Components:
         further |= RestrictionRequests(self._live, self.operator, self.workers, lambda: self._generation().config).paths
         if self.coordination is not None:
             further |= self.coordination.rotation.paths | self.coordination.revocations.paths
-        if generated is not None:
-            further |= generated.paths
         if self.stored_deployments is not None:
             self.view.preconditions.append(self.stored_deployments.readiness)
         if self._shared is not None:
@@ -363,7 +362,17 @@ class Components:
             further |= self._member_token.paths
         further[successor_member.PATH] = reading(self._member_state)
         further[successor_member.STOP_PATH] = {"POST": self._stop_member}
-        self.admin_api = AdminApi(self.view, self.tokens, frozenset(self.config.admin.hosts), self.operator, further)
+        self.admin_tls = self._make_admin_tls()
+        hosts = frozenset(self.config.admin.hosts).union(() if self.admin_tls is None else self.admin_tls.names)
+        revocations = None if self.coordination is None else self.coordination.revocations
+        self.admin_api = AdminApi(self.view, self.tokens, hosts, self.operator, further, revocations=revocations)
+
+    def _make_admin_tls(self) -> AdminTls | None:
+        if self.cluster_token.path is None:
+            return None
+        from balancer.daemon.admin.admin_tls import AdminTls
+
+        return AdminTls(self.config, self.cluster_token)
 
     def _make_stored_deployments(self) -> ClusterDeployments | None:
         if self.coordination is None:
@@ -424,6 +433,8 @@ class Components:
         }
         if self.cluster_token.path is not None:
             always["cluster token"] = self.cluster_token.run
+        if self.admin_tls is not None:
+            always["admin certificate"] = self.admin_tls.follow
         async with asyncio.TaskGroup() as tasks:
             self._in_charge = tasks.create_task(self._run_in_charge(is_sole_daemon))
             tasks.create_task(keep_all_running(always))

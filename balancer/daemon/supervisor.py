@@ -120,7 +120,8 @@ class Supervisor:
         self._workers, self._reloader = self._components.workers, self._components.reloader
         self._reloader.on_texts = self._keep_texts
         self._view, self._member = self._components.view, self._components.member
-        self._admin = AdminServers(self._components.admin_api)
+        tls = self._components.admin_tls
+        self._admin = AdminServers(self._components.admin_api, None if tls is None else tls.settings)
 
     @property
     def _config(self) -> Config:

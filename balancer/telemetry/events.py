@@ -267,9 +267,14 @@ FILE_OVERRIDDEN = _event(
     "After a start or reload, deployments, drains, weights or added backends still override the file.",
     "overrides",
 )
+ADMIN_CLIENT_REFUSED = _event(
+    "admin.client_refused",
+    "A TLS handshake at the admin address has failed. `unlogged` is as in `member.client_refused`.",
+    *("client", "reason", "unlogged"),
+)
 RECORD_NOT_SAVED = _event(
     "daemon.record_not_saved",
-    "The paths of the token files could not be written to the runtime folder, so commands may need `--token-file`.",
+    "The daemon's record could not be written to the runtime folder, so commands may need `--admin`.",
     "path",
     "error",
 )

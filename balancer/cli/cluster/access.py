@@ -7,12 +7,16 @@ gets all settings as environment variables.
 
 import os
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import click
 
+from balancer.cli.admin_access import IN_PLAIN_TEXT, PLAINTEXT, allows_plaintext, plaintext_option
+from balancer.cli.local_daemons import local_addresses
 from balancer.client import environment
 from balancer.client.addresses import DEFAULT, ENDPOINTS
 from balancer.client.coordination import TIMEOUT, Coordination
@@ -69,7 +73,7 @@ def access_options[F: Callable[..., Any]](function: F, *, group: bool = False) -
             expose_value=False,
             callback=_remember,
         )(function)
-    return function
+    return plaintext_option(function)
 
 
 group_access_options = partial(access_options, group=True)
@@ -106,6 +110,8 @@ def client_of(
 ) -> Coordination:
     """Return a client for the cluster that the options name. Raises click.UsageError and NotReachedError."""
     user, password = credentials_of(context)
+    if password:
+        require_privacy(context)
     try:
         tls = environment.tls_in(_access_variables(context))
         if tls is not None:
@@ -122,6 +128,16 @@ def client_of(
         admin_token=admin_token,
         environ={},  # the options have the variables as their defaults
     )
+
+
+def require_privacy(context: click.Context) -> None:
+    """Call this before a password is sent. Raises click.ClickException if it would leave the machine without TLS."""
+    if allows_plaintext(context):
+        return
+    for url in endpoints_of(context, os.environ):
+        with suppress(ValueError):  # the client reports an invalid address
+            if url.startswith("http:") and not local_addresses(urlsplit(url).hostname):
+                raise click.ClickException(IN_PLAIN_TEXT.format(what="a password", url=url))
 
 
 def credentials_of(context: click.Context) -> tuple[str, str]:
@@ -150,7 +166,8 @@ def password_in(path: str) -> str:
 
 def variables_of(context: click.Context) -> dict[str, str]:
     """Return the settings as environment variables, for a program that runs while the lock is held."""
-    return {ENDPOINTS: ",".join(endpoints_of(context, os.environ))} | _access_variables(context)
+    variables = {ENDPOINTS: ",".join(endpoints_of(context, os.environ))} | _access_variables(context)
+    return variables | {PLAINTEXT: "1"} if allows_plaintext(context) else variables
 
 
 def written_options(context: click.Context) -> list[str]:
@@ -161,7 +178,7 @@ def written_options(context: click.Context) -> list[str]:
     for variable, value in values.items():
         if value != os.environ.get(variable, ""):
             words += [options[variable], value]
-    return words
+    return [*words, "--plaintext"] if allows_plaintext(context) else words
 
 
 def _access_variables(context: click.Context) -> dict[str, str]:

@@ -7,7 +7,6 @@ token only if the balancer says that it holds this port itself.
 """
 
 import asyncio
-import socket
 from ipaddress import IPv4Address, IPv6Address
 from urllib.parse import urlsplit
 
@@ -15,7 +14,7 @@ import msgspec
 
 from balancer.admin import member_credential
 from balancer.admin.member_credential import MemberCredential
-from balancer.cli.local_daemons import LocalDaemons, NoDaemonError, by_loopback, is_local, is_own_address
+from balancer.cli.local_daemons import LocalDaemons, NoDaemonError, by_loopback, is_local, local_addresses
 from balancer.cli.running_daemon import RefusedError, RunningDaemon
 from balancer.cli.socket_owners import listening_accounts
 from balancer.client.http import Server
@@ -42,22 +41,13 @@ class LocalCredentials:
 
 async def _find(server: Server, timeout: float) -> str | None:
     member = urlsplit(server.url)
-    addresses = await asyncio.to_thread(_local_addresses, member.hostname)
+    addresses = await asyncio.to_thread(local_addresses, member.hostname)
     if not addresses or not (admin_url := await _admin_url_of(server, timeout)):
         return None
     held = await asyncio.to_thread(_ask_balancer, admin_url)
     if held is None or not held.port or held.port != member.port or not held.token.isprintable():
         return None
     return held.token if all(_is_ours_or_unused(address, held) for address in addresses) else None
-
-
-def _local_addresses(host: str | None) -> list[_Address]:
-    """A name such as localhost has several. The list is empty unless all belong to this machine."""
-    try:
-        found = [plain_ip(str(each[4][0])) for each in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
-    except OSError, ValueError:  # the call itself reports this
-        return []
-    return found if all(each.is_loopback or is_own_address(str(each)) for each in found) else []
 
 
 async def _admin_url_of(server: Server, timeout: float) -> str | None:

@@ -9,7 +9,8 @@ import click
 
 from balancer.admin.token_rotation import PATH, RotationState
 from balancer.atomic_file import replacing
-from balancer.cli.running_daemon import RefusedError, admin_option, daemon_at, token_option
+from balancer.cli.admin_access import admin_option, token_option
+from balancer.cli.running_daemon import RefusedError, daemon_at
 from balancer.cluster_token import TokenError, new_token, read_token
 
 _RISK = "a balancer without the new token is locked out, and values that still have the old one cannot be read"

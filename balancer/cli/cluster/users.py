@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import click
 
-from balancer.cli.cluster.access import password_in
+from balancer.cli.cluster.access import password_in, require_privacy
 from balancer.cli.cluster.client import shown, with_admin_client
 from balancer.client.coordination import Coordination
 from balancer.client.users import ROOT
@@ -84,6 +84,8 @@ def user() -> None:
 @with_admin_client
 async def add(client: Coordination, name: str, no_password: bool, password: str | None) -> None:
     """Add the user NAME. It has no roles yet."""
+    if password is not None:
+        require_privacy(click.get_current_context())
     await client.add_user(name, password)
     click.echo(f"user {name} was added")
     then = f"grant-role {shlex.quote(name)} " + (ROOT if name == ROOT else "ROLE")
@@ -122,6 +124,7 @@ async def show_all(client: Coordination) -> None:
 @with_admin_client
 async def passwd(client: Coordination, name: str, password: str) -> None:
     """Change the password of the user NAME. Programs that use it must authenticate again."""
+    require_privacy(click.get_current_context())
     await client.set_password(name, password)
     click.echo(f"the password of user {name} was changed")
 

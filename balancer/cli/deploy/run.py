@@ -15,6 +15,7 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
+from balancer.admin import balancers
 from balancer.admin.changes import STOPPING, UPGRADING
 from balancer.admin.deployments import (
     IN_CLUSTER,
@@ -85,6 +86,7 @@ class Run:
     def __init__(self, daemon: RunningDaemon, targets: Sequence[Target], options: Options, output: Output) -> None:
         self._daemon = daemon
         self._targets = list(targets)
+        self._all_targets: list[Target] = []  # also those that wait aside for the last step
         self._options = options
         self._output = output
         self._owner = secrets.token_hex(8)
@@ -93,6 +95,7 @@ class Run:
         self._others: list[str] = []  # the other balancers that may run
         self._not_covered: list[str] = []
         self._absent: list[str] = []  # the members that --allow-absent leaves out
+        self._name = ""  # of the balancer that the command talks to, if it can fail over
         self._has_begun = False
         self._signals = 0
 
@@ -111,6 +114,7 @@ class Run:
         options = self._options
         try:
             self._reach_targets("adopt" if options.finish or options.undo else "plan")
+            self._all_targets = list(self._targets)
             if options.undo:
                 if self._not_covered and not self._everywhere:
                     self._note(f"a deployment at {_joined(self._not_covered)} would stay as it is (see --cluster)")
@@ -198,10 +202,13 @@ class Run:
 
     def _find_balancers(self) -> None:
         answer = self._daemon.ask(_path(self._targets[0]))
+        self._daemon.stay()  # the list of the others depends on who has answered
         others = self._daemon.decoded(answer, list[str])
         if not self._everywhere:
             self._others = self._not_covered = others
             return
+        if len(self._daemon.urls) > 1:
+            self._name = self._daemon.decoded(self._daemon.ask(balancers.PATH), balancers.Balancers).name
         # A cluster forgets a stopped balancer that is no member, as at an etcd. So ask who has run lately.
         if self._options.require_all and (missing := missing_balancers(self._daemon)):
             raise RefusedError(
@@ -503,7 +510,6 @@ class Run:
 
     def _order(self, target: Target, action: Action, **details: Any) -> None:
         """Once the deployment has begun, wait out a restart or an upgrade. A second signal ends this wait."""
-        order = Order(action, self._owner, balancer=target.balancer, **details)
         path = _path(target)
         if self._options.allow_absent and action == "plan":
             path += f"?{RUNNING}"
@@ -511,17 +517,35 @@ class Run:
             path += f"?{IN_CLUSTER}"
         deadline = monotonic() + _DAEMON_PATIENCE
         while True:
+            order = Order(action, self._owner, balancer=target.balancer, **details)
             try:
                 answer = self._daemon.ask(path, "POST", order, timeout=_DAEMON_PATIENCE, message=self._options.message)
                 break
             except (NoDaemonError, RefusedError) as error:
                 if not (_may_pass(error) and self._has_begun) or self._signals > 1 or monotonic() >= deadline:
                     raise
+                if isinstance(error, NoDaemonError) and self._name:
+                    self._fail_over()
             self._output.progress("waiting for the daemon")
             sleep(LOOK_EVERY)
         target.seen = self._daemon.decoded(answer, Progress)
         target.is_open = action not in ("plan", "finish", "undo")
         self._has_begun |= target.is_open
+
+    def _fail_over(self) -> None:
+        """Go on through another balancer. The lost one stays a target, and gets its orders through the cluster."""
+        try:
+            answer = self._daemon.fail_over(balancers.PATH)
+        except NoDaemonError, RefusedError:  # the caller tries again, and reports its own error at the end
+            return
+        lost, self._name = self._name, self._daemon.decoded(answer, balancers.Balancers).name
+        if lost == self._name:
+            return
+        for target in self._all_targets:
+            name = target.balancer or lost
+            target.balancer = "" if name == self._name else name
+        self._others = [lost, *(name for name in self._others if name != self._name)]
+        self._note(f"balancer {lost} does not answer, so the command goes on through {self._name}")
 
 
 def _may_pass(error: NoDaemonError | RefusedError) -> bool:

@@ -63,6 +63,7 @@ from balancer.config.schema.addresses import backend_address
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.tls.key_pairs import UnusableFileError
+from balancer.transport.tls.machine_names import names_of_machine
 from balancer.transport.tls.member_tls import MemberTls
 from balancer.transport.tls.token_tls import PeerTls, TokenTls
 
@@ -132,6 +133,7 @@ class RunningMember:
         zookeeper: socket.socket | None = None,
     ) -> None:
         self._settings = settings
+        self._hosts = settings.hosts  # the names that clients may use
         self._client = client
         self._zookeeper = zookeeper
         self.own = OwnAccess()
@@ -215,8 +217,8 @@ class RunningMember:
             # While members move to the token, those without it connect as before.
             required = not settings.secret if of_files is None else of_files.required
             own_host, _ = backend_address(settings.members[settings.name])
-            names = (own_host, self._client.getsockname()[0], *sorted(settings.hosts))
-            hosts = [name.removesuffix(".") for name in names if name.isascii()]
+            hosts = names_of_machine((own_host, settings.name, self._client.getsockname()[0], *sorted(settings.hosts)))
+            self._hosts = settings.hosts.union(hosts)
             self._tls = await asyncio.to_thread(TokenTls, self._ca_keys, hosts, of_files, required=required)
             self.use_token(self._ca_keys, self._preferred_token)
             following.callback(asyncio.ensure_future(self._tls.follow()).cancel)
@@ -356,7 +358,7 @@ class RunningMember:
             self._use(origin, node.status().membership)
             if settings.seeds:
                 self.autopilot = Autopilot(node, peers, changes, settings.seeds)
-            await api.start(service, settings.hosts, settings.engine)
+            await api.start(service, self._hosts, settings.engine)
             if self._zookeeper is not None and settings.zookeeper is not None:
                 await api.start_zookeeper(service, self._zookeeper, settings.zookeeper)
             ready()

@@ -102,8 +102,8 @@ class Admin(Base):
     hosts: list[Host] = key(
         list,
         description="Names that the Host header may have, in addition to IP addresses and localhost. They also apply "
-        "to the API of an embedded member. Empty: this protects the API against requests from foreign web pages (DNS "
-        "rebinding).",
+        "to the API of an embedded member, and go into the certificates from the cluster token. Empty: this protects "
+        "the API against requests from foreign web pages (DNS rebinding).",
     )
 
 

@@ -4,17 +4,16 @@ Invariant: the token is in force even if it cannot be saved, so a full or read-o
 """
 
 import os
+import re
 import secrets
 import stat
 from contextlib import suppress
-from urllib.parse import parse_qs
+from typing import Final
 
-from balancer.admin import token_proof
-from balancer.admin.api import Paths, json_response, reading
-from balancer.admin.token_proof import TOKEN, TokenProof, proof_of
 from balancer.daemon.loading.file_states import Look, look_at
 from balancer.daemon.saved_state.saved_file import SavedFile
-from balancer.transport.api.http_server import Request, Response
+
+TOKEN: Final = re.compile(r"[0-9a-f]{64}")
 
 
 class GeneratedToken:
@@ -24,7 +23,6 @@ class GeneratedToken:
         self.value = (file.content or b"").decode("ascii", "replace").strip()
         if not TOKEN.fullmatch(self.value) or self._is_exposed():
             self._replace()
-        self.paths: Paths = {token_proof.PATH: reading(self._prove)}
 
     @property
     def _paths_of_file(self) -> tuple[str, ...]:
@@ -41,12 +39,7 @@ class GeneratedToken:
         self.value = secrets.token_hex(32)
         self._file.save(f"{self.value}\n".encode())
 
-    async def _prove(self, request: Request) -> Response:
-        await self._replace_if_deleted()
-        nonce = parse_qs(request.query).get("nonce", [""])[0]
-        return json_response(TokenProof(self._paths_of_file, proof_of(self.value, nonce, request.client.connection)))
-
-    async def _replace_if_deleted(self) -> None:
+    async def replace_if_deleted(self) -> None:
         """Without the file, no command would work. An operator deletes it to revoke the token."""
         if (seen := await look_at(self._paths_of_file)) != self._seen:
             self._seen = seen

@@ -14,8 +14,9 @@ from balancer.admin.problems.kinds import PART_MISSING, Problem
 from balancer.config.model import Config, Listener
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.daemon.workers.listening_sockets import ListeningSocket, ListeningSockets
-from balancer.transport.api.http_server import HttpServer
+from balancer.transport.api.http_server import BACKLOG, HttpServer
 from balancer.transport.api.public_server import PublicServer
+from balancer.transport.api.tls_server import ServerTls
 
 _ADMIN = "admin"
 _OWNER = "owner"  # admin sockets that only their owner can open
@@ -50,7 +51,8 @@ def _is_private(path: str) -> bool:
 
 
 class AdminServers:
-    def __init__(self, api: AdminApi) -> None:
+    def __init__(self, api: AdminApi, tls: ServerTls | None = None) -> None:
+        self._tls = tls
         self._servers = {
             _ADMIN: HttpServer(api),
             _OWNER: HttpServer(api.answer_owner),
@@ -59,7 +61,11 @@ class AdminServers:
 
     async def start(self, listening: ListeningSocket) -> None:
         is_private = listening.listener == _ADMIN and _is_private(listening.bind.path)
-        await self._servers[_OWNER if is_private else listening.listener].start(listening.sock)
+        tls = self._tls if listening.listener == _ADMIN and not listening.bind.path else None
+        await self._servers[_OWNER if is_private else listening.listener].start(listening.sock, tls)
+        if listening.listener == _ADMIN and listening.bind.path:
+            with as_starter():  # SO_PEERCRED names the last caller, and commands send no token to the daemon's `user`
+                listening.sock.listen(BACKLOG)
 
     def stop_accepting(self) -> None:
         for server in self._servers.values():

@@ -41,6 +41,7 @@ class TokenFiles:
         written = await self._written()
         if self._generated is None:
             return written
+        await self._generated.replace_if_deleted()
         derived = self._cluster.admin_tokens
         if self._cluster.path is not None and _guards_reading(self._admin):
             full, *others = derived or (self._generated.value,)

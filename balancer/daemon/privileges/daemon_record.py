@@ -11,7 +11,9 @@ import msgspec
 
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.daemon.privileges.runtime_dir import RECORD
+from balancer.transport.sockets.linux import memfd_create
 
+IN_MEMORY = "balancer-record"
 _NEW = f".{RECORD}.new"
 
 
@@ -21,6 +23,14 @@ class DaemonRecord(msgspec.Struct, frozen=True):
     token_files: tuple[str, ...] = ()  # the token that allows the most comes first
     state_dir: str = ""
     cluster_token: str = ""  # its file, if the admin token is derived from it
+    runtime_dir: str = ""
+
+    def hold(self) -> None:
+        """Keep a copy open until this process ends, because a logout deletes runtime folders. Raises OSError."""
+        content = msgspec.json.encode(self)
+        with as_starter():
+            descriptor = memfd_create(IN_MEMORY)
+        os.write(descriptor, content)
 
     def save(self, runtime: os.PathLike[str]) -> None:
         """Raises OSError."""

@@ -15,7 +15,17 @@ from balancer.admin.authors import Author
 from balancer.admin.change_requests import BadRequestError, author_of, decoded_body
 from balancer.admin.changes import OutOfReachError, RefusedChangeError
 from balancer.admin.secrets import SecretList, SecretsChange
-from balancer.admin.shared_config import PATH, PUSH_PATH, TEXT_MAX, Base, PushRequest, Shared, base_in, without_base
+from balancer.admin.shared_config import (
+    ANOTHER_PUSH,
+    PATH,
+    PUSH_PATH,
+    TEXT_MAX,
+    Base,
+    PushRequest,
+    Shared,
+    base_in,
+    without_base,
+)
 from balancer.admin.status import time_text
 from balancer.admin.tokens import Tokens
 from balancer.clock import monotonic, wall
@@ -219,7 +229,7 @@ class SharedConfigRequests:
         if self._link.name not in self._nodes.running:
             raise OutOfReachError(_NO_CLUSTER)
         if self._task is not None and not self._task.done():
-            raise RefusedChangeError("another push is running; try again when it has ended")
+            raise RefusedChangeError(ANOTHER_PUSH)
         self._rollouts = dict([*self._rollouts.items(), (rollout.push.id, rollout)][-_PUSHES_KEPT:])
         self._task = asyncio.create_task(_run(rollout, wanted, tokens))
         return json_response(rollout.push)

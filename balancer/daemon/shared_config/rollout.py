@@ -16,7 +16,7 @@ from functools import partial
 from typing import Final
 
 from balancer.admin.authors import Author
-from balancer.admin.shared_config import Base, Conflict, Push, PushRequest, Result, Version
+from balancer.admin.shared_config import ANOTHER_PUSH, Base, Conflict, Push, PushRequest, Result, Version
 from balancer.admin.status import time_text
 from balancer.admin.tokens import Tokens
 from balancer.client.coordination import Coordination
@@ -121,7 +121,7 @@ class Rollout:
             async with lease.while_held():
                 revision = await self._stored.begin_push(self._request.text, lease.id)
                 if not revision:
-                    raise _StoppedError("another push is running; try again when it has ended")
+                    raise _StoppedError(ANOTHER_PUSH)
                 return await self._roll_out(revision, tokens)
         finally:
             await lease.give_up()

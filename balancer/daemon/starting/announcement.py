@@ -39,9 +39,11 @@ def tell_commands(runtime: RuntimeDir, url: str, config_path: str, config: Confi
         token_files,
         os.path.abspath(state),
         cluster_token=os.path.abspath(cluster_token) if cluster_token else "",
+        runtime_dir=os.path.abspath(runtime.path),
     )
     runtime.write(ADMIN_URL, f"{url}\n")
     try:
+        record.hold()
         record.save(runtime.path)
     except (OSError, UnicodeEncodeError) as error:  # an upgrade must also succeed on a full disk
         log.warning(events.RECORD_NOT_SAVED, path=str(runtime.path), error=str(error))

@@ -12,10 +12,11 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 from time import monotonic  # `balancer.clock` would load the whole compiled data path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import httptools
 
+from balancer.transport.api.connection_names import plain_ip
 from balancer.transport.api.http_client import (
     BODY_MAX,
     CONNECT_SECONDS,
@@ -31,21 +32,37 @@ from balancer.transport.api.http_client import (
     request_head,
 )
 
+if TYPE_CHECKING:  # local commands do not import it
+    import ssl
+
 _READ_MAX = 64 * 1024
+_NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")  # how OpenSSL reports an answer in plain HTTP
 
 type _Place = tuple[int, Any]  # a family and an address, in the form of the socket module
 
 
-class Connection:
-    """A connection to `url`. It and all its requests share `timeout` seconds. All methods raise HttpClientError."""
+class TlsError(ExchangeError):
+    """The two sides do not agree on TLS, so the server has read no request."""
 
-    def __init__(self, url: str, timeout: float) -> None:
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason, sent=False)
+
+
+class Connection:
+    """A connection to `url`. It and all its requests share `timeout` seconds. All methods raise HttpClientError.
+
+    An https:// address needs `tls`. The certificate must have `server_name`, or else the host of the address.
+    """
+
+    def __init__(
+        self, url: str, timeout: float, tls: ssl.SSLContext | None = None, server_name: str | None = None
+    ) -> None:
         self._url = url
         self._timeout = timeout
         self._until = monotonic() + timeout
-        host, port, socket_path = address_of(url)
+        host, port, socket_path = address_of(url, https=tls is not None)
         self._host_field = host_field(host, port)
-        self.is_reusable = True  # False if the server has said that it closes the connection
+        self.is_encrypted = tls is not None
         patience = min(timeout, CONNECT_SECONDS)
         connected_by = monotonic() + patience
         try:
@@ -57,6 +74,40 @@ class Connection:
             raise ExchangeError(f"cannot talk to {url}: {reason_of(error)}", sent=False) from None
         except ValueError as error:  # the host name is not valid
             raise ExchangeError(f"cannot talk to {url}: {error}", sent=False) from None
+        if tls is not None:
+            self._encrypt(tls, server_name or host, patience)
+
+    def _encrypt(self, tls: ssl.SSLContext, server_name: str, patience: float) -> None:
+        """A frozen server still accepts connections. Here it fails before it has got a request."""
+        self.socket.settimeout(patience)
+        try:
+            self.socket = tls.wrap_socket(self.socket, server_hostname=server_name.removesuffix("."))
+        except TimeoutError:
+            raise ExchangeError(f"no TLS handshake with {self._url}", sent=False, timeout=patience) from None
+        except (OSError, ValueError) as error:
+            self.socket.close()
+            if reason := getattr(error, "verify_message", ""):
+                raise TlsError(f"the certificate of {self._url} is not accepted: {reason}") from None
+            if getattr(error, "reason", "") in _NOT_TLS:
+                raise TlsError(f"{self._url} does not use TLS") from None
+            raise ExchangeError(f"the TLS handshake with {self._url} has failed: {error}", sent=False) from None
+
+    @property
+    def is_local(self) -> bool:
+        """A program that connects to an address of its own machine gets that address as its source."""
+        return self.is_loopback or self.peer[0] == self.socket.getsockname()[0]
+
+    @property
+    def is_loopback(self) -> bool:
+        """Also true for a Unix socket."""
+        return self.socket.family == socket.AF_UNIX or plain_ip(self.peer[0]).is_loopback
+
+    @property
+    def peer_url(self) -> str:
+        """The address without names, links and TLS."""
+        if self.socket.family == socket.AF_UNIX:
+            return f"unix:{self.peer}"
+        return f"http://{host_field(str(plain_ip(self.peer[0])), self.peer[1])}"
 
     def ask(self, method: str, path: str, body: bytes = b"", headers: Iterable[tuple[str, str]] = ()) -> Response:
         """Send a request and return the whole answer."""
@@ -65,9 +116,10 @@ class Connection:
             answer = _ask(self.socket, request, self._until)
         except TimeoutError:
             raise ExchangeError(f"no complete answer from {self._url}", sent=True, timeout=self._timeout) from None
+        except TlsError as error:
+            raise TlsError(f"{self._url} {error}") from None
         except ExchangeError as error:
             raise ExchangeError(f"{self._url}: {error}", sent=True) from None
-        self.is_reusable = answer.keeps_connection
         return answer.response()
 
     def close(self) -> None:
@@ -157,7 +209,11 @@ def _ask(connection: socket.socket, request: bytes, until: float) -> _Answer:
             answer.feed(connection.recv(_READ_MAX))
     except TimeoutError:
         raise
-    except OSError:
+    except OSError as error:
+        # In TLS 1.3, the server checks the client's certificate after the client has finished its handshake.
+        alert = str(getattr(error, "reason", "")).partition("ALERT_")[2]
+        if "CERTIFICATE" in alert or alert == "UNKNOWN_CA":
+            raise TlsError(f"has refused the client certificate: {alert.lower().replace('_', ' ')}") from None
         raise answer.cut_off() from None
     return answer
 
@@ -167,7 +223,6 @@ class _Answer:
 
     def __init__(self) -> None:
         self.is_complete = False
-        self.keeps_connection = False
         self._parser = httptools.HttpResponseParser(self)
         self._status = 0
         self._head_size = 0
@@ -209,7 +264,6 @@ class _Answer:
         status = self._parser.get_status_code()
         if not self._status and status >= 200:
             self._status = status
-            self.keeps_connection = self._parser.should_keep_alive()
 
     def on_body(self, body: bytes) -> None:
         if not self.is_complete:

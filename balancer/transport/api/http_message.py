@@ -85,12 +85,11 @@ class BodyStream:
 class Client(msgspec.Struct, frozen=True):
     """The client of a connection. `common_name` comes from its verified certificate, and is "" if there is none.
 
-    `connection` is as in `connection_names`. `credential` is set with `common_name`, and may have been revoked.
+    `credential` is set with `common_name`, and may have been revoked.
     """
 
     address: str = ""
     common_name: str = ""
-    connection: str = ""
     credential: NamedCredential | None = None
 
 

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from balancer.clock import DateField
-from balancer.transport.api.http_connection import Connection
+from balancer.transport.api.http_connection import FIRST_REQUEST, Connection
 from balancer.transport.api.http_message import (
     HEAD_MAX,
     BodyStream,
@@ -28,6 +28,7 @@ from balancer.transport.api.http_rules import Budget, Handler, OpenHttp2, Rules
 from balancer.transport.api.tls_server import ServerTls, TlsServer
 
 __all__ = [
+    "BACKLOG",
     "BODY_MAX",
     "HEAD_MAX",
     "BodyStream",
@@ -102,7 +103,8 @@ class HttpServer:
         self._connections: set[Connection] = set()
         # Connections that are refused because there are too many. There are at most `_connections_max` of them.
         self._refused: set[Connection] = set()
-        self._servers: list[asyncio.Server | TlsServer] = []
+        self._servers: list[asyncio.Server] = []
+        self._tls_servers: list[TlsServer] = []
         self._emptied: asyncio.Event | None = None  # created by `close`, and set when no connection is left
 
     async def start(self, sock: socket.socket, tls: ServerTls | None = None) -> None:
@@ -117,7 +119,7 @@ class HttpServer:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
         if tls is not None:
             sock.listen(BACKLOG)
-            self._servers.append(TlsServer(sock, lambda: Connection(self, loop), tls))
+            self._tls_servers.append(TlsServer(sock, lambda: Connection(self, loop), tls))
             return
         connection = partial(Connection, self, loop)
         if sock.family == socket.AF_UNIX:  # a successor may still need the file
@@ -135,6 +137,8 @@ class HttpServer:
         """Close the listening sockets of this process. Open connections are still served."""
         while self._servers:
             self._servers.pop().close()
+        for server in self._tls_servers:
+            server.stop_accepting()
 
     async def drain(self, open_ended: Callable[[Request], bool]) -> None:
         """Stop accepting, send clients away, and wait for the running requests that are not `open_ended`.
@@ -153,6 +157,10 @@ class HttpServer:
 
     async def close(self, grace: float = CLOSE_GRACE) -> None:
         """Stop accepting and close idle connections. Answers in progress have `grace` seconds."""
+        self.end_soon()
+        for server in self._tls_servers:
+            await server.wait_for_strangers(min(grace, FIRST_REQUEST))
+            server.close()
         self._emptied = asyncio.Event()
         self.end_soon()
         if self._connections:

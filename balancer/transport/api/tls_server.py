@@ -70,15 +70,25 @@ class TlsServer:
         self._places = asyncio.Semaphore(AT_ONCE)
         # The clients that have not finished their handshake, in the order in which they connected.
         self._strangers: dict[asyncio.Task[None], None] = {}
+        self._is_accepting = True
         sock.setblocking(False)
         accept = partial(accept_socket, sock, self._accepted)
         self._server = Acceptor(sock, accept, lambda error: tls.refused("", str(error)))
 
+    def stop_accepting(self) -> None:
+        if self._is_accepting:
+            self._is_accepting = False
+            self._server.close()
+
     def close(self) -> None:
         """Stop accepting, and disconnect all clients that are in their handshake."""
-        self._server.close()
+        self.stop_accepting()
         for task in list(self._strangers):
             task.cancel()
+
+    async def wait_for_strangers(self, timeout: float) -> None:
+        if self._strangers:
+            await asyncio.wait(list(self._strangers), timeout=timeout)
 
     def _accepted(self, connection: socket.socket) -> None:
         if len(self._strangers) >= STRANGERS_MAX:

@@ -11,13 +11,14 @@ import asyncio
 import ssl
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from balancer.clock import wall
 from balancer.cluster_token import CaKey
 from balancer.config import model
 from balancer.transport.tls.contexts import Contexts, client_context
 from balancer.transport.tls.key_pairs import Files
+from balancer.transport.tls.machine_names import addresses_of_machine
 from balancer.transport.tls.member_tls import EVERY, MemberTls, accepting
 
 RENEW_AFTER: Final = 3600.0
@@ -50,13 +51,21 @@ class TokenTls:
     """Has the methods of `MemberTls`. Create it outside the event loop, and run `follow` as a task.
 
     - `keys`: those of the token file, in its order. `preferred` is the fingerprint that is offered first.
-    - `hosts`: the names and addresses at which clients reach this member.
+    - `hosts`: the names and addresses at which clients reach this member, beside the addresses of its machine.
     - `of_files`: the certificates of `tls`, which stay valid beside those of the token.
+    - `client_auth`: whether clients need a certificate, unless `of_files` says so. Members always need one.
     """
 
     def __init__(
-        self, keys: Sequence[CaKey], hosts: Sequence[str], of_files: MemberTls | None = None, *, required: bool = True
+        self,
+        keys: Sequence[CaKey],
+        hosts: Sequence[str],
+        of_files: MemberTls | None = None,
+        *,
+        required: bool = True,
+        client_auth: Literal["required", "optional"] = "required",
     ) -> None:
+        self._client_auth = client_auth
         self.required = required
         self.preferred = ""
         self._hosts = tuple(dict.fromkeys((*hosts, *LOCAL)))
@@ -152,8 +161,9 @@ class TokenTls:
             offers[fingerprint] = Offer(context, server_name)
             for_members.append(pair)
         if self._of_files is None:
-            oldest = stored("clients", authorities[keys[-1].fingerprint].member("of the token", self._hosts, now))
-            settings = model.ClusterTls(ca=_CA, cert=oldest.cert, key=oldest.key)
+            hosts = list(dict.fromkeys((*self._hosts, *addresses_of_machine())))
+            oldest = stored("clients", authorities[keys[-1].fingerprint].member("of the token", hosts, now))
+            settings = model.ClusterTls(ca=_CA, cert=oldest.cert, key=oldest.key, client_auth=self._client_auth)
         else:
             written = self._of_files.settings
             files[_CA] += files[written.ca]

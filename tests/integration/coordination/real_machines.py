@@ -75,10 +75,14 @@ class Machine:
         assert self._process is None
         self._empty("disk")
 
-    async def run(self, *words: str) -> tuple[int, str]:
+    async def run(self, *words: str, **environ: str) -> tuple[int, str]:
         """Run a command of `balancer` as root on this machine. Returns its exit status and its output."""
         process = await asyncio.create_subprocess_exec(
-            *self._line(*words), cwd=self.etc, env=_environ(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+            *self._line(*words),
+            cwd=self.etc,
+            env=_environ() | environ,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
         )
         try:
             output, _ = await process.communicate()
@@ -173,9 +177,10 @@ async def members_at(machine: Machine) -> dict[str, Member]:
 
 
 class Capture:
-    """Collects the packets that cross the bridge from or to the members' port."""
+    """Collects the packets that cross the bridge from or to a port."""
 
-    def __init__(self, network: Namespaces) -> None:
+    def __init__(self, network: Namespaces, port: int = PEER_PORT) -> None:
+        self._port = port.to_bytes(2)
         self.data = bytearray()
         with network.inside(HUB):
             self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(_ETH_P_ALL))
@@ -195,7 +200,7 @@ class Capture:
                 if kind == socket.PACKET_OUTGOING or frame[12:14] != _IPV4 or packet[9] != socket.IPPROTO_TCP:
                     continue
                 segment = packet[(packet[0] & 15) * 4 :]
-                if PEER_PORT.to_bytes(2) in (segment[:2], segment[2:4]):
+                if self._port in (segment[:2], segment[2:4]):
                     self.data += segment[(segment[12] >> 4) * 4 :]
 
 

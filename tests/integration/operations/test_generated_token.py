@@ -3,22 +3,21 @@
 import json
 import os
 import shutil
-import socket
 import stat
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from pwd import getpwnam
+from tempfile import TemporaryDirectory
 
 import pytest
 from click.testing import CliRunner, Result
 
-from balancer.admin import token_proof
 from balancer.admin.tokens import READABLE
-from balancer.cli.local_daemons import LocalDaemons
 from balancer.cli.main import main
+from balancer.daemon.privileges.runtime_dir import default_path
 from balancer.transport.api.blocking_client import Connection
-from balancer.transport.api.http_server import Request, Response, error_response
+from balancer.transport.api.http_server import Request, Response
 from tests.support.daemons.admin_address import served
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.installation import Installation
@@ -65,7 +64,7 @@ def test_a_request_without_the_token_only_reads(daemon: Daemon) -> None:
         for path in known:
             for method in ("GET", "POST", "PATCH", "DELETE"):
                 status, body = ask(daemon.admin, method, path.format(pool="origins", name="b"), token)
-                is_open = method == "GET" and path in (*READABLE, token_proof.PATH)
+                is_open = method == "GET" and path in READABLE
                 assert (status == 401) != is_open, (method, path)
                 assert is_open or "`balancer token`" in body
                 assert daemon.token not in body
@@ -114,67 +113,45 @@ def test_another_account_reads_and_learns_how_to_get_control(daemon: Daemon) -> 
     assert status.exit_code == 0
     for result in refused:
         assert (result.exit_code, result.stdout) == (1, "")
-        assert "generated-token. Run the command with sudo" in result.stderr
+        assert "the command with sudo" in result.stderr
 
 
-def assert_gets_no_token(answer_proof: Callable[[Request], Awaitable[Response]]) -> None:
+def test_a_relay_to_the_daemon_gets_no_token(daemon: Daemon) -> None:
     requests: list[Request] = []
 
-    async def listener(request: Request) -> Response:
+    async def relay(request: Request) -> Response:
         requests.append(request)
-        if request.path == token_proof.PATH:
-            return await answer_proof(request)
-        return error_response(401, "token_required", "send it")
+        status, body = ask(daemon.admin, request.method, request.target)
+        return Response(status, body.encode())
 
-    with served(listener) as url:
+    with served(relay) as url:
         for command in ("reload", "token"):
             result = run(command, "--admin", url)
             assert (result.exit_code, result.stdout) == (1, "")
-            assert "has not proved that it is a local daemon" in result.stderr
+            assert "--token-file FILE" in result.stderr
     assert [request for request in requests if "authorization" in request.headers] == []
 
 
-def test_a_listener_that_relays_the_proof_of_the_daemon_gets_no_token(daemon: Daemon) -> None:
-    async def relay(request: Request) -> Response:
-        return Response(200, ask(daemon.admin, "GET", request.target)[1].encode())
-
-    assert_gets_no_token(relay)
-
-
-@pytest.mark.parametrize("planted", ["link", "pipe", "other name"])
-def test_a_listener_that_names_a_planted_file_gets_no_token(daemon: Daemon, tmp_path: Path, planted: str) -> None:
-    path = tmp_path / ("secret" if planted == "other name" else "generated-token")
-    if planted == "link":
-        path.symlink_to(daemon.runtime_dir / "generated-token")
-    elif planted == "pipe":
-        os.mkfifo(path)
-    else:
-        path.write_text(daemon.token)
-
-    async def name_it(request: Request) -> Response:
-        proof = token_proof.proof_of(daemon.token, request.query.removeprefix("nonce="), request.client.connection)
-        return Response(200, json.dumps({"files": [str(path)], "proof": proof}).encode())
-
-    assert_gets_no_token(name_it)
+def test_a_written_token_is_found_with_any_runtime_directory(tmp_path: Path) -> None:
+    (tmp_path / "token").write_text("the-written-token")
+    admin = {"bind": "127.0.0.1:0", "token_file": "token"}
+    with Daemon(configuration(workers=1, admin=admin), tmp_path) as daemon:
+        _, port = daemon.admin_address
+        assert run("token", BALANCER_ADMIN=f"localhost:{port}").stdout == "the-written-token\n"
+        assert not (daemon.runtime_dir / "generated-token").exists()
+        for name in ("lock", "admin.url", "daemon.json"):  # as at a logout
+            (daemon.runtime_dir / name).unlink()
+        assert run("reload", "--admin", daemon.admin).exit_code == 0
 
 
 @needs_root
-def test_a_written_token_does_not_go_to_the_listener_of_another_account(tmp_path: Path) -> None:
-    (tmp_path / "token").write_text("the-written-token")
-    admin = {"bind": "127.0.0.1:0", "token_file": "token"}
-    with Daemon(configuration(workers=1, admin=admin, runtime_dir="balancer-site"), tmp_path) as daemon:
-        _, port = daemon.admin_address
-        environ = {"XDG_RUNTIME_DIR": str(tmp_path), "BALANCER_ADMIN": f"localhost:{port}"}
-        assert run("token", **environ).stdout == "the-written-token\n"
-        assert not (tmp_path / "balancer-site/generated-token").exists()
-        local = LocalDaemons(environ, 0, ())
-        assert local.directories() == [(daemon.admin, tmp_path / "balancer-site", tmp_path / "balancer-site")]
-        token = local.token_for(daemon.admin)
-        assert daemon.stop() == 0  # after a kill, its supervisor would still have the port for a moment
-    with as_nobody():
-        impostor = socket.create_server(("127.0.0.1", port))
-    with impostor, closing(Connection(daemon.admin, PATIENCE)) as connection:
-        assert not token.may_go_to(connection)
+def test_root_controls_a_daemon_with_user_at_each_address() -> None:
+    binds = ["127.0.0.1:0", {"path": "public", "mode": "0666"}]
+    with TemporaryDirectory() as name:
+        os.chmod(name, 0o755)
+        with Daemon(configuration(workers=1, user="nobody", admin={"bind": binds}), Path(name)) as daemon:
+            for url in (daemon.admin, f"unix:{name}/public"):
+                assert run("reload", "--admin", url).exit_code == 0
 
 
 def default_directories(folder: Path) -> dict[str, str]:
@@ -209,8 +186,8 @@ def test_without_a_state_directory_the_daemon_serves_and_stays_closed(tmp_path: 
         assert ask(daemon.admin, "POST", "/api/v1/reload")[0] == 401
         assert daemon.events("state.not_saved")
         assert run("reload", "--admin", daemon.admin).exit_code == 0
-        [fallback] = json.loads(ask(daemon.admin, "GET", token_proof.PATH)[1])["files"][:1]
-        shutil.rmtree(Path(fallback).parent)  # as at a logout; now the token cannot be saved anywhere
+        runtime = default_path(str(daemon.config_path), default_directories(tmp_path), os.geteuid())
+        shutil.rmtree(runtime)  # as at a logout; now the token cannot be saved anywhere
         assert "could not save the token" in run("reload", "--admin", daemon.admin).stderr
         assert ask(daemon.admin, "POST", "/api/v1/reload")[0] == 401
         assert "the admin token cannot be saved" in run("status", "--admin", daemon.admin).stdout

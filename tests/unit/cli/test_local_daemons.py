@@ -1,6 +1,9 @@
 """Which daemon a command without `--admin` means, and which token it may send there."""
 
 import os
+import socket
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -8,7 +11,9 @@ import pytest
 from balancer.cli import local_daemons
 from balancer.cli.admin_settings import admin_settings
 from balancer.cli.local_daemons import LocalDaemons, NoDaemonError
+from balancer.cli.local_tokens import LocalTokens
 from balancer.daemon.privileges.daemon_record import DaemonRecord
+from balancer.transport.api.blocking_client import Connection
 
 SITE, TRIAL = "http://127.0.0.1:1", "http://127.0.0.1:2"
 DEAD = 2**22 + 1  # above the highest process id of Linux
@@ -21,7 +26,7 @@ def leave_folder(folder: str, url: str, config: str = "", *token_files: str, pid
     Path(folder, "admin.url").write_text(f"{url}\n")
     Path(folder, "lock").write_text(f"{pid or os.getpid()}\n")
     if config:
-        DaemonRecord(url, os.path.abspath(config), token_files).save(Path(folder))
+        DaemonRecord(url, os.path.abspath(config), token_files, runtime_dir=folder).save(Path(folder))
 
 
 @pytest.fixture
@@ -63,40 +68,83 @@ def test_a_file_without_its_daemon_refuses_only_a_stop(local: LocalDaemons, text
         local.choose("stop")
 
 
-def test_the_file_of_the_system_is_the_last_resort(local: LocalDaemons) -> None:
+def test_the_daemon_of_the_system_file_counts_with_any_runtime_directory(local: LocalDaemons) -> None:
     Path("system.yaml").write_text("runtime_dir: run")
     leave_folder("run", TRIAL, "system.yaml")
-    assert local.choose() == SITE
+    with pytest.raises(NoDaemonError, match="choose one"):
+        local.choose()
     Path("base/balancer-site/admin.url").unlink()
     assert local.choose() == TRIAL
 
 
-@pytest.mark.parametrize("folder", ["base/balancer-service", "run"])
-def test_a_command_of_a_systemd_unit_goes_to_its_service(local: LocalDaemons, folder: str) -> None:
-    Path("system.yaml").write_text("runtime_dir: run")
-    leave_folder(folder, TRIAL, "system.yaml", pid=os.getppid())
-    assert LocalDaemons({"MAINPID": str(os.getppid())}, os.geteuid(), ["base"]).choose("change") == TRIAL
+@pytest.fixture
+def connection() -> Iterator[Connection]:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        with closing(Connection(f"http://127.0.0.1:{listener.getsockname()[1]}", 10)) as made:
+            yield made
 
 
-def test_the_best_readable_token_is_taken(local: LocalDaemons) -> None:
-    assert local.token_for(SITE).value == "full-token"
+def tokens(local: LocalDaemons, connection: Connection) -> tuple[str, ...]:
+    return LocalTokens(local).find(connection).tokens
+
+
+def test_the_best_readable_token_comes_first(local: LocalDaemons, connection: Connection) -> None:
+    leave_folder("base/balancer-other", connection.peer_url, "other.yaml", "full", "read")
+    assert tokens(local, connection) == ("full-token", "read-token")
     Path("full").unlink()
     os.mkfifo("full")
-    assert local.token_for(SITE).value == "read-token"
+    assert tokens(local, connection) == ("read-token",)
 
 
-@pytest.mark.parametrize(("url", "pid"), [(TRIAL, DEAD), ("http://elsewhere.test:1", 0)])
-def test_no_token_is_found_for_a_dead_daemon_or_another_machine(local: LocalDaemons, url: str, pid: int) -> None:
-    leave_folder("base/balancer-other", url, "other.yaml", "full", pid=pid)
-    assert local.token_for(url) is None
+def test_no_token_is_found_for_a_dead_daemon_or_another_address(local: LocalDaemons, connection: Connection) -> None:
+    leave_folder("base/balancer-dead", connection.peer_url, "other.yaml", "full", pid=DEAD)
+    leave_folder("base/balancer-beside", connection.peer_url.replace("127.0.0.1", "127.0.0.2"), "other.yaml", "full")
+    assert tokens(local, connection) == ()
+
+
+def test_a_link_in_place_of_the_generated_token_is_not_followed(local: LocalDaemons, connection: Connection) -> None:
+    leave_folder("base/balancer-other", connection.peer_url, "other.yaml")
+    generated = Path("base/balancer-other/generated-token")
+    generated.write_text("generated\n")
+    assert tokens(local, connection) == ("generated",)
+    generated.unlink()
+    generated.symlink_to(Path("full").absolute())
+    assert tokens(local, connection) == ()
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
-def test_another_account_can_name_only_its_own_token(local: LocalDaemons) -> None:
-    os.chown("base/balancer-site/daemon.json", 12345, 12345)
-    assert local.token_for(SITE) is None
+def test_another_account_can_name_only_its_own_token(local: LocalDaemons, connection: Connection) -> None:
+    leave_folder("base/balancer-other", connection.peer_url, "other.yaml", "full")
+    os.chown("base/balancer-other/daemon.json", 12345, 12345)
+    assert tokens(local, connection) == ()
     os.chown("full", 12345, 12345)
-    assert local.token_for(SITE).value == "full-token"
+    assert tokens(local, connection) == ("full-token",)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")
+@pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_UNIX])
+def test_the_listener_of_the_daemons_user_gets_no_token(local: LocalDaemons, family: socket.AddressFamily) -> None:
+    is_unix = family == socket.AF_UNIX
+    with as_account(12345):
+        listener = socket.socket(family)
+    with listener:
+        listener.bind("admin.sock" if is_unix else ("127.0.0.1", 0))
+        with as_account(12345):
+            listener.listen()
+        url = "unix:admin.sock" if is_unix else f"http://127.0.0.1:{listener.getsockname()[1]}"
+        leave_folder("base/balancer-other", url, "other.yaml", "full")
+        os.chown("base/balancer-other", 12345, 12345)
+        with closing(Connection(url, 10)) as connection:
+            assert tokens(local, connection) == ()
+
+
+@contextmanager
+def as_account(uid: int) -> Iterator[None]:
+    os.seteuid(uid)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ from click.testing import CliRunner, Result
 
 from balancer.admin.api import AdminApi
 from balancer.admin.tokens import Tokens
+from balancer.cli.admin_access import Access
 from balancer.cli.local_daemons import LocalDaemons, NoDaemonError
 from balancer.cli.main import main
 from balancer.cli.running_daemon import RefusedError, RunningDaemon
@@ -126,13 +127,14 @@ def test_an_admin_address_is_accepted_in_its_configured_form_and_in_its_printed_
 
 @pytest.mark.parametrize(
     "given",
-    ["https://127.0.0.1:9901", "http://", ":9901", "/run/x", "http://h:99999", "http://h/api", "a b", "http://[x"],
+    ["ftp://127.0.0.1:9901", "http://", ":9901", "/run/x", "http://h:99999", "http://h/api", "a b", "http://[x"],
 )
 def test_an_invalid_address_is_reported_once(given: str) -> None:
     for command in COMMANDS:
         result = run(*command, "--admin", given)
         assert result.exit_code == 2
-        assert result.output == f"Error: {given!r} is not an admin address; write http://HOST:PORT or unix:/PATH\n"
+        forms = "http://HOST:PORT, https://HOST:PORT or unix:/PATH"
+        assert result.output == f"Error: {given!r} is not an admin address; write {forms}\n"
 
 
 @pytest.mark.parametrize("command", COMMANDS)
@@ -174,15 +176,15 @@ def test_an_unreadable_token_file_is_reported(admin: str, tmp_path: Path) -> Non
 
 def test_a_refusal_has_the_message_of_the_daemon(admin: str) -> None:
     with pytest.raises(RefusedError, match=r"^there is no backend `z` in pool `api`; there are: `a`, `b`$"):
-        RunningDaemon(admin, "s3cret").change_backend("api", "z", {"weight": 1})
+        RunningDaemon(admin, Access("s3cret")).change_backend("api", "z", {"weight": 1})
 
 
 def test_names_are_sent_percent_encoded(admin: str) -> None:
-    RunningDaemon(admin, "s3cret").change_backend("odd/[pool]", "127.0.0.1:9001", {"weight": 1})
+    RunningDaemon(admin, Access("s3cret")).change_backend("odd/[pool]", "127.0.0.1:9001", {"weight": 1})
     with pytest.raises(RefusedError, match=r"no pool `\.\./\.\.\?x`"):
-        RunningDaemon(admin, "s3cret").change_backend("../..?x", "a", {"weight": 1})
+        RunningDaemon(admin, Access("s3cret")).change_backend("../..?x", "a", {"weight": 1})
     with pytest.raises(RefusedError, match="unknown path"):
-        RunningDaemon(admin, "s3cret").change_backend(os.fsdecode(b"\xff"), "a", {"weight": 1})
+        RunningDaemon(admin, Access("s3cret")).change_backend(os.fsdecode(b"\xff"), "a", {"weight": 1})
 
 
 def test_an_interrupted_command_warns_that_the_change_may_still_be_made(monkeypatch: pytest.MonkeyPatch) -> None:
