@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from loadtest.harness.processes import RunError
-from loadtest.private_state import private_state
+from tests.support.running.private_state import private_state
 
 _SECTIONS = {
     "Published figures": {
@@ -28,7 +28,6 @@ _SECTIONS = {
     "Balancing": {
         "uneven": ("balancing.uneven.command", "Latency with slow, full and uneven backends, beside peers."),
         "predictions": ("balancing.predictions", "How well `balancer simulate` predicts `uneven`."),
-        "ablation": ("balancing.ablation", "What each part of the strategy `adaptive` is good for."),
     },
     "Resilience": {
         "faults": ("resilience.faults", "Failed requests while backends fail, beside peers."),
@@ -57,12 +56,8 @@ _SECTIONS = {
         "registration": ("cluster.registration", "How soon a backend that registers gets requests."),
         "deletions": ("cluster.deletions", "How long a large deletion delays other requests."),
         "encrypted-puts": ("cluster.encrypted_puts", "Writes per second with and without TLS."),
-        "member-start": ("cluster.member_start", "CPU time of the restart of a member."),
     },
     "Microbenchmarks": {
-        "access-log": ("micro.access_log", "CPU time of a line of the access log."),
-        "heads": ("micro.heads", "CPU time to parse a head."),
-        "routing": ("micro.routing", "CPU time to find a route."),
         "picks": ("micro.picks", "CPU time of a pick, for each strategy."),
         "health-checks": ("micro.health_checks", "What checks of 10,000 backends cost the supervisor."),
         "names": ("micro.names", "What looking up 2,000 names costs the supervisor."),

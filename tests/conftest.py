@@ -23,12 +23,12 @@ import uvloop
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
 from balancer.transport.scheduling.containment import FAILED_TASK
-from loadtest.private_state import private_state
 from tests.support.cluster.engines import DEFAULT, ENGINES, VARIABLE, chosen_engine
 from tests.support.real_parts.programs import require_program as _require_program
 from tests.support.running import full_tier, tiers
 from tests.support.running.early_failures import EarlyFailures
 from tests.support.running.large_files import LargeFileCleanup
+from tests.support.running.private_state import private_state
 from tests.support.running.record import Record
 
 pytest_plugins = ["tests.support.forking.plugin", "tests.support.running.cpu_times"]

@@ -43,10 +43,10 @@ from loadtest.resilience.capacity.conditions import CONDITIONS, Condition, Figur
 from loadtest.resilience.capacity.proxies import Proxy
 from loadtest.resilience.capacity.settings import BY_SETTINGS
 from loadtest.resilience.faults import AT_ONCE
-from tests.integration.faults.load import Size
-from tests.integration.faults.run import run_row
-from tests.integration.faults.scenarios import SCENARIOS
-from tests.integration.faults.summaries import Summary, summarise
+from loadtest.resilience.steady.load import Size
+from loadtest.resilience.steady.run import run_row
+from loadtest.resilience.steady.scenarios import SCENARIOS
+from loadtest.resilience.steady.summaries import Summary, summarise
 
 
 @dataclass(frozen=True, slots=True)

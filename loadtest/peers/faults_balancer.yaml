@@ -1,4 +1,4 @@
-# The balancer under the fault suite. @NAME@ is filled in by tests/integration/faults/proxies.py.
+# The balancer under the fault suite. @NAME@ is filled in by loadtest/resilience/steady/proxies.py.
 workers: 2                                # every proxy has two processes or threads for traffic
 listeners: {web: {bind: "127.0.0.1:0"}}
 routes: [{name: all, pool: web}]

@@ -24,11 +24,11 @@ from loadtest.resilience.capacity import side_by_side, verdicts
 from loadtest.resilience.capacity.conditions import CONDITIONS, Condition
 from loadtest.resilience.capacity.proxies import EARLIER, Proxy
 from loadtest.resilience.capacity.table import table as capacity_table
-from tests.integration.faults.load import Size
-from tests.integration.faults.proxies import OURS, PEERS, MissingProxyError
-from tests.integration.faults.run import DEFAULT, ROUND, run_row
-from tests.integration.faults.scenarios import SCENARIOS, Scenario
-from tests.integration.faults.summaries import Summary, summarise
+from loadtest.resilience.steady.load import Size
+from loadtest.resilience.steady.proxies import OURS, PEERS, MissingProxyError
+from loadtest.resilience.steady.run import DEFAULT, ROUND, run_row
+from loadtest.resilience.steady.scenarios import SCENARIOS, Scenario
+from loadtest.resilience.steady.summaries import Summary, summarise
 
 NAMES = (OURS, *PEERS)
 WINS_DUE = 4  # rows better than both peers; and none worse than either

@@ -26,7 +26,7 @@ import click
 import uvloop
 
 from loadtest.harness.processes import come_first
-from tests.integration.faults.load import OK, Load, Size
+from loadtest.resilience.steady.load import OK, Load, Size
 from tests.support.daemons.daemon import Daemon
 from tests.support.origins.faulty_origin import body_of
 

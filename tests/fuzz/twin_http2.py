@@ -18,16 +18,12 @@ from tests.support.clients.frames import (
     END_STREAM,
     GOAWAY,
     HEADERS,
-    PREFACE,
+    OPENING,
     RST_STREAM,
-    SETTINGS,
-    WINDOW_UPDATE,
     frame,
 )
 
 STREAMS = 100  # as many as the balancer accepts at the same time
-_WINDOW = struct.pack(">HI", 4, 2**30)
-OPENING = PREFACE + frame(SETTINGS, payload=_WINDOW) + frame(WINDOW_UPDATE, payload=struct.pack(">I", 2**30))
 HOP_BY_HOP = frozenset(
     (b"host", b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade", b"")
 )

@@ -9,7 +9,7 @@ from balancer.config.model import OutlierDetection, Pool, Sticky
 from balancer.diagnosis.simulation.described_load import read_load
 from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_of
 from balancer.diagnosis.simulation.engine import simulate
-from loadtest.balancing.ablation import WORKLOADS
+from loadtest.harness.templates import LOADTEST
 from loadtest.resilience.harm.campaign import HARM, compare, score
 from loadtest.resilience.harm.command import report_site
 from loadtest.resilience.harm.draws import described, draw, ordinary_site
@@ -108,7 +108,7 @@ def test_the_defaults_help_if_one_backend_is_in_trouble(trouble: str, seed: int)
 
 
 def test_lower_shares_relieve_backends_that_are_too_small_for_their_weights() -> None:
-    load = read_load(WORKLOADS / "w9-wrong.yaml")
+    load = read_load(LOADTEST / "workloads_uneven/w9-wrong.yaml")
     pool = replace(pool_of(load), strategy="weighted", outlier_detection=OutlierDetection(latency=True))
     assert simulate(scenario_of(load), pool).in_time > 0.84
 

@@ -12,8 +12,17 @@ from hpack import Encoder, NeverIndexedHeaderTuple
 
 from loadtest.harness.processes import RunError
 from loadtest.proxy.usual.site import Visit
-from tests.fuzz.twin_http2 import OPENING
-from tests.support.clients.frames import DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, RST_STREAM, SETTINGS, frame
+from tests.support.clients.frames import (
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    GOAWAY,
+    HEADERS,
+    OPENING,
+    RST_STREAM,
+    SETTINGS,
+    frame,
+)
 from tests.support.daemons.scripted import Talk
 
 _LENGTH = re.compile(rb"\r\n[Cc]ontent-[Ll]ength: (\d+)")

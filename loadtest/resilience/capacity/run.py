@@ -18,7 +18,7 @@ from loadtest.resilience.capacity.backend import SLOW_PAGE, Backend
 from loadtest.resilience.capacity.conditions import DELAYED_SECONDS, PATIENCE_SECONDS, Condition, Figure
 from loadtest.resilience.capacity.proxies import Proxy, running_proxy
 from loadtest.resilience.capacity.troubles import BAD_PAGE, EXPORT_SECONDS, answer
-from tests.integration.faults.load import Load, Request, Size
+from loadtest.resilience.steady.load import Load, Request, Size
 
 MOST_LAG_SECONDS = 0.1  # after a longer pause, the balancer takes backends for silent
 

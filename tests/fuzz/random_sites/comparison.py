@@ -21,9 +21,9 @@ from hpack import Decoder
 from loadtest.harness.certificate import trusting
 from tests.fuzz.random_sites.cases import STICKY, Case, make_case
 from tests.fuzz.random_sites.sites import LISTENERS, Settings, configuration
-from tests.fuzz.twin_http2 import OPENING, literal_field
+from tests.fuzz.twin_http2 import literal_field
 from tests.fuzz.versions.transcript import ComparisonError, Result, Transcript, plain
-from tests.support.clients.frames import DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, SETTINGS, frame
+from tests.support.clients.frames import DATA, END_HEADERS, END_STREAM, HEADERS, OPENING, RST_STREAM, SETTINGS, frame
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.scripted import PATIENCE, CutError, Message, Origin, Talk
 from tests.support.network.ports import free_ports

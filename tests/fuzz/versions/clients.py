@@ -7,7 +7,7 @@ from random import Random
 
 from hpack import Decoder
 
-from tests.fuzz.twin_http2 import HOP_BY_HOP, OPENING, literal_field
+from tests.fuzz.twin_http2 import HOP_BY_HOP, literal_field
 from tests.fuzz.versions.requests import COOKIE, PIECE, Request, content, in_chunks, writes
 from tests.fuzz.versions.wire import Message, Network, Wire
 from tests.support.clients.frames import (
@@ -16,6 +16,7 @@ from tests.support.clients.frames import (
     END_STREAM,
     GOAWAY,
     HEADERS,
+    OPENING,
     RST_STREAM,
     WINDOW_UPDATE,
     frame,

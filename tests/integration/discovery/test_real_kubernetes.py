@@ -16,10 +16,10 @@ import httpx
 import pytest
 
 from balancer.daemon.sources.kubernetes.api import ApiError, Scope, SliceApi
+from tests.integration.discovery.control_plane import CORE, NAMESPACE, PATIENCE, URL, ControlPlane
+from tests.integration.discovery.fake_kubelet import NETWORK, FakeKubelet, Pod
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.containers import container_application
-from tests.support.containers.control_plane import CORE, NAMESPACE, PATIENCE, URL, ControlPlane
-from tests.support.containers.fake_kubelet import NETWORK, FakeKubelet, Pod
 from tests.support.containers.kubernetes_api import kubeconfig
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import configuration, get

@@ -12,7 +12,7 @@ from itertools import islice
 from random import Random
 from typing import Any
 
-from tests.integration.faults.load import Request, Result
+from loadtest.resilience.steady.load import Request, Result
 from tests.support.origins.faulty_origin import NORMAL, Behaviour
 
 ORIGINS = 4

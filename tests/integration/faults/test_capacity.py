@@ -15,7 +15,7 @@ from loadtest.resilience.capacity.run import RandomLoad, Run, count
 from loadtest.resilience.capacity.table import table
 from loadtest.resilience.capacity.troubles import BAD_PAGE
 from loadtest.resilience.capacity.verdicts import unmet
-from tests.integration.faults.load import Result
+from loadtest.resilience.steady.load import Result
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.faults.load import Size
-from tests.integration.faults.proxies import OURS
-from tests.integration.faults.run import DEFAULT, problems, run_row
-from tests.integration.faults.scenarios import SCENARIOS, Scenario
+from loadtest.resilience.steady.load import Size
+from loadtest.resilience.steady.proxies import OURS
+from loadtest.resilience.steady.run import DEFAULT, problems, run_row
+from loadtest.resilience.steady.scenarios import SCENARIOS, Scenario
 from tests.support.running.tiers import scaled
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from loadtest.resilience.faults import NAMES, WINS_DUE, gate, judge
-from tests.integration.faults import bounds
-from tests.integration.faults.load import Request, Result, Size
-from tests.integration.faults.proxies import NOBODY, OURS, PEERS
-from tests.integration.faults.rows import Row
-from tests.integration.faults.run import problems, run_row
-from tests.integration.faults.scenarios import SCENARIOS
-from tests.integration.faults.summaries import Summary
+from loadtest.resilience.steady import bounds
+from loadtest.resilience.steady.load import Request, Result, Size
+from loadtest.resilience.steady.proxies import NOBODY, OURS, PEERS
+from loadtest.resilience.steady.rows import Row
+from loadtest.resilience.steady.run import problems, run_row
+from loadtest.resilience.steady.scenarios import SCENARIOS
+from loadtest.resilience.steady.summaries import Summary
 from tests.support.origins.faulty_origin import Journal
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")

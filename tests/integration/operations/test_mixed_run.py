@@ -27,8 +27,8 @@ import yaml
 
 from balancer.config.load import load
 from balancer.errors import ConfigError
+from loadtest.resilience.steady.load import Load, Request, Result, Size
 from tests.integration.faults import mixed
-from tests.integration.faults.load import Load, Request, Result, Size
 from tests.integration.faults.mixed import Action, Cut, Episode, File
 from tests.support.daemons.daemon import Daemon, children_of, wait_until
 from tests.support.daemons.pausing import pause

@@ -12,3 +12,8 @@ END_STREAM, ACK, END_HEADERS, PADDED, WITH_PRIORITY = 1, 1, 4, 8, 32  # the flag
 def frame(kind: int, flags: int = 0, stream: int = 0, payload: bytes = b"") -> bytes:
     """A frame."""
     return struct.pack(">IBI", len(payload) << 8 | kind, flags, stream) + payload
+
+
+_WINDOW: Final = struct.pack(">HI", 4, 2**30)
+OPENING: Final = PREFACE + frame(SETTINGS, payload=_WINDOW) + frame(WINDOW_UPDATE, payload=struct.pack(">I", 2**30))
+"""The first bytes of a client that never runs out of credit."""

@@ -21,7 +21,7 @@ from loadtest.resilience.busy_site import run as busy_site
 from loadtest.resilience.busy_site import slow_visitors
 from loadtest.resilience.capacity import side_by_side
 from loadtest.resilience.capacity.run import Run
-from tests.integration.faults.scenarios import SCENARIOS
+from loadtest.resilience.steady.scenarios import SCENARIOS
 
 TIME, RATE, FAILED = Measure("", "ms"), Measure("", "per s", more_is_better=True), Measure("", "%", margin=0.5)
 INVENTED = {

@@ -3,11 +3,11 @@
 from collections import Counter
 from dataclasses import dataclass, field
 
-from tests.integration.faults.bounds import return_seen, time_to_error
-from tests.integration.faults.load import OK
-from tests.integration.faults.rows import MOST_ATTEMPTS, Row
-from tests.integration.faults.run import problems
-from tests.integration.faults.scenarios import Scenario
+from loadtest.resilience.steady.bounds import return_seen, time_to_error
+from loadtest.resilience.steady.load import OK
+from loadtest.resilience.steady.rows import MOST_ATTEMPTS, Row
+from loadtest.resilience.steady.run import problems
+from loadtest.resilience.steady.scenarios import Scenario
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.containers.control_plane import CORE, HOST, NAMESPACE, PATIENCE, PORT, ControlPlane
+from tests.integration.discovery.control_plane import CORE, HOST, NAMESPACE, PATIENCE, PORT, ControlPlane
 from tests.support.containers.kubernetes_api import Json
 from tests.support.daemons.queries import get
 from tests.support.network.certificates import authority

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from tests.integration.faults.load import Result, Size
+from loadtest.resilience.steady.load import Result, Size
 from tests.support.origins.faulty_origin import Journal
 
 MOST_ATTEMPTS = 1.45  # per request, when all backends fail half of the time: the budget, and as many that succeed

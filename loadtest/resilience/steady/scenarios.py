@@ -8,10 +8,10 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, replace
 from typing import Any
 
-from tests.integration.faults import bounds
-from tests.integration.faults.load import Load
-from tests.integration.faults.proxies import RunningProxy
-from tests.integration.faults.rows import Bound, Row
+from loadtest.resilience.steady import bounds
+from loadtest.resilience.steady.load import Load
+from loadtest.resilience.steady.proxies import RunningProxy
+from loadtest.resilience.steady.rows import Bound, Row
 from tests.support.daemons.pausing import pause
 from tests.support.daemons.queries import client_ports_of
 from tests.support.origins.faulty_origin import NORMAL, Behaviour, FaultyOrigin

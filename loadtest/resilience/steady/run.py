@@ -8,11 +8,11 @@ from pathlib import Path
 import uvloop
 
 from loadtest.harness.builds import CHECKOUT
-from tests.integration.faults.bounds import nothing_twice
-from tests.integration.faults.load import Load, Size
-from tests.integration.faults.proxies import RunningProxy, running_proxy
-from tests.integration.faults.rows import Row
-from tests.integration.faults.scenarios import Scenario, Stage
+from loadtest.resilience.steady.bounds import nothing_twice
+from loadtest.resilience.steady.load import Load, Size
+from loadtest.resilience.steady.proxies import RunningProxy, running_proxy
+from loadtest.resilience.steady.rows import Row
+from loadtest.resilience.steady.scenarios import Scenario, Stage
 from tests.support.origins.faulty_origin import FaultyOrigin, journal_of, running_faulty_origins
 
 BACKENDS = 4

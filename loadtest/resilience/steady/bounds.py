@@ -3,8 +3,8 @@
 import math
 from collections import Counter
 
-from tests.integration.faults.load import Result
-from tests.integration.faults.rows import MOST_ATTEMPTS, Row, percentile
+from loadtest.resilience.steady.load import Result
+from loadtest.resilience.steady.rows import MOST_ATTEMPTS, Row, percentile
 
 DOWN_WITHIN = 0.005
 CHECK_INTERVAL = 1.0
