@@ -116,6 +116,11 @@ class LocalDaemons:
             self.notes.append(f"the daemon runs with {only.record.config}, and not with ./{DEFAULT_FILE}")
         return only.record.url
 
+    def url_of_file(self, path: str) -> str | None:
+        """Return the admin address of the daemon that was started with this file."""
+        daemon = self._of_file(path, [each for each in self._in_default_folders() if each.may_run and each.is_trusted])
+        return None if daemon is None else daemon.record.url
+
     def _doubt_about(self, only: LocalDaemon, intent: Intent) -> str:
         """Return why the user may mean another daemon than the only one that was found, or ""."""
         if intent == "read":

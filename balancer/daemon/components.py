@@ -225,7 +225,10 @@ class Components:
             self.coordination.connect(self.reloader.reapply, session_secret)
             self.coordination.changes.connect(self._live, self.reloader.update_pools, lambda: self.tokens.signers())
             self.coordination.rotation.connect(lambda: self.tokens.signers())
-            self.coordination.revocations.connect(self._state.revocations)
+            revocations, member = self.coordination.revocations, self.member
+            if member is not None:
+                revocations.listeners.append(lambda: member.set_revocations(revocations.by_name()))
+            revocations.connect(self._state.revocations)
             self.coordination.limits.connect(self.memory, self.workers)
             self.coordination.purges.connect(self.workers.cache)
 

@@ -22,11 +22,13 @@ from balancer.config.model import Config, EmbeddedCluster
 from balancer.config.schema.addresses import backend_address
 from balancer.daemon.loading.config_file import UnusableFileError
 from balancer.errors import ConfigError, Problem
+from balancer.rights import NamedCredential
 from balancer.transport.tls.certificate_authority import (
     COMMON_NAME_MAX,
     Authority,
     AuthorityError,
     Issued,
+    credential_in,
     end_of,
     is_due,
 )
@@ -85,7 +87,12 @@ class CertificateFiles:
         return found
 
     def provide(
-        self, authority: Authority, name: str, hosts: Sequence[str], make: Callable[[datetime], Issued]
+        self,
+        authority: Authority,
+        name: str,
+        hosts: Sequence[str],
+        make: Callable[[datetime], Issued],
+        client: NamedCredential | None = None,
     ) -> None:
         """Make a certificate for `name`, unless the folder already has a good one. `hosts` is empty for a client."""
         stem = stem_of(name)
@@ -95,6 +102,8 @@ class CertificateFiles:
                 reason = authority.renewal_reason(before, self._content(f"{stem}.key"), hosts, self._now)
             except AuthorityError as error:
                 raise click.ClickException(f"{path} {error}; move it away, and run the command again") from None
+            if not reason and client is not None:
+                reason = _difference(credential_in(before), client)
             if not reason:
                 click.echo(f"{path}: unchanged, valid until {end_of(before).date()}")
                 return
@@ -125,7 +134,10 @@ class CertificateFiles:
         if b"PRIVATE KEY" in certificate:
             click.echo(f"{path}: not renewed, because it also contains a key; valid until {end_of(certificate).date()}")
         elif is_due(certificate, self._now):  # a missing key is no reason, because it may have moved to its client
-            make = partial(authority.member, name, hosts) if hosts else partial(authority.client, name)
+            if hosts:
+                make = partial(authority.member, name, hosts)
+            else:  # the rights stay, and so does a revoked certificate's refusal
+                make = partial(authority.client, name, uris=credential_in(certificate).uris())
             self.provide(authority, stem, hosts, make)
             click.echo(f"  copy {stem}.pem and {stem}.key to the {'member' if hosts else 'client'} {name}")
         else:
@@ -200,16 +212,24 @@ def check_client_name(name: str, parameter: str) -> None:
         )
 
 
-def make_clients(files: CertificateFiles, names: Sequence[str], config: Config) -> None:
+def authority_for_clients(files: CertificateFiles, names: Sequence[str], config: Config) -> Authority:
     for name in names:
         check_client_name(name, "--client")
         if name == CA or name in _cluster(config).members:
             owner = "the authority" if name == CA else "a member"
             raise click.BadParameter(f"{name} is the name of {owner}; choose another one", param_hint="--client")
-    authority = files.authority(create=False)
-    for name in names:
-        files.provide(authority, name, (), partial(authority.client, name))
-    stem = stem_of(names[0])
+    if _cluster(config).token_file is not None and _cluster(config).tls is None and not files.folder.exists():
+        command = f"balancer cluster credentials CONFIG {shlex.quote(names[0])}"
+        raise click.ClickException(f"the certificates of this cluster come from its token; use `{command}`")
+    return files.authority(create=False)
+
+
+def make_clients(
+    files: CertificateFiles, authority: Authority, clients: Sequence[NamedCredential], config: Config
+) -> None:
+    for each in clients:
+        files.provide(authority, each.name, (), partial(authority.client, each.name, uris=each.uris()), each)
+    stem = stem_of(clients[0].name)
     paths = {"--ca": f"{CA}.pem", "--cert": f"{stem}.pem", "--key": f"{stem}.key"}
     options = " ".join(f"{option} {shlex.quote(str(files.path(name)))}" for option, name in paths.items())
     client = _cluster(config).client
@@ -248,6 +268,12 @@ def _instructions(files: CertificateFiles, cluster: EmbeddedCluster, user: str |
         command = shlex.join(["chown", user, f"{folder}/{stem}.key"])
         yield f"The account {user} must be able to read the key of its member: {command}"
     yield f"Do not copy {CA}.key to other machines: every program that can read it can join the cluster."
+
+
+def _difference(old: NamedCredential, wanted: NamedCredential) -> str:
+    if old.is_revoked_by(wanted.after):
+        return "the old one was revoked"
+    return "" if old.rights == wanted.rights else "the old one had other rights"
 
 
 def _cluster(config: Config) -> EmbeddedCluster:

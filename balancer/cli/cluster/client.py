@@ -21,7 +21,8 @@ from balancer.cli.cluster.access import (
 )
 from balancer.client.addresses import ENDPOINTS
 from balancer.client.coordination import Coordination
-from balancer.client.errors import NotReachedError, OutcomeUnknownError
+from balancer.client.endpoints import FindToken
+from balancer.client.errors import NotReachedError, OutcomeUnknownError, RefusedError
 from balancer.client.login import WITHOUT_USER
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.refusals import (
@@ -32,6 +33,7 @@ from balancer.cluster.store.refusals import (
     NO_ROOT_USER,
     PERMISSION_DENIED,
     PERMISSION_NOT_GRANTED,
+    REGISTER_NEEDED,
     ROLE_EXISTS,
     ROLE_NOT_FOUND,
     ROLE_NOT_GRANTED,
@@ -95,11 +97,14 @@ class Seconds(click.FloatRange):
 def with_client(
     function: Callable[..., Awaitable[int | None]],
     needs_credential: Callable[[Mapping[str, Any]], bool] = lambda _: False,
+    *,
+    repeats: bool = False,
 ) -> Callable[..., None]:
     """Turn a coroutine into a command with access options.
 
     The coroutine gets a client, and may return an exit status. `needs_credential` gets its parameters, and decides
     whether the client looks for the admin token of local members.
+    With `repeats`, it also does so in a second attempt, if only the member knows that the keys are registrations.
     """
 
     @endpoints_option
@@ -110,7 +115,15 @@ def with_client(
         options.pop("endpoints")
 
         async def run() -> int | None:
-            admin_token = LocalCredentials().token_for if needs_credential(options) else None
+            if not needs_credential(options):
+                try:
+                    return await attempt(None)
+                except RefusedError as error:
+                    if not repeats or error.message != REGISTER_NEEDED.message:
+                        raise
+            return await attempt(LocalCredentials().token_for)
+
+        async def attempt(admin_token: FindToken | None) -> int | None:
             async with client_of(context, admin_token=admin_token) as client:
                 try:
                     return await function(client, *args, **options)

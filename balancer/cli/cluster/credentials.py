@@ -1,45 +1,95 @@
-"""`balancer cluster credentials`: make the files for a program on another machine, from the cluster token."""
+"""`balancer cluster credentials`: make the files for a program from the cluster token, or revoke them."""
 
 import shlex
+from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
 import click
 
 from balancer.atomic_file import replacing
+from balancer.cli.admin_access import admin_option, token_option
+from balancer.cli.cluster.named_credentials import balancer_of, described, known_revocations, may_option, revoke
 from balancer.client import environment
 from balancer.client.addresses import ENDPOINTS
 from balancer.cluster_token import TokenError, read_token
 from balancer.config.model import Bind, EmbeddedCluster
 from balancer.config.schema.addresses import backend_address
+from balancer.rights import NamedCredential, Revocations, Right
 from balancer.transport.api.connection_names import plain_ip
 lazy from balancer.cli.cluster.certificate_files import check_client_name, read_cluster, stem_of
 lazy from balancer.transport.tls.certificate_authority import Authority
 
 
-@click.command("credentials")
-@click.argument("config")
-@click.argument("name")
+@click.command("credentials", short_help="Make or revoke the certificate of a program.")
+@click.argument("words", metavar="CONFIG NAME", nargs=-1)
+@may_option
+@click.option("--revoke", "revokes", is_flag=True, help="End all certificates of NAME for good. CONFIG is optional.")
 @click.option("--folder", metavar="FOLDER", help="Directory for the files. [default: NAME]")
-def credentials(config: str, name: str, folder: str | None) -> None:
+@admin_option("url")
+@token_option
+def credentials(
+    words: tuple[str, ...],
+    *,
+    rights: frozenset[Right],
+    revokes: bool,
+    folder: str | None,
+    url: str | None,
+    token_file: Path | None,
+) -> None:
     """Make a client certificate for the program NAME, from the cluster token of the configuration file CONFIG.
 
-    The command writes ca.pem, client.pem and client.key, and prints the environment variables for them. If the cluster
-    has users, the program acts as the user NAME. Otherwise it may do everything. The files are valid for two years, or
-    until the token is rotated.
+    The command writes ca.pem, client.pem and client.key, and prints the environment variables for them. They give
+    locks, elections and the keys of programs. If the cluster has users, the program acts as the user NAME. The files
+    are valid for two years, or until the token is rotated.
     """
+    if len(words) != 2 and not (revokes and len(words) == 1):
+        raise click.UsageError("give the configuration file and the program's name, such as: balancer.yaml cron")
+    name = words[-1]
     check_client_name(name, "NAME")
+    if not revokes:
+        _issue(words[0], name, rights, folder, lambda: known_revocations(words[0], url, token_file))
+    elif rights or folder:
+        raise click.UsageError("--revoke ends all certificates of the name, so it takes neither --may nor --folder")
+    elif len(words) == 1 and name.endswith((".yaml", ".yml")):
+        raise click.UsageError(f"the name is missing; write --revoke {shlex.quote(name)} NAME")
+    else:
+        config = words[0] if len(words) == 2 else None
+        fingerprints = () if config is None else _fingerprints(config)
+        with balancer_of(config, url, token_file) as daemon:
+            revoke(daemon, name, fingerprints)
+
+
+def _cluster_in(config: str) -> EmbeddedCluster:
     coordination = read_cluster(config).coordination
-    cluster = None if coordination is None else coordination.embedded
-    if cluster is None or cluster.token_file is None:
+    assert coordination is not None
+    assert coordination.embedded is not None
+    return coordination.embedded
+
+
+def _fingerprints(config: str) -> tuple[str, ...]:
+    path = _cluster_in(config).token_file
+    try:
+        return () if path is None else read_token(path).fingerprints
+    except TokenError as error:
+        raise click.ClickException(str(error)) from None
+
+
+def _issue(
+    config: str, name: str, rights: frozenset[Right], folder: str | None, revocations: Callable[[], Revocations]
+) -> None:
+    cluster = _cluster_in(config)
+    if cluster.token_file is None:
         raise click.ClickException(f"{config} has no `token_file`; with `tls`, use `balancer cluster certificates`")
+    credential = NamedCredential(name, rights, revocations().get(name, frozenset()))
     target = Path(folder or stem_of(name))
     try:
-        ends = _write_files(target, name, cluster.token_file, None if cluster.tls is None else cluster.tls.ca)
+        ends = _write_files(target, credential, cluster.token_file, None if cluster.tls is None else cluster.tls.ca)
     except TokenError as error:
         raise click.ClickException(str(error)) from None
     except OSError as error:
         raise click.ClickException(f"{error.filename or target}: {error.strerror or error}") from None
+    click.echo(f"{described(credential)}.", err=True)
     click.echo(f"Copy {target} to the program's machine. It is valid until {ends.date()}. There, set:", err=True)
     variables = {
         ENDPOINTS: ",".join(_endpoints(cluster)),
@@ -54,13 +104,13 @@ def credentials(config: str, name: str, folder: str | None) -> None:
         click.echo(f"Other machines cannot reach {cluster.client.text} yet: {advice}.", err=True)
 
 
-def _write_files(target: Path, name: str, token_file: str, written_ca: str | None) -> datetime:
+def _write_files(target: Path, credential: NamedCredential, token_file: str, written_ca: str | None) -> datetime:
     """The newest CA issues the certificate. All are trusted, because members show a certificate of the oldest."""
     authorities = [Authority.of_token(key) for key in read_token(token_file).ca_keys]
     trusted = b"".join(each.certificate for each in authorities)
     if written_ca is not None:
         trusted += Path(written_ca).read_bytes()
-    issued = authorities[0].client(name, datetime.now(UTC))
+    issued = authorities[0].client(credential.name, datetime.now(UTC), credential.uris())
     target.mkdir(parents=True, exist_ok=True)
     for file_name, content, mode in (
         ("ca.pem", trusted, 0o644),

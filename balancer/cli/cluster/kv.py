@@ -16,6 +16,7 @@ from balancer.cli.job.job import KEY_VARIABLE, TOKEN_VARIABLE
 from balancer.client.coordination import Coordination
 from balancer.client.kv import Operation, created_at, delete, delete_prefix, prefix_range
 from balancer.client.kv import put as put_request
+from balancer.cluster.store.access_keys import looks_like_registration
 from balancer.cluster.store.requests import RangeRequest
 from balancer.cluster.store.responses import Event, EventType, TxnResponse
 
@@ -38,7 +39,14 @@ def _covers_own_keys(options: Mapping[str, Any]) -> bool:
     return _names_own_keys(options) or (options["prefix"] and _OWN_KEYS.startswith(options["key"]))
 
 
-_with_writer = partial(with_client, needs_credential=_names_own_keys)  # so `del --prefix ""` spares those keys
+def _may_register(options: Mapping[str, Any]) -> bool:
+    """A key counts as a backend only if it was written with a credential, also before a pool names its prefix."""
+    value = "HOST:0" if options["value"] is None else options["value"]  # standard input may have an address
+    return _names_own_keys(options) or looks_like_registration(os.fsencode(options["key"]), os.fsencode(value))
+
+
+_with_putter = partial(with_client, needs_credential=_may_register, repeats=True)
+_with_writer = partial(with_client, needs_credential=_names_own_keys, repeats=True)  # `del --prefix ""` spares them
 _with_reader = partial(with_client, needs_credential=_covers_own_keys)
 
 
@@ -83,7 +91,7 @@ async def get(
     "--lease", metavar="ID", help="Delete the key when this lease ends. ID is decimal, or hexadecimal with 0x."
 )
 @_guarded_option
-@_with_writer
+@_with_putter
 async def put(client: Coordination, key: str, value: str | None, lease: str | None, guarded: bool) -> None:
     """Write VALUE to KEY. Without VALUE, standard input is written. Prints the revision."""
     data = sys.stdin.buffer.read() if value is None else os.fsencode(value)

@@ -7,7 +7,9 @@ token only if the balancer says that it holds this port itself.
 """
 
 import asyncio
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
@@ -18,8 +20,11 @@ from balancer.cli.local_daemons import LocalDaemons, NoDaemonError, by_loopback,
 from balancer.cli.running_daemon import RefusedError, RunningDaemon
 from balancer.cli.socket_owners import listening_accounts
 from balancer.client.http import Server
+from balancer.clock import monotonic
 from balancer.transport.api.connection_names import plain_ip
 from balancer.transport.api.http_client import ExchangeError
+
+_VALID_FOR: Final = 1.0  # seconds
 
 type _Address = IPv4Address | IPv6Address
 
@@ -28,15 +33,38 @@ class _Version(msgspec.Struct):
     admin: str | None = None  # an etcd has none, and "" means that the member's balancer is still starting
 
 
+class _Found(NamedTuple):
+    token: str | None
+    listeners: set[int]  # the accounts
+    until: float
+
+
 class LocalCredentials:
+    """`cluster register` runs for months. Meanwhile the token can change, and another account can take the port."""
+
     def __init__(self) -> None:
-        self._found: dict[str, str | None] = {}
+        self._found: dict[str, _Found] = {}
 
     async def token_for(self, server: Server, timeout: float) -> str | None:
         """Return None if this account has no token for the server. Raises ExchangeError if it is too early to tell."""
-        if server.url not in self._found:
-            self._found[server.url] = await _find(server, timeout)
-        return self._found[server.url]
+        last = self._found.get(server.url)
+        if last is not None and monotonic() < last.until:
+            return last.token
+        listeners = await asyncio.to_thread(_listeners_at, server.url)
+        if last is not None and last.token is not None and last.listeners == listeners:
+            token: str | None = last.token
+            with suppress(TimeoutError):  # the member works on while its balancer is busy
+                token = await asyncio.wait_for(_find(server, timeout), timeout / 2) or token
+        else:
+            token = await _find(server, timeout)
+        self._found[server.url] = _Found(token, listeners, monotonic() + _VALID_FOR)
+        return token
+
+
+def _listeners_at(url: str) -> set[int]:
+    member = urlsplit(url)
+    addresses = local_addresses(member.hostname)
+    return {account for address in addresses for account in listening_accounts(str(address), member.port or 0)}
 
 
 async def _find(server: Server, timeout: float) -> str | None:

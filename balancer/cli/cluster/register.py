@@ -6,7 +6,7 @@ import os
 import click
 
 from balancer.cli.cluster.access import variables_of
-from balancer.cli.cluster.client import Seconds, updating_members, with_client
+from balancer.cli.cluster.client import Seconds, updating_members, with_admin_client
 from balancer.cli.job.command import JobCommand
 from balancer.cli.job.job import Job
 from balancer.cli.job.signals import SignalRelay
@@ -40,13 +40,14 @@ def _address(context: click.Context, argument: click.Parameter, address: str) ->
     show_default=True,
     help="Seconds after which the backend leaves the pool if this process dies or is cut off.",
 )
-@with_client
+@with_admin_client
 async def register(client: Coordination, key: bytes, address: bytes, words: tuple[str, ...], ttl: float) -> int:
     """Keep a backend in a pool while any process of CMD runs. Without CMD, keep it there until a signal arrives.
 
     KEY is the pool's `backends_from.prefix` plus a name. ADDRESS is HOST:PORT, or JSON such as `{"address":
     "10.0.0.5:8080", "weight": 2}`. A lost key is restored. CMD also starts and goes on while the cluster is down.
-    Signals are passed on to CMD, which must not become a daemon.
+    Signals are passed on to CMD, which must not become a daemon. On a member's machine, root needs no credential.
+    Others need the right `register`.
 
     Exit status: that of CMD (128 + N after signal N), or 1 the cluster refused, 126 CMD cannot be run, 127 CMD does not
     exist.

@@ -3,7 +3,8 @@
 A user authenticates with a token in the field `Authorization`, or with a client certificate. The common name of the
 certificate is then the user name. If a request has both, the token is used.
 
-While users are not enabled, a caller is anonymous unless it has a client certificate or the admin token.
+While users are not enabled, the rights in a client certificate decide (see `program_rights`). A revoked certificate is
+always refused.
 
 This module logs refused calls. It also logs each change of users, roles and members, together with its author. It never
 logs passwords and tokens.
@@ -14,18 +15,23 @@ from typing import Final
 from urllib.parse import unquote
 
 from balancer.clock import monotonic
+from balancer.cluster.api.program_rights import is_admin, not_admin
 from balancer.cluster.api.user_calls import UserCalls
 from balancer.cluster.store.command import ANYONE, Caller, Credential
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.refusals import (
+    ADMIN_NEEDED,
     CREDENTIAL_NEEDED,
     INVALID_TOKEN,
     LOGIN_FAILED,
     PERMISSION_DENIED,
+    REGISTER_NEEDED,
     REMOTE_ANONYMOUS,
+    REVOKED,
     USER_EMPTY,
 )
 from balancer.cluster.store.users import NAME_MAX, OWN_USER
+from balancer.rights import NamedCredential, Right
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_message import Request
@@ -53,7 +59,17 @@ Such a client is refused in any case. The limit prevents strangers from holding 
 
 REFUSALS: Final = frozenset(
     refusal.message
-    for refusal in (CREDENTIAL_NEEDED, INVALID_TOKEN, LOGIN_FAILED, PERMISSION_DENIED, REMOTE_ANONYMOUS, USER_EMPTY)
+    for refusal in (
+        ADMIN_NEEDED,
+        CREDENTIAL_NEEDED,
+        INVALID_TOKEN,
+        LOGIN_FAILED,
+        PERMISSION_DENIED,
+        REGISTER_NEEDED,
+        REMOTE_ANONYMOUS,
+        REVOKED,
+        USER_EMPTY,
+    )
 )
 """The messages of errors about the identity or the rights of a caller.
 
@@ -64,12 +80,12 @@ _SUBJECTS: Final = ("name", "user", "role", "ID", "targetID", "peerURLs")  # the
 
 
 class Access(enum.Enum):
-    """The callers that may call a method. Without users, only ADMIN needs a credential."""
+    """The callers that may call a method."""
 
     ANYONE = enum.auto()
     USERS = enum.auto()
-    ROOT = enum.auto()  # users with the role `root`
-    ADMIN = enum.auto()  # the same, or without users a caller with a credential
+    ROOT = enum.auto()  # users with the role `root`; without users, the right `admin`, or no certificate
+    ADMIN = enum.auto()  # users with the role `root`; without users, the right `admin`
 
 
 _OF_ROOT: Final = (Access.ROOT, Access.ADMIN)
@@ -98,13 +114,16 @@ class Callers:
             # For some calls that need `root`, the state machine does not check the caller. This member checks the
             # caller instead, so it must know whether the cluster has users.
             await self._users.learn_of_users()
+        certificate = request.client.credential
+        if self._users.is_revoked(certificate):
+            raise REVOKED.error()
         token = _token_of(request)
         is_admin_token = self._users.admin_token.matches(token or "")
         if not self._users.enabled:
             if is_admin_token:
                 return Caller(credential=Credential.ADMIN_TOKEN)
-            if request.client.common_name:
-                return Caller(credential=Credential.CERTIFICATE)
+            if certificate is not None:
+                return Caller(credential=_kind_of(certificate))
             if access is not Access.ANYONE and not self._users.admits_anonymous(request.client.address):
                 raise REMOTE_ANONYMOUS.error()
             return ANYONE
@@ -115,8 +134,9 @@ class Callers:
         return await self._users.caller_of_certificate(request.client.common_name)
 
     async def check(self, caller: Caller, access: Access) -> None:
-        if access is Access.ADMIN and caller.credential is None and not self._users.enabled:
-            raise CREDENTIAL_NEEDED.error()
+        needs_admin = access is Access.ADMIN or (access is Access.ROOT and caller.credential is not None)
+        if needs_admin and not self._users.enabled and not is_admin(caller):
+            raise not_admin(caller)
         if access in _OF_ROOT:
             await self._users.check_root(caller)
         elif access is Access.USERS:
@@ -140,7 +160,7 @@ class Callers:
         log.info(
             events.CLUSTER_ADMINISTERED,
             method=request.path,
-            user=_shown(caller.user),
+            user=_shown(caller.user or request.client.common_name),
             client=request.client.address,
             subject=_shown(subject),
         )
@@ -159,6 +179,12 @@ class Callers:
             return False
         self._logged[problem] = now + QUIET, {user}
         return True
+
+
+def _kind_of(certificate: NamedCredential) -> Credential:
+    if certificate.may(Right.ADMIN):
+        return Credential.ADMIN_CERTIFICATE
+    return Credential.REGISTRAR if certificate.may(Right.REGISTER) else Credential.CERTIFICATE
 
 
 def _token_of(request: Request) -> str | None:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from balancer.cluster.api import client_urls
 from balancer.cluster.api.callers import Callers
 from balancer.cluster.api.methods import Method, methods_of
 from balancer.cluster.api.required_leader import RequiredLeader
@@ -17,6 +18,7 @@ from balancer.cluster.store.command import ANYONE, Ticket
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.refusals import USER_EMPTY
 from balancer.cluster.store.requests_of_users import AuthenticateRequest
+from balancer.cluster.store.responses import MemberListResponse
 from balancer.transport.api.http_message import Request
 from balancer.transport.api.http_rules import Budget
 
@@ -32,6 +34,7 @@ class Dispatcher:
     def __init__(self, service: CoordinationService, budget: Budget, *, own: bool = False) -> None:
         self.service = service
         self.budget = budget
+        self.has_both_protocols = False  # see `client_urls`
         self.methods = methods_of(service)
         self.callers = Callers(service.users, own=own)
         self.leader = RequiredLeader(service)
@@ -70,4 +73,6 @@ class Dispatcher:
             raise method.shown(error) from None
         if method.logged:
             callers.administered(request, caller, asked)
+        if self.has_both_protocols and isinstance(result, MemberListResponse):
+            return client_urls.for_client(result, request.client)
         return result

@@ -22,10 +22,11 @@ import msgspec
 from balancer.cluster import reports
 from balancer.cluster.api import tree_survey
 from balancer.cluster.api.lock_waits import LockWaits
+from balancer.cluster.api.program_rights import ProgramRights
 from balancer.cluster.api.turn_waits import TurnWaits
 from balancer.cluster.api.user_calls import UserCalls
 from balancer.cluster.store import elections, locks, requests, responses
-from balancer.cluster.store.anonymous import around_own_keys, check_anonymous, with_own_numbers
+from balancer.cluster.store.anonymous import around_own_keys, with_own_numbers
 from balancer.cluster.store.checks import check_range, check_txn
 from balancer.cluster.store.command import ANYONE, Caller, Credential, RegisterSession, RegisterSessionResponse, Request
 from balancer.cluster.store.errors import Code, CoordinationError
@@ -85,6 +86,7 @@ class CoordinationService(abc.ABC):
         self.wakers: dict[WatchStream, asyncio.Event] = {}
         self.reading_back = asyncio.Lock()
         self.users = UserCalls(self)
+        self.programs = ProgramRights(lambda: self._machine)
         self._own_readable = KeyRanges(())
         self._checked_users = machine.users.edition
         # Called at the end of `changed` and `replaced`.
@@ -209,23 +211,21 @@ class CoordinationService(abc.ABC):
         A `request` of None needs the role `root` if users are enabled, and nothing otherwise.
         """
         if not self._machine.users.enabled:
-            if request is not None and caller.credential is None:
-                check_anonymous(self._machine.leases, request)
-            return
-        additional = (
+            if request is not None and self.programs.is_limited(caller):
+                self.programs.check(caller, request)
+        elif not self._reads_for_pool(caller, request):
+            self._machine.check_caller(caller, request)
+
+    def _reads_for_pool(self, caller: Caller, request: object) -> bool:
+        return (
             caller.user == OWN_USER
             and isinstance(request, requests.RangeRequest)
             and self._own_readable.covers(request.key, request.range_end)
         )
-        if not additional:
-            self._machine.check_caller(caller, request)
-
-    def is_anonymous(self, caller: Caller) -> bool:
-        return caller.credential is None and not self._machine.users.enabled
 
     def visible_parts(self, caller: Caller, key: bytes, range_end: bytes) -> list[tuple[bytes, bytes]]:
         """Return the parts that replace a range for this caller, or nothing if the range stays whole."""
-        return around_own_keys(key, range_end) if range_end and self.is_anonymous(caller) else []
+        return around_own_keys(key, range_end) if range_end and self.programs.is_limited(caller) else []
 
     async def check_up_to_date(self, caller: Caller, request: object) -> None:
         """Check the rights of the caller.
@@ -249,7 +249,8 @@ class CoordinationService(abc.ABC):
         if not request.serializable:
             await self.catch_up()
         self.check(caller, request)
-        return self._headed(self._machine.range(request, self.visible_parts(caller, request.key, request.range_end)))
+        answer = self._headed(self._machine.range(request, self.visible_parts(caller, request.key, request.range_end)))
+        return self.programs.for_pool(answer) if self._reads_for_pool(caller, request) else answer
 
     async def put(self, request: requests.PutRequest, caller: Caller = ANYONE) -> responses.PutResponse:
         return await self._do(request, responses.PutResponse, caller)
@@ -257,7 +258,7 @@ class CoordinationService(abc.ABC):
     async def delete_range(
         self, request: requests.DeleteRangeRequest, caller: Caller = ANYONE
     ) -> responses.DeleteRangeResponse:
-        parts = self.visible_parts(caller, request.key, request.range_end)
+        parts = self.programs.deletable_parts(caller, request.key, request.range_end)
         if not parts:
             return await self._do(request, responses.DeleteRangeResponse, caller)
         check_range(request)
@@ -314,8 +315,11 @@ class CoordinationService(abc.ABC):
         The header is made before the renewal. So its revision can never be later than a revocation that follows the
         renewal.
         """
-        # A renewal needs the same rights as a revocation.
-        await self.check_up_to_date(caller, requests.LeaseRevokeRequest(lease))
+        try:
+            self.check(caller, requests.LeaseRevokeRequest(lease))  # a renewal needs the same rights
+        except CoordinationError:
+            if not self.programs.is_adopted_lease(lease):
+                await self.check_up_to_date(caller, requests.LeaseRevokeRequest(lease))
         header = self.header(self._machine.revision)
         return responses.LeaseKeepAliveResponse(header, lease, await self.renew(lease))
 
@@ -509,8 +513,10 @@ class CoordinationService(abc.ABC):
     # ---- answers
 
     async def _do[R: msgspec.Struct](self, request: Request, kind: type[R], caller: Caller = ANYONE) -> R:
-        if self.is_anonymous(caller):
-            check_anonymous(self._machine.leases, request, caller.ticket)
+        if self.programs.is_limited(caller):
+            self.programs.check(caller, request)
+        for vouchers in self.programs.vouchers(caller, request):
+            await self.apply_as_member(vouchers)
         own = caller.user == OWN_USER
         answer = await (self._apply_own(request, caller) if own else self.apply(request, caller))
         if not isinstance(answer, kind):  # the client used this number before, for another kind of change

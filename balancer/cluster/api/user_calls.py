@@ -16,6 +16,7 @@ import msgspec
 
 from balancer.cluster.api.admin_token import AdminToken
 from balancer.cluster.api.passwords import Passwords
+from balancer.cluster.api.revoked import RevokedCertificates
 from balancer.cluster.api.tokens import Tokens, is_ahead
 from balancer.cluster.store import requests_of_users as requests
 from balancer.cluster.store import responses_of_users as responses
@@ -34,6 +35,7 @@ from balancer.cluster.store.responses import ResponseHeader
 from balancer.cluster.store.state_machine import StateMachine
 from balancer.cluster.store.users import MEMBER_USER, ROOT, User
 from balancer.config.model.tokens import is_loopback
+from balancer.rights import NamedCredential
 
 MAJORITY_WAIT: Final = 0.5  # seconds; a log-in without a majority must end before the timeout of its client
 
@@ -58,6 +60,7 @@ class UserCalls:
         self.passwords = Passwords()
         self.tokens = Tokens()
         self.admin_token = AdminToken()
+        self.revoked = RevokedCertificates()
         self.anonymous_only_on_loopback = False
         self._member = member
 
@@ -67,6 +70,9 @@ class UserCalls:
     def enabled(self) -> bool:
         """Whether calls need a user, as far as this member knows."""
         return self._member.machine.users.enabled
+
+    def is_revoked(self, credential: NamedCredential | None) -> bool:
+        return credential is not None and self.revoked.has(credential, self._member.machine.space)
 
     async def learn_of_users(self) -> None:
         """Catch up with the log if users seem to be disabled.

@@ -75,15 +75,22 @@ class ClientApi:
         service.users.anonymous_only_on_loopback = self._needs_users
         refused = log_refused()
         gateway = Gateway(service, hosts=hosts, engine=engine)
+        gateway.dispatcher.has_both_protocols = self._has_only_token
         grpc = cache(partial(_grpc_api, gateway.dispatcher, refused))
         self._importing = asyncio.get_running_loop().call_later(GRPC_AFTER, grpc)
         self._server = gateway.server(http2=lambda transport, client, tasks: grpc().open(transport, client, tasks))
         contexts = self._contexts
-        tls = None if contexts is None else self._server_tls(contexts.for_clients, refused)
+        tls = None if contexts is None else self._server_tls(service, contexts.for_clients, refused)
         await self._server.start(self._sock, tls)
 
-    def _server_tls(self, context: Callable[[], ssl.SSLContext], refused: Callable[[str, str], None]) -> ServerTls:
-        opened = self._contexts.admit if isinstance(self._contexts, TokenTls) else None
+    def _server_tls(
+        self, service: CoordinationService, context: Callable[[], ssl.SSLContext], refused: Callable[[str, str], None]
+    ) -> ServerTls:
+        def opened(transport: asyncio.Transport) -> None:
+            service.users.revoked.opened(transport)
+            if isinstance(self._contexts, TokenTls):
+                self._contexts.admit(transport)
+
         return ServerTls(context, self._requires_tls, refused, except_local=self._has_only_token, opened=opened)
 
     async def start_zookeeper(self, service: CoordinationService, sock: socket.socket, settings: ZooKeeper) -> None:
@@ -91,7 +98,9 @@ class ClientApi:
         from balancer.cluster.api.zookeeper.port import ZooKeeperPort
 
         refused, contexts = log_refused(), self._contexts
-        tls = None if contexts is None else replace(self._server_tls(contexts.for_zookeeper, refused), not_tls=b"")
+        tls = None
+        if contexts is not None:
+            tls = replace(self._server_tls(service, contexts.for_zookeeper, refused), not_tls=b"")
         self._zookeeper = ZooKeeperPort(service, settings, refused)
         await self._zookeeper.start(sock, tls)
 

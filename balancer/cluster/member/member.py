@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from balancer.cluster.api.admin_token import AdminToken
+from balancer.cluster.api.revoked import RevokedCertificates
 from balancer.cluster.engine.interface import Engine, EngineName
 from balancer.cluster.engine.log_entry import Membership, SnapshotMark
 from balancer.cluster.engine.refusals import RestoreError, SafetyBrokenError
@@ -138,6 +139,7 @@ class RunningMember:
         self._zookeeper = zookeeper
         self.own = OwnAccess()
         self.admin_token = AdminToken()
+        self.revoked = RevokedCertificates()
         self._disk: Disk = OsDisk(settings.data_dir)
         self._rng: Random = SystemRandom()
         self._peer_socket = peer
@@ -336,6 +338,8 @@ class RunningMember:
         peers.needed_kind = gate.needed_kind
         service.guard_by(gate)
         service.users.admin_token = self.admin_token
+        service.users.revoked = self.revoked
+        service.programs.everybody_registers = settings.insecure
         service.seeds = settings.seeds
         service.progress_interval = settings.progress_interval
         node = self._node(origin, storage, recovered)

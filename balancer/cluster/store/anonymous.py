@@ -1,20 +1,17 @@
-"""What a client without a credential may do while users are not enabled.
+"""The built-in roles of programs, with or without a certificate, while users are not enabled.
 
-It may use all keys except those of the balancers, of which it may read only the public ones. A range that reaches
-beyond the balancers' keys, such as that of `etcdctl get --prefix ""`, is served without them.
+A program may use all keys except those of the balancers, of which it may read only the public ones. A range that
+reaches beyond the balancers' keys, such as that of `etcdctl get --prefix ""`, is served without them.
 
 The member that gets a request applies these rules, so they are no part of the replicated state.
 """
 
+from collections.abc import Iterable
 from typing import Final
 
-from balancer.cluster.store import checks
 from balancer.cluster.store.command import Ticket
 from balancer.cluster.store.key_space import bounds
-from balancer.cluster.store.leases import Leases
-from balancer.cluster.store.permissions import KeyRanges, Rights, may
-from balancer.cluster.store.refusals import CREDENTIAL_NEEDED
-from balancer.cluster.store.requests import RangeRequest
+from balancer.cluster.store.permissions import KeyRanges, Rights
 from balancer.cluster.store.users import OWN_PREFIX
 from balancer.cluster.store.watch_index import prefix_end
 
@@ -23,11 +20,8 @@ _PUBLIC: Final = (b"nodes/", b"known/", b"duties/", b"changes/", b"drained/", b"
 
 _OWN_END: Final = prefix_end(OWN_PREFIX)
 _OUTSIDE: Final = ((b"", OWN_PREFIX), (_OWN_END, None))
-_RIGHTS: Final = Rights(
-    everything=False,
-    readable=KeyRanges([*_OUTSIDE, *((OWN_PREFIX + name, prefix_end(OWN_PREFIX + name)) for name in _PUBLIC)]),
-    writable=KeyRanges(_OUTSIDE),
-)
+_READABLE: Final = KeyRanges([*_OUTSIDE, *((OWN_PREFIX + name, prefix_end(OWN_PREFIX + name)) for name in _PUBLIC)])
+RIGHTS: Final = Rights(everything=False, readable=_READABLE, writable=KeyRanges(_OUTSIDE))
 
 OWN_NUMBERS: Final = 2**63 - 2**48
 """Only the balancers number their changes from here on.
@@ -41,16 +35,15 @@ def with_own_numbers(ticket: Ticket) -> Ticket:
     return Ticket(ticket.session, OWN_NUMBERS + ticket.seq, OWN_NUMBERS + ticket.answered_below)
 
 
-def check_anonymous(leases: Leases, request: object, ticket: Ticket | None = None) -> None:
-    """Raise CoordinationError if the request needs a credential. Serve a read with `around_own_keys`."""
-    if ticket is not None and ticket.seq >= OWN_NUMBERS:
-        raise CREDENTIAL_NEEDED.error()
-    if may(_RIGHTS, leases, request):
-        return
-    if isinstance(request, RangeRequest) and around_own_keys(request.key, request.range_end):
-        return
-    checks.check(request)  # as with users, an invalid request is reported first
-    raise CREDENTIAL_NEEDED.error()
+def rights_outside(prefixes: Iterable[bytes]) -> Rights:
+    """Return RIGHTS without the right to write below these prefixes, each of which ends with a slash."""
+    ranges: list[tuple[bytes, bytes | None]] = []
+    start = b""
+    for prefix in sorted({OWN_PREFIX, *prefixes}):
+        if prefix > start:
+            ranges.append((start, prefix))
+        start = max(start, prefix_end(prefix))
+    return RIGHTS._replace(writable=KeyRanges([*ranges, (start, None)]))
 
 
 def around_own_keys(key: bytes, range_end: bytes) -> list[tuple[bytes, bytes]]:

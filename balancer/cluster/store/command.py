@@ -120,7 +120,9 @@ class Ticket(NamedTuple):
 class Credential(enum.Enum):
     """What a caller has shown to a cluster without users."""
 
-    CERTIFICATE = enum.auto()
+    CERTIFICATE = enum.auto()  # that of a program
+    REGISTRAR = enum.auto()  # a certificate with the right `register`
+    ADMIN_CERTIFICATE = enum.auto()
     ADMIN_TOKEN = enum.auto()
     OWN_CONNECTION = enum.auto()  # the private one of the member's balancer
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from balancer.cluster.store.command import RegisterSession
-from balancer.cluster.store.key_space import bounds
+from balancer.cluster.store.key_space import EVERYTHING_ON, bounds
 from balancer.cluster.store.leases import Leases
 from balancer.cluster.store.requests import (
     CompactionRequest,
@@ -64,6 +64,17 @@ class KeyRanges:
     def after(self, key: bytes) -> bytes | None:
         """Return the first key after the range that contains `key`, or None if this range has no end."""
         return self._ends[bisect_right(self._starts, key) - 1]
+
+    def within(self, key: bytes, range_end: bytes) -> list[tuple[bytes, bytes]]:
+        """Return the parts of a range that are in the set, each as `key` and `range_end`. O(n)."""
+        first, last = bounds(key, range_end)
+        parts = []
+        for start, end in zip(self._starts, self._ends, strict=True):
+            low = max(first, start)
+            high = min((each for each in (last, end) if each is not None), default=None)
+            if high is None or low < high:
+                parts.append((low, EVERYTHING_ON if high is None else high))
+        return parts
 
     def covers(self, key: bytes, range_end: bytes) -> bool:
         """Whether the set contains all keys of a range.

@@ -83,6 +83,17 @@ CREDENTIAL_NEEDED = Refusal(
     "coordination: permission denied; keys below /balancer/, backups, and changes of users and members need a "
     "credential. Log in as root, with the admin token of this member's balancer as the password",
 )
+ADMIN_NEEDED = Refusal(
+    Code.PERMISSION_DENIED,
+    "coordination: permission denied; keys below /balancer/, backups, and changes of users and members need a "
+    "certificate that was made with --may admin",
+)
+REGISTER_NEEDED = Refusal(
+    Code.PERMISSION_DENIED,
+    "coordination: permission denied; the keys of a pool's `backends_from` and their leases need a credential. Use a "
+    "certificate that was made with --may register, or run `balancer cluster register` as root on a member's machine",
+)
+REVOKED = Refusal(Code.PERMISSION_DENIED, "coordination: permission denied; this certificate was revoked")
 REMOTE_ANONYMOUS = Refusal(
     Code.PERMISSION_DENIED,
     "coordination: permission denied; a client on another machine needs a certificate until users are enabled, unless "

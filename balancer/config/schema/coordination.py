@@ -202,8 +202,9 @@ class Embedded(Base):
     )
     insecure: Boolean = key(
         False,
-        description="Let other machines use the member without encryption, or without a certificate or a user. The "
-        "balancers' own keys stay protected. false: such a port is usually a mistake.",
+        description="Let other machines use the member without encryption, or without a certificate or a user, and "
+        "let everybody register backends. The balancers' own keys stay protected. false: such a port is usually a "
+        "mistake.",
     )
     join: Boolean = key(
         False,

@@ -37,6 +37,7 @@ from balancer.daemon.cluster.member_messages import (
     MemberPrefixes,
     MemberReady,
     MemberReport,
+    MemberRevocations,
     MemberStart,
     MemberStop,
     MemberWaits,
@@ -125,6 +126,8 @@ class MemberProgram:
                 self._member.admin_token.digest = digest
                 self._member.admin_token.others = others
                 self._member.admin_token.admin_url = url
+            case MemberRevocations(revoked):
+                self._member.revoked.report(revoked)
             case MemberStop():
                 self._stop.set()
             case MemberLogLevel(level):

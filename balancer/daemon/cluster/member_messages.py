@@ -102,6 +102,12 @@ class MemberKeys(msgspec.Struct, frozen=True, tag="keys"):
     preferred: str
 
 
+class MemberRevocations(msgspec.Struct, frozen=True, tag="revocations"):
+    """All revocations that the balancer knows: for each name, their ids."""
+
+    revoked: dict[str, frozenset[str]]
+
+
 class MemberConnection(msgspec.Struct, frozen=True, tag="connection"):
     """Passes one end of a private connection to the member, as a descriptor, for API requests."""
 
@@ -125,4 +131,5 @@ MemberMessage = (
     | MemberPrefixes
     | MemberAdmin
     | MemberKeys
+    | MemberRevocations
 )

@@ -24,6 +24,7 @@ from balancer.daemon.cluster.member_messages import (
     MemberMessage,
     MemberReady,
     MemberReport,
+    MemberRevocations,
     MemberStart,
     MemberStop,
     MemberWaits,
@@ -119,6 +120,7 @@ class MemberProcess:
         self._reports = 0  # the number of reports that the present process has sent
         self._admin: MemberAdmin | None = None
         self._keys: MemberKeys | None = None
+        self._revocations: MemberRevocations | None = None
         self._stopping = False
         client = self._sockets.get("client")
         address = cluster.client if client is None else bound(cluster.client, client)
@@ -205,7 +207,7 @@ class MemberProcess:
         self._process = process
         self._channel = Channel(ours, MemberMessage, received=self._received, lost=lambda _: None)
         self._proposals, self._reports = (0, 0, 0), 0
-        for message in (self._admin, self._keys):
+        for message in (self._revocations, self._admin, self._keys):
             if message is not None:
                 self._send(message)
         if self._stopping:
@@ -276,6 +278,10 @@ class MemberProcess:
         if admin != self._admin:
             self._admin = admin
             self._send(admin)
+
+    def set_revocations(self, revoked: dict[str, frozenset[str]]) -> None:
+        self._revocations = MemberRevocations(revoked)
+        self._send(self._revocations)
 
     def follow_token(self, token: TokenWatch) -> None:
         token.listeners.append(partial(self._send_keys, token))

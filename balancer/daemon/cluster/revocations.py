@@ -88,6 +88,9 @@ class RevokedCredentials:
             return
         self._learn((name, each) for name, ids in saved.items() for each in ids)
 
+    def by_name(self) -> dict[str, frozenset[str]]:
+        return self._known.copy()
+
     def is_revoked(self, credential: NamedCredential) -> bool:
         return credential.is_revoked_by(self._known.get(credential.name, ()))
 

@@ -27,8 +27,8 @@ type Check = Callable[[RunningSite], Iterable[str]]
 _CHECKS: tuple[Check, ...] = ()
 
 
-def missing_steps(site: RunningSite) -> list[str]:
+def missing_steps(site: RunningSite, *further: Check) -> list[str]:
     """Return why the upgrade must be refused. Blocks."""
     if site.level >= LEVEL:
         return []
-    return [step for check in _CHECKS for step in check(site)]
+    return [step for check in (*_CHECKS, *further) for step in check(site)]

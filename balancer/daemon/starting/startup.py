@@ -214,7 +214,8 @@ def _site(config_path: str, loaded: Loaded) -> Site:
 
 def _check_steps(config: Config, predecessor: Predecessor, inheritance: Inheritance) -> None:
     folders = _predecessor_folders(inheritance)
-    if folders and (steps := missing_steps(RunningSite(config, inheritance.level, predecessor.pid, *folders))):
+    site = RunningSite(config, inheritance.level, predecessor.pid, *folders) if folders else None
+    if site is not None and (steps := missing_steps(site, _steps_for_registrations)):
         raise UnableError("\n".join(steps), BAD_CONFIGURATION)
 
 
@@ -297,3 +298,11 @@ def _runtime_folder(path: str, inheritance: Inheritance, pid: int) -> RuntimeDir
             return RuntimeDir.inherit(Path(path), lock)
         os.close(lock)
     return RuntimeDir.take(Path(path), pid)
+
+
+def _steps_for_registrations(site: RunningSite) -> list[str]:
+    if site.config.coordination is None:  # such a balancer does not import the modules for clusters
+        return []
+    from balancer.daemon.starting.registration_steps import registration_steps
+
+    return list(registration_steps(site.config, site.runtime, site.state))

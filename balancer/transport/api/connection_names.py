@@ -17,3 +17,11 @@ def plain_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
     """Return 127.0.0.1 for ::ffff:127.0.0.1, as an IPv4 server sees it."""
     address = ipaddress.ip_address(host)
     return getattr(address, "ipv4_mapped", None) or address
+
+
+def address_text(name: object) -> str:
+    """Return the name of a socket as HOST:PORT, or "" if it has no IP address."""
+    if not isinstance(name, tuple):
+        return ""
+    host = plain_ip(name[0])
+    return f"[{host}]:{name[1]}" if isinstance(host, ipaddress.IPv6Address) else f"{host}:{name[1]}"

@@ -6,6 +6,7 @@ from typing import Any, Final, Protocol, cast
 
 from balancer.clock import DateField
 from balancer.rights import credential_of
+from balancer.transport.api.connection_names import address_text
 from balancer.transport.api.grpc_refusal import FIRST_BYTES
 from balancer.transport.api.http_message import (
     HEAD_MAX,
@@ -519,4 +520,10 @@ def _client_of(transport: asyncio.BaseTransport) -> Client:
     certificate = transport.get_extra_info("peercert")
     common_name = common_name_of(certificate)
     host = str(address[0]) if isinstance(address, tuple) else ""
-    return Client(host, common_name, credential_of(common_name, certificate))
+    return Client(
+        host,
+        common_name,
+        credential_of(common_name, certificate),
+        called=address_text(transport.get_extra_info("sockname")),
+        has_tls=transport.get_extra_info("ssl_object") is not None,
+    )

@@ -91,6 +91,8 @@ class Client(msgspec.Struct, frozen=True):
     address: str = ""
     common_name: str = ""
     credential: NamedCredential | None = None
+    called: str = ""  # the HOST:PORT to which it has connected
+    has_tls: bool = False
 
 
 UNKNOWN_CLIENT = Client()

@@ -122,7 +122,7 @@ class Site(Three):
 
     def program(self, name: str) -> Coordination:
         files = self.folder / name
-        cluster("credentials", self.daemons["n1"].config_path, name, "--folder", files)
+        cluster("credentials", self.daemons["n1"].config_path, name, "--may", "admin", "--folder", files)
         tls = Tls(ca=str(files / "ca.pem"), cert=str(files / "client.pem"), key=str(files / "client.key"))
         return Coordination(f"https://127.0.0.1:{self.clients['n1']}", tls=tls, timeout=5)
 

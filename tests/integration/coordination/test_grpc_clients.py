@@ -49,7 +49,7 @@ class Member:
         self._options = [f"--endpoints=http{'s' * tls}://127.0.0.1:{self.port}"]
         if tls:
             (folder / "n1.yaml").write_text(json.dumps({"coordination": {"embedded": self._embedded}}))
-            for more in ([], ["--client", "ctl"]):
+            for more in ([], ["--client", "ctl", "--may", "admin"]):
                 command = [sys.executable, "-m", "balancer", "cluster", "certificates", "n1.yaml", *more]
                 subprocess.run(command, cwd=folder, check=True, capture_output=True)
             self._embedded["tls"] = {name: f"certificates/{file}" for name, file in FILES.items()}

@@ -203,7 +203,8 @@ def named(name: str) -> Iterator[Origin]:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Three]:
-    with Three(tmp_path_factory.mktemp("three"), extra=with_pool) as made:
+    insecure = {"coordination": {"embedded": {"insecure": True}}}  # so these programs need no credential
+    with Three(tmp_path_factory.mktemp("three"), extra=lambda name: with_pool(name) | insecure) as made:
         assert made.serving(), made.said()
         yield made
 
@@ -281,12 +282,11 @@ def blocks(language: str) -> list[str]:
 @pytest.mark.parametrize("language", ["sh", "python"])
 def test_the_documented_examples_of_registrations_work(three: Three, language: str) -> None:
     daemons = [*three.daemons.values()]
-    first, second, _ = urls(three)
+    first, *_ = urls(three)
     with named("a") as origin:
         (text,) = blocks(language)
-        places = {"http://127.0.0.1:2379": first, "http://10.0.0.1:2379": first, "http://10.0.0.2:2379": second}
         quick = {"--ttl 10": "--ttl 2", "ttl=10": "ttl=2"}
-        for written, meant in {**places, **quick, "10.0.0.5:8080": f"127.0.0.1:{origin.port}"}.items():
+        for written, meant in {**quick, "10.0.0.5:8080": f"127.0.0.1:{origin.port}"}.items():
             text = text.replace(written, meant)
         bin_folder = Path(sys.executable).parent
         environ = {**os.environ, "PATH": f"{bin_folder}:{os.environ['PATH']}", "BALANCER_ENDPOINTS": first}

@@ -70,7 +70,9 @@ async def keep_posting(statuses: Counter[tuple[str, int]]) -> None:
 
 def site(api: ScriptedApi, folder: Path, prefix: str = "/shop/", **service: object) -> dict[str, Any]:
     kubernetes = {"service": "shop", "kubeconfig": str(api.kubeconfig), **service}
-    return configuration("n1", {"n1": 7001}, 2379, folder / "data") | {
+    member = configuration("n1", {"n1": 7001}, 2379, folder / "data")
+    member["coordination"]["embedded"]["insecure"] = True  # `roll` has no credential
+    return member | {
         "workers": 1,
         "listeners": {"web": {"bind": "127.0.0.1:8000", "timeouts": {"head": "4m"}}},
         "routes": [{"name": pool, "match": {"path": f"/{pool}"}, "pool": pool} for pool in POOLS],

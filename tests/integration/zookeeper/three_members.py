@@ -47,8 +47,8 @@ class ThreeMembers(Three):
         return put(self.clients[name])
 
 
-def client_tls(common_name: str) -> ssl.SSLContext:
-    pair = issued("client.test", common_name=common_name)
+def client_tls(common_name: str, *rights: str) -> ssl.SSLContext:
+    pair = issued("client.test", *rights, common_name=common_name)
     context = ssl.create_default_context(cafile=authority().cert_path)
     context.load_cert_chain(pair.cert_path, pair.key_path)
     return context
@@ -58,7 +58,7 @@ class EncryptedMembers(ThreeMembers):
     """All ports need a certificate. The test itself has that of `root`."""
 
     def __init__(self, folder: Path) -> None:
-        self.root = client_tls("root")
+        self.root = client_tls("root", "balancer:may:admin")
         super().__init__(folder, tls=tls_files(issued("127.0.0.1")))
 
     def _ask(self, name: str, path: str, body: dict[str, Any]) -> dict[str, Any] | None:

@@ -113,7 +113,7 @@ def issued(
     expired: bool = False,
     days: int = 30,
 ) -> Pair:
-    """A certificate for DNS names and IP addresses, signed by that authority.
+    """A certificate for DNS names, IP addresses and rights such as balancer:may:admin, signed by that authority.
 
     `key`: one of _KEYS. `expired`: it was valid for one day in 2020; else it is for so many `days` from now on.
     Equal arguments give the same files.
@@ -131,6 +131,8 @@ def issued(
 
 
 def _alternative_name(name: str) -> x509.GeneralName:
+    if name.startswith("balancer:"):
+        return x509.UniformResourceIdentifier(name)
     is_address = name.replace(".", "").isdigit() or ":" in name
     return x509.IPAddress(ip_address(name)) if is_address else x509.DNSName(name)
 

@@ -15,13 +15,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from balancer.clock import monotonic
+from balancer.cluster.api.revoked import credential_at
 from balancer.cluster.api.zookeeper import wire, words
 from balancer.cluster.api.zookeeper.logins import Logins
 from balancer.cluster.api.zookeeper.reads import Reads
 from balancer.cluster.api.zookeeper.session import NO_LOGIN, ClientSession, ExpiredError, RefusedError
 from balancer.cluster.api.zookeeper.wire import Op, Reader, WireError
 from balancer.cluster.store.errors import Code, CoordinationError
-from balancer.cluster.store.refusals import REMOTE_ANONYMOUS
+from balancer.cluster.store.refusals import REMOTE_ANONYMOUS, REVOKED
 from balancer.cluster.store.tree.commands import Error, TreeError
 
 if TYPE_CHECKING:
@@ -266,6 +267,8 @@ class Connection(asyncio.Protocol):
         certificate = self._transport.get_extra_info("peercert")
         if not certificate and not port.service.users.admits_anonymous(self.address):
             raise RefusedError(REMOTE_ANONYMOUS.message)
+        if port.service.users.is_revoked(credential_at(self._transport)):
+            raise RefusedError(REVOKED.message)
         logins = Logins(self.address, certificate, port.settings.superuser)
         session = ClientSession(port.service, port.settings, hello, logins, explain=partial(port.refused, self.address))
         try:

@@ -10,6 +10,7 @@ from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import Path
 
+from balancer.cluster.store.access_keys import UNVOUCHED
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Event, EventType, RangeResponse
 from balancer.config.model import Config, ResolvedBackend
@@ -17,6 +18,7 @@ from balancer.daemon.cluster.link import ClusterLink, ReadAgainError
 from balancer.daemon.privileges.runtime_dir import REGISTERED_BACKENDS
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, replace_file
 from balancer.daemon.sources.found_backends import FoundBackends, Listing
+from balancer.daemon.sources.registered.prefix_guards import PrefixGuards
 from balancer.daemon.sources.registered.registrations import KEYS_MAX, Registrations, from_bytes, to_bytes
 from balancer.daemon.sources.source import Source, SourceContext
 from balancer.telemetry import events
@@ -36,6 +38,7 @@ class Discovery(Source):
         self._link = link
         self._path = folder / REGISTERED_BACKENDS
         self._found = found
+        self._guards = PrefixGuards(link)
         self._prefixes: dict[str, str] = {}  # by pool
         # The registrations of each pool. If a prefix changes, the old registrations stay until the new keys are read.
         self._known: dict[str, Registrations] = {}
@@ -76,11 +79,13 @@ class Discovery(Source):
             return Listing(problem=f"the keys below {prefix} cannot be read: {error}")
         known = Registrations(prefix)
         known.replace(answer.kvs)
-        return Listing(known.backends, "" if known.backends else f"no backend is registered below {prefix}")
+        how = " with a credential" if any(kv.value == UNVOUCHED for kv in answer.kvs) else ""
+        return Listing(known.backends, "" if known.backends else f"no backend is registered{how} below {prefix}")
 
     def configure(self, config: Config, backends: Sequence[ResolvedBackend]) -> None:
         self._has_started = True
         prefixes = _prefixes(config)
+        self._guards.want(prefixes.values())
         if prefixes != self._prefixes or prefixes.keys() != self._known.keys():
             self._prefixes = prefixes
             self._link.allow_reading(prefixes.values())
@@ -106,13 +111,17 @@ class Discovery(Source):
         self._followed.clear()  # the tasks of an interrupted run have ended
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._report_problems())
+            tasks.create_task(self._guards.run())
             while True:
                 for pool, prefix in self._prefixes.items() - self._followed.keys():
-                    read, apply = partial(self._read, pool, prefix), partial(self._apply, pool)
-                    following = self._link.keep_following(f"backends of pool {pool}", prefix, read=read, apply=apply)
-                    self._followed[pool, prefix] = tasks.create_task(following)
+                    self._followed[pool, prefix] = tasks.create_task(self._follow(pool, prefix))
                 await self._pools_changed.wait()
                 self._pools_changed.clear()
+
+    async def _follow(self, pool: str, prefix: str) -> None:
+        await self._guards.until_guarded(prefix)
+        read, apply = partial(self._read, pool, prefix), partial(self._apply, pool)
+        await self._link.keep_following(f"backends of pool {pool}", prefix, read=read, apply=apply)
 
     # ---- news from the cluster
 

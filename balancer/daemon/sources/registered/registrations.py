@@ -11,6 +11,7 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from balancer.admin.changes import NewBackend, Weight
+from balancer.cluster.store.access_keys import UNVOUCHED
 from balancer.cluster.store.responses import KeyValue
 from balancer.config.model import Backend
 from balancer.config.schema import addresses
@@ -57,6 +58,8 @@ def backend_of(name: str, value: bytes) -> Backend:
 
     Raises ValueError with a description of the problem.
     """
+    if value == UNVOUCHED:
+        raise ValueError("it was written without a credential before a pool named its prefix; register it again")
     if len(value) > VALUE_MAX:
         raise ValueError(f"the value has {len(value):,} bytes; at most {VALUE_MAX:,} are allowed")
     try:

@@ -13,6 +13,7 @@ from balancer.cluster.api.json.gateway import Gateway
 from balancer.cluster.store import large_deletions
 from balancer.cluster.store.anonymous import OWN_NUMBERS
 from balancer.cluster.store.refusals import CREDENTIAL_NEEDED, REMOTE_ANONYMOUS, USER_EMPTY
+from balancer.rights import NamedCredential, Right
 from balancer.transport.api.http_message import Client, Request, Response
 from tests.support.cluster.admin_token import ADMIN_TOKEN
 from tests.support.etcd.etcd_memory_service import MemoryService
@@ -23,6 +24,10 @@ OTHERS = ("/a", "/balancer", "/balancer.", "/balancer0", "/z", "balancer/x")
 
 def coded(text: str) -> str:
     return b64encode(text.encode()).decode()
+
+
+def certified(*rights: Right) -> Client:
+    return Client("192.0.2.1", "deploy", credential=NamedCredential("deploy", frozenset(rights)))
 
 
 def between(key: str, end: str) -> dict[str, str]:
@@ -125,9 +130,9 @@ def test_the_keys_of_the_balancers_and_the_administration_need_a_credential() ->
 
 
 @pytest.mark.parametrize(
-    "caller", [{"token": ADMIN_TOKEN}, {"token": f"Bearer {ADMIN_TOKEN}"}, {"client": Client("192.0.2.1", "deploy")}]
+    "caller", [{"token": ADMIN_TOKEN}, {"token": f"Bearer {ADMIN_TOKEN}"}, {"client": certified(Right.ADMIN)}]
 )
-def test_the_admin_token_or_a_certificate_opens_everything(caller: Any) -> None:
+def test_the_admin_token_or_the_right_admin_opens_everything(caller: Any) -> None:
     async def scenario(member: Member) -> None:
         assert (await member.ask("kv/range", ALL, **caller))["count"] == str(len(OTHERS) + 3)
         for path, body in CLOSED:
@@ -253,7 +258,7 @@ def test_with_optional_certificates_another_machine_needs_a_credential_until_use
         assert (await member.ask("watch", {"create_request": read}, client=far))["result"]["canceled"]
         login = await member.ask("auth/authenticate", {"name": "root", "password": ADMIN_TOKEN}, client=far)
         assert "kvs" in await member.ask("kv/range", read, client=far, token=login["token"])
-        for client in (Client("192.0.2.1", "deploy"), Client("::1"), Client("::ffff:127.0.0.1")):
+        for client in (certified(), Client("::1"), Client("::ffff:127.0.0.1")):
             assert "kvs" in await member.ask("kv/range", read, client=client)
 
     run(scenario)

@@ -18,6 +18,7 @@ from balancer.daemon.sources.found_backends import AGAIN_FIRST, LACKING_AGAIN, R
 from balancer.daemon.sources.registered import discovery as module
 from balancer.daemon.sources.registered import registrations
 from balancer.daemon.sources.registered.discovery import Discovery
+from balancer.daemon.sources.registered.prefix_guards import SETTLE
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.running.virtual_loop import loop_time
@@ -119,7 +120,7 @@ async def balancer(store: Store, folder: Path, file: Config = FILE_CONFIG) -> As
     made.begin()
     try:
         await until(lambda: any("range" in path for path in made.link.wire.requests))
-        await asyncio.sleep(0.1)
+        await asyncio.sleep(SETTLE + 0.1)
         yield made
     finally:
         await made.end()
@@ -541,7 +542,7 @@ def test_without_prefixes_the_saved_file_is_not_changed(tmp_path: Path) -> None:
         await asyncio.sleep(10)
         assert it.config == file
         assert it.found.extend(file) is file
-        assert it.link.wire.requests == []
+        assert "/v3/watch" not in it.link.wire.requests
         await it.end()
 
     run(scenario)
