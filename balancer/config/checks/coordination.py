@@ -186,14 +186,6 @@ def _protection(embedded: Embedded, far: list[str], place: Path, source: Source)
     if not embedded.insecure:
         for name, danger in open_ports.items():
             yield source.problem((*place, name), f"{danger}, or accept this with `insecure: true` in `embedded`")
-    elif not open_ports and not public:
-        yield source.problem(
-            (*place, "insecure"), f"has no effect: only this machine reaches {embedded.client}; remove it", warning=True
-        )
-    elif not open_ports and tls is not None and tls.client_auth == "required":
-        yield source.problem(
-            (*place, "insecure"), "has no effect: clients need TLS and a certificate; remove it", warning=True
-        )
 
 
 def _number(members: Sized, place: Path, source: Source) -> Iterator[Problem]:

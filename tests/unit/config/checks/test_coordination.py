@@ -114,8 +114,6 @@ def test_the_error_for_an_impossible_setting_shows_a_correct_setting(embedded: s
             'name: a, members: {a: "127.0.0.1:1", b: "127.0.0.1:2", c: "127.0.0.1:3", d: "127.0.0.1:4"}, data_dir: d',
             "use 3",
         ),
-        (f"{FAR}, tls: {{{FILES}}}, insecure: true", "has no effect: clients need TLS and a certificate"),
-        ('name: a, members: {a: "127.0.0.1:1"}, data_dir: d, insecure: true', "has no effect: only this machine"),
     ],
 )
 def test_a_risky_setting_causes_a_warning(embedded: str, words: str) -> None:
