@@ -17,7 +17,6 @@ from balancer.balancing.strategies.first import First
 from balancer.balancing.strategies.least_connections import LeastConnections
 from balancer.balancing.strategies.random_choice import RandomChoice
 from balancer.balancing.strategies.response_times import ResponseTimes
-from balancer.balancing.strategies.round_robin import RoundRobin
 from balancer.balancing.strategies.strategy import NamedStrategy, Strategy, finished_of
 from balancer.balancing.strategies.weighted import Weighted
 from balancer.balancing.strategies.weighted_random import WeightedRandom
@@ -53,7 +52,7 @@ def _by_name(*classes: type[NamedStrategy]) -> dict[str, type[NamedStrategy]]:
 
 
 STRATEGIES: Final = _by_name(
-    RoundRobin,
+    DefaultRotation,
     RandomChoice,
     Weighted,
     WeightedRandom,
@@ -72,14 +71,12 @@ def strategy_of(pool: model.Pool, loads: LoadTable, rng: Random) -> Strategy:
     """Create the strategy of a pool. With `sticky: address`, the address of a client alone determines its backend."""
     if _by_address(pool) or pool.strategy == "consistent_hash":
         return ConsistentHash(loads, balance_factor=pool.hash_balance_factor)
-    if pool.strategy == "round_robin" and pool.strategy_is_default:
-        return DefaultRotation(rng.random())
     return make_strategy(pool.strategy, loads, rng)
 
 
 def same_strategy(before: model.Pool, after: model.Pool) -> bool:
     """Whether two configurations of a pool have the same strategy. If so, the strategy object stays in use."""
-    if before.hash_balance_factor != after.hash_balance_factor or before.uses_weights != after.uses_weights:
+    if before.hash_balance_factor != after.hash_balance_factor:
         return False
     return (before.strategy, _by_address(before)) == (after.strategy, _by_address(after))
 

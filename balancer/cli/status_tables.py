@@ -87,7 +87,6 @@ def _buffering(pool: PoolStatus) -> str:
 
 
 def _strategy_of(pool: PoolStatus) -> str:
-    """The default has the name of a strategy that ignores weights if it is written."""
     weights = {backend.weight for backend in pool.backends if backend.weight}
     if pool.strategy == "round_robin" and pool.uses_weights and len(weights) > 1:
         return "round_robin with weights"

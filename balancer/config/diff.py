@@ -362,8 +362,6 @@ def _pool(renames: Renames, old: model.Pool, new: model.Pool) -> Iterator[str]:
     yield from _buffers(old, new)
     if old.timeouts.body_idle == new.timeouts.body_idle and old.body_idle_is_written != new.body_idle_is_written:
         yield f"event streams get {'timeouts.body_idle' if new.body_idle_is_written else 'tunnel_idle'}"
-    if old.strategy == new.strategy and old.strategy_is_default != new.strategy_is_default:
-        yield f"strategy {new.strategy} {'follows' if new.uses_weights else 'ignores'} weights"
     if (old.version, old.rollout) != (new.version, new.rollout):
         yield "its deployment ends" if new.rollout is None else f"its deployment is at {new.rollout.percent} %"
     yield from _adaptive_concurrency(old, new)

@@ -42,6 +42,8 @@ def simulated(workload: str, strategy: StrategyName, seconds: float | None = Non
     load = load_of(workload, seconds)
     load = replace(load, deadline=load.deadline or PATIENCE)
     scenario, pool = scenario_of(load, warm_up=WARM_UP_SECONDS), replace(pool_of(load), strategy=strategy)
+    if strategy == "round_robin":  # it is measured with equal weights
+        pool = replace(pool, backends=tuple(replace(each, weight=1) for each in pool.backends))
     results = [simulate(scenario, pool, seed=seed) for seed in SEEDS]
     times = {
         figure: [1000 * min(result.percentile(share, with_errors=True), scenario.deadline) for result in results]

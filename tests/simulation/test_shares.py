@@ -83,7 +83,7 @@ def test_backends_get_the_promised_shares_of_requests(requests: int, workers: in
             for state in CONDITIONS[condition]:
                 crowd.enter(state)
                 served = crowd.send(requests, at_once)
-                for name, share in promised(strategy, state).items():
+                for name, share in promised(state).items():
                     allowed = slack(strategy, state, share, requests)
                     if share:
                         allowed += workers / requests  # the last round of picks in a worker may be incomplete

@@ -1,9 +1,9 @@
-"""The strategy of a pool that names none: round robin that follows the weights, as in nginx and HAProxy."""
+"""The strategy `round_robin`, which is the default: turns that follow the weights, as in nginx and HAProxy."""
 
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, ClassVar
 
-from balancer.balancing.backend import BackendState
+from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.strategies.round_robin import RoundRobin
 from balancer.balancing.strategies.weighted import Weighted
 
@@ -16,8 +16,14 @@ class DefaultRotation:
 
     __slots__ = ("_round_robin", "_weighted")
 
+    name: ClassVar[str] = "round_robin"
+    description: ClassVar[str] = "the backends take turns"
     honours_weights: ClassVar[bool] = True
     rotates: ClassVar[bool] = True
+
+    @staticmethod
+    def create(loads: LoadTable, rng: Random) -> DefaultRotation:
+        return DefaultRotation(rng.random())
 
     def __init__(self, offset: float) -> None:
         self._round_robin = RoundRobin(offset)

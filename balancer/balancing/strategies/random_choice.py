@@ -1,25 +1,23 @@
-"""The strategy `random`: each backend has the same chance."""
+"""The strategy `random`: each backend has the same chance, unless the weights differ."""
 
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar
 
 from balancer.balancing.backend import BackendState, LoadTable
+from balancer.balancing.strategies.weighted_random import DRAWS_MAX, WeightedRandom
 
 if TYPE_CHECKING:
     from random import Random
 
-# After this number of unsuccessful draws, the remaining backends are listed, because this is cheaper than more draws.
-DRAWS_MAX: Final = 8
-
 
 class RandomChoice:
-    """The strategy object. A pick costs O(1), or O(n) if `exclude` has most of the backends. Weights are ignored."""
+    """`WeightedRandom` while the weights differ. A pick costs O(1), or O(n) if `exclude` has most of the backends."""
 
-    __slots__ = ("_backends",)
+    __slots__ = ("_backends", "_weighted")
 
     name: ClassVar[str] = "random"
     description: ClassVar[str] = "each request gets a backend at random"
-    honours_weights: ClassVar[bool] = False
+    honours_weights: ClassVar[bool] = True
     rotates: ClassVar[bool] = False
 
     @staticmethod
@@ -28,13 +26,20 @@ class RandomChoice:
 
     def __init__(self) -> None:
         self._backends: list[BackendState] = []
+        self._weighted: WeightedRandom | None = None
 
     def rebuild(self, eligible: Sequence[BackendState], weights: Sequence[int]) -> None:
         self._backends = list(eligible)
+        weighted = WeightedRandom() if len(set(weights)) > 1 else None
+        if weighted is not None:
+            weighted.rebuild(eligible, weights)
+        self._weighted = weighted
 
     def pick(
         self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
+        if self._weighted is not None:
+            return self._weighted.pick(now, key, exclude, rng)
         backends = self._backends
         if not backends:
             return None

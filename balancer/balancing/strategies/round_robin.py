@@ -1,9 +1,9 @@
-"""The strategy `round_robin`: the backends get requests one after the other, in the order of the file."""
+"""Round robin among equal weights: the backends get requests one after the other, in the order of the file."""
 
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, ClassVar
 
-from balancer.balancing.backend import BackendState, LoadTable
+from balancer.balancing.backend import BackendState
 
 if TYPE_CHECKING:
     from random import Random
@@ -18,14 +18,8 @@ class RoundRobin:
 
     __slots__ = ("_backends", "_next", "_offset")
 
-    name: ClassVar[str] = "round_robin"
-    description: ClassVar[str] = "the backends take turns"
     honours_weights: ClassVar[bool] = False
     rotates: ClassVar[bool] = True
-
-    @staticmethod
-    def create(loads: LoadTable, rng: Random) -> RoundRobin:
-        return RoundRobin(rng.random())
 
     def __init__(self, offset: float = 0.0) -> None:
         """`offset` in [0, 1) selects where in the first list to begin.

@@ -7,13 +7,15 @@ in it (Walker 1977; the exact linear construction is by Vose, 1991).
 """
 
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from balancer.balancing.backend import BackendState, LoadTable
-from balancer.balancing.strategies.random_choice import DRAWS_MAX
 
 if TYPE_CHECKING:
     from random import Random
+
+# After this number of unsuccessful draws, the remaining backends are listed, because this is cheaper than more draws.
+DRAWS_MAX: Final = 8
 
 
 def alias_table(weights: Sequence[int]) -> tuple[list[float], list[int]]:

@@ -17,6 +17,8 @@ from balancer.config.schema.pools import Backend, BackendsFrom, Pool
 from balancer.config.schema.scalars import shown
 from balancer.errors import Problem
 
+_WEIGHTED_FORMS = {"round_robin": "weighted", "random": "weighted_random"}
+
 
 def check_pool(name: str, pool: Pool, source: Source, base: str) -> Iterator[Problem]:
     place: Path = ("pools", name)
@@ -195,15 +197,27 @@ def _weights(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:
         yield source.problem(
             (*place, "backends"), "every weight is 0, so its requests get 503; give one a weight above 0", warning=True
         )
-    if pool.strategy in IGNORE_WEIGHTS and "strategy" in pool.model_fields_set:
-        unused = next((index for index, weight in enumerate(weights) if weight > 1), None)
-        if unused is not None:
-            heeding = "weighted_random" if pool.strategy == "random" else "weighted"
-            yield source.problem(
-                (*place, "backends", unused, "weight"),
-                f"the strategy {pool.strategy} ignores all weights except 0; write strategy: {heeding}, or remove them",
-                warning=True,
-            )
+    advice = _unequal_weights_advice(pool)
+    if not advice:
+        return
+    for is_backup in (False, True):  # backups share traffic only with each other
+        tier = [index for index, each in enumerate(pool.backends) if each.backup is is_backup]
+        serving = {index: weights[index] for index in tier if weights[index]}
+        if len(set(serving.values())) > 1:
+            heaviest = max(serving, key=serving.__getitem__)
+            yield source.problem((*place, "backends", heaviest, "weight"), advice, may_be_stored=True)
+            return
+
+
+def _unequal_weights_advice(pool: Pool) -> str:
+    """Return why the written strategy contradicts different weights, or ""."""
+    if "strategy" not in pool.model_fields_set or (pool.sticky is not None and pool.sticky.by == "address"):
+        return ""
+    if pool.strategy in IGNORE_WEIGHTS:
+        return f"the strategy {pool.strategy} ignores all weights except 0; remove them, or write strategy: weighted"
+    if weighted := _WEIGHTED_FORMS.get(pool.strategy):
+        return f"the strategy {pool.strategy} is for equal weights; write strategy: {weighted}, or remove the weights"
+    return ""
 
 
 def _order(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:

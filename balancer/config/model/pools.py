@@ -66,19 +66,17 @@ class Backend(Struct, frozen=True, kw_only=True):
 
 
 # The classes of the strategies lie in a higher layer. `balancing.pool` checks that they agree with these names.
-_IgnoresWeights = Literal[
+_IgnoresWeights = Literal["first",]
+_HonoursWeights = Literal[
     "round_robin",
     "random",
-    "first",
-]
-_HonoursWeights = Literal[
     "weighted",
     "weighted_random",
     "least_connections",
     "adaptive",
     "consistent_hash",
 ]
-StrategyName = Literal[_IgnoresWeights, _HonoursWeights]
+StrategyName = Literal[_HonoursWeights, _IgnoresWeights]
 STRATEGY_NAMES: tuple[StrategyName, ...] = get_args(StrategyName)
 IGNORE_WEIGHTS: tuple[StrategyName, ...] = get_args(_IgnoresWeights)
 
@@ -125,8 +123,7 @@ class Pool(Struct, frozen=True, kw_only=True):
     name: str
     was: str = ""  # the former name, whose decisions continue here
     strategy: StrategyName = "round_robin"
-    # The file names no strategy, so round robin follows the weights.
-    strategy_is_default: bool = False
+    strategy_is_default: bool = False  # only a daemon of 0.10.0 reads it, and ignores the weights without it
     hash_by: str = "{client}"
     hash_balance_factor: int | None = None  # a percentage; None means off
     sticky: Sticky | None = None  # None means off
@@ -223,7 +220,7 @@ class Pool(Struct, frozen=True, kw_only=True):
     @property
     def uses_weights(self) -> bool:
         is_by_address = self.sticky is not None and self.sticky.by == "address"
-        return self.strategy_is_default or self.strategy not in IGNORE_WEIGHTS or is_by_address
+        return self.strategy not in IGNORE_WEIGHTS or is_by_address
 
     @property
     def can_be_full(self) -> bool:

@@ -267,9 +267,10 @@ class Pool(Base):
     strategy: Annotated[str, Kind(" or ".join(STRATEGY_NAMES), _strategy, {"enum": list(STRATEGY_NAMES)})] = key(
         "round_robin",
         description="How a backend is chosen (see docs/concepts/balancing.md). round_robin: each backend in turn, "
-        "which is the simplest to predict. Without this key, the turns follow the weights. A written round_robin or "
-        "random ignores all weights except 0. adaptive also switches `adaptive_concurrency` on. first changes the "
-        "defaults of `retry`, `outlier_detection` and `panic_threshold` (see docs/reference/failure-rules.md).",
+        "which is the simplest to predict. Without this key, the turns follow the weights. A written round_robin, "
+        "random or first is refused if the weights differ. adaptive also switches `adaptive_concurrency` on. first "
+        "changes the defaults of `retry`, `outlier_detection` and `panic_threshold` (see "
+        "docs/reference/failure-rules.md).",
     )
     hash_by: Text = key(
         "{client}",

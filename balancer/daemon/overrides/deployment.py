@@ -11,7 +11,7 @@ import msgspec
 
 from balancer.admin.changes import WEIGHT_MAX
 from balancer.admin.deployments import scope_words, ways_to_end
-from balancer.config.model import Backend, Pool, StrategyName
+from balancer.config.model import Backend, Pool
 from balancer.config.model.pools import Rollout
 from balancer.config.renames import Address, address_of
 from balancer.daemon.overrides.backend_change import LiveChange
@@ -25,10 +25,6 @@ from balancer.daemon.overrides.deployed import (
     with_settings_of,
     without_settings,
 )
-
-# Shares are weights, so a strategy that ignores weights gives way to its weighted form. The `share` of a standing would
-# not do: workers lift it in an overload, and it is too coarse for 1 %.
-_WEIGHTED: dict[StrategyName, StrategyName] = {"round_robin": "weighted", "random": "weighted_random"}
 
 
 class Deployment(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,12 +55,10 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
         return ways_to_end(self.pool, scope_words(self.everywhere))
 
     def applied_to(self, pool: Pool) -> Pool:
+        """Shares are weights. Workers lift the `share` of a standing in an overload, and it is too coarse for 1 %."""
         present = set(names_of(pool.backends))
         further = tuple(entry for entry in self.new + self.kept if entry.name not in present)
-        strategy = _WEIGHTED.get(pool.strategy, pool.strategy)
-        return msgspec.structs.replace(
-            pool, strategy=strategy, backends=pool.backends + further, rollout=self._rollout()
-        )
+        return msgspec.structs.replace(pool, backends=pool.backends + further, rollout=self._rollout())
 
     def following(self, pool: Pool, added: Collection[Backend]) -> Deployment | None:
         """Follow an edit of the file, or return None if it takes a server away. `added` have their own settings."""

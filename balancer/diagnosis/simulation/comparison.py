@@ -71,13 +71,12 @@ class Comparison:
         if workers * len(self.pool.backends) > STATES_MAX:
             raise WhatIfError(f"so many backends allow at most --workers {STATES_MAX // len(self.pool.backends)}")
         if not strategies:
-            has_weights = _has_weights(changed)
-            strategies = [_strategy_name(changed), *(name for name in _USEFUL if has_weights or name != "weighted")]
+            unsuited = "round_robin" if _has_weights(changed) else "weighted"
+            strategies = [_strategy_name(changed), *(name for name in _USEFUL if name != unsuited)]
         if any(weight for _, weight in what_if.weights):
             ignoring = (name for name in IGNORE_WEIGHTS if name in strategies)
             self.notes += [f"the strategy {name} ignores all weights except 0" for name in ignoring]
-        written = replace(changed, strategy_is_default=False)
-        runs = {str(name): (replace(written, strategy=name), what_if.rate) for name in strategies}
+        runs = {str(name): (replace(changed, strategy=name), what_if.rate) for name in strategies}
         if what_if != WhatIf():
             runs = {f"unchanged {_strategy_name(self.pool)}": (self.pool, 1.0), **runs}
         rows = list(self._rows)
@@ -98,7 +97,7 @@ def _has_weights(pool: model.Pool) -> bool:
 
 def _strategy_name(pool: model.Pool) -> StrategyName:
     """Return the strategy that picks like the pool if it is written."""
-    return "weighted" if pool.strategy_is_default and _has_weights(pool) else pool.strategy
+    return "weighted" if pool.strategy == "round_robin" and _has_weights(pool) else pool.strategy
 
 
 def _about_log(replay: Replay, configured: model.Pool | None) -> Iterator[str]:

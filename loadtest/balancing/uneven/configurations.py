@@ -55,8 +55,13 @@ def _fill(setup: Setup, name: str, values: Mapping[str, object]) -> str:
 
 def _balancer(setup: Setup) -> list[str]:
     contestant = setup.contestant
+    is_plain = contestant.strategy == "round_robin"  # it stands for equal turns
     servers = [
-        {"address": f"127.0.0.1:{port}", "weight": backend.weight, "max_connections": backend.max_connections or "off"}
+        {
+            "address": f"127.0.0.1:{port}",
+            "weight": 1 if is_plain else backend.weight,
+            "max_connections": backend.max_connections or "off",
+        }
         for backend, port in setup.backends()
     ]
     routes = [{"name": route.name, "match": {"path": f"/{route.name}"}, "pool": "web"} for route in setup.load.routes]

@@ -23,14 +23,15 @@ HOSTS = ("127.0.0.1", "127.0.0.2")
 
 
 def with_sample(port: int, weight: int = 1) -> dict[str, Any]:
-    backends = [{"address": f"{host}:{port}", "weight": weight} for host in HOSTS]
+    backends = [{"address": f"{host}:{port}", "weight": each} for host, each in zip(HOSTS, (weight, 1), strict=True)]
     return configuration(workers=1, pools={"origins": {"strategy": "sample", "backends": backends}})
 
 
 @pytest.fixture(scope="module")
 def copy(tmp_path_factory: pytest.TempPathFactory) -> Installation:
     copy = install(tmp_path_factory.mktemp("copy"), RECIPE)
-    (copy.folder / "sample.yaml").write_text(yaml.safe_dump(with_sample(9001, weight=2)))
+    (copy.folder / "sample.yaml").write_text(yaml.safe_dump(with_sample(9001)))
+    (copy.folder / "weights.yaml").write_text(yaml.safe_dump(with_sample(9001, weight=2)))
     return copy
 
 
@@ -42,8 +43,8 @@ def test_the_strategy_keeps_the_contract(copy: Installation) -> None:
     assert " passed" in run(copy, "-m", "pytest", "--disable-plugin-autoload", "-k", "sample", *tests)
 
 
-def test_check_accepts_the_strategy_and_warns_about_its_weights(copy: Installation) -> None:
-    assert "the strategy sample ignores all weights" in run(copy, "-m", "balancer", "check", "sample.yaml")
+def test_check_knows_the_strategy_and_refuses_its_weights(copy: Installation) -> None:
+    assert "the strategy sample ignores all weights" in run(copy, "-m", "balancer", "check", "weights.yaml", status=1)
 
 
 def test_explain_shows_the_description(copy: Installation) -> None:

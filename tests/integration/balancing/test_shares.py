@@ -19,7 +19,7 @@ from tests.support.clients.share_load import REQUESTS_PER_CLIENT, Clients, backe
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.reloads import by_request
 from tests.support.running.tiers import scaled
-from tests.support.samples.promised_shares import CONDITIONS, STRATEGIES, State, promised, slack
+from tests.support.samples.promised_shares import CONDITIONS, STRATEGIES, State, promised, settings_for, slack
 
 AT_ONCE = 20  # requests to each pool
 ALL_AT_ONCE = 320  # requests to all pools
@@ -41,7 +41,7 @@ def configuration(pools: Sequence[Pool], ports: dict[str, int], workers: int, *,
         first, last = CONDITIONS[condition][0], CONDITIONS[condition][-1]
         state = last if after_reload and len(last.weights) > len(first.weights) else first
         found[pool_name(pool)] = {
-            **STRATEGIES[strategy],
+            **settings_for(STRATEGIES[strategy], state.weights.values()),
             "slow_start": "24h" if last.starting else "off",
             "backends": [
                 {"name": name, "address": f"127.0.0.1:{ports[name]}", "weight": weight, "backup": name == state.backup}
@@ -82,7 +82,7 @@ def differences(pool: Pool, state: State, served: Counter[str], at_once: int, wo
         rounding = requests // (2 * at_once) if at_once > 1 else 0
         uneven += max(at_once, rounding)
     found, shares = [], []
-    for name, share in promised(pool[1], state).items():
+    for name, share in promised(state).items():
         measured = served[name] / requests
         allowed = slack(pool[1], state, share, requests) + (uneven / requests if share else 0.0)
         shares.append(f"{name} {100 * measured:6.2f} ({100 * share:5.2f})")

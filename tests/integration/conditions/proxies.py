@@ -21,6 +21,7 @@ from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import get
 from tests.support.daemons.reloads import by_request
 from tests.support.network.ports import free_ports
+from tests.support.samples.promised_shares import settings_for
 
 PATIENCE = 60.0
 NGINX_STRATEGIES = {
@@ -127,7 +128,8 @@ class Ours:
                 entry |= {"backup": True} if server.backup else {}
                 (spare if server.fallback else main).append(entry)
             route = {"name": site.name, "match": {"hosts": site.host}, "pool": site.name}
-            pools[site.name] = {**STRATEGIES[site.strategy], **site.condition.settings, "backends": main}
+            strategy = settings_for(STRATEGIES[site.strategy], [entry.get("weight", 1) for entry in main])
+            pools[site.name] = {**strategy, **site.condition.settings, "backends": main}
             if spare:
                 route["fallback"] = f"{site.name}-spare"
                 pools[route["fallback"]] = {"backends": spare}

@@ -14,6 +14,7 @@ from typing import Any
 
 from loadtest.resilience.steady.load import Request, Result
 from tests.support.origins.faulty_origin import NORMAL, Behaviour
+from tests.support.samples.promised_shares import allowed_strategy
 
 ORIGINS = 4
 OUT_MAX = 2
@@ -267,7 +268,7 @@ def configuration(file: File, ports: Sequence[int], steady: Sequence[int]) -> di
         "unhealthy_after": file.unhealthy_after,
     }
     web = {
-        "strategy": file.strategy,
+        "strategy": allowed_strategy(file.strategy, file.weights),
         "backends": backends,
         "timeouts": {"connect": "1s", "first_byte": f"{file.first_byte}s"},
         "keepalive": {"idle": f"{file.idle}s"},

@@ -130,7 +130,10 @@ def test_the_real_site_of_the_readme_serves(project: Path, open_directory: Path)
 @pytest.mark.parametrize("strategy", ["round_robin", "least_connections", "random", "weighted"])
 def test_the_example_of_the_readme_offers_the_four_strategies(project: Path, strategy: str) -> None:
     assert strategy in example(project)
-    loaded = load(example(project).replace("weighted", strategy).encode(), "README.md", {})
+    text = example(project).replace("weighted", strategy)
+    if strategy in ("round_robin", "random"):
+        text = text.replace("weight: 3", "weight: 1")
+    loaded = load(text.encode(), "README.md", {})
     assert [pool.strategy for pool in loaded.config.pools] == [strategy]
 
 

@@ -3,7 +3,7 @@
 No backend fails in these conditions.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -18,7 +18,7 @@ STRATEGIES: dict[str, dict[str, Any]] = {
     "sticky_address": {"sticky": "address"},
 }
 """The settings of a pool for each strategy, and for both kinds of sticky sessions with the default strategy."""
-_WITHOUT_WEIGHTS = ("round_robin", "random")
+_WEIGHTED_FORMS = {"round_robin": "weighted", "random": "weighted_random"}
 _BY_CHANCE = ("random", "weighted_random", "consistent_hash", "sticky_address")
 """These draw a backend for each request, or compute it from an address or a value."""
 
@@ -54,13 +54,22 @@ CONDITIONS: dict[str, tuple[State, ...]] = {
 """The states of a pool. While it is in use, it changes from the first state to the second."""
 
 
-def promised(strategy: str, state: State) -> dict[str, float]:
+def allowed_strategy(strategy: str, weights: Iterable[int | None]) -> str:
+    """Return the strategy that a file with these weights must write in place of `strategy`."""
+    return _WEIGHTED_FORMS.get(strategy, strategy) if len(set(filter(None, weights))) > 1 else strategy
+
+
+def settings_for(settings: Mapping[str, Any], weights: Iterable[int]) -> dict[str, Any]:
+    written = {"strategy": allowed_strategy(settings["strategy"], weights)} if "strategy" in settings else {}
+    return {**settings, **written}
+
+
+def promised(state: State) -> dict[str, float]:
     """Return the share of each backend in all requests."""
     weights: dict[str, float] = {}
     for name, weight in state.weights.items():
         used = 0 if name in (state.backup, state.drained) else weight
-        counts = min(used, 1) if strategy in _WITHOUT_WEIGHTS else used
-        weights[name] = counts * (STARTING if name == state.starting else 1)
+        weights[name] = used * (STARTING if name == state.starting else 1)
     return {name: weight / sum(weights.values()) for name, weight in weights.items()}
 
 
@@ -72,6 +81,6 @@ def slack(strategy: str, state: State, share: float, requests: int) -> float:
     """
     if not share:
         return 0.0
-    draws = strategy in _BY_CHANCE or (state.starting and strategy in _WITHOUT_WEIGHTS)
+    draws = strategy in _BY_CHANCE
     chance = 5 * (share * (1 - share) / requests) ** 0.5 if draws else 0.0
     return _EXACT + chance

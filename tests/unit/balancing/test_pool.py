@@ -8,6 +8,7 @@ import pytest
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.pool import FULL_MET_MAX, PoolState, make_strategy, same_strategy, strategy_of
 from balancer.balancing.strategies.consistent_hash import ConsistentHash
+from balancer.balancing.strategies.default_rotation import DefaultRotation
 from balancer.balancing.strategies.round_robin import RoundRobin
 from balancer.config.model import STRATEGY_NAMES, Pool, Sticky, StrategyName
 from balancer.errors import POOL_DOWN, POOL_EMPTY, POOL_FULL
@@ -281,7 +282,7 @@ def test_a_reload_keeps_the_strategy_object_unless_the_way_of_picking_changes() 
     assert not same_strategy(plain, by_address)
     assert not same_strategy(plain, Pool(name="p", backends=(), strategy="random"))
     made = [strategy_of(pool, make_loads(1), Random(1)) for pool in (plain, by_cookie, by_address)]
-    assert [type(strategy) for strategy in made] == [RoundRobin, RoundRobin, ConsistentHash]
+    assert [type(strategy) for strategy in made] == [DefaultRotation, DefaultRotation, ConsistentHash]
 
 
 def test_a_backend_is_full_only_if_it_has_a_limit_and_has_reached_it() -> None:

@@ -96,9 +96,9 @@ def test_changes_are_compared_with_the_unchanged_pool() -> None:
 
 
 def test_a_weight_that_the_strategy_ignores_causes_a_note() -> None:
-    note = "note: the strategy round_robin ignores all weights except 0."
-    assert note in run("load.yaml --weight slow=3 --strategy round_robin").stdout
-    assert "ignores" not in run("load.yaml --weight slow=0 --strategy round_robin").stdout
+    note = "note: the strategy first ignores all weights except 0."
+    assert note in run("load.yaml --weight slow=3 --strategy first").stdout
+    assert "ignores" not in run("load.yaml --weight slow=0 --strategy first").stdout
     assert "ignores" not in run("load.yaml --weight slow=3 --strategy weighted").stdout
 
 
@@ -112,7 +112,7 @@ def test_options_for_limits_and_hedging_and_deadlines_affect_the_simulation() ->
 
 def test_the_first_row_shows_logged_values_and_the_next_uses_the_configured_settings() -> None:
     found = rows("access.log --config balancer.yaml")
-    assert list(found) == ["logged", "weighted", "round_robin", "least_connections", "adaptive"]
+    assert list(found) == ["logged", "weighted", "least_connections", "adaptive"]
     assert (found["logged"]["shares"]["a"], found["weighted"]["shares"]["a"]) == (0.5, 0.75)
 
 

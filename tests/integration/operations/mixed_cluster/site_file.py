@@ -13,6 +13,7 @@ from typing import Any
 from tests.integration.faults.mixed import STRATEGIES
 from tests.integration.operations.mixed_cluster.servers import Server
 from tests.support.daemons.usual_site import SHOP
+from tests.support.samples.promised_shares import allowed_strategy
 
 SESSION_SECONDS = 90  # without a request; longer than a user's wait in an overload
 FINGERPRINT_PATH = "/fingerprint"
@@ -61,7 +62,7 @@ class Pool:
         backends[0]["weight"] = self.first_weight
         settings = {
             "backends": backends,
-            "strategy": self.strategy,
+            "strategy": allowed_strategy(self.strategy, (self.first_weight, 1)),
             "slow_start": self.slow_start,
             "health_check": {"path": "/healthz", "interval": self.check_interval},
         }

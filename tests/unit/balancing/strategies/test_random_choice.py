@@ -6,7 +6,8 @@ from random import Random
 
 import pytest
 
-from balancer.balancing.strategies.random_choice import DRAWS_MAX, RandomChoice
+from balancer.balancing.strategies.random_choice import RandomChoice
+from balancer.balancing.strategies.weighted_random import DRAWS_MAX
 from tests.support.samples.backends import make_backends, names_of_picks
 
 

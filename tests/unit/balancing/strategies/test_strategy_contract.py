@@ -8,7 +8,7 @@ import pytest
 
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import STRATEGIES, PoolState
-from balancer.balancing.strategies.round_robin import RoundRobin
+from balancer.balancing.strategies.default_rotation import DefaultRotation
 from balancer.balancing.strategies.strategy import NamedStrategy
 from balancer.errors import COMPLETED
 from tests.support.samples.backends import make_backends, make_loads
@@ -122,10 +122,10 @@ def test_hedged_copies_do_not_send_all_new_requests_to_the_slow_backend(kind: ty
 
 
 def test_a_strategy_that_ignores_exclude_breaks_the_contract() -> None:
-    class IgnoresExclude(RoundRobin):
+    class IgnoresExclude(DefaultRotation):
         @staticmethod
-        def create(loads: object, rng: Random) -> RoundRobin:
-            return IgnoresExclude()
+        def create(loads: object, rng: Random) -> DefaultRotation:
+            return IgnoresExclude(0.0)
 
         def pick(self, now: float, key: bytes | None, exclude: object, rng: Random) -> BackendState | None:
             return super().pick(now, key, (), rng)
@@ -135,6 +135,6 @@ def test_a_strategy_that_ignores_exclude_breaks_the_contract() -> None:
 
 
 def test_a_rotation_that_is_not_declared_breaks_the_contract(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(RoundRobin, "rotates", False)
+    monkeypatch.setattr(DefaultRotation, "rotates", False)
     with pytest.raises(AssertionError, match="set `rotates`"):
-        test_hedged_copies_do_not_send_all_new_requests_to_the_slow_backend(RoundRobin)
+        test_hedged_copies_do_not_send_all_new_requests_to_the_slow_backend(DefaultRotation)

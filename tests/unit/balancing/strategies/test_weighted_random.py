@@ -7,8 +7,7 @@ from random import Random
 
 import pytest
 
-from balancer.balancing.strategies.random_choice import DRAWS_MAX
-from balancer.balancing.strategies.weighted_random import WeightedRandom, alias_table
+from balancer.balancing.strategies.weighted_random import DRAWS_MAX, WeightedRandom, alias_table
 from tests.support.samples.backends import make_backends, names_of_picks
 
 

@@ -251,8 +251,9 @@ A, B = '{name: a, address: "127.0.0.1:1", weight: 5}', '{name: b, address: "127.
     [
         ("backends: []", "pools.app.backends", "no backends", True),
         ("host: keep", "pools.app", "no backends", True),
-        (f"strategy: round_robin, backends: [{A}, {B}]", "pools.app.backends[0].weight", "strategy: weighted", True),
-        (f"strategy: random, backends: [{A}, {B}]", "pools.app.backends[0].weight", "weighted_random", True),
+        (f"strategy: round_robin, backends: [{A}, {B}]", "pools.app.backends[0].weight", "strategy: weighted", False),
+        (f"strategy: first, backends: [{A}, {B}]", "pools.app.backends[0].weight", "ignores all weights", False),
+        (f"strategy: random, backends: [{A}, {B}]", "pools.app.backends[0].weight", "weighted_random", False),
         ('backends: [{address: "a:1", weight: 0}]', "pools.app.backends", "every weight is 0", True),
         (f"strategy: weighted, backends: [{A}, {A}]", "pools.app.backends[1]", "line 3; give one of the two", False),
         ('backends: ["a:1", "a:1"]', "pools.app.backends[1]", "another name", False),

@@ -116,3 +116,11 @@ def test_a_damaged_copy_counts_as_none(tmp_path, content):
 def test_a_text_that_no_file_can_include_is_refused_before_a_push(text, message):
     assert message in str(form_problems(text.encode(), "site.yaml")[0])
     assert form_problems(SITE.encode(), "site.yaml") == []
+
+
+def test_a_stored_round_robin_with_different_weights_follows_them_and_is_reported(machine):
+    text = b'pools: {app: {strategy: round_robin, backends: [{address: "a:1", weight: 99}, "b:1"]}}'
+    stored = loader_main.read(machine, Sources(shared={"site": text}))
+    assert stored.config.pools[0].uses_weights
+    assert "write strategy: weighted" in " ".join(stored.warnings)
+    assert isinstance(loader_main.read(machine, Sources(shared={"site": text}, pushed="site")), BadConfig)

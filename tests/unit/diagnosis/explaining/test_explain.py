@@ -230,7 +230,7 @@ def test_a_request_that_has_passed_this_balancer_twice_is_explained_as_a_loop() 
 
 
 @pytest.mark.parametrize(
-    ("strategy", "shares"), [("weighted", [0.75, 0.25, 0.0]), ("round_robin", [0.5, 0.5, 0.0])], ids=str
+    ("strategy", "shares"), [("weighted", [0.75, 0.25, 0.0]), ("weighted_random", [0.75, 0.25, 0.0])], ids=str
 )
 def test_shares_follow_the_strategy(strategy: str, shares: list[float]) -> None:
     backends = [{"address": "127.0.0.1:1", "weight": 3}, "127.0.0.1:2", {"address": "127.0.0.1:3", "backup": True}]
