@@ -67,7 +67,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     notes: list[str]
     sharing_pools: list[str] = []  # those of `other_pools` that share this pool's sticky sessions
     is_stored: bool = False  # after `finish`: the cluster has the result
-    goes_back_to_addresses: bool = False  # the release before ignores `addresses` in an order with `back`
+    goes_back_to_addresses: bool = False  # always set, because commands of 0.10.0 read it
 
 
 def scope_words(everywhere: bool | None) -> list[str]:

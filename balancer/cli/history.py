@@ -6,7 +6,7 @@ import click
 import msgspec
 
 from balancer.admin.decisions import PATH, Decisions, Entry
-from balancer.cli.running_daemon import RefusedError, RunningDaemon, print_notes, with_daemon_to_read
+from balancer.cli.running_daemon import RunningDaemon, print_notes, with_daemon_to_read
 from balancer.cli.terminal import print_plain_table, printable
 
 _HEADINGS = ("revision", "time", "who", "what", "message")
@@ -23,12 +23,7 @@ def command(daemon: RunningDaemon, last: int | None, as_json: bool) -> None:
     A decision for the cluster has a revision. One with `local` was made for this balancer alone, and other balancers
     do not list it. Exit status: 0 done, also if the cluster does not answer, 1 refused, 2 no daemon reached.
     """
-    try:
-        history = daemon.decoded(daemon.ask(PATH, timeout=_TIMEOUT), Decisions)
-    except RefusedError as error:
-        if error.code == "not_found":
-            raise RefusedError("the running daemon keeps no history yet; run `balancer upgrade`") from None
-        raise
+    history = daemon.decoded(daemon.ask(PATH, timeout=_TIMEOUT), Decisions)
     entries = history.entries[-last:] if last else history.entries
     if as_json:
         click.echo(msgspec.json.encode(Decisions(entries, history.error)))

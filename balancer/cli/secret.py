@@ -15,7 +15,7 @@ from balancer.config.model.config import NAME, NAME_RULE, SCHEME
 from balancer.token_prefix import has_cluster_token
 
 _ANSWER_WITHIN = 60.0  # seconds; the daemon answers slowly while it reloads a large configuration
-_NO_SECRETS = "this daemon has no secrets, because it has no `coordination`, or is of an earlier release"
+_NO_SECRETS = "this daemon has no secrets, because it has no `coordination`"
 
 
 @click.group("secret", cls=HintingGroup)

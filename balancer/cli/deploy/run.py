@@ -197,8 +197,7 @@ class Run:
             raise RefusedError(
                 f"{error}. To change only this balancer: `{self._options.local_form}`", error.code
             ) from None
-        # The release before ignores the query, and lists the other balancers.
-        return Scope() if answer.body.startswith(b"[") else self._daemon.decoded(answer, Scope)
+        return self._daemon.decoded(answer, Scope)
 
     def _find_balancers(self) -> None:
         answer = self._daemon.ask(_path(self._targets[0]))
@@ -276,8 +275,7 @@ class Run:
         try:
             for target in self._targets:
                 if not target.is_open:
-                    back = self._options.back and (target.seen.goes_back_to_addresses or not target.addresses)
-                    self._order(target, "begin", addresses=target.addresses, back=back)
+                    self._order(target, "begin", addresses=target.addresses, back=self._options.back)
             if self._targets:
                 self._try_version()
         except NoDaemonError:
@@ -438,12 +436,8 @@ class Run:
                 answer = self._daemon.ask(_path(self._targets[0]), "POST", order, timeout=_DAEMON_PATIENCE)
                 pools = self._daemon.decoded(answer, list[str])
             except (NoDaemonError, RefusedError) as error:
-                if _may_pass(error):
-                    yield str(error)
-                    continue
-                # The release before does not know this order, so only its answers about the pools count.
-                own = (target for target in self._targets if target.balancer == balancer)
-                pools = [target.pool for target in own if not set(addresses).isdisjoint(target.serving)]
+                yield str(error)
+                continue
             yield from (str(Target(pool, (), balancer=balancer)) for pool in pools)
 
     def _is_stored(self) -> bool:

@@ -54,7 +54,7 @@ VERSION = 1
 
 
 class _Mark(msgspec.Struct, frozen=True):
-    """What the release before has saved of a pool's last deployment. `id` is "" for a local one."""
+    """What 0.9.0 has saved of a pool's last deployment. `id` is "" for a local one."""
 
     id: str = ""
     at: float = 0.0
@@ -378,7 +378,7 @@ class ClusterDeployments:
         self._known = {name: each for name, each in by_pool(self._known.values(), pools).items() if name in present}
 
     async def _convert_marks(self, stored: dict[str, StoredDeployment]) -> bool:
-        """Decide once more by the times of the release before. Returns False if this has to be repeated."""
+        """Decide once more by the times of 0.9.0. Returns False if this has to be repeated."""
 
         def with_scopes(live: LiveChanges, _file: Config) -> LiveChanges:
             unscoped = (each for each in live.deployed.values() if each.everywhere is None and each.pool in self._marks)

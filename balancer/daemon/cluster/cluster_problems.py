@@ -13,7 +13,7 @@ from balancer.admin.problems import kinds
 from balancer.admin.problems.kinds import BALANCER_FAILING, BALANCER_MISSING, BALANCER_NOT_READY, Problem
 from balancer.admin.problems.onsets import keyed
 from balancer.config.model import Config
-from balancer.daemon.cluster.incidents import UNNAMED, IncidentIds, Incidents, incident_id, summaries
+from balancer.daemon.cluster.incidents import UNNAMED, IncidentIds, Incidents, summaries
 from balancer.daemon.cluster.link import ClusterLink
 from balancer.daemon.cluster.nodes import Nodes
 from balancer.daemon.cluster.releases import Releases
@@ -25,7 +25,6 @@ from balancer.daemon.cluster.report import (
     TEXT_MAX,
     Report,
     causes_of,
-    name_of,
 )
 from balancer.daemon.cluster.reports import NOT_REPORTED, Reports
 from balancer.daemon.cluster.roster import MISSING, Roster
@@ -82,7 +81,7 @@ class ClusterProblems:
             remedy = f"Start it, or repair its network. If it is retired, run `{self._roster.removal_of(name)}`."
             yield BALANCER_MISSING.problem(f"{name} is missing: {MISSING}", remedy=remedy, balancers=(name,))
         others = self._others()
-        seen = {*self._by_id(found), *map(name_of, found)} if any(each.problems for each in others.values()) else ()
+        seen = {*self._by_id(found)} if any(each.problems for each in others.values()) else ()
         for name, report in others.items():
             if not report.ready:
                 text = f"{name} is not ready: {report.reason}"
@@ -114,27 +113,18 @@ class ClusterProblems:
         reports = self._others()
         covered = {key for report in reports.values() for key in report.covered}
         present = {*here, *covered}
-        named = {*map(name_of, found)}
-        named.update(name for each in reports.values() if each.incidents is not None for name in each.problems)
-        for balancer, report in reports.items():
-            for key, problem in (report.incidents or {}).items():
+        for report in reports.values():
+            for key, problem in report.incidents.items():
                 if key not in here and (problem is not None or key not in incidents):
                     incidents[key] = problem or UNNAMED
-            for name in report.problems if report.incidents is None else ():  # release 0.9.0 reports only names
-                present.add(incident_id(name))
-                if name not in named:
-                    incidents[incident_id(name)] = BALANCER_FAILING.problem(f"at {balancer}, {name}")
         own = {key for key, problem in here.items() if not problem.balancers}
         is_partial = self._nodes.lease is None or any(len(each.covered) == COVERED_MAX for each in reports.values())
         return Sight(incidents, present, own, is_partial)
 
 
 def _without(report: Report, seen: Collection[str]) -> Report:
-    """Leave out the ids and names in `seen`. Each balancer also sees a lost member, and sooner than a report tells."""
+    """Leave out the ids in `seen`. Each balancer also sees a lost member, and sooner than a report tells."""
     lost = kinds.MEMBER_LOST.name
-    names = tuple(name for name in report.problems if name not in seen and not name.endswith(lost))
-    if report.incidents is None:
-        return Report(release=report.release, problems=names)
     unseen = {
         key: each for key, each in report.incidents.items() if key not in seen and not (each and each.kind == lost)
     }

@@ -135,7 +135,7 @@ class MemberProgram:
         received.close_descriptors()
 
     def _ready(self) -> None:
-        self._send(MemberReady(private=True))
+        self._send(MemberReady())
 
     async def _report(self, cycles: CycleCollector) -> None:
         """Report to the supervisor regularly. The check of the memory shares this timer, to save a wakeup."""

@@ -32,12 +32,7 @@ class MemberStart(msgspec.Struct, frozen=True):
 
 
 class MemberReady(msgspec.Struct, frozen=True, tag="ready"):
-    """The member reports that its HTTP API answers.
-
-    A supervisor of 0.9.0 can start this member from replaced files, and connects to it only if `private` is True.
-    """
-
-    private: bool = False
+    """The member reports that its HTTP API answers."""
 
 
 class MemberReport(msgspec.Struct, frozen=True, tag="report"):

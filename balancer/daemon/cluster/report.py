@@ -33,7 +33,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     - `shared`: for each shared configuration that it includes, the version in use, or 0 for none.
     - `per_second`, `errors_per_second`: all requests of the last minute, and the failed ones.
     - `problems`: the place and kind of its first problems. `problems_total` counts all of them.
-    - `incidents`: its problems by their ids (`incidents`). None in reports of release 0.9.0.
+    - `incidents`: its problems by their ids (`incidents`).
     - `covered`: the ids of its further problems, such as those that another one explains.
     - `servers`: a digest of the servers that its pools use (`releases`), or "" if they cannot be compared now.
     - `tokens`: the fingerprints of its cluster tokens, in the order of their file.
@@ -50,7 +50,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     errors_per_second: _Rate = 0.0
     problems: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=PROBLEMS_MAX)] = ()
     problems_total: _Count = 0
-    incidents: dict[_Text, Problem | None] | None = None
+    incidents: dict[_Text, Problem | None] = {}
     covered: tuple[_Text, ...] = ()
     servers: _Text = ""
     tokens: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=2)] = ()
@@ -62,14 +62,10 @@ def name_of(problem: Problem) -> str:
 
 def causes_of(report: Report) -> tuple[str, ...]:
     """Return the problems of a report as a few lines for people."""
-    if report.incidents is None:
-        causes = [name.replace("_", " ") for name in report.problems]
-        total = max(report.problems_total, len(causes))
-    else:
-        causes = [f"{each.place}: {each.text}" for each in report.incidents.values() if each][:PROBLEMS_MAX]
-        named = [name.replace("_", " ") for name in report.problems if name.endswith(NO_INCIDENTS)]
-        causes += named
-        total = len(report.incidents) + len(named)
+    causes = [f"{each.place}: {each.text}" for each in report.incidents.values() if each][:PROBLEMS_MAX]
+    named = [name.replace("_", " ") for name in report.problems if name.endswith(NO_INCIDENTS)]
+    causes += named
+    total = len(report.incidents) + len(named)
     more = total - len(causes)
     return (*causes, f"{more:,} more problem{'s' * (more > 1)}") if more else tuple(causes)
 

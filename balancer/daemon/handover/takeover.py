@@ -150,9 +150,8 @@ class Predecessor:
 
         channel = self._new_channel(self._sock.dup(), received, lost)
         try:
-            kinds = tuple(kind.__name__ for kind in (Past, CacheMemory, CacheIndex, UdpAddress, Http3Address))
             engines = get_args(EngineName)
-            channel.send(Hello(__version__, kinds, int(max(EntryKind)), engines, reads_state=True, level=LEVEL))
+            channel.send(Hello(__version__, int(max(EntryKind)), engines, reads_state=True, level=LEVEL))
             async with asyncio.timeout(OFFER_TIMEOUT):
                 await done
         except TimeoutError, ChannelError:

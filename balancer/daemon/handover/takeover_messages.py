@@ -1,7 +1,7 @@
 """The messages between a supervisor and its successor. The successor may have a later version.
 
 So new versions may only add fields with a default value, and unknown fields are ignored. A supervisor sends new kinds
-of messages only if the `Hello` of the successor lists them. If the description of a message begins with "Successor:",
+of messages only if the `level` of the successor has them. If the description of a message begins with "Successor:",
 the successor sends it.
 
     successor                    supervisor in charge
@@ -33,14 +33,12 @@ class Struct(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 
 
 class Hello(Struct, frozen=True, tag=True):
-    """Successor: the first message, with its version. `kinds` lists the optional messages that it understands.
+    """Successor: the first message, with its version and the `level` of `upgrade_rule`.
 
-    `level` is that of `upgrade_rule`. Its cluster member has these `engines`, and applies log entries up to
-    `newest_kind`. A supervisor of 0.9.0 needs all fields but `level`. Without `kinds`, it withholds sockets.
+    Without the other fields, a supervisor of 0.9.0 would give a wrong reason before it gets our refusal.
     """
 
     version: str
-    kinds: tuple[str, ...] = ()
     newest_kind: int = 0
     engines: tuple[str, ...] = ()
     reads_state: bool = False

@@ -206,9 +206,6 @@ class Notifier:
     def inherit(self, past: Past) -> None:
         if past.episodes and self._settings is not None:
             episodes = msgspec.msgpack.decode(past.episodes, type=dict[str, Episode])
-            if self._cluster is not None:  # release 0.9.0 passes the keys of `keyed`, which have several lines
-                id_of = self._cluster.problems.id_of
-                episodes = {id_of(key, each.problem) if "\n" in key else key: each for key, each in episodes.items()}
             self._episodes.inherit(episodes, monotonic())
 
 

@@ -3,7 +3,7 @@
     /balancer/changes/POOL/NAME         the drain and the weight of a backend
     /balancer/decisions/KIND/POOL/NAME  any other decision
 
-Programs and the release before write only the plain fields of `Change`. So these count, and `decisions` only adds to
+Programs write, and 0.9.0 has stored, only the plain fields of `Change`. So these count, and `decisions` only adds to
 them.
 """
 

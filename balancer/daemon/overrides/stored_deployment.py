@@ -31,7 +31,7 @@ EARLIER_MAX = 1000  # ids; enough for an old backup
 
 class StoredDeployment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     id: str
-    at: float  # Unix time, rising with each deployment of the pool; only the release before orders by it
+    at: float  # Unix time, rising with each deployment of the pool; only the marks of 0.9.0 are ordered by it
     record: Deployed  # its `pool` is the name in the key
     author: Author = NOBODY
     earlier: tuple[str, ...] = ()  # the oldest id comes first

@@ -194,7 +194,7 @@ class SharedConfigRequests:
 
     async def _begin(self, request: Request) -> Response:
         wanted = decoded_body(request, PushRequest, '{"name": "site", "text": "routes: ..."}')
-        number = _number_in(request, "base")  # in the query, because the release before refuses unknown fields
+        number = _number_in(request, "base")
         base = Base(number) if number else base_in(wanted.text, wanted.name)
         wanted = replace(wanted, text=without_base(wanted.text))
         _validate(wanted)

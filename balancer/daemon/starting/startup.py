@@ -28,7 +28,7 @@ from balancer.daemon.cluster import early_member
 from balancer.daemon.cluster.early_member import EarlyMember
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.takeover import Inheritance, Predecessor, Replaced, TakeoverError
-from balancer.daemon.handover.upgrade_rule import objection_to_predecessor
+from balancer.daemon.handover.upgrade_rule import objection_to_keeper, objection_to_predecessor
 from balancer.daemon.handover.upgrade_steps import RunningSite, missing_steps
 from balancer.daemon.handover.vacancy_notice import answer_waiting
 from balancer.daemon.loading import saved_shared
@@ -115,7 +115,7 @@ def _supervise(
     inheritance: Inheritance,
     member: EarlyMember | None,
 ) -> int:
-    if predecessor is not None and (objection := objection_to_predecessor(keeper)):
+    if predecessor is not None and (objection := objection_to_keeper(keeper)):
         raise UnableError(objection, BAD_CONFIGURATION)
     is_lenient = partial(_is_lenient, predecessor, inheritance)
     loaded = _read(config_path, is_lenient, inheritance.replaced)
@@ -140,7 +140,7 @@ def _supervise(
         state_folder.warn_of_hidden_link(config_path, os.environ)
     try:
         if predecessor is not None:
-            inheritance = predecessor.offer()
+            inheritance = _offer_of(predecessor)
             if inheritance.addresses and (refusals := refusals_of(texts)):
                 raise UnableError(refusals[0], BAD_CONFIGURATION)
             _check_steps(config, predecessor, inheritance)
@@ -217,6 +217,13 @@ def _check_steps(config: Config, predecessor: Predecessor, inheritance: Inherita
     site = RunningSite(config, inheritance.level, predecessor.pid, *folders) if folders else None
     if site is not None and (steps := missing_steps(site, _steps_for_registrations)):
         raise UnableError("\n".join(steps), BAD_CONFIGURATION)
+
+
+def _offer_of(predecessor: Predecessor) -> Inheritance:
+    inheritance = predecessor.offer()
+    if inheritance.folder and (objection := objection_to_predecessor(inheritance.level, Path(inheritance.folder[0]))):
+        raise UnableError(objection, BAD_CONFIGURATION)
+    return inheritance
 
 
 def _check_member(config: Config, predecessor: Predecessor, inherited: PredecessorFolders | None) -> None:

@@ -57,7 +57,6 @@ class Hello(Struct, frozen=True, tag=True):
     version: int
     worker: int
     pid: int
-    calls_functions: bool = False  # only a supervisor of 0.9.0 reads it, and refuses `python` of routes without it
 
 
 class Ready(Struct, frozen=True, tag=True):

@@ -145,7 +145,7 @@ class Worker:
 
     async def run(self) -> int:
         """Serve until the supervisor ends this worker. Returns the exit code."""
-        self._channel.send(Hello(PROTOCOL_VERSION, self._start.worker, os.getpid(), calls_functions=True))
+        self._channel.send(Hello(PROTOCOL_VERSION, self._start.worker, os.getpid()))
         self._begin(self._run_commands())
         self._begin(keep_running("worker reports", self._push_counters))
         self._begin(keep_running("loop lag", partial(repeat, self._measure_lag, after=0.0)))

@@ -179,9 +179,12 @@ def test_certificates_are_still_renewed(tmp_path: Path, origin: int) -> None:
 
 
 @pytest.mark.ci
-def test_an_older_daemon_is_refused_but_its_crashed_supervisor_is_replaced(tmp_path: Path, origin: int) -> None:
+@pytest.mark.parametrize("release", [TOO_OLD, BEFORE_BASELINE])
+def test_an_older_daemon_is_refused_but_its_crashed_supervisor_is_replaced(
+    release: str, tmp_path: Path, origin: int
+) -> None:
     installation = Installation(tmp_path / "site")
-    installation.put_commit(TOO_OLD)
+    installation.put_commit(release)
     with Daemon(
         configuration(origin), tmp_path, environ=installation.environ, current_folder=tmp_path, ready_within=SOON
     ) as daemon:
@@ -202,7 +205,7 @@ def test_an_older_daemon_is_refused_but_its_crashed_supervisor_is_replaced(tmp_p
 def test_an_older_successor_is_refused(tmp_path: Path, origin: int) -> None:
     with replaced(THIS, configuration(origin), tmp_path) as (daemon, load):
         installation = Installation(tmp_path / "site")
-        installation.put_commit(BEFORE_BASELINE)
+        installation.put_commit(BASELINE)
         status, answer = upgrade(daemon)
         assert (status, "restore a backup" in str(answer)) == (409, True), answer
         installation.put("2.0")

@@ -200,23 +200,6 @@ def test_different_servers_are_a_problem_unless_they_are_local_or_moving(chat: C
     run(scenario)
 
 
-def test_a_report_of_the_last_release_counts(chat: Chat) -> None:
-    async def scenario(store: Store) -> None:
-        async with three(store) as (first, second, _):
-            client, _ = store.client()
-            await client.put(nodes.PREFIX + "old", '{"version": 1, "release": "0.9.0"}')
-            names = ["pool app: a: backend_unhealthy", "workers: worker_failed"]
-            report = {"version": 1, "release": "0.9.0", "ready": True, "problems": names, "problems_total": 2}
-            first.own = [DEAD]
-            await asyncio.sleep(6)
-            await client.put(reports.PREFIX + "old", json.dumps(report))
-            assert await chat.news() == ["began backend_unhealthy", "began balancer_failing"]
-            assert (await first.survey())[1].text == "at old, workers: worker failed"
-            assert await second.listed() == [("balancer_failing", "n1"), ("balancer_failing", "old")]
-
-    run(scenario)
-
-
 def test_an_incident_that_all_see_is_told_once_also_if_its_sender_dies(chat: Chat) -> None:
     async def scenario(store: Store) -> None:
         async with three(store) as balancers:
