@@ -249,7 +249,7 @@ class RandomSite:
         strategies = ("round_robin", "random", "weighted", "weighted_random", "least_connections")
         hashed = {"strategy": "consistent_hash", "hash_by": rng.choice(("{client}", "{path}", "{cookie.session}"))}
         choice = rng.choice(({"strategy": rng.choice(strategies)},) * 2 + (hashed, {"sticky": "address"}))
-        choice = settings_for(choice, [backend["weight"] for backend in backends])
+        choice = settings_for(choice, [int(backend["weight"]) for backend in backends])
         # A slow start or a slow answer on a busy machine would change the shares, which the file cannot know.
         steady = {"slow_start": "off", "outlier_detection": "off"}
         host = self._perhaps(host=(0.25, lambda: rng.choice(("backend", "inner.test"))))
