@@ -11,6 +11,12 @@ def is_daemon(pid: int) -> bool:
     return any(_is_balancer(pid, program) for program, word in pairwise(_command_line(pid)) if word == "run")
 
 
+def files_in_use() -> list[str]:
+    """Return the arguments of all `balancer run`, as they were typed. Every account may read them."""
+    lines = (_command_line(int(process.name)) for process in Path("/proc").glob("[0-9]*"))
+    return list(dict.fromkeys(path for line in lines for word, path in pairwise(line) if word == "run" and path))
+
+
 def started_in(folder: str) -> set[int]:
     """Return the keepers with this current folder. The root folder says nothing, because all services start there."""
     if os.path.samefile(folder, "/"):

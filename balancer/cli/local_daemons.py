@@ -84,11 +84,11 @@ class LocalDaemons:
         bases = (self._environ.get("XDG_RUNTIME_DIR", ""), *self._given_bases)
         return [Path(base) for base in dict.fromkeys(bases) if base]
 
-    def running(self) -> list[LocalDaemon]:
-        """Return those with a default runtime folder, and those of ./balancer.yaml and of the system's file."""
+    def running(self, files: Iterable[str] = ()) -> list[LocalDaemon]:
+        """Return those with a default runtime folder, and those of ./balancer.yaml, the system's file and `files`."""
         found = [each for each in self._in_default_folders() if each.may_run]
         trusted = [each for each in found if each.is_trusted]
-        of_files = (self._of_file(path, trusted) for path in (DEFAULT_FILE, SYSTEM_FILE))
+        of_files = (self._of_file(path, trusted) for path in (DEFAULT_FILE, SYSTEM_FILE, *files))
         return [*filter(None, of_files), *found]
 
     def choose(self, intent: Intent = "read") -> str:
@@ -215,7 +215,7 @@ class LocalDaemons:
 def held_by_listener(url: str) -> Iterator[LocalDaemon]:
     """Yield the records that the processes at this address hold open. So any `runtime_dir` will do, even a deleted one.
 
-    The lock leads to a record too: a root without CAP_SYS_PTRACE sees only the keeper, and release 0.10 holds no other.
+    Release 0.10 holds only its lock open, which lies beside the record.
     """
     for descriptor, name in files_of_owners(url):
         with suppress(OSError, ValueError, msgspec.DecodeError):  # the process has ended, or is no daemon

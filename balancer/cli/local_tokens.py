@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from balancer.cli.daemon_processes import files_in_use
 from balancer.cli.local_daemons import LocalDaemon, LocalDaemons, held_by_listener, read_regular_file
 from balancer.cli.socket_owners import listening_accounts
 from balancer.cluster_token import parse_token
@@ -82,6 +83,8 @@ class LocalTokens:
     def _candidates(self, connection: Connection) -> Iterator[LocalDaemon]:
         yield from (each for each in self._daemons.running() if _leads_to(each.record.url, connection))
         yield from held_by_listener(connection.peer_url)
+        # In a container, root lacks CAP_SYS_PTRACE, and so does not see what the processes of `user` hold.
+        yield from (each for each in self._daemons.running(files_in_use()) if _leads_to(each.record.url, connection))
 
     def _is_run_by(self, daemon: LocalDaemon, listeners: set[int]) -> bool:
         if not daemon.is_trusted:

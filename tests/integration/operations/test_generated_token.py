@@ -4,6 +4,8 @@ import json
 import os
 import shutil
 import stat
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -152,6 +154,8 @@ def test_root_controls_a_daemon_with_user_at_each_address() -> None:
         with Daemon(configuration(workers=1, user="nobody", admin={"bind": binds}), Path(name)) as daemon:
             for url in (daemon.admin, f"unix:{name}/public"):
                 assert run("reload", "--admin", url).exit_code == 0
+            as_in_a_container = ["setpriv", "--bounding-set", "-sys_ptrace", sys.executable, "-m", "balancer"]
+            subprocess.run([*as_in_a_container, "reload", "--admin", daemon.admin], check=True, timeout=PATIENCE)
 
 
 def default_directories(folder: Path) -> dict[str, str]:
