@@ -66,7 +66,7 @@ class Backend(Struct, frozen=True, kw_only=True):
 
 
 # The classes of the strategies lie in a higher layer. `balancing.pool` checks that they agree with these names.
-_IgnoresWeights = Literal["first",]
+_IgnoresWeights = Literal["first"]
 _HonoursWeights = Literal[
     "round_robin",
     "random",

@@ -129,6 +129,7 @@ def configuration(address: str, ports: Mapping[str, int], folder: Path, log: Pat
     http = {
         "http2": "on",
         "http10_keepalive": True,
+        "error_pages": "on",  # without a page, the errors of 0.10.0 lack the request id
         "limits": {"extra_methods": list(EXTRA_METHODS), "max_requests_per_connection": 1_000_000_000},
         "timeouts": {"head": "1h", "body_idle": "1h", "keepalive_idle": "1h", "send": "1h"},
     }
