@@ -47,8 +47,8 @@ protocols/compression: accepted codings media_types response_fields
 config/schema: pattern_matcher
 telemetry: cells chosen_log line_formats line_queue logged_request
 health: outage retry_budget
-routing: backend_urls condition cors edits header_editor host_edits late_edits letter_case lookup_tables match
-       named_parts networks path_beginnings private_responses restrictions rewrite shares table values
+routing: backend_urls condition cors edits header_editor host_edits last_slash late_edits letter_case lookup_tables
+       match named_parts networks path_beginnings private_responses restrictions rewrite shares table values
 routing/rate_limits: client_tags
 cache/rules: cache_status keys logins selection stored urls
 cache/store: entry store

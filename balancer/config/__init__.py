@@ -6,6 +6,7 @@ The text passes through these folders:
 - `schema`: the keys that users may write, and the forms of their values.
 - `checks`: the rules for settings that must fit together.
 - `model`: the result, as plain structures. `convert` makes them.
+- `guarded_paths`: what the access rules of the result protect, and whether an open route delivers that too.
 - `excerpt`: for a reload, takes only the routes and pools that an edit can affect through these steps.
 - `hints`: frequent mistakes, and the advice that messages give for them.
 

@@ -5,7 +5,7 @@ The loader reads no files and no environment variables; the caller passes both.
 
 import unicodedata
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 from pydantic import ValidationError
@@ -13,8 +13,11 @@ from pydantic_core import ErrorDetails
 
 from balancer.config import model
 from balancer.config.checks.lost_guards import check_lost_guards
-from balancer.config.checks.validate import check
+from balancer.config.checks.open_paths import check_open_paths
+from balancer.config.checks.scopes import Check, Scope
+from balancer.config.checks.validate import CHECKS, check
 from balancer.config.convert import convert
+from balancer.config.guarded_paths.leaks import with_refusals
 from balancer.config.hints.examples import BY_PLACE, likely_example, place_of
 from balancer.config.hints.file_names import is_file_name
 from balancer.config.hints.look_alikes import in_value
@@ -39,6 +42,13 @@ from balancer.errors import ConfigError, Problem
 _LONGER_MAX = 3  # suggestions for one key
 _KEY_LIKENESS = 0.72  # a key that is less similar is usually another word, and no misspelling
 _ROUNDS_MAX = 10  # each round removes at least one level of invalid parts, and the schema has 7 levels
+
+ALL_CHECKS: tuple[Check[Any], ...] = (
+    *CHECKS,
+    Check(check_lost_guards, Scope.RELATED_PARTS),
+    Check(check_open_paths, Scope.WHOLE_RESULT),
+)
+"""All that `judge` runs."""
 
 
 class Loaded(msgspec.Struct, frozen=True):
@@ -160,6 +170,10 @@ def judge(inputs: Inputs, parsed: Parsed, convert: Convert = convert) -> Loaded:
     places: dict[str, Path] = dict.fromkeys(source.omitted_routes, ("routes", len(file.routes)))
     places |= {route.name: ("routes", index) for index, route in enumerate(file.routes)}
     problems += inputs.further(Loaded(config, [], source, places))
+    if good:  # an invalid part could be the guard or the exception
+        open_paths, leaks = check_open_paths(config, file, source, places)
+        problems += open_paths
+        config = with_refusals(config, leaks)
     problems = _ordered(problems + source.doubts(problems), source)
     if not _is_good(problems):
         raise ConfigError(_bounded(problems))

@@ -10,6 +10,7 @@ from copy import deepcopy
 from typing import Any, Final
 
 from balancer.config.checks.lost_guards import SWITCH_OFF
+from balancer.config.checks.open_paths import MEANT
 from balancer.config.reading.yaml_nodes import path_text
 from balancer.errors import Problem
 from balancer.migration.names import unique
@@ -134,6 +135,11 @@ def _repair_part(sections: Sections, steps: Steps, problem: Problem, plan: Plan)
         settings["enabled"] = False
         plan.omit(place, "an earlier part takes all its requests, so its protection never applies", Loss.TASK)
         return ("enabled",)
+    if MEANT in problem.message:
+        settings["bypasses"] = [each.strip('"') for each in problem.message.rpartition(MEANT)[2][1:-1].split(", ")]
+        leak = problem.message.partition("; to answer")[0]
+        plan.advise(f"As in the original, {leak}. To close it, replace `bypasses` by `guarded_paths: refuse`.")
+        return ("bypasses",)
     if removed := _dispensable(section, settings, steps[2:]):
         _remove(settings, removed)
         if removed[:3] == ("headers", "request", "set") and removed[3:]:  # backends would trust the client's value

@@ -5,7 +5,7 @@ the guards of the route for that path or host too, or it is refused. Hosts are d
 `path_guards` and `case_guards`, and files in `file_guards`.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import cached_property
 from http import HTTPStatus
 from typing import Final
@@ -38,7 +38,7 @@ class Guards(Struct, frozen=True, kw_only=True, dict=True):
     checks: tuple[object, ...] = ()  # the settings of its gates
     has_files: bool = False  # the decoded path names a file that is sent or run
     is_personal: bool = False  # a login or a function lets the response depend on the user
-    has_allowlist: bool = False  # only some networks may get the response
+    has_allowlist: bool = False  # only some of the visitors behind a cache may get the response
     answers: bool = False  # it has a fixed response or a redirect, so no backend gets its requests
     refuses: bool = False  # that answer keeps clients out
     refuses_all: bool = False  # that refusal tests nothing but path and host
@@ -107,6 +107,18 @@ def follows_reported_host(host: bytes, own: Guards, other: Guards | None, sites:
         problem = f"Host has route {own.name}, and the reported host {ascii(host)[1:]} route {other.name}"
         raise ProtocolError(BAD_REQUEST, f"{problem}; give one of these routes the guards of both")
     return True
+
+
+def stops_strangers(own: str, guards_for: Callable[[str], Guards | None]) -> bool:
+    """Whether a request of the route `own` would be stopped if its client were in no network.
+
+    `guards_for` routes the request for a client's address.
+    """
+    try:
+        other = guards_for("")
+    except ProtocolError:  # another reading of the path has a guard
+        return True
+    return other is None or (other.name != own and (other.answers or other.is_personal or other.has_allowlist))
 
 
 def named_hosts(match: Match) -> set[str]:

@@ -1,6 +1,7 @@
-"""The spellings of a path that differ only in upper and lower case, and that the paths of some routes may accept.
+"""The spellings of a path that differ only in their case or last slash, and that the paths of some routes may accept.
 
-`case_guards` decides about them. Invariant: a path without capitals costs one comparison, unless a route has capitals.
+`case_guards` decides about them. Invariant: the case of a path without capitals costs one comparison, unless a route
+has capitals.
 """
 
 import re
@@ -8,6 +9,7 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from balancer.config.model import Match
+from balancer.routing.last_slash import SlashSpellings, with_other_slash
 from balancer.routing.path_beginnings import beginnings
 
 _ESCAPES: Final = re.compile(rb"(?:%[89a-f][0-9a-f])+|(%[0-7][0-9a-f])")
@@ -31,16 +33,19 @@ def _lower_escapes(found: re.Match[bytes]) -> bytes:
 class CaseSpellings:
     """How some conditions spell their paths."""
 
-    __slots__ = ("_by_lower", "_has_capitals", "_lengths", "_words", "is_used")
+    __slots__ = ("_by_lower", "_has_capitals", "_lengths", "_slashes", "_words", "is_used")
 
     def __init__(self) -> None:
         self._by_lower: dict[bytes, set[bytes]] = {}  # the beginnings of the paths; b"" stands for unknown ones
         self._lengths: list[int] = []  # of these keys, in order
         self._words: dict[bytes, bytes] = {}  # the words with capitals in patterns, by their lower case
         self._has_capitals = False
+        self._slashes = SlashSpellings()
         self.is_used = False
 
     def add(self, match: Match) -> None:
+        self._slashes.add(match)
+        self.is_used = self.is_used or self._slashes.is_used
         pattern = match.path_regex or ""
         if pattern.startswith("(?i)"):
             pattern = ""
@@ -65,8 +70,18 @@ class CaseSpellings:
 
     def of(self, path: bytes) -> list[bytes]:
         """Return the other spellings of `path`. Those that keep the end of the path come first."""
-        if not path or (not self._has_capitals and path.lower() == path):
+        if not path:
             return []
+        slashes = self._slashes
+        if not self._has_capitals and path.lower() == path:
+            return [with_other_slash(path)] if slashes.is_used and slashes.has(path) else []
+        spellings = self._in_other_case(path)
+        if slashes.is_used and path != b"/":
+            other = with_other_slash(path)
+            spellings += [each for each in [other, *self._in_other_case(other)] if slashes.has(with_other_slash(each))]
+        return spellings
+
+    def _in_other_case(self, path: bytes) -> list[bytes]:
         lower = lower_case(path)
         kept = path if len(path) == len(lower) else lower
         nearest: list[bytes] = []

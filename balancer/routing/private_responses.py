@@ -1,6 +1,6 @@
 """Keeps the responses behind a login or an allowlist out of shared caches in front, such as a CDN.
 
-Such a cache recognises only Authorization as a login (RFC 9111 section 3.5).
+Such a cache recognises at most Authorization as a login (RFC 9111 section 3.5), and that of nginx not even this.
 Invariant: after all configured changes, the Cache-Control of a response has `public`, `private` or `no-store`.
 A 304 may have none, which keeps that of the stored response.
 """

@@ -27,6 +27,11 @@ class Restrictions:
     def is_blocked(self, client: str) -> bool:
         return self._networks.contains(client)
 
+    @property
+    def routes(self) -> list[str]:
+        """The names of the routes in maintenance."""
+        return list(self._routes)
+
     def is_in_maintenance(self, route: str) -> bool:
         return route in self._routes
 

@@ -58,7 +58,7 @@ def test_only_planted_differences_are_found(tmp_path: Path) -> None:
                 "headers": {"request": edits, "response": edits},
                 "access_log": {"format": word + " {target}"},
             }
-            outcomes.append(site.play())
+            outcomes.append(site.play(steps=take_steps))
     found = list(outcomes[0].differences(outcomes[1]))
     assert [text for text in found if "planted" not in text.lower()] == []
     assert all(place in "".join(found) for place in ("backend, at byte", "client, at byte", "old log", "new log"))

@@ -51,12 +51,39 @@ def test_an_exception_from_a_ban_outlasts_allow_all(virtual: VirtualDaemon) -> N
     assert statuses(virtual, "/0") == [200, 200, 403, 200]
 
 
+def test_satisfy_any_of_a_listener_lifts_no_login_of_a_route(virtual: VirtualDaemon) -> None:
+    own = "basic_auth: {users: ['boss:{PLAIN}ab12']}"
+    routes = [own, f"{own}, satisfy: any", "forward_auth: own", "allow: all"]
+    listener = f"allow: 10.0.0.0/8, satisfy: any, {PASSWORD}"
+    start(virtual, listener, routes, ("own",))
+    virtual.backend("10.0.0.2:80").reply = Reply(418)
+    assert [statuses(virtual, f"/{at}") for at in range(4)] == [
+        [401, 401, 401, 401],
+        [200, 200, 200, 401],
+        [418, 418, 418, 401],
+        [200, 200, 200, 200],
+    ]
+    assert [virtual.ask("/0", "Authorization: Basic Ym9zczphYjEy", source=each).status for each in (OFFICE, GUEST)] == [
+        200,
+        200,
+    ]
+    question = {"method": "GET", "url": "http://a.test:8080/0", "client": OFFICE}
+    assert virtual.admin("/api/v1/explain", "POST", question)["action"]["status"] == 401
+
+
+def test_an_allowed_network_skips_only_the_service_of_the_listener(virtual: VirtualDaemon) -> None:
+    start(virtual, "allow: 10.0.0.0/8, satisfy: any, forward_auth: shared", ["forward_auth: own"], ("shared", "own"))
+    virtual.backend("10.0.0.2:80").reply = Reply(401)
+    virtual.backend("10.0.0.3:80").reply = Reply(418)
+    assert statuses(virtual, "/0") == [418, 418, 418, 401]
+
+
 def test_a_route_can_only_narrow_the_networks_that_need_no_login(virtual: VirtualDaemon) -> None:
     routes = ["allow: 0.0.0.0/0", "allow: 10.2.0.0/16", "allow: off", "deny: 10.1.6.6"]
     start(virtual, f"allow: 10.0.0.0/8, satisfy: any, {PASSWORD}", routes)
     assert [statuses(virtual, f"/{at}") for at in range(4)] == [
         [200, 200, 200, 401],
-        [401, 200, 401, 401],
+        [403, 200, 403, 403],
         [401, 401, 401, 401],
         [200, 200, 403, 401],
     ]

@@ -66,7 +66,7 @@ def test_a_path_is_normalised_only_if_a_reading_adds_a_guard(virtual, guard, cha
 @pytest.mark.parametrize(("more", "sent"), [({}, "/@acme%2flib"), ({"rewrite": {"strip_prefix": "/@acme"}}, "/lib")])
 def test_the_route_with_all_guards_serves_an_escaped_path(virtual, more, sent) -> None:
     headers = {"request": {"set": {"X-Package": "{1}"}}}
-    virtual.start(text_of(at({**OFFICE, "headers": headers, **more}, path_regex="/@acme/(.*)"), APP))
+    virtual.start(text_of(at({**OFFICE, "headers": headers, **more}, path_regex="/@acme/(.*)"), APP, bypasses="r0"))
     assert arrival(virtual, "/@acme%2flib") == 403
     assert arrival(virtual, "/@acme%2flib", source="10.1.1.1") == sent
     assert virtual.backend("10.0.0.1:80").requests[-1].field("x-package") == "lib"
@@ -112,7 +112,7 @@ def test_an_escaped_slash_neither_runs_an_upload_nor_shows_a_script(virtual, fil
 
 
 def test_the_guards_of_a_reported_host_apply_to_each_reading(virtual) -> None:
-    virtual.start(text_of(at(OFFICE, hosts="office", path_prefix="/a"), APP, **PROXY))
+    virtual.start(text_of(at(OFFICE, hosts="office", path_prefix="/a"), APP, bypasses="r0", **PROXY))
     assert [arrival(virtual, each, "X-Forwarded-Host: office") for each in ("//b/a", "/a%2Fb")] == ["/b/a", 403]
 
 

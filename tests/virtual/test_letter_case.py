@@ -1,4 +1,4 @@
-"""A guard covers its paths in upper and lower case, and sites with capitals in their paths keep working."""
+"""A guard covers its paths in any case and with any last slash, and sites with capitals in their paths keep working."""
 
 from pathlib import Path
 from typing import Any
@@ -37,8 +37,24 @@ ADMIN = at(PASSWORD, path_prefix="/admin")
         ([at(REFUSAL, path_regex=".*", **{"not": {"path_prefix": "/Shop"}}), APP], {"/Shop/A": 200, "/shop": 403}),
         ([at({"redirect": "/About"}, path="/about"), at(REFUSAL, path_regex=r".*\.sql"), APP], {"/About": 200}),
         ([at(APP, path_regex="/s/[A-Z]+"), at(OFFICE, path_regex=r".*\.sql"), REFUSAL], {"/s/ABC": 200}),
-        ([at(OFFICE, path_prefix="/admin", hosts="other.test"), APP], {"/ADMIN": 200}),
+        ([at(OFFICE, path_prefix="/admin", hosts="other.test"), at(APP, hosts=["a", "a.test"])], {"/ADMIN": 200}),
         ([at(OFFICE, path_prefix="/admin", methods="POST"), APP], {"/ADMIN": 200}),
+        # A last slash is one more spelling.
+        ([at(PASSWORD, path="/a"), APP], dict.fromkeys(("/a/", "/A/", "/a//", "/a%2F", "/a/;b", "/a/.", "/a/?b"), 401)),
+        ([at(PASSWORD, path=["/a", "/b/"]), APP], {"/a/": 401, "/b": 401, "/B": 401, "/a/b": 200, "/": 200}),
+        ([at(OFFICE, path_prefix="/Staff/"), APP], {"/Staff": 403, "/staff": 403, "/staffs": 200}),
+        ([at(OFFICE, path_regex=r"^/(a|b)/\d+/.*$"), APP], {"/a/1": 403, "/B/2": 403, "/a": 200}),
+        ([at(REFUSAL, path_regex=r".*\.sql"), APP], {"/a.sql/": 403, "/a.SQL/": 403, "/sql/": 200}),
+        ([at(APP, **{"not": {"path": "/a"}}), OFFICE], {"/a/": 403, "/a/b": 200}),
+        ([at(OFFICE, path="/a"), at(APP, path_prefix="/a/")], {"/a/": 403, "/a/b": 200}),
+        ([at(APP, path="/healthz"), PASSWORD], {"/healthz": 200, "/healthz/": 401}),
+        ([at(LIMITED, path="/a"), PASSWORD], {"/a/": 401}),
+        ([at(PASSWORD, path_prefix="/a/"), OFFICE], {"/a": 401}),
+        # These sites tell paths apart by their last slash.
+        ([at(PASSWORD, path="/a"), at(APP, path="/a/")], {"/a/": 200}),
+        ([at(PASSWORD, path_prefix="/a/"), at({"redirect": "/a/"}, path="/a"), APP], {"/a": 308}),
+        ([at(REFUSAL, path_regex="^.*/$"), APP], {"/a": 200, "/a/": 403}),
+        ([at(REFUSAL, path_regex=r"^.*\.php/.*$"), APP], {"/a.php": 200, "/a.php/b": 403}),
     ],
 )
 def test_a_guard_covers_each_case_of_its_paths(
@@ -53,14 +69,26 @@ def test_a_guard_covers_each_case_of_its_paths(
 
 @pytest.mark.parametrize(("more", "sent"), [({}, "/ADMIN/Bob?A"), ({"rewrite": {"strip_prefix": "/admin"}}, "/Bob?A")])
 def test_a_client_that_passes_gets_its_page(virtual: VirtualDaemon, more: dict[str, Any], sent: str) -> None:
-    virtual.start(text_of(at({**LOGIN, **more}, path_prefix="/admin"), APP))
+    virtual.start(text_of(at({**LOGIN, **more}, path_prefix="/admin"), APP, bypasses="r0"))
     assert arrival(virtual, "/ADMIN/Bob?A") == sent
     assert virtual.backend("10.0.0.2:80").requests[-1].all("x-forwarded-uri") == ["/admin/Bob?A"]
 
 
+def test_a_backend_gets_the_last_slash_as_sent_unless_the_guard_lifts_another(virtual: VirtualDaemon) -> None:
+    virtual.start(text_of(at(OFFICE, path="/a"), APP))
+    assert arrival(virtual, "/a/?b", source="10.1.1.1") == "/a/?b"
+    virtual.reload(text_of(at(OFFICE, path="/a"), PASSWORD))
+    assert arrival(virtual, "/a/?b", source="10.1.1.1") == "/a?b"
+
+
+def test_a_rate_limit_moves_no_request_to_another_pool(virtual: VirtualDaemon) -> None:
+    virtual.start(text_of(at({**LIMITED, "pool": "login"}, path_prefix="/api/"), APP))
+    assert arrival(virtual, "/api") == "/api"
+
+
 def test_a_rate_limit_counts_each_case(virtual: VirtualDaemon) -> None:
     virtual.start(text_of(at(LIMITED, path="/login"), APP))
-    assert [virtual.ask(path).status for path in ("/login", "/Login", "/LOGIN", "/logiN")] == [200, 200, 200, 429]
+    assert [virtual.ask(path).status for path in ("/login", "/Login", "/LOGIN", "/login/")] == [200, 200, 200, 429]
 
 
 def test_a_file_keeps_its_name(virtual: VirtualDaemon, tmp_path: Path) -> None:

@@ -13,6 +13,10 @@ from tests.support.virtual.daemon import CLIENT, VirtualDaemon
 from tests.virtual.test_guards import APP, at, statuses, text_of
 
 A_MINUTE = "Cache-Control: max-age=60"
+CDN = "198.51.100.1"
+REFUSAL = {"respond": {"status": 403}}
+PASSWORD = {"basic_auth": {"users": ["ann:{PLAIN}ab12"]}, **APP}
+STRANGERS = {"not": {"client": CLIENT}}
 
 
 @pytest.mark.parametrize(("fields", "pages"), [(A_MINUTE, [b"ann", b"bob"]), (f"{A_MINUTE}, public", [b"ann", b"ann"])])
@@ -60,6 +64,8 @@ def test_responses_behind_an_allowlist_are_private(
     virtual.start(text_of(route | APP, **listener))
     app = virtual.backend("10.0.0.1:80")
     app.reply = Reply(fields=(A_MINUTE, "CDN-Cache-Control: max-age=60"))
+    assert virtual.ask("/without-proxy").field("cache-control") == "max-age=60"
+    virtual.reload(text_of(route | APP, trusted_proxies=CDN, **listener))
     for _ in range(2):
         response = virtual.ask("/")
         assert response.field("cache-control") == "max-age=60" + ", private" * is_private
@@ -70,9 +76,39 @@ def test_responses_behind_an_allowlist_are_private(
     assert not virtual.ask("/known", 'If-None-Match: "a"').all("cache-control")
 
 
+@pytest.mark.parametrize(
+    ("routes", "is_private"),
+    [
+        ([at(PASSWORD, path_prefix="/a"), APP], True),
+        ([at(APP, path_prefix="/a", client=CLIENT), at(REFUSAL, path_prefix="/a"), APP], True),
+        ([at(APP, path_prefix="/a", client=CLIENT), at(PASSWORD, path_prefix="/a"), APP], True),
+        ([at(APP, path_prefix="/a", client=CLIENT), at(APP, path="/open")], True),
+        ([at(REFUSAL, path_prefix="/a", **STRANGERS), APP], True),
+        ([at(PASSWORD, path_prefix="/a", **STRANGERS), APP], True),
+        ([at(APP, client=CLIENT), {"pool": "login"}], False),
+        ([at(REFUSAL, client="203.0.113.0/24"), APP], False),
+    ],
+)
+def test_each_guard_makes_only_its_own_pages_private(
+    virtual: VirtualDaemon, routes: list[dict[str, Any]], is_private: bool
+) -> None:
+    virtual.start(text_of(*routes, trusted_proxies=CDN))
+    virtual.backend("10.0.0.1:80").reply = Reply(fields=(A_MINUTE,))
+    caching = [
+        virtual.ask(path, "Authorization: Basic YW5uOmFiMTI=").field("cache-control") for path in ("/a/b", "/open")
+    ]
+    assert caching == ["max-age=60" + ", private" * is_private, "max-age=60"]
+
+
+def test_another_spelling_of_a_page_for_some_clients_is_private_too(virtual: VirtualDaemon) -> None:
+    virtual.start(text_of(at(APP, path="/a/b", client=CLIENT), at(REFUSAL, path="/a/b"), APP, trusted_proxies=CDN))
+    caching = [virtual.ask(path).all("cache-control") for path in ("/a/b/", "/A/b", "/a%2Fb", "/a")]
+    assert caching == [["private"], ["private"], ["private"], []]
+
+
 def test_a_file_is_private_by_the_allowlist_of_its_own_path(virtual: VirtualDaemon, www: Path) -> None:
     files = {"files": {"root": str(www), "index": "open.txt"}}
-    virtual.start(text_of(at({"allow": CLIENT, **files}, path="/shut/open.txt"), files))
+    virtual.start(text_of(at({"allow": CLIENT, **files}, path="/shut/open.txt"), files, trusted_proxies=CDN))
     caching = [virtual.ask(target).all("cache-control") for target in ("/shut/open.txt", "/shut/", "/shut/", "/")]
     assert caching == [["private"], ["private"], ["private"], []]
 

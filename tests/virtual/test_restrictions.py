@@ -55,6 +55,27 @@ def explained(virtual, target, client=GOOD):
     return virtual.admin("/api/v1/explain", "POST", question)["action"].get("reason")
 
 
+def test_maintenance_covers_each_reading_of_a_path(virtual):
+    virtual.start(f"""
+        routes:
+          - {{name: status, match: {{path: /api/status}}, pool: app}}
+          - {{name: api, match: {{path_prefix: /api/}}, pool: app}}
+          - {{name: docs, match: {{path_prefix: /Api/}}, pool: app}}
+          - {{name: site, pool: app}}
+        pools: {{app: {{backends: ["{APP}"]}}}}
+    """)
+    closed, served = (
+        ("/api/order", "/API/order", "/api", "/API", "/api%2Forder"),
+        ("/", "/apis", "/api/status", "/Api/a"),
+    )
+    order(virtual, "maintenance", "api", "1h")
+    assert statuses(virtual, GOOD, targets=closed + served) == [503] * 5 + [200] * 4
+    assert [explained(virtual, each) for each in closed + served] == ["maintenance"] * 5 + [None] * 4
+    order(virtual, "maintenance", "api")
+    order(virtual, "maintenance", "site", "1h")
+    assert statuses(virtual, GOOD, targets=("/api/order", "/api/", "/api/Status")) == [200] * 3
+
+
 def test_no_rule_or_cache_lifts_a_block_until_it_ends(site):
     kept = site.connect(source=BAD)
     assert kept.send(request("/shop")).response().status == 200

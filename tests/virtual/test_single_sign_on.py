@@ -77,9 +77,7 @@ def test_each_issuer_has_its_own_keys_and_rules(sites: Sites, provider: VirtualP
         assert sites.ask(SHOP, token).status == 401
 
 
-def test_responses_are_private_if_a_cache_cannot_see_the_login(
-    sites: Sites, provider: VirtualProvider, tmp_path: Path
-) -> None:
+def test_responses_are_private_behind_each_login(sites: Sites, provider: VirtualProvider, tmp_path: Path) -> None:
     (tmp_path / "public").mkdir()
     (tmp_path / "public/index.html").write_text("secret")
     oidc, private = {"oidc": provider.oidc()}, "max-age=60, private"
@@ -97,7 +95,7 @@ def test_responses_are_private_if_a_cache_cannot_see_the_login(
         "files": ({**oidc, "files": str(tmp_path / "public")}, "private"),
         "assets": (setting("max-age=9"), "max-age=9, private"),
         "shared": (setting("public, max-age=9"), "public, max-age=9"),
-        "bearer": ({"jwt": provider.jwt(**everybody)}, "max-age=60, s-maxage=60"),
+        "bearer": ({"jwt": provider.jwt(**everybody)}, private),
         "open": ({}, "max-age=60, s-maxage=60"),
     }
     sites.serve(**{name: keys for name, (keys, _) in rows.items()})
@@ -219,6 +217,7 @@ def test_the_callback_has_the_port_that_the_client_used(sites: Sites, provider: 
 @pytest.mark.parametrize("callback", ["http://auth.test/back", f"{SHOP}/oauth2/callback"])
 def test_one_callback_serves_only_the_named_hosts(sites: Sites, provider: VirtualProvider, callback: str) -> None:
     sites.listener["oidc"] = provider.oidc(callback_url=callback)
+    sites.listener["bypasses"] = ["wiki", "b"]
     family = {"oidc": provider.oidc(callback_url=callback, cookie_domain="b.test"), "match": {"hosts": "*.b.test"}}
     sites.serve(
         shop={}, wiki={"oidc": provider.oidc(callback_url=callback, groups="staff")}, b=family, rest={"match": {}}

@@ -170,7 +170,10 @@ def _served_by_default(file: File, source: Source) -> Iterator[Problem]:
                 f"serves all routes by default, so the route {shown(route_name)} is open here, although listener "
                 f"{shown(other)} protects it with `{key}`"
             )
-            yield source.problem(("listeners", name), f"{problem}; {_own_routes(public, leaks, file, source)}")
+            advice = _own_routes(public, leaks, file, source)
+            if key == "bind":  # an address is no guard, so `open_paths` would not follow its pages
+                advice += f"; to keep other routes from delivering its pages, give {shown(other)} an `allow`"
+            yield source.problem(("listeners", name), f"{problem}; {advice}")
 
 
 def _own_routes(listener: Listener, leaks: dict[str, tuple[str, str]], file: File, source: Source) -> str:

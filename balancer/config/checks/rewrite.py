@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator
 
 from balancer.config.checks.match import check_path_regex
-from balancer.config.checks.unreachable_routes import below_prefix
+from balancer.config.guarded_paths.probes import below_prefix
 from balancer.config.model.value_names import function_values, named
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema.path_pattern import Groups, PatternError

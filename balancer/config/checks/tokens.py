@@ -46,10 +46,17 @@ def check_tokens(file: File, source: Source, base: str) -> Iterator[Problem]:
         yield from _provider(login, place, source)
         yield from _pool(login, place, file, source)
         yield from _claims(login, place, source)
+        yield from _both_or_either(login, place, source)
         yield from _jwt(login, place, source) if isinstance(login, Jwt) else _oidc(login, place, source)
     yield from _secrets(logins, source, base)
     for name in file.listeners if logins else ():
         yield from _routes(name, file, source)
+
+
+def has_oidc(file: File) -> bool:
+    """Its paths are checked against the hosts and paths of all routes."""
+    parts: list[Listener | Route] = [*file.listeners.values(), *file.routes]
+    return any(part.oidc is not None for part in parts)
 
 
 def logins_of(part: Listener | Route, listener: Listener) -> list[Jwt | Oidc]:
@@ -110,6 +117,17 @@ def _wide_audiences(
                     f"emails, domains or groups; {EVERYBODY}",
                     warning=audience == "*",  # the word says what it does
                 )
+
+
+def _both_or_either(login: Jwt | Oidc, place: Path, source: Source) -> Iterator[Problem]:
+    """oauth2-proxy demands both. So does a stored shared configuration that does not choose."""
+    addresses = " or ".join(f"`{key}`" for key in ("emails", "domains") if getattr(login, key))
+    if addresses and login.groups and not source.given((*place, "admit")):
+        message = (
+            f"write admit: both if a user must be in {addresses} and also in `groups`, or admit: either if one of the "
+            "two is enough"
+        )
+        yield source.problem((*place, "groups", KEY), message, may_be_stored=True)
 
 
 def _required(key: str, advice: str, place: Path, source: Source) -> Iterator[Problem]:

@@ -11,6 +11,7 @@ from functools import lru_cache
 
 import msgspec
 
+from balancer.config.guarded_paths.probes import below_prefix
 from balancer.config.model import Match
 from balancer.config.model.network_lists import is_file
 from balancer.config.reading.source import Source
@@ -127,15 +128,6 @@ def _covers_simple(above: Match, below: Match) -> bool:
         and (not above.client or (bool(below.client) and all(_network_in(net, above.client) for net in below.client)))
         and all(_pairs_cover(getattr(above, key), getattr(below, key)) for key in _OTHER_PAIRS)
     )
-
-
-def below_prefix(prefix: str, path: str) -> bool:
-    """Whether the key `path_prefix` with the value `prefix` matches `path`. `/a` matches itself and all paths below it.
-    `/a/` matches only the paths below it. `/a*` matches all paths that begin with `/a`.
-    """
-    if prefix.endswith("*"):
-        return path.startswith(prefix[:-1])
-    return prefix == "/" or path.startswith(prefix if prefix.endswith("/") else prefix + "/") or path == prefix
 
 
 def _keys_above(match: Match) -> Iterator[tuple[str, str]]:

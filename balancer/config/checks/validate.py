@@ -5,8 +5,9 @@ names in the file, so a pool with an error still counts as existing.
 """
 
 import ipaddress
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Iterator
+from functools import wraps
+from typing import Final, NamedTuple
 
 from balancer.config import model
 from balancer.config.checks.access import check_access
@@ -28,10 +29,11 @@ from balancer.config.checks.pools import check_former_pools, check_grpc_health, 
 from balancer.config.checks.proxy_protocol import check_proxy_protocol
 from balancer.config.checks.rate_limits import check_rate_limits
 from balancer.config.checks.routes import check_routes
+from balancer.config.checks.scopes import Check, Scope
 from balancer.config.checks.sticky import check_sticky
 from balancer.config.checks.tables import check_tables
 from balancer.config.checks.tcp import check_tcp
-from balancer.config.checks.tokens import check_tokens
+from balancer.config.checks.tokens import check_tokens, has_oidc
 from balancer.config.checks.udp import check_udp
 from balancer.config.checks.verified_user import check_verified_user
 from balancer.config.convert import plain_bind
@@ -46,46 +48,27 @@ from balancer.config.schema.suggestions import did_you_mean
 from balancer.config.schema.tcp_pools import http_pools, tcp_pools, udp_pools
 from balancer.errors import Problem
 
+type Run = Callable[[File, Source, str], Iterable[Problem]]
+"""Gets the file, its source, and the directory for relative paths."""
+
 
 def check(file: File, source: Source, base: str) -> list[Problem]:
-    return [
-        *_whole(file, source),
-        *_binds(file, source, base),
-        *(found for name, listener in file.listeners.items() for found in _listener(name, listener, source)),
-        *_routes_of_listeners(file, source),
-        *check_conditions(file, source),
-        *check_routes(file, source),
-        *check_error_pages(file, source),
-        *check_tables(file, source),
-        *(found for name, pool in file.pools.items() for found in check_pool(name, pool, source, base)),
-        *hosts(file, source),
-        *check_cache(file, source),
-        *check_compression(file, source),
-        *check_scripts(file, source),
-        *check_former_pools(file, source),
-        *check_grpc_health(file, source),
-        *check_coordination(file.coordination, source),
-        *check_registered(file, source),
-        *check_access_logs(file, source),
-        *check_access(file, source),
-        *check_acme(file, source),
-        *check_containers(file, source),
-        *check_forward_auth(file, source),
-        *check_tokens(file, source, base),
-        *check_claims(file, source),
-        *check_verified_user(file, source),
-        *check_functions(file, source),
-        *check_proxy_protocol(file, source),
-        *check_rate_limits(file, source),
-        *check_sticky(file, source),
-        *check_tcp(file, source),
-        *check_udp(file, source),
-        *check_http3(file, source),
-        *_redirects(file, source),
-        *_unused(file, source),
-        *_switched_off(file, source),
-        *_name_servers(file, source),
-    ]
+    """Run CHECKS, which are at the end of this module."""
+    return [problem for each in CHECKS for problem in each.run(file, source, base)]
+
+
+def _listeners(file: File, source: Source) -> Iterator[Problem]:
+    for name, listener in file.listeners.items():
+        yield from _listener(name, listener, source)
+
+
+def _pools(file: File, source: Source, base: str) -> Iterator[Problem]:
+    for name, pool in file.pools.items():
+        yield from check_pool(name, pool, source, base)
+
+
+def _coordination(file: File, source: Source) -> Iterator[Problem]:
+    return check_coordination(file.coordination, source)
 
 
 def _whole(file: File, source: Source) -> Iterator[Problem]:
@@ -433,3 +416,47 @@ def _switched_off(file: File, source: Source) -> Iterator[Problem]:
             yield source.problem(
                 place, "every route here is switched off, so every request gets 404; enable one", warning=True
             )
+
+
+def _without_base(run: Callable[[File, Source], Iterable[Problem]]) -> Run:
+    return wraps(run)(lambda file, source, _: run(file, source))
+
+
+CHECKS: Final[tuple[Check[Run], ...]] = (
+    Check(_without_base(_whole), Scope.RELATED_PARTS),
+    Check(_binds, Scope.ONE_PART),
+    Check(_without_base(_listeners), Scope.ONE_PART),
+    Check(_without_base(_routes_of_listeners), Scope.RELATED_PARTS),
+    Check(_without_base(check_conditions), Scope.RELATED_PARTS),
+    Check(_without_base(check_routes), Scope.RELATED_PARTS),
+    Check(_without_base(check_error_pages), Scope.RELATED_PARTS),
+    Check(_without_base(check_tables), Scope.RELATED_PARTS),
+    Check(_pools, Scope.ONE_PART),
+    Check(_without_base(hosts), Scope.RELATED_PARTS),
+    Check(_without_base(check_cache), Scope.RELATED_PARTS),
+    Check(_without_base(check_compression), Scope.ONE_PART),
+    Check(_without_base(check_scripts), Scope.RELATED_PARTS),
+    Check(_without_base(check_former_pools), Scope.RELATED_PARTS),
+    Check(_without_base(check_grpc_health), Scope.ONE_PART),
+    Check(_without_base(_coordination), Scope.ONE_PART),
+    Check(_without_base(check_registered), Scope.RELATED_PARTS),
+    Check(_without_base(check_access_logs), Scope.RELATED_PARTS),
+    Check(_without_base(check_access), Scope.ONE_PART),
+    Check(_without_base(check_acme), Scope.RELATED_PARTS),
+    Check(_without_base(check_containers), Scope.RELATED_PARTS),
+    Check(_without_base(check_forward_auth), Scope.ONE_PART),
+    Check(check_tokens, Scope.RELATED_PARTS, has_oidc),
+    Check(_without_base(check_claims), Scope.RELATED_PARTS),
+    Check(_without_base(check_verified_user), Scope.RELATED_PARTS),
+    Check(_without_base(check_functions), Scope.RELATED_PARTS),
+    Check(_without_base(check_proxy_protocol), Scope.ONE_PART),
+    Check(_without_base(check_rate_limits), Scope.RELATED_PARTS),
+    Check(_without_base(check_sticky), Scope.RELATED_PARTS),
+    Check(_without_base(check_tcp), Scope.RELATED_PARTS),
+    Check(_without_base(check_udp), Scope.RELATED_PARTS),
+    Check(_without_base(check_http3), Scope.ONE_PART),
+    Check(_without_base(_redirects), Scope.ONE_PART),
+    Check(_without_base(_unused), Scope.RELATED_PARTS),
+    Check(_without_base(_switched_off), Scope.RELATED_PARTS),
+    Check(_without_base(_name_servers), Scope.RELATED_PARTS),
+)

@@ -9,12 +9,13 @@ from msgspec.structs import replace
 
 from balancer.config import model
 from balancer.config.checks.match import condition_sizes, conditions_fit
+from balancer.config.checks.scopes import need_whole_file
 from balancer.config.checks.unreachable_routes import comparable_match
 from balancer.config.convert import convert
 from balancer.config.excerpt.chunks import Chunk, Cutter, OmittedChunk, WholeLoadNeededError, Written
 from balancer.config.excerpt.memo import Memo, PoolPart, RoutePart, claims_of, hashed, pool_shape, route_shape
 from balancer.config.excerpt.selection import Part, select
-from balancer.config.load import Inputs, Loaded, Parsed, judge, parse
+from balancer.config.load import ALL_CHECKS, Inputs, Loaded, Parsed, judge, parse
 from balancer.config.model.base import with_shared_defaults
 from balancer.config.model.config import SCHEME
 from balancer.config.reading import yaml_nodes as nodes
@@ -22,7 +23,6 @@ from balancer.config.reading.files import Found, Reader, UnreadableError
 from balancer.config.reading.shorthands import GeneratedName, child, text_at
 from balancer.config.reading.source import Path
 from balancer.config.schema.file import File
-from balancer.config.schema.listeners import Listener
 from balancer.config.schema.pools import Pool
 from balancer.config.schema.routes import Route
 from balancer.config.schema.tcp_pools import http_pools, pools_named_in, tcp_pools, udp_pools
@@ -45,7 +45,7 @@ def load_again(inputs: Inputs, memo: bytes = b"") -> Loaded:
     parsed = parse(inputs, cutter.compose)
     loaded = judge(inputs, parsed)
     file = parsed.file
-    if len(file.routes) + len(file.pools) < PARTS_MIN or loaded.missing_secrets or _has_oidc(file):
+    if len(file.routes) + len(file.pools) < PARTS_MIN or loaded.missing_secrets or need_whole_file(ALL_CHECKS, file):
         return loaded
     return _Excerpt(parsed, cutter, {}, Memo(_frame(inputs, parsed), variables.read)).with_memo(loaded)
 
@@ -72,7 +72,7 @@ def _load_excerpt(inputs: Inputs, files: _Replay, old: Memo) -> Loaded:
         parsed = parse(inputs, cutter.compose)
         file = parsed.file
         is_valid = all(problem.warning for problem in parsed.problems) and conditions_fit(file)
-        if not is_valid or _has_oidc(file) or _frame(inputs, parsed) != old.frame:
+        if not is_valid or need_whole_file(ALL_CHECKS, file) or _frame(inputs, parsed) != old.frame:
             raise WholeLoadNeededError
         excerpt = _Excerpt(parsed, cutter, known, Memo(old.frame, variables.read))
         used = tcp_pools(file) | udp_pools(file) | http_pools(file)
@@ -84,12 +84,6 @@ def _load_excerpt(inputs: Inputs, files: _Replay, old: Memo) -> Loaded:
             return excerpt.with_memo(loaded)
         cutter.keep({part.written.chunk.text for part in needed if part.written.chunk is not None})
     raise WholeLoadNeededError
-
-
-def _has_oidc(file: File) -> bool:
-    """Its paths are checked against the hosts and paths of all routes, which `selection` does not follow."""
-    parts: list[Listener | Route] = [*file.listeners.values(), *file.routes]
-    return any(part.oidc is not None for part in parts)
 
 
 def _data(parsed: Parsed) -> dict[str, Any]:

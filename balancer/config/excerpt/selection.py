@@ -7,8 +7,8 @@ Checks relate parts in three ways, and each has its rule:
   shape stand in for the others (see `memo`), and each pool brings one route that uses it.
 - Some checks compare two parts: names, routes that take each other's requests, and the `claims` of pools.
 
-Parts with warnings are always loaded, so their positions are current. A new check that compares two parts needs a rule
-here, and an edit in tests/support/samples/edited_sites.py.
+Parts with warnings are always loaded, so their positions are current. A check may declare `Scope.RELATED_PARTS` only if
+a rule here covers it, and an edit in tests/support/samples/edited_sites.py triggers it.
 """
 
 from collections import Counter

@@ -2,6 +2,9 @@
 
 import msgspec
 
+from balancer.config.checks.open_paths import MEANT, describe, in_list
+from balancer.config.guarded_paths.leaks import find_leaks, with_refusals
+from balancer.config.labels.definitions import LabelProblem
 from balancer.config.labels.translation import Translation
 from balancer.config.model import Config, Listener, Route
 
@@ -28,6 +31,27 @@ def extended(file: Config, made: Translation) -> Config:
         routes=routes,
         pools=(*file.pools, *(pool for pool in made.pools if pool.name not in pools)),
     )
+
+
+def without_leaks(config: Config, made: Translation) -> tuple[Config, set[LabelProblem]]:
+    """Close the guarded paths that are open because of the routes of `made`, which `config` has. Labels refuse no file.
+
+    A router's entry points are the choice of its author, like `routes` of a listener.
+    """
+    containers = {one.route.name: one.container for one in made.routes}
+    leaks = find_leaks(config, lambda _, route: route.name in containers) if containers else []
+    leaks = [leak for leak in leaks if leak.route.name in containers or leak.guard.name in containers]
+    problems = {
+        LabelProblem(
+            containers.get(leak.route.name, "") or containers.get(leak.guard.name, ""),
+            "",
+            f"such requests get 403, because otherwise {describe(leak)}; "
+            f"{MEANT}[{in_list(leak.guard.name)}] in listener `{leak.listener.name}`",
+        )
+        for leak in leaks
+        if not leak.is_refused
+    }
+    return with_refusals(config, leaks), problems
 
 
 def _listener(listener: Listener, more: set[str], routes: tuple[Route, ...], made: Translation) -> Listener:

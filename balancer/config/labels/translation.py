@@ -96,6 +96,7 @@ def _repeatable(listener: model.Listener) -> dict[str, Any]:
 class Placed(msgspec.Struct, frozen=True):
     route: model.Route
     listeners: tuple[str, ...]
+    container: str = ""
 
 
 class Router(msgspec.Struct, frozen=True):
@@ -171,7 +172,7 @@ def translate(containers: Iterable[Container], around: Surroundings, checker: Ch
     owners: dict[str, WrittenRouter] = {}
     for one in written_routers(known, around, checker, problems):
         routers += [] if one.is_closed else [one.router]
-        routes += [Placed(route, one.listeners[route.name]) for route in one.plain.routes]
+        routes += [Placed(route, one.listeners[route.name], one.container) for route in one.plain.routes]
         pools |= {pool.name: pool for pool in one.plain.pools if pool.name not in around.pools}
         maps |= one.plain.maps
         owners |= {route.name: one for route in one.plain.routes}

@@ -127,6 +127,8 @@ class Listener(Struct, frozen=True, kw_only=True):
     oidc: Oidc | None = None
     token_values: tuple[str, ...] = ()  # values with tokens for one of its routes, such as header.authorization
     satisfy: Literal["all", "any"] = "all"
+    guarded_paths: Literal["refuse"] | None = None  # as in `Route`, for all its routes
+    bypasses: tuple[str, ...] = ()
     headers: RouteHeaders = RouteHeaders()  # applied before the header changes of the route
     hosts: dict[str, RouteHeaders] = {}  # changes for single hosts, applied after `headers`
     maps: dict[str, LookupTable] = {}

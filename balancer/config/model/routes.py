@@ -128,6 +128,8 @@ class Route(Struct, frozen=True, kw_only=True):
     jwt: Jwt | None = None
     oidc: Oidc | None = None
     satisfy: Literal["all", "any"] | None = None
+    guarded_paths: Literal["refuse"] | None = None  # 403 for the paths that other routes guard at its pools
+    bypasses: tuple[str, ...] = ()  # the routes whose guarded paths it may deliver
     cors: Cors | None = None
     compress: Compression | None = None
     error_pages: ErrorPages | None = None

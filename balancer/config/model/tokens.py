@@ -30,7 +30,8 @@ class Provider(Struct, frozen=True, kw_only=True):
 class TokenLogin(Struct, frozen=True, kw_only=True):
     """What `jwt` and `oidc` share. A login without an issuer is off.
 
-    A user needs all of `require`, and one item of `emails`, `domains` and `groups` if these have any.
+    A user needs all of `require`, one item of `emails` and `domains`, and one of `groups`. Empty lists demand nothing.
+    With `admit: either`, an address or a group is enough.
     """
 
     provider: Provider = Provider()
@@ -38,6 +39,7 @@ class TokenLogin(Struct, frozen=True, kw_only=True):
     emails: tuple[str, ...] = ()  # in lower case
     domains: tuple[str, ...] = ()  # in lower case
     groups: tuple[str, ...] = ()
+    admit: Literal["both", "either"] | None = None
     groups_claim: str = "groups"
     unverified_emails: bool = False
     unmarked_emails: bool = False  # whether an address without `email_verified` is trusted

@@ -184,6 +184,9 @@ class Source:
         file = self.file(path)
         return f"line {node.line}" if file == self.file(seen_from) else f"line {node.line} of {file}"
 
+    def note_mentioned(self, path: Path) -> None:
+        self.mentioned.add(self._locate(path)[0][:2])
+
     def note_shadowed(self, route: Path) -> None:
         self.shadowed.add(self._locate(route)[0])
 

@@ -404,8 +404,14 @@ class Listener(Base):
     )
     satisfy: Annotated[str, choice("all", "any")] = key(
         "all",
-        description="With any, clients in an allowed network skip authentication, and all others must authenticate. "
-        "all: clients need both an allowed address and authentication.",
+        description="With any, clients in an allowed network skip the listener's authentication, and all others must "
+        "authenticate. all: clients need both an allowed address and authentication.",
+    )
+    guarded_paths: Annotated[str, choice("refuse")] | None = key(
+        None, description="Like `guarded_paths` of a route, for all routes at this listener. Unset: the route's."
+    )
+    bypasses: Annotated[list[Reference], OneOrMany()] = key(
+        list, description="Like `bypasses` of a route, for all routes at this listener. Empty: the route's."
     )
     headers: RouteHeaders = key(
         RouteHeaders,

@@ -381,7 +381,15 @@ class Route(Base):
     )
     satisfy: Annotated[str, choice("all", "any")] | None = key(
         None,
-        description="Like `satisfy` of a listener. Unset: the listener's.",
+        description="Like `satisfy` of a listener. Unset: the listener's, which lifts no rule of this route.",
+    )
+    guarded_paths: Annotated[str, choice("refuse")] | None = key(
+        None,
+        description="refuse: answer 403 instead of delivering a path that another route guards at the same pool (see "
+        "docs/reference/guards.md). Unset: such a file is refused, unless the listener has this key.",
+    )
+    bypasses: Annotated[list[Reference], OneOrMany()] = key(
+        list, description="Routes whose guarded paths this route may deliver without their guards. Empty: none."
     )
     python: Function | None = key(
         None,

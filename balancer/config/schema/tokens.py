@@ -145,12 +145,17 @@ class TokenLogin(Base):
         "nested claim. Empty: none.",
     )
     emails: Annotated[list[Annotated[str, of("email address", _email)]], OneOrMany()] = key(
-        list, description="Users who may enter, besides those of `domains` and `groups`. Empty: none."
+        list, description="Users who may enter, besides those of `domains`. Empty: none."
     )
     domains: Annotated[list[Annotated[str, of("domain", _domain)]], OneOrMany()] = key(
         list, description="Domains of the email addresses that may enter, without their subdomains. Empty: none."
     )
     groups: Annotated[list[Word], OneOrMany()] = key(list, description="Groups whose members may enter. Empty: none.")
+    admit: Annotated[str, choice("both", "either")] | None = key(
+        None,
+        description="Whether a user needs both an address of `emails` or `domains` and one of `groups`, or either of "
+        "them. Unset: only possible without `groups`, or without the other two.",
+    )
     groups_claim: Claim = key("groups", description="Claim with the groups of a user. groups: the usual name.")
     unverified_emails: Boolean = key(
         False,

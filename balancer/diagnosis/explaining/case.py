@@ -4,6 +4,7 @@ from typing import Final
 
 from balancer.clock import wall
 from balancer.config import model
+from balancer.config.guarded_paths.protections import Protection, protections
 from balancer.config.schema.path_pattern import Groups
 from balancer.diagnosis.explaining.backends import PoolBackends, Running
 from balancer.diagnosis.explaining.explanation import Action, ChosenListener, Client, Explanation
@@ -51,6 +52,7 @@ class Case:
             listener=ChosenListener(name=listener.name, addresses=addresses, protocol=protocol_of(listener)),
             client=Client(address=self.peer or UNIX),
         )
+        self._protections: dict[tuple[str, str], Protection] | None = None
         self._tables = LookupTables(listener.maps) if listener.maps else None
 
     def values(self, head: RequestHead, view: ClientView, route: model.Route | None = None) -> RequestValues:
@@ -58,6 +60,11 @@ class Case:
         groups = Groups(None if route is None else route.match.path_regex)
         capture = groups.capture if groups.names else None
         return RequestValues(head, view, head.request_id or NEW_ID, self, tables=self._tables, capture=capture)
+
+    def protection(self, route: model.Route) -> Protection:
+        if self._protections is None:
+            self._protections = protections(self.config)
+        return self._protections.get((self.listener.name, route.name), Protection())
 
     def check_restrictions(self, client: str, route: str = "") -> None:
         """Raises RefusalError, where `try_restrict` refuses."""

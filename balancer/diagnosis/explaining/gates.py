@@ -40,10 +40,12 @@ class RouteGates:
         A login sets the user of `request`. A `preflight` request needs no login.
         """
         exemption = "a CORS preflight request needs no login" if preflight else None
+        spared: Exemption | None = None
         for settings in self._order:
             if isinstance(settings, Exemption):
                 if not preflight and self._passes(settings, request):
                     exemption = "a client in an allowed network needs no login"
+                    spared = settings
             elif isinstance(settings, AccessRule):
                 self._passes(settings, request)
             elif isinstance(settings, model.RateLimit):
@@ -53,9 +55,11 @@ class RouteGates:
                     self._add(_function(settings, request))
             elif exemption is None:
                 self._log_in(settings, request)
+            elif spared is not None and (kept := spared.instead_of(settings)) is not None:
+                self._log_in(kept, request)
             else:
                 if not preflight:
-                    request.user = b""
+                    request.user = request.user or b""
                 self._add(Gate(kind=_kind_of_login(settings), verdict="skipped", text=exemption))
 
     def _passes(self, rule: AccessRule, request: RequestValues) -> bool:

@@ -3,6 +3,7 @@
 A step that refuses the request raises RefusalError, or ProtocolError if the step uses code of the workers.
 """
 
+from functools import partial
 from typing import Final, Literal
 from urllib.parse import quote
 
@@ -45,14 +46,14 @@ from balancer.protocols.http1.partial import LINE_SLACK
 from balancer.protocols.http1.request import RequestParser
 from balancer.protocols.http1.trusted_proxies import TrustedProxies
 from balancer.proxy.exchange.route_plan import SAFE
-from balancer.proxy.gates.route_gates import guards_of
+from balancer.proxy.gates.route_gates import guards_of, has_private_responses
 from balancer.proxy.plans.route_edits import cors_of
 from balancer.proxy.plans.snapshot_builder import to_https_route
 from balancer.proxy.server import loop_mark_of
 from balancer.routing.cors import AllowedOrigins, requested_method
 from balancer.routing.destinations import destination_paths
 from balancer.routing.file_guards import FileGuards
-from balancer.routing.guards import follows_reported_host, named_hosts
+from balancer.routing.guards import follows_reported_host, named_hosts, stops_strangers
 from balancer.routing.path_guards import follow_reroutes
 from balancer.routing.preflight_routes import PreflightRoutes
 from balancer.routing.rewrite import Rewriter
@@ -83,6 +84,7 @@ class HttpWay:
         self._route: model.Route | None = None
         self._call: grpc.Call | None = None
         self._is_preflight = False
+        self._is_private = False  # because of `match.client`
         self._lacks_login = False  # which the conditions of routes need
         self._has_gates = True  # False for the routes that a listener adds itself
 
@@ -104,7 +106,8 @@ class HttpWay:
         self._request = self._case.values(head, view)
         try:
             answer = follow_reroutes(head, self._choose_route)
-            self._case.check_restrictions(view.address, "" if self._is_preflight else found.route or "")
+            is_routed = not self._is_preflight and answer is None
+            self._case.check_restrictions(view.address, self._restricted_route() if is_routed else "")
             found.action = answer or self._serve()
         except ProtocolError as error:
             where = "" if self._route is None else f"route {self._route.name}: "
@@ -117,6 +120,14 @@ class HttpWay:
             found.notes[:] = dict.fromkeys(found.notes)  # each search for the route has added its notes
             path = head.path.decode("latin-1")
             found.notes.append(f"The readings of this path have different guards, so it counts as {path}.")
+
+    def _restricted_route(self) -> str:
+        """Return the route whose maintenance would refuse the request."""
+        running, route = self._case.running, self._route
+        if route is None or running is None or running.restrictions is None:
+            return ""
+        names = running.restrictions.routes
+        return route.name if route.name in names else self._search.in_maintenance(self._request, route, names)
 
     def _read_head(self) -> RequestHead:
         raw, limits = self._case.asked.head, self._listener.limits
@@ -142,7 +153,9 @@ class HttpWay:
             self._found.notes.append(f"This is a gRPC call, so its client gets 200 with the grpc-status {name}.")
 
     def _messages(self) -> Messages:
-        return Messages(self._case, self._route, self._request, preflight=self._is_preflight)
+        return Messages(
+            self._case, self._route, self._request, preflight=self._is_preflight, is_private=self._is_private
+        )
 
     # The route.
 
@@ -244,6 +257,8 @@ class HttpWay:
         action = route.action
         if self._is_preflight:
             return self._answer_preflight(route)
+        if self._case.protection(route).beside_client_guard and not has_private_responses(self._listener, route):
+            self._is_private = stops_strangers(route.name, partial(self._search.guards_for, self._request))
         if isinstance(action, model.RedirectAction | model.RespondAction):
             return self._answer(route, action)
         if head.rare.max_forwards == 0:

@@ -27,6 +27,7 @@ from balancer.proxy.upstream.connections.http2_backend_stream import as_grpc, fi
 from balancer.proxy.upstream.request import BackendRequest, backend_request
 from balancer.routing.destinations import PathFor, with_backend_urls
 from balancer.routing.error_pages import ErrorPage, ErrorPages
+from balancer.routing.private_responses import with_private_responses
 from balancer.routing.route_answer import RouteAnswer
 from balancer.routing.values import RequestValues
 
@@ -37,15 +38,19 @@ CORS_OF_BACKEND: Final = FieldChange("remove", "Access-Control-*")
 
 class Messages:
     """The messages for one request. `route` is None if no route matches. `preflight` means that the balancer answers a
-    CORS preflight.
+    CORS preflight. `is_private` means that `match.client` guards the request.
     """
 
-    def __init__(self, case: Case, route: model.Route | None, request: RequestValues, *, preflight: bool) -> None:
+    def __init__(
+        self, case: Case, route: model.Route | None, request: RequestValues, *, preflight: bool, is_private: bool
+    ) -> None:
         listener = case.listener
         captures = () if route is None else Groups(route.match.path_regex).names
         edits = preflight_edits(listener, route, captures) if preflight and route is not None else None
         edits = edits or edits_of(listener, route, captures)
         self._edits = edits if edits.varying is None else edits.varying.for_request(request)
+        if is_private:
+            self._edits = with_private_responses(self._edits)
         self._changes = FieldChanges(listener, route, request.host, case.secrecy)
         self._pages = (None if route is None else route.error_pages) or listener.error_pages
         self._translates = route is not None and route.rewrite_responses != "off"

@@ -15,7 +15,7 @@ from balancer.diagnosis.explaining.explanation import PassedOver
 from balancer.diagnosis.explaining.reasons import Reasons, distance, failures, first_failure, meets
 from balancer.diagnosis.explaining.secrecy import Secrecy
 from balancer.proxy.gates.route_gates import guards_of
-from balancer.routing.case_guards import add_spellings, follow_case, guards_in_any_case
+from balancer.routing.case_guards import add_spellings, closed_reading, follow_case, guards_in_any_case, spellings_of
 from balancer.routing.condition import Request
 from balancer.routing.guards import Guards
 from balancer.routing.letter_case import CaseSpellings
@@ -49,7 +49,14 @@ class RouteSearch:
 
     def find(self, request: RequestValues) -> model.Route | None:
         """Return the first route that matches. Raises ProtocolError, as RoutingTable does."""
-        client = request.view.address
+        return self._find(request, request.view.address)
+
+    def guards_for(self, request: RequestValues, client: str) -> Guards | None:
+        """Like `find`, for another client."""
+        route = self._find(request, client)
+        return None if route is None else self._guards_of(route)
+
+    def _find(self, request: RequestValues, client: str) -> model.Route | None:
         route = self._first(request, client)
         if route is not None and (others := self._cases.of(request.tested_path)):
             path = follow_case(request, client, self._guards_of(route), others, self._exactly)
@@ -59,6 +66,12 @@ class RouteSearch:
         if route is not None and request.has_unknown_method:
             check_unknown_method(request, client, self._guards_of(route), self._guards_for)
         return route
+
+    def in_maintenance(self, request: RequestValues, route: model.Route, names: Collection[str]) -> str:
+        """Return the one of `names` that takes another reading of the request's path, or ""."""
+        spellings = spellings_of(self._guards_of(each) for each in self._routes if each.name in names)
+        closed = spellings, names.__contains__
+        return closed_reading(request, request.view.address, self._guards_of(route), closed, self._exactly)
 
     def _first(self, request: Request, client: str) -> model.Route | None:
         found = (table.find(request, client) for table in self._tables())

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from typing import Literal
 
 from balancer.config import model
+from balancer.config.guarded_paths.identity_headers import replaced_credentials
 from balancer.config.model.claim_uses import named_claims
-from balancer.config.model.identity_headers import identity_headers, replaced_credentials
 from balancer.config.model.tokens import COOKIE_MARK, token_logins
 from balancer.diagnosis.explaining.case import Case
 from balancer.diagnosis.explaining.explanation import Action, Gate
@@ -37,7 +37,7 @@ def token_gate(case: Case, logins: model.TokenLogins, request: RequestValues) ->
 
 def _rules(login: model.TokenLogin) -> str:
     choices = {"email": login.emails or login.domains, login.groups_claim: login.groups}
-    either = " or ".join(name for name, values in choices.items() if values)
+    either = (" or " if login.admit == "either" else " and ").join(name for name, values in choices.items() if values)
     rules = ", ".join(filter(None, (*login.require, either)))
     return rules and f", with allowed claims: {rules}"
 
@@ -62,7 +62,7 @@ def identity_edit(case: Case, route: model.Route) -> tuple[frozenset[str], bytes
     passed = [gate.kind for gate in case.found.gates if gate.verdict == "assumed"]
     fields = [field for login in logins.each if kind_of(login) in passed for field in login.headers.items()]
     lines = b"".join(b"\r\n%b: %b" % (name.encode(), _placeholder(claim)) for name, claim in dict(fields).items())
-    return identity_headers(case.config) | replaced_credentials(case.listener, route), lines
+    return case.protection(route).identity_headers | replaced_credentials(case.listener, route), lines
 
 
 def callback_or_logout(

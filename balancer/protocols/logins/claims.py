@@ -157,11 +157,13 @@ def denial(claims: Claims, login: TokenLogin) -> str:
     for name, expected in login.require.items():
         if not _has(usable, name, expected):
             return reason(name, expected)
-    if _has_email(usable, login) or _has(usable, login.groups_claim, login.groups):
-        return ""
     addresses = [*login.emails, *(f"*@{domain}" for domain in login.domains)]
-    rules = ("email", addresses), (login.groups_claim, login.groups)
-    return ", and ".join(reason(name, expected) for name, expected in rules if expected)
+    rules = [("email", addresses, _has_email(usable, login))] if addresses else []
+    if login.groups:
+        rules.append((login.groups_claim, list(login.groups), _has(usable, login.groups_claim, login.groups)))
+    if login.admit == "either" and any(holds for _, _, holds in rules):
+        return ""
+    return ", and ".join(reason(name, expected) for name, expected, holds in rules if not holds)
 
 
 def client_denial(claims: Claims, login: Jwt, clients: Sequence[Oidc]) -> str:

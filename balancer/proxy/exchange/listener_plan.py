@@ -11,9 +11,12 @@ from balancer.protocols.http1.request import RequestParser
 from balancer.protocols.http1.trusted_proxies import TrustedProxies
 from balancer.protocols.http2.session import MISSING
 from balancer.proxy.exchange.route_plan import RoutePlan
+from balancer.routing.case_guards import spellings_of
 from balancer.routing.edits import RouteEdits
 from balancer.routing.error_pages import ErrorPages, Templates
+from balancer.routing.letter_case import CaseSpellings
 from balancer.routing.lookup_tables import LookupTables
+from balancer.routing.restrictions import Restrictions
 from balancer.routing.table import RoutingTable
 from balancer.routing.values import RequestValues
 from balancer.telemetry import metrics
@@ -45,6 +48,8 @@ class ListenerPlan:
 
     __slots__ = (
         "_beginning",
+        "_closed_paths",
+        "_routes",
         "bytes_in",
         "bytes_out",
         "carries_tcp",
@@ -96,6 +101,7 @@ class ListenerPlan:
         lookup_tables: LookupTables | None = None,
         passthrough: RoutingTable[RoutePlan] | None = None,
         sites: frozenset[str] = frozenset(),
+        routes: Sequence[RoutePlan] = (),
     ) -> None:
         """`tables` holds one routing table for each scheme that the client can have used. `edits` are the header
         changes without a route. `passthrough` has the routes for TLS connections that are not decrypted. `sites`
@@ -105,6 +111,7 @@ class ListenerPlan:
         # The listener's column in the shared table of connections; column 0 is the sum of all listeners.
         self.column = column
         self.outdated = False
+        self._closed_paths: tuple[Restrictions, CaseSpellings] | None = None
         self.tls = tls
         self.scheme = b"http" if tls is None else b"https"
         self.passthrough = passthrough
@@ -114,6 +121,7 @@ class ListenerPlan:
         self._beginning = tls, listener.proxy_protocol, self.carries_tcp, self.http2 is None
         self.reads_names = listener.tcp is not None and bool(listener.tcp.server_names)
         self.sites = sites
+        self._routes = routes
         self.tables = tables
         self.table = self.tables[self.scheme]  # for clients that connect directly
         self.limits = listener.limits
@@ -141,6 +149,14 @@ class ListenerPlan:
         self.gauge = registry.cells(metrics.DOWNSTREAM_CONNECTIONS, listener.name)
         self.chosen_log = ChosenLog.of(listener)
         self.log_head = head_of(listener.name, "-", "-") if log_of(listener) is None else None
+
+    def paths_in_maintenance(self, restrictions: Restrictions) -> CaseSpellings:
+        known = self._closed_paths
+        if known is not None and known[0] is restrictions:
+            return known[1]
+        spellings = spellings_of([plan.guards for plan in self._routes if restrictions.is_in_maintenance(plan.name)])
+        self._closed_paths = restrictions, spellings
+        return spellings
 
     def continues(self, plan: ListenerPlan) -> bool:
         """Whether connections can switch from the older `plan` of the same listener to `self`.

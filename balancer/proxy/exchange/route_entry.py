@@ -14,10 +14,13 @@ from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.proxy_fields import URL_FIELDS
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.route_plan import RoutePlan
+from balancer.routing.case_guards import closed_reading
+from balancer.routing.condition import Request
 from balancer.routing.cors import requested_method
 from balancer.routing.guards import Guards, follows_reported_host
 from balancer.routing.original_urls import drop_guarded_urls
 from balancer.routing.path_guards import follow_reroutes
+from balancer.routing.restrictions import Restrictions
 from balancer.routing.values import RequestValues
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
@@ -96,12 +99,35 @@ def try_restrict(exchange: Exchange) -> bool:
         exchange.reply_at_once(exchange.refusal(CLIENT_BLOCKED))
         return True
     route = exchange.route
-    if route is None or not restrictions.is_in_maintenance(route.name):
+    if route is None:
+        return False
+    closed = route.name if restrictions.is_in_maintenance(route.name) else _closed_reading(exchange, restrictions)
+    if not closed:
         return False
     if route.answer is not None and requested_method(exchange.head):
         return False  # without its preflight, a page of another origin could not read the 503
-    exchange.reply_at_once(exchange.refusal(MAINTENANCE, restrictions.maintenance_fields(route.name, wall())))
+    exchange.reply_at_once(exchange.refusal(MAINTENANCE, restrictions.maintenance_fields(closed, wall())))
     return True
+
+
+def _closed_reading(exchange: Exchange, restrictions: Restrictions) -> str:
+    """Return the route in maintenance that has another reading of the path, or "". Raises ProtocolError."""
+    listener, route = exchange.downstream.listener, exchange.route
+    if route is None or listener.carries_tcp or not exchange.head.tested_path:
+        return ""
+    spellings = listener.paths_in_maintenance(restrictions)
+    if not spellings.is_used:
+        return ""
+    closed = spellings, restrictions.is_in_maintenance
+    return closed_reading(exchange.head, exchange.client_address(), route.guards, closed, partial(_guards_at, exchange))
+
+
+def _guards_at(exchange: Exchange, reading: Request, client: str) -> Guards | None:
+    assert isinstance(reading, RequestHead)
+    try:
+        return _guards_for(exchange, reading)
+    except ProtocolError:  # the request itself has passed the guards of its readings
+        return None
 
 
 def try_pass_gates(exchange: Exchange, route: RoutePlan, first: int = 0) -> bool:

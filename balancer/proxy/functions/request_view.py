@@ -4,14 +4,14 @@ Invariant: a function never sees a client's value in a field that the balancer o
 credential that `headers.request` replaces.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from balancer.config import model
 from balancer.config.model.function_fields import is_shown, spelling, stays_as_sent
 from balancer.config.model.value_names import is_known
-from balancer.protocols.http1.field_lines import field_names, has_field
+from balancer.protocols.http1.field_lines import field_names, field_values, has_field
 from balancer.protocols.http1.forwarding import remaining_lines, replace_host
 from balancer.proxy.functions import messages
 from balancer.proxy.functions.readings import other_heads
@@ -34,10 +34,15 @@ class Question(NamedTuple):
 
 
 class RequestView:
-    """The view of one route. `captures` are the groups of its `path_regex`."""
+    """The view of one route. `captures` are the groups of its `path_regex`. `checked` are credentials of the client
+    that backends do not get.
+    """
 
-    def __init__(self, listener: model.Listener, route: model.Route, captures: Sequence[str]) -> None:
+    def __init__(
+        self, listener: model.Listener, route: model.Route, captures: Sequence[str], checked: Iterable[str] = ()
+    ) -> None:
         assert route.python is not None
+        self._checked = sorted(name.encode("ascii") for name in checked)
         known = partial(is_known, captures=captures)
         self._texts = {name: Text(text, unescaped, known=known) for name, text in route.python.values.items()}
         self._is_strict = listener.ambiguous_path == "reject"
@@ -69,9 +74,10 @@ class RequestView:
         ours = exchange.proxy_fields()
         edits = self._edits if self._edits.varying is None else self._edits.varying.for_request(request)
         edit = exchange.admission.changed(edits).edit_request
+        credentials = [b"\r\n%b: %b" % (name, value) for name in self._checked for value in field_values(lines, name)]
         if edit is not None:
             lines, ours = edit(lines, ours)
-        return lines + ours
+        return b"".join((lines, *credentials, ours))
 
 
 def _visible_edits(

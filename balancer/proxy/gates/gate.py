@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, ClassVar, Literal, NamedTuple, Protocol
 import msgspec
 
 from balancer.config import model
+from balancer.config.guarded_paths.protections import Protection
 from balancer.errors import CLIENT_DENIED, Outcome
 from balancer.proxy.exchange.route_plan import Gate
 from balancer.routing.values import RequestValues
@@ -55,4 +56,4 @@ class GateSources(msgspec.Struct, frozen=True):
     files: Mapping[str, bytes]
     pools: Mapping[str, PoolPlan]
     logins: LoginPlans | None = None
-    identity_headers: frozenset[str] = frozenset()
+    protection: Protection = Protection()

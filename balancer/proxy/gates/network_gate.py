@@ -27,19 +27,23 @@ class NetworkGate:
 
 
 class LoginGate:
-    """Asks clients for a login, except those that are in all of the lists."""
+    """Asks clients for a login. Those that are in all of the lists pass only `instead`, or else skip the login."""
 
-    __slots__ = ("_gate", "_lists", "checks_login")
+    __slots__ = ("_gate", "_instead", "_lists", "checks_login")
 
-    def __init__(self, lists: tuple[AccessList, ...], gate: Login) -> None:
+    def __init__(self, lists: tuple[AccessList, ...], gate: Login, instead: Login | None) -> None:
         self.checks_login = True
         self._lists = lists
         self._gate = gate
+        self._instead = instead
 
     def check(self, exchange: Exchange) -> LocalReply | Awaitable[LocalReply | None] | None:
         client = exchange.client_address()
-        if all(clients.admits(client) for clients in self._lists):
+        if not all(clients.admits(client) for clients in self._lists):
+            return self._gate.check(exchange)
+        if self._instead is not None:
+            return self._instead.check(exchange)
+        if exchange.admission.user is None:
             exchange.log_in(b"")  # the user is empty, because any name that the client sent was not verified
-            self._gate.skip(exchange)
-            return None
-        return self._gate.check(exchange)
+        self._gate.skip(exchange)
+        return None

@@ -9,8 +9,9 @@ from functools import partial
 from http import HTTPStatus
 
 from balancer.config import model
+from balancer.config.guarded_paths.identity_headers import replaced_credentials
+from balancer.config.model.access_rules import AddressLists, access_rules, address_lists, knows_visitors
 from balancer.config.model.claim_uses import receiving_pools
-from balancer.config.model.identity_headers import replaced_credentials
 from balancer.config.model.listeners import LoginSettings, forward_auth_of, logins_of
 from balancer.config.model.value_names import needs_login
 from balancer.proxy.exchange.route_plan import Gate
@@ -18,8 +19,9 @@ from balancer.proxy.gates.forward_auth_gate import ForwardAuthGate
 from balancer.proxy.gates.gate import AccessRule, GateSources, Login
 from balancer.proxy.gates.identity_gate import IdentityGate
 from balancer.proxy.gates.network_gate import LoginGate
-from balancer.proxy.gates.network_rules import Exemption, Networks, network_rules, one_is_enough
+from balancer.proxy.gates.network_rules import Exemption, Networks, network_rules
 from balancer.proxy.gates.password_gate import PasswordGate, users_of
+from balancer.proxy.gates.private_gate import PrivateGate
 from balancer.proxy.gates.rate_limit_gate import limit_gate
 from balancer.routing.guards import Guards, depends_on_client, has_only_path_and_host
 from balancer.routing.networks import AccessList
@@ -29,12 +31,13 @@ type GateSettings = AccessRule | model.RateLimit | LoginSettings | model.Functio
 
 def gate_order(listener: model.Listener, route: model.Route) -> list[GateSettings]:
     """Return the settings of each gate of a route. Rate limits by user need the login, so they follow it."""
-    logins = logins_of(listener, route)
+    rules = access_rules(listener, route)
+    logins = rules.logins
     # A table of the name in a password is known before the check, and a limit by it slows down guessing.
     maps = listener.maps if any(isinstance(login, model.TokenLogins) for login in logins) else {}
     limits = request_limits(listener, route)
     possible: list[GateSettings | None] = [
-        *network_rules(listener, route, has_login=bool(logins)),
+        *network_rules(rules),
         *(limit for limit in limits if not needs_login(limit.by, maps)),
         *logins,
         *(limit for limit in limits if needs_login(limit.by, maps)),
@@ -70,13 +73,19 @@ def _checks(order: list[GateSettings]) -> Iterator[object]:
     exempt = next((each for each in order if isinstance(each, Exemption)), None)
     for settings in order:
         if isinstance(settings, Networks):
-            yield from settings.demands()
-        elif isinstance(settings, model.ForwardAuth):
-            yield from ((service.question, exempt) for service in settings.chain)
+            yield from AddressLists(settings.allow, settings.deny).demands()
         elif isinstance(settings, LoginSettings):
-            yield settings, exempt
+            kept = [] if exempt is None else _questions(exempt.instead_of(settings))
+            for question in _questions(settings):
+                yield question, None if exempt is None or question in kept else exempt.lists
         elif settings is not exempt:
             yield settings
+
+
+def _questions(login: LoginSettings | None) -> list[object]:
+    if isinstance(login, model.ForwardAuth):
+        return [service.question for service in login.chain]
+    return [] if login is None else [login]
 
 
 def _refuses(route: model.Route, by_client: bool) -> bool:
@@ -93,51 +102,48 @@ def request_limits(listener: model.Listener, route: model.Route) -> list[model.R
 
 def required_networks(listener: model.Listener, route: model.Route) -> tuple[AccessList, ...]:
     """Return the lists that a client must pass before it may log in at a route."""
-    rules = network_rules(listener, route, has_login=True)
-    return tuple(each.clients for each in rules if isinstance(each, Networks))
+    required, _ = address_lists(listener, route, has_login=True)
+    return tuple(Networks(*each).clients for each in required)
 
 
 def has_allowlist(listener: model.Listener, route: model.Route) -> bool:
-    rules = network_rules(listener, route, has_login=bool(logins_of(listener, route)))
-    return any(isinstance(each, Networks) and each.is_allowlist for each in rules)
+    """Whether an allowlist admits only some of the visitors that a cache in front may have."""
+    return knows_visitors(listener) and any(each.is_allowlist for each in access_rules(listener, route).required)
 
 
 def has_private_responses(listener: model.Listener, route: model.Route) -> bool:
-    """Whether the route admits clients by something that a cache in front does not see. It sees only Authorization."""
-    if has_allowlist(listener, route):
-        return True
-    logins = logins_of(listener, route)
-    return any(one_is_enough(listener, route) or not _needs_authorization(login) for login in logins)
-
-
-def _needs_authorization(login: LoginSettings) -> bool:
-    if isinstance(login, model.TokenLogins) and login.jwt is not None and login.oidc is None:
-        return not login.jwt.from_cookie and login.jwt.from_header.lower() == "authorization"
-    return isinstance(login, model.BasicAuth)
+    return route.python is not None or bool(logins_of(listener, route)) or has_allowlist(listener, route)
 
 
 def gates_of(listener: model.Listener, route: model.Route, sources: GateSources) -> tuple[Gate, ...]:
     gates: list[Gate] = []
-    exempt: tuple[AccessList, ...] = ()
+    exempt: Exemption | None = None
     identity = _identity_gate(listener, route, sources)
     for settings in gate_order(listener, route):
         if isinstance(settings, Exemption):
-            exempt = tuple(each.clients for each in settings.lists)
+            exempt = settings
         elif isinstance(settings, AccessRule):
             gates.append(settings.gate())
         elif isinstance(settings, model.RateLimit):
             gates.append(limit_gate(settings))
         elif not isinstance(settings, model.Function):  # `Exchange.act` asks the function
-            login = _login_gate(settings, sources, identity, listener, route)
-            gates.append(LoginGate(exempt, login) if exempt else login)
+            gate_for = partial(_login_gate, sources=sources, identity=identity, listener=listener, route=route)
+            kept = settings if exempt is None else exempt.instead_of(settings)
+            if exempt is None or kept == settings:
+                gates.append(gate_for(settings))
+            else:
+                lists = tuple(each.clients for each in exempt.lists)
+                gates.append(LoginGate(lists, gate_for(settings), None if kept is None else gate_for(kept)))
+    if sources.protection.beside_client_guard and not has_private_responses(listener, route):
+        gates.append(PrivateGate())
     return tuple(gates) if identity is None else (*gates, identity)
 
 
 def _identity_gate(listener: model.Listener, route: model.Route, sources: GateSources) -> IdentityGate | None:
-    if not sources.identity_headers or (route.python is None and not receiving_pools(listener, route)):
+    if not sources.protection.identity_headers or (route.python is None and not receiving_pools(listener, route)):
         return None
     cookies = () if sources.logins is None else sources.logins.cookie_names
-    return IdentityGate(sources.identity_headers | replaced_credentials(listener, route), cookies)
+    return IdentityGate(sources.protection.identity_headers | replaced_credentials(listener, route), cookies)
 
 
 def _login_gate(

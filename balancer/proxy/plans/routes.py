@@ -7,6 +7,7 @@ from functools import partial
 
 from balancer.cache.rules.storing import CacheRules
 from balancer.config import model
+from balancer.config.model.access_rules import knows_visitors
 from balancer.config.model.effective_access_log import log_of
 from balancer.config.schema.path_pattern import Groups
 from balancer.proxy.cache.cached_route import CachedRoute
@@ -58,6 +59,7 @@ def shared_settings(listener: model.Listener) -> object:
         shared,
         access,
         listener.satisfy,
+        knows_visitors(listener),
         listener.jwt,
         listener.oidc,
         listener.token_values,
@@ -108,6 +110,7 @@ class RoutePlanner:
         gates: tuple[Gate, ...] = (),
         cache_rules: CacheRules | None = None,
         function_socket: bytes = b"",
+        checked_headers: frozenset[str] = frozenset(),
         file_guards: FileGuards | None = None,
         for_preflight: RouteEdits | None = None,
     ) -> RoutePlan:
@@ -163,7 +166,7 @@ class RoutePlanner:
             plan.preflight = self.plan(route, gates=gates, for_preflight=answer)
         if route.python is not None and for_preflight is None:
             choices = {name: to(name) for name in route.python.pools}
-            view = RequestView(listener, route, groups.names)
+            view = RequestView(listener, route, groups.names, checked_headers)
             plan.ask_function = RouteFunction(route, function_socket, choices, view).ask
         if route.mirror and plan.answer is None:
             plan.mirrors = [MirrorPlan(each, self._pools[each.pool], route.name, registry) for each in route.mirror]

@@ -14,6 +14,7 @@ import msgspec
 
 from balancer.balancing.backend import Address, BackendState
 from balancer.config import model
+from balancer.config.guarded_paths.protections import Protection
 from balancer.proxy.exchange.listener_plan import ListenerPlan
 from balancer.proxy.exchange.route_plan import RoutePlan
 from balancer.proxy.upstream.pool_plan import PoolPlan
@@ -46,7 +47,7 @@ class Snapshot(msgspec.Struct, frozen=True):
     gate_files: Mapping[str, bytes] = {}
     guards: Mapping[str, object] = {}  # by listener; its routes with files are reused only while these stay equal
     logins: LoginPlans | None = None
-    identity_headers: frozenset[str] = frozenset()
+    protections: Mapping[tuple[str, str], Protection] = {}  # by listener and route
     sticky_cookies: frozenset[str] = frozenset()
     files: Mapping[str, bytes] = {}
     resolved: dict[str, list[model.ResolvedBackend]] = {}  # by pool

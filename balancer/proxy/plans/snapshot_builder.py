@@ -23,8 +23,8 @@ from balancer.cache.rules.keys import sticky_cookies
 from balancer.cache.rules.storing import CacheRules
 from balancer.clock import monotonic
 from balancer.config import model
+from balancer.config.guarded_paths.protections import Protection, protections
 from balancer.config.model.errors import page_files
-from balancer.config.model.identity_headers import identity_headers
 from balancer.config.model.network_lists import network_lists
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.model.tcp_routes import for_tcp, passthrough_routes, tcp_routes
@@ -115,7 +115,7 @@ class SnapshotBuilder:
     ) -> None:
         self._providers = providers
         self._logins: LoginPlans | None = None
-        self._identity_headers: frozenset[str] = frozenset()
+        self._protections: Mapping[tuple[str, str], Protection] = {}
         self._sticky_cookies = sticky_cookies(config)
         self._challenges = challenges if uses_challenges(config) else None
         self._tickets = tickets
@@ -172,7 +172,7 @@ class SnapshotBuilder:
         yield from self._error_pages()
         yield from self._token_logins()
         if self._config.routes:
-            yield self._find_identity_headers
+            yield self._find_protections
         yield from self._all_listeners()
         return Snapshot(
             config=self._config,
@@ -187,7 +187,7 @@ class SnapshotBuilder:
             gate_files=self._gate_files,
             guards=self._guards,
             logins=self._logins,
-            identity_headers=self._identity_headers,
+            protections=self._protections,
             sticky_cookies=self._sticky_cookies,
             files=self._files,
             resolved=self._by_pool,
@@ -339,8 +339,8 @@ class SnapshotBuilder:
 
     # ---- listeners
 
-    def _find_identity_headers(self) -> None:
-        self._identity_headers = identity_headers(self._config)
+    def _find_protections(self) -> None:
+        self._protections = protections(self._config)
 
     def _network_sets(self) -> Pauses:
         """Build the long lists in a thread. The plans then find them in the cache."""
@@ -437,6 +437,7 @@ class SnapshotBuilder:
                 lookup_tables=lookup_tables,
                 passthrough=self._passthrough(listener, passed),
                 sites=sites,
+                routes=[plan for _, plan in plans],
             )
 
     def _listeners_before(self) -> dict[str, model.Listener]:
@@ -475,9 +476,8 @@ class SnapshotBuilder:
         return {name: FileGuards(guards[name], ordered) for name in with_files}
 
     def _route(self, listener: model.Listener, route: model.Route, file_guards: FileGuards | None = None) -> RoutePlan:
-        sources = GateSources(self._files, self._pools)
-        if listener.is_http:
-            sources = GateSources(self._files, self._pools, self._logins, self._identity_headers)
+        protection = self._protections.get((listener.name, route.name), Protection())
+        sources = GateSources(self._files, self._pools, self._logins if listener.is_http else None, protection)
         gates = gates_of(listener, route, sources)
         rules = None
         if (name := cached_pool(route)) is not None:
@@ -489,7 +489,12 @@ class SnapshotBuilder:
             )
         socket = b"" if route.python is None else self._files[route.python.key]
         return self._planner(listener).plan(
-            route, gates=gates, cache_rules=rules, function_socket=socket, file_guards=file_guards
+            route,
+            gates=gates,
+            cache_rules=rules,
+            function_socket=socket,
+            file_guards=file_guards,
+            checked_headers=protection.checked_headers,
         )
 
     def _planner(self, listener: model.Listener) -> RoutePlanner:
@@ -523,7 +528,8 @@ class SnapshotBuilder:
     def _gates_stayed(self, listener: model.Listener, route: model.Route) -> bool:
         """Whether the files and pools for a route's gates are unchanged since the old snapshot."""
         old = self._old
-        if old is None or old.logins is not self._logins or old.identity_headers != self._identity_headers:
+        key = listener.name, route.name
+        if old is None or old.logins is not self._logins or old.protections.get(key) != self._protections.get(key):
             return False
         same = all(self._pools[name] is old.pools.get(name) for name in gate_pools(listener, route))
         return same and all(self._files[path] == old.gate_files.get(path) for path in gate_files(listener, route))

@@ -36,7 +36,7 @@ def scene(origin: Origin, folder: Path) -> Iterator[Scene]:
         {
             "workers": 2,
             "listeners": {
-                "web": {"bind": "127.0.0.1:0", "trusted_proxies": "127.0.0.3/32"},
+                "web": {"bind": "127.0.0.1:0", "trusted_proxies": "127.0.0.3/32", "bypasses": "all"},
                 "redirecting": {"bind": "127.0.0.1:0", "redirect_to_https": True, "basic_auth": "users"},
                 "closed": {"bind": "127.0.0.1:0", "allow": office, "basic_auth": "users", "satisfy": "any"},
             },

@@ -59,7 +59,7 @@ def scene(provider: Provider, origin: Origin, tmp_path_factory: pytest.TempPathF
         open={},
     )
     names = [route["name"] for route in settings["routes"]]
-    settings["listeners"]["web"] |= {"routes": names, "trusted_proxies": ["127.0.0.0/8"]}
+    settings["listeners"]["web"] |= {"routes": names, "bypasses": "gold", "trusted_proxies": ["127.0.0.0/8"]}
     settings["listeners"]["plans"] = {"bind": "127.0.0.1:0", "http2": "on", "jwt": jwt}
     settings["listeners"]["plans"]["routes"] = ["health", "gold", "bob", "rest"]
     settings["routes"] += [

@@ -81,6 +81,7 @@ def test_requests_and_uploads_wait_for_a_new_key_and_share_its_fetch(
 ) -> None:
     settings = sites(origin, open={}, api={"jwt": provider.jwt()}, alice={"match": {"values": {"{user}": "alice"}}})
     settings["listeners"]["web"]["routes"] = ["open", "api"]
+    settings["listeners"]["web"]["bypasses"] = "alice"
     settings["listeners"]["users"] = {"bind": "127.0.0.1:0", "jwt": provider.jwt(), "routes": ["alice"]}
     daemon = shared.begin(settings)
     api, old, body = url(daemon, "api"), provider.bearer(), b"0123456789" * 100_000

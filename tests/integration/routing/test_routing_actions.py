@@ -130,7 +130,7 @@ def scene(origin: Origin, others: dict[str, Origin], tmp_path_factory: pytest.Te
                 "unix": {"bind": f"unix:{folder}/front"},
                 "both": {"bind": ["127.0.0.1:0", f"unix:{folder}/second"], "routes": ["exact"]},
             },
-            "routes": routes(),
+            "routes": [{**route, "bypasses": ["client", "loopback"]} for route in routes()],
             "pools": {
                 "web": {"backends": [address], **idle},
                 "reads": named("replica"),

@@ -44,8 +44,8 @@ def scene(site: Path, origin: Origin, tmp_path_factory: pytest.TempPathFactory) 
     scene = Scene(
         {
             "listeners": {
-                "web": {"bind": "127.0.0.1:0", "http10_keepalive": True},
-                "inner": {"bind": "127.0.0.1:0", "trusted_proxies": ["127.0.0.1"]},
+                "web": {"bind": "127.0.0.1:0", "http10_keepalive": True, "bypasses": list(LISTED)},
+                "inner": {"bind": "127.0.0.1:0", "trusted_proxies": ["127.0.0.1"], "bypasses": list(LISTED)},
             },
             "routes": [
                 {**route, "files": str(site), "headers": CHANGED},

@@ -6,7 +6,7 @@ import yaml
 
 from balancer.config.labels.checked import Checker
 from balancer.config.labels.container import Container
-from balancer.config.labels.extension import extended
+from balancer.config.labels.extension import extended, without_leaks
 from balancer.config.labels.translation import Surroundings, Translation, translate
 from balancer.config.load import load
 from balancer.config.model import Config, RespondAction
@@ -32,7 +32,8 @@ class Made:
     def __init__(self, *containers: Container, file: str = FILE) -> None:
         config = load(file.encode(), "f.yaml", {}).config
         self.translation: Translation = translate(containers, Surroundings.of(config), Checker())
-        self.config: Config = extended(config, self.translation)
+        closed, self.leaks = without_leaks(extended(config, self.translation), self.translation)
+        self.config: Config = closed
         self.routes = {route.name.removesuffix("@docker"): route for route in self.config.routes}
         self.pools = {pool.name.removesuffix("@docker"): pool for pool in self.config.pools}
         self.problems = [str(problem) for problem in self.translation.problems]

@@ -153,6 +153,7 @@ class RandomSite:
     def _listener(self, name: str, routes: Sequence[str]) -> dict[str, Any]:
         rng = self._rng
         found = {"bind": f"127.0.0.1:{self._machine.listeners[name]}", **self._shared(0.5)}
+        found |= {"guarded_paths": "refuse"} if rng.random() < 0.2 else {"bypasses": list(routes)}
         found |= self._perhaps(
             trusted_proxies=(1 if name == "edge" else 0.3, lambda: [PROXY]),
             routes=(0.2, lambda: [route for route in routes if rng.random() < 0.7] or routes),

@@ -7,7 +7,7 @@ a file, for the next start of the daemon.
 import asyncio
 import errno
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -20,7 +20,7 @@ from balancer.backoff import Backoff
 from balancer.config.labels.checked import Checker
 from balancer.config.labels.container import Container
 from balancer.config.labels.definitions import LabelProblem
-from balancer.config.labels.extension import extended
+from balancer.config.labels.extension import extended, without_leaks
 from balancer.config.labels.translation import Surroundings, Translation, translate
 from balancer.config.model import Backend, Config, Containers
 from balancer.daemon.privileges.runtime_dir import KNOWN_CONTAINERS
@@ -68,6 +68,7 @@ class ContainerRoutes(Source):
         self._holds_back = False
         self._checker = Checker()
         self._reported: frozenset[LabelProblem] = frozenset()
+        self._leaks: frozenset[LabelProblem] = frozenset()  # these depend on the routes of the file too
         self._saved = b""
         self._lost = ""  # the reason why the API does not answer, or "" if it answers
         self._ports = OpenPorts(self._port_opened)
@@ -108,14 +109,18 @@ class ContainerRoutes(Source):
             )
             for pool in made.pools
         )
-        return extended(file, msgspec.structs.replace(made, pools=pools))
+        whole = extended(file, msgspec.structs.replace(made, pools=pools))
+        config, leaks = await asyncio.to_thread(without_leaks, whole, made)
+        _log_new(leaks, self._leaks)
+        self._leaks = frozenset(leaks)
+        return config
 
     def use(self, file: Config) -> None:
         self._file = file
         if file.containers != self._settings:
             if file.containers is None:
                 self._settings, self._known, self._made, self._good = None, None, None, None
-                self._lost, self._reported = "", frozenset()
+                self._lost, self._reported, self._leaks = "", frozenset(), frozenset()
                 self._ports.close()
             else:
                 self._use_settings(file.containers).changed = True  # use the saved containers at once
@@ -185,8 +190,7 @@ class ContainerRoutes(Source):
         await self._translate_in_thread(file)
         if self._made is not None:
             problems = frozenset(self._made[2].problems)
-            for each in sorted(problems - self._reported)[:_LOGGED_MAX]:
-                log.warning(events.LABELS_REFUSED, container=each.container, subject=each.subject, problem=each.text)
+            _log_new(problems, self._reported)
             self._reported = problems
 
     # ---- following the API
@@ -286,7 +290,7 @@ class ContainerRoutes(Source):
         if self._settings is None:
             return []
         lost = [f"the API {self._settings.api} does not answer: {self._lost}"] if self._lost else []
-        of_labels = (CONTAINERS.problem(str(each), reason=OF_LABELS) for each in sorted(self._reported))
+        of_labels = (CONTAINERS.problem(str(each), reason=OF_LABELS) for each in sorted(self._reported | self._leaks))
         return [*map(CONTAINERS.problem, lost), *of_labels]
 
     def shown(self) -> ContainerList:
@@ -301,7 +305,7 @@ class ContainerRoutes(Source):
             problem=self._lost,
             containers=[ShownContainer(name, states[name]) for name in sorted(states)],
             routers=[ShownRouter(one.name, one.rule, one.priority, one.listeners, one.pool) for one in made.routers],
-            problems=[str(problem) for problem in made.problems],
+            problems=[str(problem) for problem in (*made.problems, *sorted(self._leaks))],
         )
 
     # ---- data for the next start
@@ -342,3 +346,8 @@ def _port(backend: Backend, starts: Mapping[str, str]) -> Port | None:
     """Return the port of a container. Return None if `backend` is something else, such as a login service."""
     started = starts.get(backend.name)
     return None if started is None else Port(backend.name, started, backend.host, backend.port)
+
+
+def _log_new(problems: Set[LabelProblem], known: Set[LabelProblem]) -> None:
+    for each in sorted(problems - known)[:_LOGGED_MAX]:
+        log.warning(events.LABELS_REFUSED, container=each.container, subject=each.subject, problem=each.text)

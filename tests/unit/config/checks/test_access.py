@@ -148,7 +148,7 @@ def test_a_list_that_its_listener_overrules_is_reported_with_the_line_to_write(
         ("allow: 10.6.0.1", "allow: [10.6.0.1, all], deny: 10.6.0.0/16"),
         ("allow: 10.6.0.1, deny: []", "deny: 10.6.0.0/16"),
         ("allow: off, deny: off", "allow: 10.0.0.0/8, deny: 10.6.0.0/16"),
-        ("allow: 192.0.2.1", "allow: 10.0.0.0/8}, public: {bind: '127.0.0.1:3'"),
+        ("allow: 192.0.2.1", "allow: 10.0.0.0/8}, public: {bind: '127.0.0.1:3', allow: 192.0.2.0/24"),
     ],
 )
 def test_lists_that_add_up_cause_no_warning(route: str, listener: str) -> None:

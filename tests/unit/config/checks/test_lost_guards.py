@@ -38,7 +38,9 @@ def test_a_listener_does_not_serve_the_route_of_a_guarded_one_by_default(rule: s
     [error] = two_listeners(rule)
     assert error.startswith("listeners.public: serves all routes by default, so the route `ops` is open here")
     assert "write routes: [shop] here" in error
-    assert not two_listeners(rule, "routes: [shop]")
+    remaining = two_listeners(rule, "routes: [shop]")
+    assert ["passes `/ops`" in each for each in remaining] == ([] if rule == "deny: 192.0.2.1" else [True])
+    assert not two_listeners(rule, "routes: [shop], guarded_paths: refuse")
     assert not two_listeners(rule, "routes: [ops, shop]")
     assert not two_listeners(rule, rule)
 
@@ -151,7 +153,7 @@ def test_a_guard_that_its_listener_does_not_name_is_refused() -> None:
     ],
 )
 def test_a_condition_that_matches_less_than_it_seems_is_refused_in_a_guard(match: str, advice: str, good: str) -> None:
-    guarded = "{match: {%s}, pool: app, basic_auth: users}, {pool: app}"
+    guarded = "{match: {%s}, pool: app, basic_auth: users}, {pool: login}"
     [error] = errors(guarded % match)
     assert advice in error
     assert not errors(guarded % good)

@@ -165,8 +165,17 @@ def test_valid_logins_get_no_warning(route: str, listener: str, rest: str) -> No
     assert loaded(route, listener, rest).warnings == []
 
 
+@pytest.mark.parametrize("addresses", ["domains: example.com", "emails: al@example.com"])
+def test_addresses_beside_groups_need_a_choice(addresses: str) -> None:
+    for login in (oidc, lambda more: f"jwt: {{issuer: '{ISSUER}', audiences: a, groups: staff, {more}}}"):
+        with pytest.raises(ConfigError, match=r"write admit: both if .* or admit: either"):
+            loaded(login(addresses))
+        assert not loaded(login(f"{addresses}, admit: both")).warnings
+
+
 def test_values_get_the_form_in_which_workers_compare_them() -> None:
     more = "scopes: groups, emails: Al@Example.com, domains: '@Example.org', require: {admin: True, level: [1, 2]}"
+    more += ", admit: either"
     route = loaded(f"jwt: off, {oidc(more)}").config.routes[0]
     assert route.jwt == model.Jwt()
     assert route.oidc == model.Oidc(
@@ -176,6 +185,7 @@ def test_values_get_the_form_in_which_workers_compare_them() -> None:
         emails=("al@example.com",),
         domains=("example.org",),
         groups=("staff",),
+        admit="either",
         require={"admin": ("true",), "level": ("1", "2")},
         headers={"X-Forwarded-User": "sub", "X-Forwarded-Email": "email"},
     )

@@ -8,7 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from balancer.config.checks import unreachable_routes
-from balancer.config.checks.unreachable_routes import below_prefix, covers, first_covers
+from balancer.config.checks.unreachable_routes import covers, first_covers
+from balancer.config.guarded_paths.probes import below_prefix
 from balancer.config.model import Match
 from tests.support.running.tiers import examples
 

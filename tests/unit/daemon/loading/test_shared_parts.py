@@ -67,6 +67,22 @@ def test_an_unknown_placeholder_is_tolerated_only_in_a_stored_text(machine):
     assert isinstance(loader_main.read(machine, Sources({"site": SITE.encode()})), BadConfig)
 
 
+def test_a_stored_text_with_an_open_path_loads_closed_and_cannot_be_pushed_again(machine):
+    guard = "{name: admin, match: {hosts: a.test, path_prefix: /admin}, pool: app, allow: 10.0.0.0/8}"
+    shared = {"site": f"{SITE}routes: [{guard}, {{name: all, pool: app}}]\n".encode()}
+    stored = loader_main.read(machine, Sources(shared))
+    assert [route.name.partition("-at-")[0] for route in stored.config.routes][:3] == ["admin", "all-guarded", "all"]
+    assert any("answers 403" in each for each in stored.warnings)
+    assert "write guarded_paths: refuse" in loader_main.read(machine, Sources(shared, pushed="site")).problems[0]
+
+
+def test_a_stored_text_with_domains_and_groups_loads(machine):
+    jwt = "{issuer: 'https://id.example', audiences: a, domains: a.test, groups: admins}"
+    shared = {"site": f"{SITE}routes: [{{name: all, pool: app, jwt: {jwt}}}]\n".encode()}
+    assert any("write admit: both" in each for each in loader_main.read(machine, Sources(shared)).warnings)
+    assert isinstance(loader_main.read(machine, Sources(shared, pushed="site")), BadConfig)
+
+
 def test_check_takes_a_given_file_and_names_it_in_problems(machine):
     saved_shared.save(Path("run").absolute(), {"site": COPY})
     assert check(machine).exit_code == 0

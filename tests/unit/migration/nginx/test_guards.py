@@ -351,3 +351,14 @@ def test_a_condition_for_get_does_not_include_head(server) -> None:  # type: ign
 def test_patterns_also_match_escaped_characters(server) -> None:  # type: ignore[no-untyped-def]
     made: Result = server("location ~ <script { deny all; } location / { proxy_pass http://a:1; }")
     assert made.routes[0]["match"] == {"path_regex": ".*(?:<|%3C)script.*"}
+
+
+def test_a_second_way_to_a_guarded_page_stays_open_with_the_explicit_word_and_a_note(server) -> None:
+    made = server("""
+        location /admin/ { allow 10.0.0.0/8; deny all; proxy_pass http://10.0.0.1; }
+        location /v1/ { proxy_pass http://10.0.0.1/; }
+    """)
+    [guard] = (route["name"] for route in made.routes if "allow" in route)
+    assert [route["bypasses"] for route in made.routes if "bypasses" in route] == [[guard]]
+    assert config_of(made.text, {}) is not None
+    assert "replace `bypasses` by `guarded_paths: refuse`" in made.remarks

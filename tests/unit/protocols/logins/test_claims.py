@@ -87,8 +87,19 @@ def test_an_unverified_address_counts_only_on_request():
     assert denial(claims, replace(STAFF, unverified_emails=True)) == ""
 
 
-def test_one_list_is_enough_but_all_required_claims_are_needed():
-    login = replace(STAFF, groups=("admins",), require={"scope": ("write",), "https://a.example/x.level": ("2", "3")})
+@pytest.mark.parametrize(
+    ("admit", "admitted"), [("both", [True, False, False]), (None, [True, False, False]), ("either", [True] * 3)]
+)
+def test_an_address_and_a_group_are_both_needed_unless_the_file_says_either(admit, admitted):
+    login = replace(STAFF, groups=("admins",), admit=admit)
+    users = ("a@work.example", "admins"), ("a@work.example", "interns"), ("a@other.example", "admins"), ("a@b.c", "d")
+    claims = [{"email": email, "email_verified": True, "groups": [group]} for email, group in users]
+    assert [not denial(each, login) for each in claims] == [*admitted, False]
+
+
+def test_either_list_can_be_enough_but_all_required_claims_are_needed():
+    login = replace(STAFF, groups=("admins",), admit="either")
+    login = replace(login, require={"scope": ("write",), "https://a.example/x.level": ("2", "3")})
     claims = {"groups": ["a", "admins"], "scope": "read write", "https://a.example/x": {"level": 2}}
     assert denial(claims, login) == ""
     assert denial(claims | {"scope": "rewrite"}, login) == 'the claim `scope` is "rewrite", expected "write"'
@@ -122,7 +133,7 @@ def test_a_shorter_name_does_not_hide_a_nested_claim():
     ],
 )
 def test_a_token_for_a_client_needs_the_rules_of_one_of_its_logins(change, rules, enters):
-    clients = [STAFF, replace(STAFF, groups=("guests",))]
+    clients = [STAFF, replace(STAFF, groups=("guests",), admit="either")]
     reason = client_denial({"aud": "shop", "sub": "alice"} | change, Jwt(provider=PROVIDER, require=rules), clients)
     assert (reason == "") is enters
 

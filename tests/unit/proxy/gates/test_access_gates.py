@@ -8,6 +8,7 @@ import pytest
 from balancer.config import model
 from balancer.errors import Outcome
 from balancer.protocols.http1.request import parse_request_head
+from balancer.proxy.exchange.admission import ANONYMOUS
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.gates.gate import GateSources
 from balancer.proxy.gates.route_gates import gates_of
@@ -34,7 +35,9 @@ def statuses(listener: dict[str, Any], route: dict[str, Any]) -> list[int]:
     for client in (OFFICE, GUEST, BANNED):
         exchange = cast(
             Exchange,
-            SimpleNamespace(head=head, client_address=lambda client=client: client, refusal=refusal, log_in=len),
+            SimpleNamespace(
+                head=head, client_address=lambda client=client: client, refusal=refusal, log_in=len, admission=ANONYMOUS
+            ),
         )
         found.append(next((cast(int, answer) for gate in gates if (answer := gate.check(exchange))), 200))
     return found

@@ -3,9 +3,10 @@
 import msgspec
 import pytest
 
+from balancer.config.guarded_paths.identity_headers import PROXY_HEADERS, USUAL_HEADERS, replaced_credentials
+from balancer.config.guarded_paths.protections import Protection, protections
 from balancer.config.load import load
 from balancer.config.model import Config
-from balancer.config.model.identity_headers import USUAL_HEADERS, identity_headers, replaced_credentials
 from tests.support.containers.labelled import Made, container
 
 JWT = "issuer: 'https://id.example', audiences: shop"
@@ -22,6 +23,11 @@ pools: {{app: {{backends: ["127.0.0.1:1"], {pool}}}, other: {{backends: ["127.0.
     return load(text.encode(), "test.yaml", {}).config
 
 
+def identity_headers(config: Config, route: int = -1) -> frozenset[str]:
+    key = config.listeners[0].name, config.routes[route].name
+    return protections(config).get(key, Protection()).identity_headers
+
+
 def setting(headers: str, key: str = "set") -> str:
     return f"headers: {{request: {{{key}: {{{headers}}}}}}}"
 
@@ -29,7 +35,7 @@ def setting(headers: str, key: str = "set") -> str:
 @pytest.mark.parametrize(
     ("parts", "own"),
     [
-        (("basic_auth: users, " + setting("X_Who: 'is {user}', X-Site: shop"),), {"x-who"}),
+        (("basic_auth: users, " + setting("X_Who: 'is {user}', X-Site: shop"),), {"x-who", "x-site"}),
         (("basic_auth: users", setting("X-Role: '{map.role}'", "default")), {"x-role"}),
         (("basic_auth: users, " + setting("Remote-User: admin"),), set()),
         (("basic_auth: users", "", "fastcgi: {root: /srv, params: {HTTP_X_WHO: '{user}'}}"), {"x-who"}),
@@ -52,11 +58,61 @@ def test_a_supplied_header_is_reserved_with_the_usual_ones(parts: tuple[str, ...
         "basic_auth: users",
         "forward_auth: other",
         setting("X-Email: office"),
-        "basic_auth: users, " + setting("Remote-User: '{header.X-Who}', X-Real-IP: '{client}'"),
+        "basic_auth: users, " + setting("Remote-User: '{header.Remote-User}', X-Real-IP: '{client}'"),
     ],
 )
 def test_nothing_is_reserved_if_no_authentication_supplies_a_header(route: str) -> None:
     assert not identity_headers(config_of(route))
+
+
+def site(guard: str, other: str = "127.0.0.1:2", route: str = "") -> Config:
+    text = f"""
+listeners: {{web: {{bind: "127.0.0.1:80"}}}}
+routes:
+  - {{name: guarded, pool: app, {guard}}}
+  - {{name: closed, match: {{path_prefix: [/a, /c]}}, respond: {{status: 403}}}}
+  - {{name: open, pool: other, {route}}}
+pools: {{app: {{backends: ["127.0.0.1:1"]}}, other: {{backends: ["{other}"]}}}}
+"""
+    return load(text.encode(), "test.yaml", {}).config
+
+
+AT_A = "match: {path_prefix: /a}, "
+GUARDS = [
+    *(AT_A + rule for rule in ("basic_auth: users", "allow: 10.0.0.0/8", "python: 'rules.py:check'")),
+    "match: {path_prefix: /a, client: 10.0.0.0/8}",
+]
+
+
+@pytest.mark.parametrize("guard", GUARDS)
+@pytest.mark.parametrize("key", ["set", "add", "default"])
+def test_each_guard_reserves_its_headers_only_for_its_servers(guard: str, key: str) -> None:
+    guard += ", " + setting(
+        "X-Role: admin, Accept-Encoding: identity, Sec-Fetch-Site: none, X-Real-IP: '{client}'", key
+    )
+    assert identity_headers(site(guard, "localhost:1")) == {"x-role"}
+    assert identity_headers(site(guard, route="fallback: app, match: {path: /b}")) == {"x-role"}
+    assert not identity_headers(site(guard))
+    assert identity_headers(site(guard), 0) == ({"x-role"} if key == "set" else set())
+
+
+@pytest.mark.parametrize("rule", ["deny: 192.0.2.1", "timeout: 90s"])
+def test_a_route_without_a_guard_reserves_nothing(rule: str) -> None:
+    assert not identity_headers(site(f"{AT_A}{rule}, {setting('X-Role: admin')}", "127.0.0.1:1"))
+
+
+def test_a_function_still_gets_the_credential_that_only_its_backend_loses() -> None:
+    for text, checked in (("inner", {"x-api-key"}), ("'{user}'", set())):
+        guard = f"{AT_A}basic_auth: users, " + setting(f"X-Api-Key: {text}, X-Role: admin")
+        protection = protections(site(guard, "127.0.0.1:1", "python: 'rules.py:check'"))["web", "open"]
+        assert protection.identity_headers >= {"x-api-key", "x-role"}
+        assert protection.checked_headers == checked
+
+
+def test_other_servers_lose_only_the_headers_of_proxies() -> None:
+    guard = f"{AT_A}basic_auth: users, " + setting("X-Api-Key: '{user}'")
+    assert identity_headers(site(guard)) == PROXY_HEADERS
+    assert identity_headers(site(guard, "127.0.0.1:1")) == USUAL_HEADERS | {"x-api-key"}
 
 
 def test_the_header_that_carries_the_token_passes() -> None:
