@@ -5,8 +5,12 @@ other has texts here that trigger it.
 """
 
 import re
+from collections.abc import Iterator
+from copy import deepcopy
 from dataclasses import dataclass, field
 from random import Random
+
+from tests.support.samples import rare_keys
 
 MAIN, SHARED = "main.yaml", "cluster:site"
 SITES = 24
@@ -40,7 +44,7 @@ ROUTES = (
     "{name: NAME, match: {hosts: [NAME.test]}, pool: POOL, deny: [10.0.0.1], access_log: NAME.log}",
     "{name: NAME, match: {hosts: [NAME.test]}, pool: POOL, headers: {request: {set: {X-Tier: '{map.tier}'}}}}",
     "{name: NAME, match: {hosts: [NAME.test]}, pool: POOL, headers: {request: {set: {X-Who: '{claim.sub}'}}}}",
-    "{name: NAME, match: {hosts: [NAME.test]}, pool: POOL, jwt: {issuer: 'https://id.example.com', audience: shop}}",
+    "{name: NAME, match: {hosts: [NAME.test]}, pool: POOL, jwt: {issuer: 'https://id.example.com', audiences: shop}}",
     "{name: NAME, match: {hosts: [NAME.test]}, pool: POOL, basic_auth: {file: 'cluster:users'}}",
     "{name: NAME, match: {hosts: [NAME.test]}, pool: '${APP}'}",
     "{name: NAME, match: {hosts: ['NAME.${DOMAIN}']}, pool: POOL}",
@@ -51,6 +55,8 @@ ROUTES = (
     'name: NAME\nmatch: {hosts: [NAME.test]}\nrespond:\n  body: "one\n<<<  - name: two\n<<<pools:\n<<<  three: x"',
     "name: NAME\nmatch: {client: [::1/128], hosts: [NAME.test]}\npool: POOL",
     "{name: NAME, match: {hosts: [NAME.test]}, pool: POOL, timeouts: *limits}",
+    "{name: NAME, match: {hosts: [HOST], path_prefix: /r2}, pool: POOL, basic_auth: users}",
+    "{name: NAME, match: {path_prefix: /NAME}, pool: POOL, rewrite: {strip_prefix: /NAME}}",
     "{name: NAME, match: {hosts: [NAME.test]}, pol: POOL}",
     "{name: NAME, match: {hosts: [NAME.test]}, pool: nowhere}",
     "{name: NAME, match: {hosts: [NAME.test], pool: POOL}",
@@ -103,6 +109,7 @@ SECTIONS = (
     "cache: {size: 64MiB}",
     "workers: 2",
 )
+RARE_ROUTES = (*rare_keys.ROUTES, *rare_keys.GUARDED_ROUTES)
 _ANCHORS = "x-defaults: &defaults {{strategy: {}}}\nx-limits: &limits {{connect: {}s}}\n"
 _CLUSTER = "coordination: {etcd: {endpoints: ['http://10.0.0.9:2379'], token_file: token}}\n"
 
@@ -129,11 +136,16 @@ def _indented(text: str, indent: str) -> str:
     return text.replace("\n", "\n" + indent).replace(f"\n{indent}<<<", "\n") + "\n"
 
 
+def _one_of(usual: tuple[str, ...], rare: tuple[str, ...], rng: Random) -> str:
+    return rng.choice(usual if rng.random() < 0.7 else rare)
+
+
 class Site:
     def __init__(self, rng: Random) -> None:
         self._count = SITES
         self.listeners = rng.choice(LISTENERS)
         self.sections = {each for each in SECTIONS if rng.random() < (0.2 if each.startswith("hosts") else 0.8)}
+        self.cluster = _CLUSTER
         self.anchors = _ANCHORS.format("round_robin", 1)
         self.environ = {"APP": "p2", "DOMAIN": "test", "BACKEND": "10.0.0.3:80"}
         self.secrets = ["users"]
@@ -146,14 +158,15 @@ class Site:
             self.parts[file].routes.append(route.replace("NAME", f"r{number}"))
             if number < 16:
                 pool = rng.choice(USUAL_POOLS if file == MAIN else USUAL_POOLS[:2])
-                self.parts[file].pools.append((f"p{number}", self._filled(pool, rng)))
+                self.parts[file].pools.append((f"p{number}", self.filled(pool, rng)))
+        self.parts["a.yaml"].pools.append(("php", "{backends: [10.0.0.1:9000], fastcgi: {root: /srv}}"))
         shared = self.parts[SHARED].routes
-        shared.append(self._filled(USUAL_ROUTES[0], rng))
+        shared.append(self.filled(USUAL_ROUTES[0], rng))
         self._order = rng.random() < 0.5
 
     def files(self) -> dict[str, str]:
         files = {name: part.text() for name, part in self.parts.items()}
-        head = self.anchors + _CLUSTER + "".join(f"{each}\n" for each in sorted(self.sections))
+        head = self.anchors + self.cluster + "".join(f"{each}\n" for each in sorted(self.sections))
         include = f"include: ['*.yaml', '{SHARED}']\nlisteners: {self.listeners}\n"
         main = head + include + files[MAIN] if self._order else head + files[MAIN] + include
         if self.damage:
@@ -162,7 +175,7 @@ class Site:
             main = main[:place] + sign + main[place:]
         return files | {MAIN: main}
 
-    def _filled(self, text: str, rng: Random) -> str:
+    def filled(self, text: str, rng: Random) -> str:
         self._count += 1
         words = {
             "NAME": lambda: f"n{self._count}",
@@ -173,6 +186,10 @@ class Site:
         }
         return re.sub("|".join(words), lambda found: words[found[0]](), text)
 
+    def toggle_section(self, text: str) -> None:
+        others = {each for each in self.sections if each.partition(":")[0] != text.partition(":")[0]}
+        self.sections = others if text in self.sections else {*others, text}
+
     def edit(self, rng: Random) -> None:
         edits = [self._edit_route] * 6 + [self._edit_pool] * 5 + [self._edit_other] * 2
         rng.choice(edits)(rng, rng.choice([self.parts[MAIN], *self.parts.values()]))
@@ -182,11 +199,11 @@ class Site:
         kind = rng.choice(["add", "add", "copy", "replace", "remove", "move", "comment"]) if routes else "add"
         place = rng.randrange(len(routes) or 1)
         if kind == "add":
-            routes.insert(rng.randint(0, len(routes)), self._filled(rng.choice(ROUTES), rng))
+            routes.insert(rng.randint(0, len(routes)), self.filled(_one_of(ROUTES, RARE_ROUTES, rng), rng))
         elif kind == "copy":  # several parts of one shape
-            routes += [re.sub(r"\b[nr]\d+", self._filled("NAME", rng), routes[place]) for _ in range(3)]
+            routes += [re.sub(r"\b[nr]\d+", self.filled("NAME", rng), routes[place]) for _ in range(3)]
         elif kind == "replace":
-            routes[place] = self._filled(rng.choice(ROUTES), rng)
+            routes[place] = self.filled(_one_of(ROUTES, RARE_ROUTES, rng), rng)
         elif kind == "remove":
             del routes[place : place + rng.choice([1, 1, 4])]
         elif kind == "move":
@@ -199,26 +216,26 @@ class Site:
         pools = part.pools
         kind = rng.choice(["add", "site", "replace", "replace", "several", "remove", "move"]) if pools else "add"
         place = rng.randrange(len(pools) or 1)
-        text = rng.choice(POOLS)
+        text = _one_of(POOLS, rare_keys.POOLS, rng)
         if kind in ("add", "site"):
-            name = self._filled(rng.choice(["NAME"] * 8 + ["POOL", "gone", "backends", "caf\u00e9"]), rng)
-            pools.insert(place, (name, self._filled(text, rng)))
+            name = self.filled(rng.choice(["NAME"] * 8 + ["POOL", "gone", "backends", "caf\u00e9"]), rng)
+            pools.insert(place, (name, self.filled(text, rng)))
             if kind == "site":
-                part.routes.append(self._filled(USUAL_ROUTES[0].replace("POOL", name), rng))
+                part.routes.append(self.filled(USUAL_ROUTES[0].replace("POOL", name), rng))
         elif kind in ("replace", "several"):
             for index in range(place, min(len(pools), place + (1 if kind == "replace" else 4))):
-                pools[index] = pools[index][0], self._filled(text, rng)
+                pools[index] = pools[index][0], self.filled(text, rng)
         elif kind == "remove":
             del pools[place]
         else:
             rng.choice(list(self.parts.values())).pools.append(pools.pop(place))
 
     def _edit_other(self, rng: Random, part: Part) -> None:
-        match rng.randrange(10):
+        match rng.randrange(11):
             case 0:
-                self.listeners = rng.choice(LISTENERS)
+                self.listeners = _one_of(LISTENERS, rare_keys.LISTENERS, rng)
             case 1:
-                self.sections ^= {rng.choice(SECTIONS)}
+                self.toggle_section(_one_of(SECTIONS, rare_keys.SECTIONS, rng))
             case 2:
                 self.anchors = _ANCHORS.format(rng.choice(["random", "least_connections"]), rng.choice([1, 20]))
             case 3:
@@ -228,9 +245,35 @@ class Site:
             case 5:
                 part.head += rng.choice(["# a comment\n", "\n", "# caf\u00e9\n"])
             case 6:
-                route = self._filled(USUAL_ROUTES[1], rng)
-                self.parts[self._filled("NAME.yaml", rng)] = Part(rng.choice(["", "    "]), [route])
+                route = self.filled(USUAL_ROUTES[1], rng)
+                self.parts[self.filled("NAME.yaml", rng)] = Part(rng.choice(["", "    "]), [route])
             case 7:
                 self.missing_folder = rng.choice(["", *re.findall(r"/srv/\w+", "".join(self.files().values()))])
+            case 8:
+                self.cluster = rng.choice([_CLUSTER, *rare_keys.CLUSTERS])
             case _:
                 self.damage = rng.random()
+
+
+def with_each_text(site: Site, rng: Random) -> Iterator[Site]:
+    """Yield copies of `site`, each with one of the texts that edits choose from."""
+
+    def copies(*texts: str) -> Iterator[tuple[Site, str]]:
+        return ((copy := deepcopy(site), copy.filled(text, rng)) for text in texts)
+
+    for copy, text in copies(*ROUTES, *RARE_ROUTES):
+        copy.parts[MAIN].routes.insert(0, text)
+        yield copy
+    for copy, text in copies(*POOLS, *rare_keys.POOLS):
+        copy.parts[MAIN].pools.append(("added", text))
+        copy.parts[MAIN].routes.append(copy.filled(USUAL_ROUTES[0].replace("POOL", "added"), rng))
+        yield copy
+    for copy, text in copies(*LISTENERS, *rare_keys.LISTENERS):
+        copy.listeners = text
+        yield copy
+    for copy, text in copies(*SECTIONS, *rare_keys.SECTIONS):
+        copy.toggle_section(text)
+        yield copy
+    for copy, text in copies(*rare_keys.CLUSTERS):
+        copy.cluster = text
+        yield copy

@@ -1,19 +1,26 @@
 """A load with the memo of an earlier one gives the result of a whole load, and reads little of the files."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from copy import deepcopy
 from random import Random
+from typing import get_args
 
 import msgspec
 import pytest
 
+from balancer.config import load as load_module
 from balancer.config import model
+from balancer.config.checks.scopes import Check, Scope
+from balancer.config.checks.validate import CHECKS
 from balancer.config.excerpt import loading
 from balancer.config.excerpt.loading import load_again
-from balancer.config.load import Inputs, Loaded, load_whole
+from balancer.config.load import ALL_CHECKS, Inputs, Loaded, load_whole, parse
+from balancer.config.schema.base import Base
+from balancer.config.schema.file import File
+from balancer.config.schema.routes import Route
 from balancer.errors import ConfigError, Problem
 from tests.support.running.tiers import scaled
-from tests.support.samples.edited_sites import MAIN, SHARED, Site
+from tests.support.samples.edited_sites import MAIN, SECTIONS, SHARED, Site, with_each_text
 
 EDITS = 30  # of each site
 
@@ -87,6 +94,84 @@ def test_random_edits_load_like_whole_files(seeds: range, monkeypatch: pytest.Mo
     ways = [way for seed in seeds for way in play(seed)]
     assert ways.count("excerpt") > len(ways) / 4
     assert ways.count("refused") > len(ways) / 10
+
+
+def keys_of_schema(annotation: object, keys: set[str]) -> set[str]:
+    if isinstance(annotation, type) and issubclass(annotation, Base):
+        for name, field in annotation.model_fields.items():
+            if (key := f"{annotation.__name__}.{name}") not in keys:
+                keys.add(key)
+                keys_of_schema(field.annotation, keys)
+    for inner in get_args(annotation):
+        keys_of_schema(inner, keys)
+    return keys
+
+
+def written_keys(value: object) -> Iterator[str]:
+    if isinstance(value, Base):
+        for name in value.model_fields_set & type(value).model_fields.keys():
+            yield f"{type(value).__name__}.{name}"
+            yield from written_keys(getattr(value, name))
+    elif isinstance(value, dict | list):
+        for inner in value.values() if isinstance(value, dict) else value:
+            yield from written_keys(inner)
+
+
+def usual_site() -> Site:
+    site = Site(Random(0))
+    site.listeners, site.sections = "{web: {bind: 8080, guarded_paths: refuse}}", set(SECTIONS[:3])
+    return site
+
+
+@pytest.mark.ci
+def test_the_edits_write_each_key_of_the_schema_and_load_like_whole_files() -> None:
+    """Add a new key to tests/support/samples/rare_keys.py."""
+    memo = load_again(inputs_of(usual_site())).memo
+    written: set[str] = set()
+    for site in with_each_text(usual_site(), Random(0)):
+        inputs = inputs_of(site)
+        expected, loaded = tried(load_whole, inputs), tried(load_again, inputs, memo)
+        if isinstance(expected, list) or isinstance(loaded, list):
+            assert loaded == expected
+        else:
+            assert outcome(loaded) == outcome(expected)
+            written.update(written_keys(parse(inputs).file))
+    assert sorted(keys_of_schema(File, set()) - written) == []
+
+
+@pytest.mark.ci
+def test_a_check_of_one_part_finds_the_same_without_the_other_routes() -> None:
+    checks = [each for each in CHECKS if each.scope is Scope.ONE_PART]
+    for site in with_each_text(usual_site(), Random(0)):
+        try:
+            file, source, *_ = parse(inputs_of(site))
+        except ConfigError:
+            continue
+        blank = [Route(name=each.name, respond={}) for each in file.routes]
+        alone = [[*blank[:index], route, *blank[index + 1 :]] for index, route in enumerate(file.routes)]
+        for check in checks:
+            whole = set(check.run(file, source, ""))
+            parts = (check.run(file.model_copy(update={"routes": each}), source, "") for each in alone) if whole else ()
+            assert whole <= {problem for each in parts for problem in each}, check.run
+
+
+def test_each_check_is_declared_and_one_without_a_scope_forces_a_whole_load(monkeypatch: pytest.MonkeyPatch) -> None:
+    called = {value for name, value in vars(load_module).items() if name.startswith("check_")}
+    assert called <= {each.run for each in ALL_CHECKS}
+    memo, edited = load_again(large()).memo, large(pools={7: "{backends: [10.0.0.2:80]}"})
+    assert is_excerpt(load_again(edited, memo))
+    monkeypatch.setattr(loading, "ALL_CHECKS", (*ALL_CHECKS, Check(print)))
+    assert not is_excerpt(load_again(edited, memo))
+
+
+def test_a_new_route_is_compared_with_an_omitted_guard() -> None:
+    guard = {5: "{name: r5, match: {hosts: [s5.test], path: /a}, pool: p5, allow: 10.0.0.0/8}"}
+    memo = load_again(large(guard)).memo
+    with pytest.raises(ConfigError, match="route `r5` protects"):
+        load_again(large(guard | {30: "{name: rest, pool: p5}"}), memo)
+    closed = large(guard | {30: "{name: rest, pool: p5, guarded_paths: refuse}"})
+    assert is_excerpt(after(large(guard), closed))
+    assert len(after(closed, large({30: "{name: rest, pool: p5, guarded_paths: refuse}"})).config.routes) == 31
 
 
 def large(routes: dict[int, str] | None = None, pools: dict[int, str] | None = None, sites: int = 30) -> Inputs:
