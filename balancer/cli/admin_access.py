@@ -19,6 +19,7 @@ lazy from balancer.client.tls import Tls
 lazy from balancer.cluster_token import ClusterToken, TokenError, parse_token
 lazy from balancer.transport.tls.certificate_authority import Authority
 
+ADMIN: Final = "BALANCER_ADMIN"
 PLAINTEXT: Final = "BALANCER_PLAINTEXT"
 IN_PLAIN_TEXT: Final = (
     "the command would send {what} in plain text to {url}, so it has sent nothing. Use https:// with the files of "
@@ -134,7 +135,7 @@ def admin_option(parameter: str) -> Callable[[Callable[..., None]], Callable[...
         "--admin",
         parameter,
         metavar="URL,...",
-        envvar="BALANCER_ADMIN",
+        envvar=ADMIN,
         help="Admin address: http://HOST:PORT, https://HOST:PORT or unix:/PATH. Of several, the first that answers is "
         "used. For https://, add --ca, --cert and --key, or the variables that `balancer cluster credentials` prints. "
         "Default: $BALANCER_ADMIN, else the local daemon.",

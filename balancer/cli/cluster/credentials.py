@@ -8,12 +8,12 @@ from pathlib import Path
 import click
 
 from balancer.atomic_file import replacing
-from balancer.cli.admin_access import admin_option, token_option
+from balancer.cli.admin_access import ADMIN, admin_option, token_option
 from balancer.cli.cluster.named_credentials import balancer_of, described, known_revocations, may_option, revoke
 from balancer.client import environment
 from balancer.client.addresses import ENDPOINTS
 from balancer.cluster_token import TokenError, read_token
-from balancer.config.model import Bind, EmbeddedCluster
+from balancer.config.model import Admin, Bind, EmbeddedCluster
 from balancer.config.schema.addresses import backend_address
 from balancer.rights import NamedCredential, Revocations, Right
 from balancer.transport.api.connection_names import plain_ip
@@ -91,17 +91,26 @@ def _issue(
         raise click.ClickException(f"{error.filename or target}: {error.strerror or error}") from None
     click.echo(f"{described(credential)}.", err=True)
     click.echo(f"Copy {target} to the program's machine. It is valid until {ends.date()}. There, set:", err=True)
-    variables = {
-        ENDPOINTS: ",".join(_endpoints(cluster)),
+    variables: dict[str, object] = {
+        ENDPOINTS: _urls(cluster, cluster.client.port),
         environment.CA: target / "ca.pem",
         environment.CERT: target / "client.pem",
         environment.KEY: target / "client.key",
     }
+    public = [
+        bind for bind in read_cluster(config).admin.binds if not bind.path and not plain_ip(bind.host).is_loopback
+    ]
+    uses_commands = credential.may(Right.STATUS)
+    if uses_commands:
+        variables[ADMIN] = _urls(cluster, public[0].port if public else Admin().bind.port)
     for variable, value in variables.items():
         click.echo(f"export {variable}={shlex.quote(str(value))}")
     if plain_ip(cluster.client.host).is_loopback:
-        advice = f"add `client: 0.0.0.0:{cluster.client.port}` to `embedded`"
+        advice = f"for locks and keys, add `client: 0.0.0.0:{cluster.client.port}` to `embedded`"
         click.echo(f"Other machines cannot reach {cluster.client.text} yet: {advice}.", err=True)
+    if uses_commands and not public:
+        advice = f'add `admin: {{bind: "0.0.0.0:{Admin().bind.port}"}}` at each balancer, and run `balancer upgrade`'
+        click.echo(f"Other machines cannot reach the admin address yet: {advice}.", err=True)
 
 
 def _write_files(target: Path, credential: NamedCredential, token_file: str, written_ca: str | None) -> datetime:
@@ -122,6 +131,6 @@ def _write_files(target: Path, credential: NamedCredential, token_file: str, wri
     return issued.ends
 
 
-def _endpoints(cluster: EmbeddedCluster) -> list[str]:
+def _urls(cluster: EmbeddedCluster, port: int) -> str:
     hosts = (backend_address(address)[0] for address in cluster.members.values())
-    return list(dict.fromkeys(f"https://{Bind(host=host, port=cluster.client.port).text}" for host in hosts))
+    return ",".join(dict.fromkeys(f"https://{Bind(host=host, port=port).text}" for host in hosts))

@@ -77,8 +77,15 @@ class Machine:
 
     async def run(self, *words: str, **environ: str) -> tuple[int, str]:
         """Run a command of `balancer` as root on this machine. Returns its exit status and its output."""
+        return await self._run(self._line(*words), environ)
+
+    async def shell(self, script: str) -> tuple[int, str]:
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        return await self._run(self._inside("sh", "-ec", script), {"PATH": path})
+
+    async def _run(self, line: list[str], environ: dict[str, str]) -> tuple[int, str]:
         process = await asyncio.create_subprocess_exec(
-            *self._line(*words),
+            *line,
             cwd=self.etc,
             env=_environ() | environ,
             stdout=subprocess.PIPE,
@@ -129,8 +136,10 @@ class Machine:
             await asyncio.gather(_copy(reader, inner_writer), _copy(inner_reader, writer))
 
     def _line(self, *words: str) -> list[str]:
-        inside = [*self._network.command(self.name), "sh", "-c", _MOUNTS, str(self._folder)]
-        return [*inside, str(Path(sys.executable).with_name("balancer")), *words]
+        return self._inside(str(Path(sys.executable).with_name("balancer")), *words)
+
+    def _inside(self, *line: str) -> list[str]:
+        return [*self._network.command(self.name), "sh", "-c", _MOUNTS, str(self._folder), *line]
 
     def _empty(self, part: str) -> None:
         shutil.rmtree(self._folder / part)
