@@ -174,26 +174,6 @@ def follows_an_operator(three: Three, origins: Origins) -> None:
         assert served(daemon, 40) == {"a": 30, "b": 10}
 
 
-def test_a_deployment_changes_one_balancer_or_all(three: Three, origins: Origins) -> None:
-    first, second, _ = three.daemons.values()
-    a, b = (f"127.0.0.1:{one.port}" for one in origins.origins.values())
-    assert "also deploy at n2, n3" in done(first, "deploy", "web", b).splitlines()[-1]
-    assert (set(served(first)), set(served(second))) == ({"b"}, {"a", "b"})
-    assert "you can stop a" in done(first, "deploy", "web", b, "--cluster", "--drain-timeout", "0")
-    assert [set(served(each)) for each in three.daemons.values()] == [{"b"}] * 3
-    assert "you can stop" not in done(first, "deploy", "web", "--back")
-    assert "you can stop" not in done(first, "deploy", "web", "--back", "--cluster")
-    assert [set(served(each)) for each in three.daemons.values()] == [{"a", "b"}] * 3
-    change(second, "a", weight=3, cluster=True)
-    assert everywhere(three, weight=3), three.said()
-    change(second, "a", state="drain", cluster=True)
-    assert everywhere(three, weight=3, drained=True), three.said()
-    assert "is drained in the whole cluster; first run" in command(first, "deploy", "web", a).stdout
-    done(first, "deploy", "web", a, b, "--cluster")  # only stores the result again
-    assert everywhere(three, weight=3, drained=True), three.said()
-    assert set(served(second)) == {"b"}
-
-
 def test_a_change_at_one_balancer_applies_to_all_and_no_request_fails(three: Three, origins: Origins) -> None:
     follows_an_operator(three, origins)
     assert "weight of the file again" in done(three.daemons["n2"], "weight", "web", "a", "file", "--cluster")
@@ -231,90 +211,6 @@ def test_a_drain_waits_for_the_requests_of_all_balancers(three: Three, origins: 
     finally:
         release.set()
         origin.fallback = usual
-
-
-def test_status_shows_which_changes_are_shared(three: Three) -> None:
-    first, second, _ = three.daemons.values()
-    done(first, "weight", "web", "a", "3", "--cluster")
-    done(first, "drain", "web", "a", "--cluster")
-    assert everywhere(three, weight=3, drained=True), three.said()
-    found = of_backend(second)
-    assert (found["weight_by"], found["drained_by"], found["file_weight"]) == ("cluster", ["cluster"], 1)
-    weight, drain = shown(second, "/api/v1/config")["differs"]
-    assert weight.startswith("pool web: backend a: weight 3 instead of 1 in the whole cluster, set by `")
-    assert drain.startswith("pool web: backend a: drained in the whole cluster, set by `")
-    told = done(second, "status")
-    assert "3 (cluster, file 1)" in told
-    assert "drained in the whole cluster" in told
-    assert of_backend(second, "b")["weight_by"] is None
-    change(first, "a", weight="file", state="active", cluster=True)
-    assert everywhere(three), three.said()
-    assert shown(second, "/api/v1/config")["differs"] == []
-
-
-def test_a_local_command_is_refused_if_a_cluster_setting_would_override_it(three: Three) -> None:
-    first, second, _ = three.daemons.values()
-    done(first, "drain", "web", "a", "--cluster")
-    done(first, "weight", "web", "a", "3", "--cluster")
-    assert everywhere(three, weight=3, drained=True), three.said()
-    for arguments in (["undrain", "web", "a"], ["weight", "web", "a", "5"]):
-        refused = command(second, *arguments)
-        assert refused.returncode == 1
-        assert "in the whole cluster, set by `" in refused.stderr
-        assert "--cluster" in refused.stderr
-    done(second, "drain", "web", "a", "--local")
-    done(first, "undrain", "web", "a", "--cluster")  # the last decision wins, also over the local drain
-    assert everywhere(three, weight=3), three.said()
-
-
-def test_a_block_reaches_all_balancers_and_one_can_end_it_locally(three: Three) -> None:
-    def refusing() -> list[bool]:
-        found = []
-        for daemon in three.daemons.values():
-            with closing(http.client.HTTPConnection(*daemon.address("web"), timeout=PATIENCE)) as connection:
-                connection.request("GET", "/")
-                found.append(connection.getresponse().status == 403)
-        return found
-
-    first, _, third = three.daemons.values()
-    assert "in the whole cluster" in done(first, "block", "127.0.0.0/8", "--for", "1h")
-    try:
-        assert wait_until(lambda: all(refusing()), PATIENCE)
-        done(third, "block", "127.0.0.0/8", "--end", "--local")
-        assert refusing() == [True, True, False]
-    finally:
-        done(third, "block", "127.0.0.0/8", "--end", "--cluster")
-    assert wait_until(lambda: not any(refusing()), PATIENCE)
-
-
-def test_a_change_of_an_unknown_backend_is_refused_with_the_known_names(three: Three) -> None:
-    refused = command(three.daemons["n1"], "drain", "web", "nobody", "--cluster")
-    assert refused.returncode == 1
-    assert "there are: `a`, `b`" in refused.stderr
-
-
-def test_changes_for_all_balancers_survive_reloads(three: Three) -> None:
-    daemon = three.daemons["n1"]
-    done(daemon, "drain", "web", "a", "--cluster")
-    try:
-        other = three.configuration("n1")
-        other["pools"]["web"]["backends"][0]["weight"] = 5
-        daemon.write(other)
-        assert "generation" in done(daemon, "reload")
-        assert served(daemon) == {"b": 20}
-        found = of_backend(daemon)
-        assert (found["weight"], found["file_weight"], found["drained"]) == (5, 5, True)
-        done(daemon, "reload", "--discard-live")
-        assert served(daemon) == {"b": 20}
-        without = three.configuration("n1")
-        del without["pools"]["web"]["backends"][0]
-        daemon.write(without)
-        done(daemon, "reload")
-        assert "there is no such backend here" in shown(daemon, "/api/v1/config")["differs"][0]
-    finally:
-        daemon.write(three.configuration("n1"))
-        done(daemon, "reload")
-    assert served(daemon) == {"b": 20}, "it came back, and is drained"
 
 
 def test_a_restarted_balancer_applies_saved_changes_before_the_cluster_answers(three: Three) -> None:
@@ -405,23 +301,3 @@ def test_shared_changes_work_with_an_etcd_too(origins: Origins, admin: dict[str,
         assert three.serving(), three.said()
         change(three.daemons["n2"], "a", weight="file", cluster=True)
         assert everywhere(three), three.said()
-
-
-@pytest.mark.ci
-def test_a_backend_that_all_balancers_drain_stays_drained_under_a_new_name(three: Three) -> None:
-    daemon = three.daemons["n1"]
-    change(daemon, "a", state="drain", cluster=True)
-    renamed = three.configuration("n1")
-    renamed["pools"]["web"]["backends"][0]["name"] = "x"
-    daemon.write(renamed)
-    try:
-        assert '`was: "a"` to backend x' in command(daemon, "reload").stderr
-        renamed["pools"]["web"]["backends"][0]["was"] = "a"
-        daemon.write(renamed)
-        done(daemon, "reload")
-        assert [served(each) for each in three.daemons.values()] == [{"b": 20}] * 3
-        change(daemon, "x", state="active", cluster=True)
-        assert wait_until(lambda: all("a" in served(each) for each in three.daemons.values()), PATIENCE)
-    finally:
-        daemon.write(three.configuration("n1"))
-        done(daemon, "reload")

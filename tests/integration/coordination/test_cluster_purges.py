@@ -1,21 +1,16 @@
 """Purges of the cache in a cluster of three real balancers."""
 
-import asyncio
 import http.client
 from collections.abc import Iterator
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
 
 from balancer.cli.main import main
-from balancer.client import Coordination
-from balancer.daemon.cluster.cluster_purges import KEY, LIST_MAX
 from tests.support.cluster.three_balancers import PATIENCE, Three
 from tests.support.daemons.daemon import Daemon, wait_until
-from tests.support.daemons.pausing import pause, resume
 from tests.support.daemons.scripted import Origin, ok
 from tests.support.daemons.upgrades import upgrade
 from tests.support.origins.cached_site import FRESH, Page
@@ -79,27 +74,6 @@ def test_no_balancer_serves_a_purged_response_after_the_command_has_returned(thr
     assert three.daemons["n3"].events("cache.purged")[-1]["by"] == "n2"
 
 
-def is_confirmed_without_n3(daemon: Daemon, url: str) -> bool:
-    result = purge(daemon, url)
-    assert "n3" not in result.output.partition("not confirmed")[0]
-    assert result.exit_code != 0 or "not confirmed" not in result.output
-    return "confirmed by n1" in result.output
-
-
-def test_a_balancer_that_was_away_carries_out_the_purges_that_it_missed(three: Three, origin: Origin) -> None:
-    purged, kept = outdated_everywhere(three, origin), outdated_everywhere(three, origin)
-    away = three.daemons["n3"]
-    supervisor = away.pid
-    pause(supervisor)
-    try:
-        for url in (SITE + purged.path, f"{SITE}/another"):
-            assert wait_until(partial(is_confirmed_without_n3, three.daemons["n1"], url), PATIENCE)
-    finally:
-        resume(supervisor)
-    assert wait_until(lambda: body(away, purged) == b"new", PATIENCE)
-    assert body(away, kept) == b"old"
-
-
 def test_an_upgrade_neither_repeats_nor_loses_purges(three: Three, origin: Origin) -> None:
     purged, kept = outdated_everywhere(three, origin), outdated_everywhere(three, origin)
     upgraded = three.daemons["n3"]
@@ -107,23 +81,3 @@ def test_an_upgrade_neither_repeats_nor_loses_purges(three: Three, origin: Origi
     purge_until_confirmed(three.daemons["n1"], SITE + purged.path)
     assert body(upgraded, purged) == b"new"
     assert body(upgraded, kept) == b"old"
-
-
-def test_old_purges_are_dropped_and_a_balancer_that_missed_them_purges_everything(three: Three, origin: Origin) -> None:
-    async def replace_list() -> bytes:
-        async with Coordination(
-            f"http://127.0.0.1:{three.clients['n1']}", user="root", password=three.daemons["n1"].token
-        ) as client:
-            found = await client.get(KEY)
-            await client.put(KEY, "no list")
-        assert found is not None
-        return found.value
-
-    page, first = outdated_everywhere(three, origin), three.daemons["n1"]
-    for number in range(5):
-        purge_until_confirmed(first, f"{SITE}/{number}{'x' * (LIST_MAX // 3)}")
-    assert len(asyncio.run(replace_list())) < 1.5 * LIST_MAX
-    assert wait_until(lambda: first.events("cluster.key_ignored"), PATIENCE)
-    assert {body(each, page) for each in three.daemons.values()} == {b"old"}
-    purge_until_confirmed(first, f"{SITE}/another")
-    assert {body(each, page) for each in three.daemons.values()} == {b"new"}

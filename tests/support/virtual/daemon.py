@@ -7,7 +7,6 @@ complete, and a test needs neither polling nor margins.
 """
 
 import asyncio
-import io
 import itertools
 import json
 import re
@@ -30,9 +29,8 @@ from balancer.telemetry import logs
 from balancer.transport.api.http_message import Request
 from tests.support.daemons.scripted import CutError, Message, request
 from tests.support.virtual.backends import Backend
-from tests.support.virtual.network import OWN_HOST, PATIENCE, Address, Connects, MemorySocket, NetworkLoop, Peer
-from tests.support.virtual.processes import NoSockets, Processes
-from tests.support.virtual.transitions import checked_transitions
+from tests.support.virtual.network import OWN_HOST, PATIENCE, Address, Connects, MemorySocket, Peer
+from tests.support.virtual.processes import NoSockets, Processes, World
 
 CLIENT = "198.51.100.7"
 _REPORTS = ("pools", "overview", "events")
@@ -93,21 +91,18 @@ class VirtualDaemon:
     components: Components
     folders: PredecessorFolders  # for `inherits` of the next daemon
 
-    def __init__(self, folder: Path, stack: ExitStack, seed: int) -> None:
+    def __init__(self, folder: Path, stack: ExitStack, world: World) -> None:
         self.names: dict[str, list[str]] = {}  # the addresses of each host name that exists
         self.admin_headers = {"host": "localhost", "content-type": "application/json"}
-        self.loop = NetworkLoop(self._dial)
-        self.processes = Processes(self.loop, self.names)
+        self.loop = world.loop
+        self.processes = Processes(world, self.names, self._dial)
+        self._world = world
         self._path = folder / "balancer.yaml"
         self._stack = stack
         self._backends: dict[str, Backend] = {}
         self._clients: list[Peer] = []
         self._numbers = itertools.count()
-        self._events = io.StringIO()
         self._tasks: set[asyncio.Task[Any]] = set()
-        stack.enter_context(self.processes.installed(seed))
-        stack.enter_context(checked_transitions(self.loop.errors.append))
-        stack.callback(self.loop.close)
 
     # ---- the configuration
 
@@ -122,7 +117,7 @@ class VirtualDaemon:
         assert isinstance(loaded, GoodConfig), loaded
         config = loaded.config
         assert config.coordination is None or config.coordination.etcd, "a virtual daemon has no member"
-        logs.configure(config.log.level, "json", self._events)
+        logs.configure(config.log.level, "json", self._world.events)
         default = self._path.with_name("run")
         runtime = RuntimeDir.take(Path(config.runtime_dir or default))
         default_state = self._path.with_name("state")
@@ -176,12 +171,14 @@ class VirtualDaemon:
         async def cancel_all() -> None:
             self.components.reloader.close()
             self.components.workers.stopping = True
-            others = asyncio.all_tasks() - {asyncio.current_task()}
+            own = {task for task in asyncio.all_tasks() if self.processes.owns(task.get_context())}
+            others = own - {asyncio.current_task()}
             for task in others:
                 task.cancel()
             await asyncio.gather(*others, return_exceptions=True)
 
         self.run(cancel_all())
+        self.processes.kill()
         self.components.memory.close()
         # Real processes leave these sockets to their exit. Here, about 50 would stay until a garbage collection.
         for inbox, outlet in self.components.workers._inboxes:
@@ -214,7 +211,7 @@ class VirtualDaemon:
         self.loop.jump(seconds)
 
     def run[T](self, work: Coroutine[Any, Any, T]) -> T:
-        task = self.loop.create_task(work)
+        task = self.loop.create_task(work, context=self.processes.context())
         self.until(task.done)
         return task.result()
 
@@ -224,7 +221,7 @@ class VirtualDaemon:
             if not task.cancelled():
                 task.result()
 
-        task = self.loop.create_task(work)
+        task = self.loop.create_task(work, context=self.processes.context())
         self._tasks.add(task)
         task.add_done_callback(ended)
 
@@ -294,7 +291,7 @@ class VirtualDaemon:
         return lines[0]
 
     def events(self, name: str | None = None, **expected: object) -> list[dict[str, Any]]:
-        lines = map(json.loads, self._events.getvalue().splitlines())
+        lines = map(json.loads, self.processes.events.getvalue().splitlines())
         return _having(lines, expected if name is None else {"event": name, **expected})
 
     def scrape(self) -> str:
@@ -368,9 +365,16 @@ def _having(lines: Iterator[dict[str, Any]], expected: dict[str, object]) -> lis
 
 @contextmanager
 def virtual_daemon(folder: Path, seed: int = 0) -> Iterator[VirtualDaemon]:
-    """Only one can exist at a time. `seed` decides all random choices of the daemon."""
+    """A daemon in a world of its own. Only one world can exist at a time. `seed` decides all random choices."""
+    world = World()
+    with world.installed(seed), daemon_in(world, folder) as daemon:
+        yield daemon
+
+
+@contextmanager
+def daemon_in(world: World, folder: Path) -> Iterator[VirtualDaemon]:
     with ExitStack() as stack:
-        daemon = VirtualDaemon(folder, stack, seed)
+        daemon = VirtualDaemon(folder, stack, world)
         yield daemon
         daemon.assert_nothing_skipped()
         daemon.assert_at_rest()

@@ -1,11 +1,11 @@
-"""Runs `balancer deploy` against a virtual daemon. Time passes while the command sleeps."""
+"""Runs commands against a virtual daemon. Time passes while `balancer deploy` sleeps."""
 
 import json
 from collections.abc import Callable
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
+from click.testing import CliRunner, Result
 
 from balancer.cli import running_daemon
 from balancer.cli.deploy import run as deploy_run
@@ -29,10 +29,24 @@ class Terminal:
         self.calls: list[Call] = []
         self.events: list[dict[str, Any]] = []
         self.meanwhile: Callable[[], object] = bool
-        patch.setattr(deploy_run, "sleep", self._sleep)
-        patch.setattr(
-            running_daemon.RunningDaemon, "_exchange", lambda _, *request: virtual.run(self.exchange(*request))
+        self._patch = patch
+        self._take_commands()
+
+    def _take_commands(self) -> None:
+        self._patch.setattr(deploy_run, "sleep", self._sleep)
+        self._patch.setattr(
+            running_daemon.RunningDaemon, "_exchange", lambda _, *request: self.virtual.run(self.exchange(*request))
         )
+
+    def command(self, *words: str) -> Result:
+        self._take_commands()
+        return CliRunner().invoke(main, [*words, "--admin", "unix:/virtual"], catch_exceptions=False)
+
+    def done(self, *words: str) -> str:
+        """Run a command that must succeed, and return its output."""
+        result = self.command(*words)
+        assert result.exit_code == 0, result.output
+        return result.output
 
     async def exchange(self, method: str, path: str, body: bytes, further: Any = (), timeout: float = 0) -> Any:
         headers = self.virtual.admin_headers | dict(further)
@@ -43,8 +57,7 @@ class Terminal:
         self.meanwhile()
 
     def deploy(self, *words: str, pools: str = "app") -> int:
-        arguments = ["deploy", pools, *words, "--json", "--admin", "unix:/virtual"]
-        result = CliRunner().invoke(main, arguments, catch_exceptions=False)
+        result = self.command("deploy", pools, *words, "--json")
         self.events = [json.loads(line) for line in result.stdout.splitlines()]
         return result.exit_code
 

@@ -1,9 +1,9 @@
-"""Virtual balancers that share an etcd. Only one runs at a time, so all others are off."""
+"""Virtual balancers that share an etcd. Those whose `with` blocks overlap run together, on one clock."""
 
 import asyncio
 import itertools
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
 
@@ -12,8 +12,9 @@ import pytest
 from balancer.cluster.store.state_machine import StateMachine
 from balancer.daemon.cluster import link, parts
 from tests.support.etcd import etcd_memory_service
-from tests.support.virtual.daemon import VirtualDaemon, virtual_daemon
+from tests.support.virtual.daemon import VirtualDaemon, daemon_in
 from tests.support.virtual.deploying import BLUE, Terminal, file
+from tests.support.virtual.processes import World
 from tests.unit.daemon.cluster.virtual_store import URL, Store
 
 TOKEN = "0123456789abcdef" * 2
@@ -57,8 +58,36 @@ class Machine(Terminal):
 class Fleet:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
+        self.running: dict[str, Machine] = {}
         self._keys = StateMachine()
         self._starts = itertools.count(1)
+        self._shared = ExitStack()
+
+    def _begin_world(self) -> None:
+        """It begins an hour after the last one."""
+        number = next(self._starts)
+        self._world = World()
+        self._shared.enter_context(self._world.installed(number))
+        self._patch = self._shared.enter_context(pytest.MonkeyPatch.context())
+        self._world.loop.jump(3600 * number)
+        self._patch.setattr(etcd_memory_service, "StateMachine", lambda: self._keys)
+        self._store = Store()
+        self._store._clients, self._store.service._rng = 100 * number, Random(number)  # or ids would repeat
+
+    def _leave(self, name: str) -> None:
+        self.running.pop(name, None)
+        if not self.running:
+            self._shared.close()
+        else:  # the store's timer may have been set in a call of the balancer
+            other = next(iter(self.running.values())).virtual
+            other.loop.call_soon(self._store.service._look_at_leases_later, context=other.processes.context())
+
+    @contextmanager
+    def machines(self, pools: str, names: Collection[str] = ("n1", "n2", "n3")) -> Iterator[list[Machine]]:
+        with ExitStack() as stack:
+            machines = [stack.enter_context(self.machine(name, pools)) for name in names]
+            machines[0].virtual.advance(3)
+            yield machines
 
     @contextmanager
     def machine(
@@ -70,16 +99,15 @@ class Fleet:
         stopped: Collection[str] = (),
         is_cut_off: bool = False,
     ) -> Iterator[Machine]:
-        """Start a machine with its saved state, an hour after the last one. It is ready, unless it is cut off."""
+        """Start a machine with its saved state. It is ready, unless it is cut off."""
         folder = self.folder / name
         folder.mkdir(exist_ok=True)
-        number = next(self._starts)
-        with pytest.MonkeyPatch.context() as patch, virtual_daemon(folder, number) as virtual:
-            virtual.loop.jump(3600 * number)
-            patch.setattr(etcd_memory_service, "StateMachine", lambda: self._keys)
-            store = Store()
-            store._clients, store.service._rng = 100 * number, Random(number)  # or ids would repeat
-            machine = Machine(virtual, patch, store, folder)
+        if not self.running:
+            self._begin_world()
+        with ExitStack() as stack:
+            stack.callback(self._leave, name)
+            virtual = stack.enter_context(daemon_in(self._world, folder))
+            machine = self.running[name] = Machine(virtual, self._patch, self._store, folder)
             if token:
                 machine.use_token(token)
             for address in stopped:
@@ -90,6 +118,10 @@ class Fleet:
             if not is_cut_off:
                 virtual.until(lambda: virtual.components.view.readiness() is None, 1)
                 cluster = virtual.components.coordination
-                virtual.until(lambda: cluster is not None and [*cluster.nodes.live] == [name])
+                virtual.until(
+                    lambda: (
+                        cluster is not None and name in cluster.nodes.live and {*cluster.nodes.live} <= {*self.running}
+                    )
+                )
             yield machine
             virtual.advance(2)

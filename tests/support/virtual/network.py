@@ -68,10 +68,13 @@ class MemorySocket(socket.socket):
         return errno.ECONNREFUSED if connects == "refuse" else 0
 
 
+type Dial = Callable[[Address, MemorySocket, bool], Connects]
+
+
 class NetworkLoop(SteppedLoop):
     """`dial(address, far end, is a health check)` gets each connection that the product opens."""
 
-    def __init__(self, dial: Callable[[Address, MemorySocket, bool], Connects]) -> None:
+    def __init__(self, dial: Dial) -> None:
         super().__init__()
         self.dial = dial
         self._sockets: list[MemorySocket] = []

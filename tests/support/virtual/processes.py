@@ -1,9 +1,10 @@
-"""Runs the processes of a daemon inside the test's process: the workers, the loader and the writers of logs.
+"""Runs the processes of daemons inside the test's process: the workers, the loader and the writers of logs.
 
 This module has all replacements of the product's parts. Everything else in a virtual daemon is the real code.
 """
 
 import asyncio
+import io
 import itertools
 import logging
 import os
@@ -11,7 +12,7 @@ import socket
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from functools import partial
+from contextvars import Context, ContextVar, copy_context
 from random import Random
 from types import SimpleNamespace
 from typing import Any, cast
@@ -42,7 +43,8 @@ from balancer.transport.ipc.message_channel import Channel, pair
 from balancer.transport.probes import farewell, probe
 from balancer.transport.sockets import loop_transports
 from tests.support.virtual.clock import START, replaced_everywhere
-from tests.support.virtual.network import NetworkLoop
+from tests.support.virtual.network import Dial, NetworkLoop
+from tests.support.virtual.transitions import checked_transitions
 
 
 class NoSockets(ListeningSockets):
@@ -103,7 +105,7 @@ class _LocalLoader(Loader):
 class _MemoryLog:
     finished = True
 
-    def __init__(self, lines: list[bytes], *_: object, **__: object) -> None:
+    def __init__(self, lines: list[bytes]) -> None:
         self.append = lines.append
 
     def _ignore(self, *_: object, **__: object) -> None:
@@ -122,66 +124,122 @@ def _run_file_task(work: Callable[[], object], done: Callable[[object, OSError |
 
 
 class Processes:
-    """`names` has the addresses of each host name that exists."""
+    """The processes of one daemon. `names` has the addresses of each host name that exists.
 
-    def __init__(self, loop: NetworkLoop, names: Mapping[str, list[str]]) -> None:
+    Code belongs to this daemon if it runs in `context()`, or was scheduled from there.
+    """
+
+    def __init__(self, world: World, names: Mapping[str, list[str]], dial: Dial) -> None:
         self.workers: dict[int, LocalWorker] = {}
         self.access_lines: list[bytes] = []
-        self._loop = loop
+        self.events = io.StringIO()
+        self.recent = RecentEvents() if world.first else RECENT
+        self.dial = dial
         self._names = names
-        self._endings = ExitStack()
+        self._world = world
+        world.first = world.first or self
 
-    @contextmanager
-    def installed(self, seed: int) -> Iterator[None]:
-        loop, seeds = self._loop, itertools.count(seed * 1000)
-        epoch = time.time() // 60 * 60 - START  # near the real date, at which the certificates of tests are valid
-        fakes: dict[str, tuple[object, object]] = {
-            "monotonic": (time.monotonic, loop.time),
-            "wall": (time.time, lambda: epoch + loop.now),
-            "Random": (Random, lambda given=None: Random(next(seeds) if given is None else given)),
-        }
-        with self._endings as stack:
-            for name, (real, fake) in fakes.items():
-                stack.enter_context(replaced_everywhere(name, real, fake))
-            self._replace(stack.enter_context(pytest.MonkeyPatch.context()), seed)
-            stack.callback(structlog.reset_defaults)
-            stack.callback(RECENT.take)
-            RECENT.take()
-            yield
+    def context(self) -> Context:
+        context = copy_context()
+        context.run(_CURRENT.set, self)
+        return context
 
-    def _replace(self, patch: pytest.MonkeyPatch, seed: int) -> None:
-        loop = self._loop
-        patch.setitem(HealthSchedule.__init__.__kwdefaults__ or {}, "now", loop.time)
-        patch.setattr(worker_slots, "spawn", self._spawn)
-        patch.setattr(queue_memory, "os", SimpleNamespace(**{**vars(os), "urandom": Random(seed).randbytes}))
-        patch.setattr(components, "Loader", _LocalLoader)
-        patch.setattr(access_logs, "AccessLog", partial(_MemoryLog, self.access_lines))
-        patch.setattr(logging, "basicConfig", lambda **_: None)
-        patch.setattr(worker_main, "RECENT", RecentEvents())  # the supervisor already has the events of this process
-        patch.setattr(worker_main, "settle_memory", lambda: None)
-        patch.setattr(worker_main, "connection_budget", lambda: 10**6)
-        patch.setattr(Settling, "settle", lambda _: None)
-        patch.setattr(look_up, "_look_up", self._look_up)
-        patch.setattr(look_up.LookUpThreads, "run", lambda _, work: loop.run_in_executor(None, work))
-        patch.setattr(FileThreads, "run", lambda _, work, done, group: loop.call_soon(_run_file_task, work, done))
-        patch.setattr(farewell, "_farewells", {})  # its entry would keep the loop alive
-        patch.setattr(probe, "socket", SimpleNamespace(**{**vars(socket), "socket": lambda *_: loop.new_socket()}))
-        patch.setattr(loop_transports, "new_socket", lambda target: (loop.new_socket(), target[2] or target[:2]))
+    def owns(self, context: Context) -> bool:
+        return context.get(_CURRENT, self._world.first) is self
 
-    def _look_up(self, name: str, *_: object) -> NameAnswer:
+    def kill(self) -> None:
+        """Drop the timers and descriptors that the daemon still waits for, because the loop may run on."""
+        loop = self._world.loop
+        for handle in (*loop._ready, *loop._scheduled):
+            if self.owns(handle.get_context()):
+                handle.cancel()
+        for key in list(loop._selector.get_map().values()):
+            is_own = any(handle and handle.get_context().get(_CURRENT) is self for handle in key.data)
+            if is_own:
+                loop._remove_reader(key.fd)
+                loop._remove_writer(key.fd)
+
+    def look_up(self, name: str, *_: object) -> NameAnswer:
         found = self._names.get(name)
         return NameAnswer(tuple(found)) if found else NameAnswer(error="Name or service not known")
 
-    def _spawn(self, slot: int, orders_for: Callable[[int, int], Start], *callbacks: Any) -> WorkerProcess:
+    def spawn(self, slot: int, orders_for: Callable[[int, int], Start], *callbacks: Any) -> WorkerProcess:
         ours, theirs = pair()
         orders = orders_for(slot, theirs.detach())
         if orders.rows > 1:  # the worker owns these descriptors
             outlets = tuple(map(os.dup, orders.outlets))
             orders = msgspec.structs.replace(orders, inbox=os.dup(orders.inbox), outlets=outlets)
         worker = self.workers[slot] = LocalWorker(orders)
-        self._endings.callback(worker.close_sockets)
+        self._world.endings.callback(worker.close_sockets)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(worker_process, "exit_descriptor", lambda _: worker.exit)
             child = WorkerProcess(slot, cast("Any", worker), *callbacks)
         child.channel = Channel(ours, Message, received=child.received, lost=child.lost)
         return child
+
+
+_CURRENT: ContextVar[Processes] = ContextVar("daemon")
+
+
+class _OfCurrent:
+    """Stands for a global object that each daemon has once."""
+
+    def __init__(self, find: Callable[[], object]) -> None:
+        self._find = find
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._find(), name)
+
+
+class World:
+    """One loop and clock for any number of daemons. Code that the test itself calls belongs to the `first` daemon."""
+
+    def __init__(self) -> None:
+        self.loop = NetworkLoop(lambda *connection: self.current.dial(*connection))
+        self.first: Processes | None = None
+        self.endings = ExitStack()
+        self.events = _OfCurrent(lambda: self.current.events)
+
+    @property
+    def current(self) -> Processes:
+        return _CURRENT.get(self.first)
+
+    @contextmanager
+    def installed(self, seed: int) -> Iterator[None]:
+        loop, seeds = self.loop, itertools.count(seed * 1000)
+        epoch = time.time() // 60 * 60 - START  # near the real date, at which the certificates of tests are valid
+        fakes: dict[str, tuple[object, object]] = {
+            "monotonic": (time.monotonic, loop.time),
+            "wall": (time.time, lambda: epoch + loop.now),
+            "Random": (Random, lambda given=None: Random(next(seeds) if given is None else given)),
+            "RECENT": (RECENT, _OfCurrent(lambda: self.current.recent)),
+        }
+        with self.endings as stack:
+            for name, (real, fake) in fakes.items():
+                stack.enter_context(replaced_everywhere(name, real, fake))
+            self._replace(stack.enter_context(pytest.MonkeyPatch.context()), seed)
+            stack.callback(structlog.reset_defaults)
+            stack.callback(RECENT.take)
+            RECENT.take()
+            stack.enter_context(checked_transitions(loop.errors.append))
+            stack.callback(loop.close)
+            yield
+
+    def _replace(self, patch: pytest.MonkeyPatch, seed: int) -> None:
+        loop = self.loop
+        patch.setitem(HealthSchedule.__init__.__kwdefaults__ or {}, "now", loop.time)
+        patch.setattr(worker_slots, "spawn", lambda *arguments: self.current.spawn(*arguments))
+        patch.setattr(queue_memory, "os", SimpleNamespace(**{**vars(os), "urandom": Random(seed).randbytes}))
+        patch.setattr(components, "Loader", _LocalLoader)
+        patch.setattr(access_logs, "AccessLog", lambda *_, **__: _MemoryLog(self.current.access_lines))
+        patch.setattr(logging, "basicConfig", lambda **_: None)
+        patch.setattr(worker_main, "RECENT", RecentEvents())  # the supervisor already has the events of this process
+        patch.setattr(worker_main, "settle_memory", lambda: None)
+        patch.setattr(worker_main, "connection_budget", lambda: 10**6)
+        patch.setattr(Settling, "settle", lambda _: None)
+        patch.setattr(look_up, "_look_up", lambda *question: self.current.look_up(*question))
+        patch.setattr(look_up.LookUpThreads, "run", lambda _, work: loop.run_in_executor(None, work))
+        patch.setattr(FileThreads, "run", lambda _, work, done, group: loop.call_soon(_run_file_task, work, done))
+        patch.setattr(farewell, "_farewells", {})  # its entry would keep the loop alive
+        patch.setattr(probe, "socket", SimpleNamespace(**{**vars(socket), "socket": lambda *_: loop.new_socket()}))
+        patch.setattr(loop_transports, "new_socket", lambda target: (loop.new_socket(), target[2] or target[:2]))
