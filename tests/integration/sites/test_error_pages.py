@@ -1,6 +1,7 @@
 """Error pages, as clients get them from a running daemon."""
 
 import json
+import re
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -110,7 +111,10 @@ def test_without_error_pages_clients_get_the_default_errors(scene: Scene) -> Non
             date = found.field("date").encode()
             proxy = b"Proxy-Status: balancer; error=connection_refused\r\n" if status == 502 else b""
             body = b"" if status == 403 else None  # a fixed response without a body
-            usual = answer(status, json=accept == "application/json", date=date, fields=proxy, body=body)
+            shown = b"".join(re.findall(rb"[0-9a-f]{28}", found.body))
+            assert bool(shown) == (body is None)
+            json_wanted = accept == "application/json"
+            usual = answer(status, json=json_wanted, date=date, fields=proxy, body=body, request_id=shown)
             assert found.raw_head + found.body == usual
 
 
