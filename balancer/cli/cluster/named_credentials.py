@@ -63,7 +63,9 @@ def revoke(daemon: RunningDaemon, name: str, fingerprints: Sequence[str]) -> Non
         state = daemon.decoded(daemon.ask(token_rotation.PATH), token_rotation.RotationState)
         if set(state.tokens).isdisjoint(fingerprints):
             raise RefusedError(f"{daemon.url} does not have this cluster's token; name a balancer with --admin")
-    answer = daemon.ask(revocations.PATH, "POST", revocations.Revoke(name))
+    answer = daemon.ask(revocations.PATH, "POST", revocations.Revoke(name), good=(200, 404))
+    if answer.status == 404:
+        raise RefusedError(f"{daemon.url} has no cluster, or its release cannot revoke; if so, upgrade all balancers")
     if unconfirmed := daemon.decoded(answer, revocations.Revoked).unconfirmed:
         raise RefusedError(
             f"the cluster has stored the revocation of {name}, but these have not confirmed it: "

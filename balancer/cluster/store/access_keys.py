@@ -8,7 +8,6 @@ They are ordinary keys, so they need no new kind of log entry, and a backup has 
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
 from typing import Final
 from urllib.parse import quote, unquote
 
@@ -32,8 +31,7 @@ _VALUE_MAX: Final = 4096  # pools ignore longer values
 class Guard(msgspec.Struct, frozen=True):
     """A prefix of `backends_from`, which is guarded after the revision `since`.
 
-    With `adopts`, the older keys come from a release that asked for no credential. They stay in their pool, and
-    everybody may renew their leases.
+    With `adopts`, the older keys come from a release that asked for no credential. They stay in their pool.
     """
 
     prefix: bytes
@@ -42,20 +40,31 @@ class Guard(msgspec.Struct, frozen=True):
 
 
 class Registry(msgspec.Struct, frozen=True):
-    """The guards of one balancer."""
+    """The guards of one balancer.
+
+    `upgraded_at` is the revision up to which its member, in the release before, let everybody register. Everybody may
+    renew the leases of such keys.
+    """
 
     version: int = 1
     guards: list[Guard] = []
+    upgraded_at: int = 0
+
+
+def registry_in(kv: KeyValue) -> Registry:
+    try:
+        return msgspec.json.decode(kv.value, type=Registry)
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:  # its balancer writes it again
+        return Registry()
 
 
 def guards_in(registries: Iterable[KeyValue]) -> dict[bytes, Guard]:
     """Return the oldest guard of each prefix."""
     guards: dict[bytes, Guard] = {}
     for kv in registries:
-        with suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):  # its balancer writes it again
-            for guard in msgspec.json.decode(kv.value, type=Registry).guards:
-                if guard.prefix not in guards or guard.since < guards[guard.prefix].since:
-                    guards[guard.prefix] = guard
+        for guard in registry_in(kv).guards:
+            if guard.prefix not in guards or guard.since < guards[guard.prefix].since:
+                guards[guard.prefix] = guard
     return guards
 
 

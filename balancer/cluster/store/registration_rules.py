@@ -22,6 +22,7 @@ from balancer.cluster.store.access_keys import (
     guards_in,
     guards_over,
     looks_like_registration,
+    registry_in,
 )
 from balancer.cluster.store.anonymous import rights_outside
 from balancer.cluster.store.key_space import KeySpace
@@ -42,6 +43,7 @@ class RegistrationRules:
     def __init__(self) -> None:
         self.rights = rights_outside(())
         self._guards: dict[bytes, Guard] = {}
+        self._upgraded_at = 0  # of the last balancer
         self._sources: list[KeyValue] = []
 
     def at(self, space: KeySpace) -> RegistrationRules:
@@ -51,22 +53,23 @@ class RegistrationRules:
             self._sources = sources
             self._guards = guards_in(sources)
             self.rights = rights_outside(self._guards)
+            self._upgraded_at = max((registry_in(kv).upgraded_at for kv in sources), default=0)
         return self
 
     def is_adopted_lease(self, space: KeySpace, leases: Leases, lease: int) -> bool:
-        """Whether the lease keeps a registration from the release before, and no newer one. O(keys of the lease)."""
-        protected = [key for key in leases.keys(lease) if key not in self.rights.writable]
-        return bool(protected) and all((kv := space.get(key)) is not None and self._is_adopted(kv) for key in protected)
+        """Whether the lease keeps no protected keys but registrations from the release before. O(keys)."""
+        protected = (space.get(key) for key in leases.keys(lease) if key not in self.rights.writable)
+        return all(kv is not None and self._is_from_release_before(kv) for kv in protected)
+
+    def _is_from_release_before(self, kv: KeyValue) -> bool:
+        return kv.mod_revision <= self._upgraded_at and any(guards_over(self._guards, kv.key))
 
     def for_pool(self, space: KeySpace, kv: KeyValue) -> KeyValue:
         """Return the key as a pool may see it: with the value UNVOUCHED if anybody could have written it."""
-        was_guarded = any(guard.since < kv.mod_revision for guard in guards_over(self._guards, kv.key))
-        if was_guarded or self._is_adopted(kv) or space.get(_voucher(kv.key, kv.value)) is not None:
+        is_trusted = any(guard.adopts or guard.since < kv.mod_revision for guard in guards_over(self._guards, kv.key))
+        if is_trusted or space.get(_voucher(kv.key, kv.value)) is not None:
             return kv
         return replace(kv, value=UNVOUCHED)
-
-    def _is_adopted(self, kv: KeyValue) -> bool:
-        return any(guard.adopts and kv.mod_revision <= guard.since for guard in guards_over(self._guards, kv.key))
 
 
 def vouchers_for(space: KeySpace, request: object) -> Iterator[TxnRequest]:

@@ -34,8 +34,9 @@ def first_line(port: int, path: str, body: object, credential: Credential | None
     """Return the start of the member's answer, also of a refusal or a stream."""
     url = f"http{'' if credential is None else 's'}://127.0.0.1:{port}{path}"
     request = urllib.request.Request(url, json.dumps(body).encode(), {"Authorization": token} if token else {})
+    context = None if credential is None else credential.context
     try:
-        answer = urllib.request.urlopen(request, timeout=PATIENCE, context=credential and credential.context)
+        answer = urllib.request.urlopen(request, timeout=PATIENCE, context=context)
     except urllib.error.HTTPError as error:
         answer = error
     with answer:

@@ -7,13 +7,21 @@ Invariant: a pool follows a prefix only after its guard is in the cluster. The g
 
 import asyncio
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from balancer.cluster.member.bootstrap import origin_in
-from balancer.cluster.store.access_keys import REGISTRIES, SETTLING, Guard, Registry, guards_in, guards_over
+from balancer.cluster.store.access_keys import (
+    REGISTRIES,
+    SETTLING,
+    Guard,
+    Registry,
+    guards_in,
+    guards_over,
+    registry_in,
+)
 from balancer.daemon.cluster.link import ClusterLink, Reached
 
 SETTLE: Final = 0.2
@@ -58,27 +66,44 @@ class PrefixGuards:
                 async with self._stored:
                     self._guarded = wanted & (self._wanted or frozenset())
                     self._stored.notify_all()
-            await self._changed.wait()
+            await self._until_outdated()
+
+    async def _until_outdated(self) -> None:
+        """Wait for other prefixes, or until somebody has deleted or changed the key."""
+        waits: list[asyncio.Future[Any]] = [asyncio.ensure_future(self._changed.wait())]
+        if self._wanted:
+            waits.append(asyncio.ensure_future(self._link.until_changed(self._key.encode())))
+        try:
+            done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for wait in waits:
+                wait.cancel()
+        for wait in done:
+            wait.result()
 
     async def _store(self, wanted: frozenset[str]) -> None:
         client = self._link.client
-        stored = (await client.get_prefix(REGISTRIES)).kvs
+        answer = await client.get_prefix(REGISTRIES)
+        stored = answer.kvs
         own = [kv for kv in stored if kv.key == self._key.encode()]
         prefixes = {prefix.encode("utf-8", "surrogatepass") for prefix in wanted}
         before = guards_in(own)
         if own and before.keys() == prefixes and all(guard.since < SETTLING for guard in before.values()):
             return
         # A balancer that has data but no key comes from the release before, which gave no vouchers.
-        new = Guard(b"", adopts=self._has_earlier_data and not own)
+        is_upgraded = self._has_earlier_data and not own
+        registry = registry_in(own[0]) if own else Registry(upgraded_at=answer.header.revision if is_upgraded else 0)
+        new = Guard(b"", adopts=is_upgraded)
         existing = guards_in(stored)
         oldest = {prefix: min(guards_over(existing, prefix), key=_since, default=new) for prefix in sorted(prefixes)}
         guards = [replace(guard, prefix=prefix) for prefix, guard in oldest.items()]
-        await client.put(self._key, msgspec.json.encode(Registry(guards=guards)))
+        await client.put(self._key, msgspec.json.encode(replace(registry, guards=guards)))
+        self._has_earlier_data = False  # a key that is missing from now on was deleted
         if any(guard.since == SETTLING for guard in guards):
             await asyncio.sleep(SETTLE)
             revision = (await client.get_prefix(REGISTRIES, keys_only=True)).header.revision
             guards = [replace(guard, since=min(guard.since, revision)) for guard in guards]
-            await client.put(self._key, msgspec.json.encode(Registry(guards=guards)))
+            await client.put(self._key, msgspec.json.encode(replace(registry, guards=guards)))
 
 
 def _since(guard: Guard) -> int:

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from balancer.cli.main import main
-from balancer.transport.tls.certificate_authority import Authority
+from balancer.transport.tls.certificate_authority import Authority, credential_in
 from balancer.transport.tls.x509 import read_certificates
 from tests.support.network.certificates import issued
 
@@ -169,3 +169,15 @@ def test_a_renewal_covers_all_certificates_of_the_folder(config: Path) -> None:
     assert read_certificates((folder / "n4.pem").read_bytes())[0].names == ("10.0.0.4", "n4.example")
     assert (done.exit_code, done.output.count("not renewed")) == (0, 3)
     assert "to the client a/b" in done.output
+
+
+def test_a_client_has_the_rights_that_were_given_last(config: Path) -> None:
+    def rights() -> set[str]:
+        return set(credential_in((config.parent / "certificates" / "app.pem").read_bytes()).rights)
+
+    assert make(config).exit_code == 0
+    assert make(config, "--client", "app", "--may", "push,register").exit_code == 0
+    assert (make(config).exit_code, rights()) == (0, {"push", "register"})
+    assert "had other rights" in make(config, "--client", "app").output
+    assert rights() == set()
+    assert "there is no right 'root'" in make(config, "--client", "app", "--may", "root").output

@@ -23,7 +23,7 @@ def pair(key: str, value: str = "10.0.0.5:80", **more: object) -> dict[str, obje
 
 async def guard(member: Member, *prefixes: str, adopts: bool = False, balancer: str = "n1") -> None:
     guards = [Guard(each.encode(), member.service.machine.revision, adopts) for each in prefixes]
-    value = msgspec.json.encode(Registry(guards=guards)).decode()
+    value = msgspec.json.encode(Registry(guards=guards, upgraded_at=member.service.machine.revision * adopts)).decode()
     await member.ask("kv/put", pair(REGISTRIES + balancer, value), own=True)
 
 
@@ -118,6 +118,9 @@ def test_registrations_of_the_release_before_stay_and_can_be_renewed_but_not_end
         assert (await member.ask("lease/revoke", {"ID": LEASE}))["message"] == REGISTER_NEEDED.message
         await register(member, "b", **REGISTRAR)
         assert REGISTER_NEEDED.message in str(await member.ask("lease/keepalive", {"ID": LEASE}))
+        await guard(member, adopts=True, balancer="later")  # its old member may have accepted that key
+        assert "result" in await member.ask("lease/keepalive", {"ID": LEASE})
+        assert "result" not in await member.ask("lease/keepalive", {"ID": 7})  # that of a balancer
 
     run(scenario)
 

@@ -12,6 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from balancer.admin.changes import ReloadResult
+from balancer.cluster.store.access_keys import REGISTRIES, guards_in
 from balancer.config.model import Backend, BackendsFrom, Config, Pool, ResolvedBackend
 from balancer.daemon.privileges.runtime_dir import REGISTERED_BACKENDS
 from balancer.daemon.sources.found_backends import AGAIN_FIRST, LACKING_AGAIN, REST, FoundBackends
@@ -124,6 +125,23 @@ async def balancer(store: Store, folder: Path, file: Config = FILE_CONFIG) -> As
         yield made
     finally:
         await made.end()
+
+
+def test_the_guard_of_a_prefix_returns_after_a_deletion_and_ends_with_its_pool(tmp_path: Path) -> None:
+    async def scenario(store: Store) -> None:
+        def guarded() -> set[bytes]:
+            kv = store.service.machine.space.get(f"{REGISTRIES}n1".encode())
+            return set(guards_in([kv] if kv else []))
+
+        async with balancer(store, tmp_path) as it:
+            assert guarded() == {PREFIX.encode()}
+            await store.client()[0].delete_prefix(REGISTRIES)
+            await until(lambda: guarded() == {PREFIX.encode()})
+            it.file = Config(listeners=(), routes=(), pools=(pool(prefix=None),))
+            it.take_into_use()
+            await until(lambda: not guarded())
+
+    run(scenario)
 
 
 # ---- backends that register and leave
