@@ -38,15 +38,16 @@ def replacing(
             os.unlink(temporary)
         raise
     if durable:
-        _sync_folder(folder)
+        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            sync_folder(descriptor)
+        finally:
+            os.close(descriptor)
 
 
-def _sync_folder(folder: str) -> None:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+def sync_folder(descriptor: int) -> None:
     try:
         os.fsync(descriptor)
     except OSError as error:
         if error.errno != errno.EINVAL:  # some file systems cannot sync folders
             raise
-    finally:
-        os.close(descriptor)

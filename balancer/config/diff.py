@@ -20,6 +20,7 @@ LIVE_FIELDS = frozenset(
         "max_connections",
         "watch",
         "include",
+        "certificate_dirs",
         "shutdown_delay",
         "shutdown_grace",
         "tunnel_grace",
@@ -87,6 +88,8 @@ def difference(
     words += _Sides(old.pools, new.pools, renames.pools).words("pool", partial(_pool, renames))
     if not words and old.shared_pools != new.shared_pools:
         words.append("pools move into or out of a shared configuration")
+    if not words and old.root_paths != new.root_paths:
+        words.append("paths move into or out of this machine's own files")
     if not words:
         words.append("the order of listeners, pools or backends in the file")
     return Difference(
@@ -126,7 +129,7 @@ class _Sides[Named: (model.Listener, model.Route, model.Pool, model.Backend)]:
 
 
 def _process(old: model.Config, new: model.Config) -> Iterator[tuple[str, str]]:
-    for path, was, now in _fields(old, new, "", (*_SECTIONS, "shared_pools")):
+    for path, was, now in _fields(old, new, "", (*_SECTIONS, "shared_pools", "root_paths")):
         if path == "containers.entry_points" and _follows_listeners(old, new):
             continue
         if _is_for_first_start(path, old, new):

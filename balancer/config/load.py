@@ -167,7 +167,8 @@ def judge(inputs: Inputs, parsed: Parsed, convert: Convert = convert) -> Loaded:
             raise
         raise ConfigError(_bounded(_ordered(problems, source))) from None
     config = msgspec.structs.replace(config, shared_pools=_shared_pools(config, source))
-    places: dict[str, Path] = dict.fromkeys(source.omitted_routes, ("routes", len(file.routes)))
+    omitted = enumerate(source.omitted_routes, start=len(file.routes))
+    places: dict[str, Path] = {name: ("routes", index) for index, name in omitted}
     places |= {route.name: ("routes", index) for index, route in enumerate(file.routes)}
     problems += inputs.further(Loaded(config, [], source, places))
     if good:  # an invalid part could be the guard or the exception

@@ -8,12 +8,14 @@ and the supervisor has those of the configuration in use.
 
 import errno
 import io
+import os
 from collections.abc import Collection, Mapping
 from typing import BinaryIO
 
 import msgspec
 
 from balancer.config.model.config import SCHEME, is_secret
+from balancer.daemon.privileges.root_paths import open_file, rights_to_read
 
 
 class Secret(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,10 +55,16 @@ def use_secrets(text: bytes | None) -> Collection[str]:
     return secrets.keys()
 
 
+def is_special(path: str) -> bool:
+    """Whether `path` exists, and is no regular file."""
+    with rights_to_read(path):
+        return not is_secret(path) and os.path.exists(path) and not os.path.isfile(path)
+
+
 def open_named(path: str) -> BinaryIO:
     """Raises OSError."""
     if not is_secret(path):
-        return open(path, "rb")
+        return open_file(path)
     if path not in _contents:
         raise FileNotFoundError(errno.ENOENT, "the cluster has no such secret", path)
     return io.BytesIO(_contents[path])

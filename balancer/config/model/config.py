@@ -70,10 +70,20 @@ class Notify(Struct, frozen=True, kw_only=True):
     ca: str | None = None
 
 
+class RootPaths(Struct, frozen=True):
+    """The paths that root may use in place of `user`, which is None unless root changes to another account."""
+
+    user: str | None = None
+    to_read: frozenset[str] = frozenset()
+    to_create: frozenset[str] = frozenset()
+
+
 class Config(Struct, frozen=True, kw_only=True):
     workers: int = 1  # validation replaces `auto` by a number; 0 if there are no listeners
     user: str | None = None
     group: str | None = None
+    certificate_dirs: tuple[str, ...] = ()
+    root_paths: RootPaths = RootPaths()  # the daemon derives these from the origin of each part
     runtime_dir: str | None = None
     via: str | None = None  # the name in Via; "auto" derives it from this machine; None means no Via field
     # Client connections of all workers; None means a limit derived from the number of file descriptors.

@@ -157,6 +157,11 @@ class File(Base):
     group: Annotated[str, of("account", addresses.account)] | None = key(
         None, description="Group to run as. Unset: the primary group of `user`."
     )
+    certificate_dirs: Annotated[list[FilePath], OneOrMany()] = key(
+        list,
+        description="Directories, such as /etc/letsencrypt, below which root reads the certificates and keys that a "
+        "shared configuration names. Whoever may push can use each key there. Empty: `user` must be able to read them.",
+    )
     runtime_dir: FilePath | None = key(
         None,
         description="Directory for the control socket, the lock and saved state. Unset: a private directory, in /run "

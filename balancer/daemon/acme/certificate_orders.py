@@ -23,6 +23,7 @@ from balancer.daemon.acme.messages import Advice, Authority, Challenge, Issued, 
 from balancer.daemon.acme.published_answers import PublishedAnswers
 from balancer.daemon.acme.schedule import DAY, HOUR, Schedule, advised_renewal
 from balancer.daemon.acme.wanted import Wanted
+from balancer.daemon.privileges import root_paths
 from balancer.daemon.privileges.privileges import make_folder
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
@@ -109,7 +110,9 @@ class CertificateOrders:
         try:
             # Check the folder before the order. If the folder cannot be used, the new certificate cannot be saved. The
             # certificate would then be lost at each start, and be ordered again.
-            make_folder(wanted.settings.storage)
+            by_root = wanted.settings.storage in root_paths.in_use().to_create
+            make_folder(wanted.settings.storage, by_root=by_root)
+            make_folder(wanted.folder, by_root=by_root)
             if state.read_again(self._rng.random()):
                 await self._use(state)
                 return

@@ -19,7 +19,7 @@ from balancer.daemon import secret_files
 from balancer.daemon.acme.messages import Account
 from balancer.daemon.acme.schedule import VERSION, Schedule
 from balancer.daemon.acme.wanted import Wanted
-from balancer.daemon.privileges.privileges import as_starter, take_folder
+from balancer.daemon.privileges.privileges import as_starter_at, make_folder, take_folder
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 from balancer.text_encoding import decoded
 
@@ -31,12 +31,8 @@ def read(path: str) -> bytes:
 
 
 def read_named(path: str) -> str:
-    """Return the text of a file, even if only root may read the file. Raises OSError and EncodingError."""
-    try:
-        return decoded(secret_files.read_named(path))
-    except PermissionError:
-        with as_starter():
-            return decoded(secret_files.read_named(path))
+    """Return the text of a file, as `open_named` allows it. Raises OSError and EncodingError."""
+    return decoded(secret_files.read_named(path))
 
 
 def write(path: str, content: bytes) -> None:
@@ -81,7 +77,19 @@ def _account_path(wanted: Wanted) -> str:
 
 
 def make_ready(config: Config) -> None:
-    """Create or take over the folders for automatic certificates. Raises OSError."""
+    """Create the folders for automatic certificates, or take them over from an earlier `user`. Raises OSError."""
     settings = (listener.tls.acme for listener in config.listeners if listener.tls is not None)
     for folder in dict.fromkeys(acme.storage for acme in settings if acme is not None):
-        take_folder(folder)
+        by_root = folder in config.root_paths.to_create
+        for each in _written_by_a_daemon(folder) if by_root else ():
+            take_folder(each)
+        make_folder(folder, by_root=by_root)
+
+
+def _written_by_a_daemon(storage: str) -> list[str]:
+    """Return the whole storage if it has only folders with accounts, and otherwise only those."""
+    with suppress(OSError), as_starter_at(storage):  # if it is missing or closed, there is nothing to take over
+        entries = [entry for entry in Path(storage).iterdir() if entry.name != "lost+found"]
+        of_authorities = [str(entry) for entry in entries if any(entry.glob("*@*.account"))]
+        return [storage] if len(of_authorities) == len(entries) else of_authorities
+    return []

@@ -29,7 +29,7 @@ def as_listeners(config: Config) -> Config:
     listeners = [Listener(name=_ADMIN, bind=config.admin.binds)]
     if config.metrics is not None:
         listeners.append(Listener(name=_METRICS, bind=config.metrics.bind))
-    return Config(listeners=tuple(listeners), routes=(), pools=())
+    return Config(listeners=tuple(listeners), routes=(), pools=(), root_paths=config.root_paths)
 
 
 def port_problems(config: Config, sockets: ListeningSockets) -> list[Problem]:

@@ -6,14 +6,13 @@ Invariant: a file that is missing or unusable keeps its last token, so it never 
 """
 
 from ipaddress import ip_address
-from pathlib import Path
 
 from balancer.admin.tokens import Tokens
 from balancer.config.model import Admin
 from balancer.daemon.admin.generated_token import GeneratedToken
 from balancer.daemon.cluster.token_watch import TokenWatch
 from balancer.daemon.loading.file_states import Look, look_at
-from balancer.daemon.privileges.privileges import as_starter
+from balancer.daemon.secret_files import read_named
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.text_encoding import EncodingError, decoded
@@ -66,8 +65,7 @@ class TokenFiles:
 
     def _usable_token(self, path: str | None) -> str | None:
         try:
-            with as_starter():
-                token = token_in(path)
+            token = token_in(path)
         except (OSError, EncodingError) as error:
             self._report(f"{path}: {error}; its last token stays valid")
             return None
@@ -86,4 +84,4 @@ def _guards_reading(admin: Admin) -> bool:
 
 
 def token_in(path: str | None) -> str | None:
-    return decoded(Path(path).read_bytes()).strip() if path else None
+    return decoded(read_named(path)).strip() if path else None

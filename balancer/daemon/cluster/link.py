@@ -25,7 +25,7 @@ from balancer.cluster.store.responses import Event, RangeResponse
 from balancer.config.model import Coordination as Settings
 from balancer.config.model import Etcd
 from balancer.daemon.cluster.member_connections import MemberConnections
-from balancer.daemon.privileges.privileges import as_starter
+from balancer.daemon.privileges.privileges import as_starter_at
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -266,7 +266,7 @@ def _read(path: str | Path) -> bytes:
     try:
         return Path(path).read_bytes()
     except PermissionError:
-        with as_starter():
+        with as_starter_at(str(path)):
             return Path(path).read_bytes()
 
 

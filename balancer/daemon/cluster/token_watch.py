@@ -10,7 +10,7 @@ from typing import Final
 from balancer.admin.problems.kinds import FILE_NEEDS_CARE, Problem
 from balancer.admin.tokens import Tokens
 from balancer.cluster_token import ClusterToken, Purpose, TokenError, read_token
-from balancer.daemon.privileges.privileges import as_starter
+from balancer.daemon.privileges.privileges import as_starter_at
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.ticks import sleep_about
@@ -99,7 +99,7 @@ class TokenWatch:
 def _read(path: str) -> ClusterToken | str:
     """Return the token, or why the file cannot be used."""
     try:
-        with as_starter():
+        with as_starter_at(path):
             return read_token(path)
     except TokenError as error:
         return str(error)

@@ -11,6 +11,7 @@ from balancer.config.model.acme import Acme
 from balancer.daemon.acme.dns_settings import SettingError, value_of
 from balancer.daemon.loading.tls_checks import Finding, check_authorities, unreadable_because
 from balancer.daemon.loading.tls_files import Purpose
+from balancer.daemon.privileges.root_paths import rights_to_read
 from balancer.daemon.secret_files import read_named
 
 SECRET_MIN: Final = 32
@@ -40,7 +41,7 @@ def _problems(acme: Acme) -> Iterator[tuple[str, str]]:
     """Yield the key of each setting whose file cannot be used, and the reason. `authority_ca` is not checked here."""
     if acme.external_account is not None and (problem := unreadable_because(acme.external_account.key_file)):
         yield "external_account.key_file", problem
-    if acme.dns_program is not None and not (os.path.isfile(acme.dns_program) and os.access(acme.dns_program, os.X_OK)):
+    if acme.dns_program is not None and not _is_program(acme.dns_program):
         yield "dns_program", f"{acme.dns_program} is no program that can be run; check its path and its mode"
     if os.path.exists(acme.storage) and not os.path.isdir(acme.storage):
         yield "storage", f"{acme.storage} is a file; write the path of a folder"
@@ -51,3 +52,8 @@ def _problems(acme: Acme) -> Iterator[tuple[str, str]]:
             problem = f"{secret} is too short; `openssl rand -hex 32` prints a good secret"
         if problem:
             yield "shared_secret_file", problem
+
+
+def _is_program(path: str) -> bool:
+    with rights_to_read(path):
+        return os.path.isfile(path) and os.access(path, os.X_OK, effective_ids=True)

@@ -3,13 +3,15 @@ refer to both. No other module reads environment variables for the configuration
 """
 
 import os
-from collections.abc import Callable, Mapping
-from functools import cache
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from functools import cache, partial
 
 from msgspec.structs import replace
 
 from balancer.config.load import Inputs, Loaded, load_whole
 from balancer.config.model import Config, Pool
+from balancer.config.model.config import RootPaths
 from balancer.config.reading.files import BYTES_MAX, Found, Texts
 from balancer.config.reading.shared_parts import SECRETS, shared_in
 from balancer.daemon.loading.included_files import IncludedFiles
@@ -20,6 +22,11 @@ from balancer.daemon.secret_files import use_secrets
 from balancer.daemon.sources.kubernetes.credentials import secret_files
 from balancer.daemon.workers.usable_cores import usable_cores
 from balancer.errors import BalancerError, ConfigError, Problem
+from balancer.python_process import IS_LINUX
+
+if IS_LINUX:  # on other systems, commands read configurations too
+    from balancer.daemon.loading import path_origins
+    from balancer.daemon.privileges import privileges
 
 
 class UnusableFileError(BalancerError):
@@ -39,7 +46,9 @@ def read_config(path: str, further: Further, shared: SharedTexts, load: Load = l
     Raises UnusableFileError if the file cannot be read, and ConfigError if its content is wrong.
     """
     text = read_main(path)
-    included = IncludedFiles(path, cache(lambda: shared(path, *_saved_places(text, path))))
+    settings = cache(lambda: _own_settings(text, path))
+    shared_texts = cache(lambda: shared(path, settings().runtime_dir, settings().token_file))
+    included = IncludedFiles(path, shared_texts, partial(_rights_to_include, settings))
     loaded = _load(load, _inputs(text, path)._replace(included=included, further=further), included.secrets)
     return _with_texts(loaded, Texts(text, included.texts))
 
@@ -63,13 +72,27 @@ def _with_texts(loaded: Loaded, texts: Texts) -> Loaded:
     return replace(loaded, texts=texts)
 
 
-def _saved_places(text: bytes, path: str) -> tuple[str | None, str | None]:
-    """Return `runtime_dir` and `token_file`. They lead to the saved shared parts, which the rest of the file needs."""
+def _own_settings(text: bytes, path: str) -> Config:
+    """Return the main file without traffic. It leads to the saved shared parts, and has `user`."""
     try:
-        config = load_whole(_inputs(text, path)._replace(has_traffic=False)).config
+        return load_whole(_inputs(text, path)._replace(has_traffic=False)).config
     except ConfigError:  # the caller's own attempt reports it
-        return None, None
-    return config.runtime_dir, config.token_file
+        return Config(listeners=(), routes=(), pools=())
+
+
+@contextmanager
+def _rights_to_include(settings: Callable[[], Config], path: str) -> Iterator[None]:
+    """Root reads no included file that `user` could replace by a link, because messages quote parts of it."""
+    with ExitStack() as rights:
+        if _is_root():
+            with suppress(privileges.PrivilegeError):  # `_load` refuses the configuration for this
+                rights.enter_context(privileges.acting_as(path_origins.other_account(settings())))
+            rights.enter_context(privileges.as_starter_at(path))
+        yield
+
+
+def _is_root() -> bool:
+    return IS_LINUX and os.getuid() == 0
 
 
 def read_without_traffic(path: str) -> Config:
@@ -100,8 +123,35 @@ def _inputs(text: bytes, path: str) -> Inputs:
 
 
 def _load(load: Load, inputs: Inputs, secrets: Callable[[], bytes | None]) -> Loaded:
-    loaded = load(inputs._replace(secrets=lambda: use_secrets(secrets())))
-    return replace(loaded, config=with_webhook(_with_secret_files(loaded.config)))
+    inputs = inputs._replace(secrets=lambda: use_secrets(secrets()))
+    if not _is_root():
+        loaded = load(inputs)
+        return replace(loaded, config=_completed(loaded.config))
+    check = _RootCheck(inputs.further)
+    loaded = load(inputs._replace(further=check))
+    config = replace(loaded.config, root_paths=check.root_paths)
+    try:
+        with path_origins.as_user_of(config):
+            return replace(loaded, config=_completed(config))
+    except privileges.PrivilegeError:  # only commands that check no files come here, and they may lack the account
+        return replace(loaded, config=config)
+
+
+class _RootCheck:
+    """Adds `root_paths` to the configuration that `further` checks, and keeps them."""
+
+    def __init__(self, further: Further) -> None:
+        self._further = further
+        self.root_paths = RootPaths()
+
+    def __call__(self, loaded: Loaded) -> list[Problem]:
+        with suppress(privileges.PrivilegeError):  # `check_named_files` reports it, and opens nothing
+            self.root_paths = path_origins.find_root_paths(loaded)
+        return self._further(replace(loaded, config=replace(loaded.config, root_paths=self.root_paths)))
+
+
+def _completed(config: Config) -> Config:
+    return with_webhook(_with_secret_files(config))
 
 
 def _with_secret_files(config: Config) -> Config:

@@ -5,6 +5,8 @@ import pathlib
 import shlex
 import stat
 from collections.abc import Collection, Iterator
+from contextlib import nullcontext
+from functools import partial
 from typing import Final
 
 from balancer.clock import wall
@@ -12,6 +14,7 @@ from balancer.cluster_token import TokenError, read_token
 from balancer.config import model
 from balancer.config.hints.file_names import is_file_name
 from balancer.config.load import Loaded
+from balancer.config.model.config import RootPaths
 from balancer.config.model.effective_access_log import NO_FILES, log_places
 from balancer.config.reading.source import Path
 from balancer.daemon.loading.acme_checks import check_acme_files
@@ -21,10 +24,14 @@ from balancer.daemon.loading.login_files import check_login_files
 from balancer.daemon.loading.network_files import check_network_files
 from balancer.daemon.loading.page_checks import check_pages
 from balancer.daemon.loading.password_files import check_passwords
+from balancer.daemon.loading.path_origins import as_user_of
 from balancer.daemon.loading.tls_checks import Finding, check_service_tls, check_site_tls, unreadable_because
 from balancer.daemon.loading.webhook_file import check_webhook
+from balancer.daemon.privileges.privileges import PrivilegeError, as_starter_at
+from balancer.daemon.privileges.root_paths import in_use, rights_to_read, why_closed
 from balancer.daemon.secret_files import open_named
 from balancer.daemon.sources.kubernetes.credentials import CredentialsError, of_kubeconfig
+from balancer.daemon.workers import access_log_file
 from balancer.errors import Problem
 from balancer.protocols.http2 import session as http2
 from balancer.proxy.upstream import buffer_directory
@@ -45,7 +52,17 @@ def check_named_files(
 
     With `is_start`, a broken function is only a warning, because it must not keep the other routes down. With
     `lenient`, so is each problem that costs only its own part, and opens no guard.
+
+    Root opens the files as the daemon will: with the rights of `user`, and with `root_paths`.
     """
+    try:
+        with as_user_of(loaded.config):
+            return _check(loaded, folders_in_use, is_start=is_start, lenient=lenient)
+    except PrivilegeError as error:
+        return [loaded.source.problem(*place_and_text(error))]
+
+
+def _check(loaded: Loaded, folders_in_use: Collection[str], *, is_start: bool, lenient: bool) -> list[Problem]:
     findings = [
         (path, message, warning or (lenient and path[0] == "coordination"))
         for path, message, warning in _findings(loaded)
@@ -54,6 +71,12 @@ def check_named_files(
     findings += [(path, message, warning or lenient) for path, message, warning in of_parts]
     findings += [(path, message, warning or is_start) for path, message, warning in check_function_files(loaded)]
     return [loaded.source.problem(path, message, warning=warning) for path, message, warning in findings]
+
+
+def place_and_text(error: PrivilegeError) -> tuple[Path, str]:
+    """Return the key that an error of the account is about, and its message without that key."""
+    key = "group" if str(error).startswith("group: ") else "user"
+    return (key,), str(error).removeprefix(f"{key}: ").removeprefix("user ")
 
 
 def _findings(loaded: Loaded) -> Iterator[Finding]:
@@ -97,7 +120,7 @@ def _of_single_parts(loaded: Loaded, folders_in_use: Collection[str]) -> Iterato
     yield from check_pages(loaded)
     yield from check_folders(loaded, folders_in_use)
     for path, place in log_places(loaded.config).items():
-        impossible = "" if path in NO_FILES else probe(path, _no_log_file)
+        impossible = "" if path in NO_FILES else probe(path, partial(_no_log_file, loaded.config.root_paths))
         if impossible:
             yield log_key(place, loaded), impossible, False
 
@@ -109,7 +132,8 @@ def _kubeconfigs(config: model.Config) -> Iterator[Finding]:
             first_pools.setdefault((source.kubeconfig, source.context), pool.name)
     for (path, context), name in first_pools.items():
         try:
-            of_kubeconfig(pathlib.Path(path), context)
+            with rights_to_read(path):
+                of_kubeconfig(pathlib.Path(path), context)
         except CredentialsError as error:
             yield ("pools", name, "backends_from", "kubernetes", "kubeconfig"), str(error), False
 
@@ -161,6 +185,8 @@ def _tokens(admin: model.Admin) -> Iterator[Finding]:
     files = {key: path for key, path in named.items() if path is not None}
     findings = [finding for key, path in files.items() for finding in _word(("admin", key), path, "token")]
     yield from findings
+    if not findings and admin.token_file is not None:
+        yield from _open_to_user(("admin", "token_file"), admin.token_file)
     if not findings and len({decoded(_first_bytes(path)).strip() for path in files.values()}) < len(files):
         same = f"{admin.read_token_file} has the token of token_file, which allows changes; write another one into it"
         yield ("admin", "read_token_file"), same, False
@@ -172,13 +198,18 @@ def _cluster_token(coordination: model.Coordination | None, admin: model.Admin) 
     file = coordination.token_file
     own_place = ("coordination", "embedded" if coordination.embedded else "etcd", "token_file")
     try:
-        tokens = read_token(file).tokens
+        with rights_to_read(file):
+            tokens = read_token(file).tokens
+            is_exposed = _is_exposed(file)
     except TokenError as error:
-        yield own_place, str(error), False
+        is_closed = isinstance(error.__context__, PermissionError) and os.getresuid()[2] != os.geteuid()
+        yield own_place, f"{file} cannot be read: {why_closed(file)}" if is_closed else str(error), False
         return
-    if _is_exposed(file):
+    if is_exposed:
         danger = f"every account of this machine can read {file}, and so control the cluster"
         yield own_place, f"{danger}; {shlex.join(['chmod', '600', file])}, and consider a rotation", True
+    else:
+        yield from _open_to_user(own_place, file)
     etcd = coordination.etcd
     sent: dict[Path, str | None] = {
         ("admin", "token_file"): admin.token_file,
@@ -192,6 +223,13 @@ def _cluster_token(coordination: model.Coordination | None, admin: model.Admin) 
         if any(token.encode() in content for token in tokens):
             danger = f"{path} has the cluster token, which clients would send without encryption"
             yield place, f"{danger}; remove this key, or give it a secret of its own", False
+
+
+def _open_to_user(place: Path, path: str) -> Iterator[Finding]:
+    user = in_use().user
+    if user is not None and os.access(path, os.R_OK):
+        danger = f"user {user} handles traffic, and can read {path}, which gives control"
+        yield place, f"{danger}; give the file to root, with mode 600", True
 
 
 def _is_exposed(path: str) -> bool:
@@ -231,14 +269,16 @@ def _no_secret(path: str) -> str:
     return ""
 
 
-def _no_log_file(path: str) -> str:
-    """Return why `path` cannot be a log file, or "". Permissions are ignored: the daemon may run as another user."""
+def _no_log_file(root_paths: RootPaths, path: str) -> str:
+    """Return why `path` cannot be a log file, or "". Permissions count only if root will not help the user."""
     folder = os.path.dirname(path)
-    if not os.path.isdir(folder):
-        return f"there is no folder {folder}; make it, or write stdout or the path of another file"
-    if os.path.isdir(path):
-        return f"{path} is a folder; give the path of a file in it"
-    return ""
+    is_own = path in root_paths.to_create
+    with as_starter_at(path) if is_own else nullcontext():
+        if not os.path.isdir(folder):
+            return f"there is no folder {folder}; make it, or write stdout or the path of another file"
+        if os.path.isdir(path):
+            return f"{path} is a folder; give the path of a file in it"
+    return "" if is_own or root_paths.user is None else access_log_file.problem(path, by_root=False)
 
 
 def _first_bytes(path: str) -> bytes:

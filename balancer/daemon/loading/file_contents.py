@@ -4,7 +4,6 @@ in the process that has permission to read these files.
 
 import ssl
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from pathlib import Path
 
 import msgspec
 
@@ -14,6 +13,7 @@ from balancer.daemon.loading.network_files import read_networks
 from balancer.daemon.loading.page_files import read_page
 from balancer.daemon.loading.password_files import PREFIX, read_passwords
 from balancer.daemon.loading.tls_files import TlsFiles
+from balancer.daemon.secret_files import read_named
 from balancer.errors import BalancerError
 from balancer.transport.tls.contexts import load_authorities
 from balancer.transport.tls.key_pairs import UnusableFileError, load_pair
@@ -70,7 +70,7 @@ def _read_tls_files(wanted: Sequence[TlsFiles]) -> tuple[dict[str, bytes], list[
     problems: list[str] = []
     for path in dict.fromkeys(path for one in wanted for path in one.paths if path not in files):
         try:
-            files[path] = Path(path).read_bytes()
+            files[path] = read_named(path)
         except OSError as error:
             problems.append(f"{path} cannot be read: {error.strerror or error}")
     usable = []

@@ -8,7 +8,7 @@ import os
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from balancer.daemon.privileges.privileges import as_starter
+from balancer.daemon.privileges.root_paths import rights_to_read
 
 PATHS_PER_SECOND = 500  # this takes 0.3 % of a core; with more paths, a watcher checks less often
 # Even on a busy machine, fewer seconds pass between reading a file and its first check.
@@ -67,10 +67,9 @@ def state_of(path: str, *, follow_symlinks: bool = True) -> Look:
 
 
 async def look_at(paths: Sequence[str]) -> dict[str, Look]:
-    """A thread reads the states, because a file system can hang. An inaccessible file is checked as the starter."""
+    """A thread reads the states, because a file system can hang. Root checks an inaccessible file, if it may."""
     found = await asyncio.to_thread(lambda: {path: state_of(path) for path in paths})
-    unseen = [path for path, look in found.items() if look is None]
-    if unseen:
-        with as_starter():
-            found |= {path: state_of(path) for path in unseen}
+    for path in [path for path, look in found.items() if look is None]:
+        with rights_to_read(path):
+            found[path] = state_of(path)
     return found

@@ -3,6 +3,7 @@ send.
 """
 
 import os
+import stat
 from collections import deque
 from collections.abc import Collection, Iterator
 from itertools import islice
@@ -14,6 +15,8 @@ from balancer.config.load import Loaded
 from balancer.config.model.private_files import private_files
 from balancer.config.reading.source import Path
 from balancer.daemon.loading.tls_checks import Finding
+from balancer.daemon.privileges.root_paths import in_use as root_paths_in_use
+from balancer.daemon.privileges.root_paths import rights_to_read
 from balancer.proxy.files.disk.file_lookup import Lookup
 from balancer.proxy.files.disk.private_files import matching
 
@@ -43,7 +46,7 @@ def check_folders(loaded: Loaded, in_use: Collection[str] = ()) -> Iterator[Find
     A missing folder that is `in_use` is only a warning, because a refused reload would not bring it back.
     """
     for key, folder in internal_folders(loaded):
-        if not os.path.isdir(folder):
+        if not _is_folder(folder):
             yield key, _no_folder(folder), folder in in_use
     for route in loaded.config.routes:
         if message := _missing_prefix(route):
@@ -72,13 +75,13 @@ def check_folders(loaded: Loaded, in_use: Collection[str] = ()) -> Iterator[Find
 
 def _folder(place: Path, files: model.FilesAction, in_use: Collection[str]) -> Iterator[Finding]:
     """Check that the folder exists. Permissions are not checked, because the daemon may run as another user."""
-    if files.fallback_root is not None and not os.path.isdir(files.fallback_root):
+    if files.fallback_root is not None and not _is_folder(files.fallback_root):
         yield (*place, "fallback_root"), _no_folder(files.fallback_root), files.fallback_root in in_use
-    if not os.path.isdir(files.root):
+    if not _is_folder(files.root):
         yield (*place, "root"), _no_folder(files.root), files.root in in_use
     elif files.fallback_file is not None and not files.fallback_file.endswith("/"):
         fallback = files.root + unquote(files.fallback_file)
-        if not os.path.isfile(fallback):
+        if _is_missing(fallback) or os.path.isdir(fallback):
             yield (*place, "fallback_file"), f"{fallback} does not exist, so paths without a file get 404", True
 
 
@@ -99,6 +102,15 @@ def _missing_prefix(route: model.Route) -> str:
         f"{folder} does not exist, so this route answers 404; create it, or add rewrite: {{strip_prefix: {prefix}}} "
         f"to publish all of {files.root} below {prefix}"
     )
+
+
+def _is_folder(path: str) -> bool:
+    """A folder that is closed to `user` may exist. `balancer check` warns of it, and clients get no files."""
+    try:
+        with rights_to_read(path):
+            return stat.S_ISDIR(os.stat(path).st_mode)
+    except (OSError, ValueError) as error:
+        return isinstance(error, PermissionError) and root_paths_in_use().user is not None
 
 
 def _is_missing(path: str) -> bool:

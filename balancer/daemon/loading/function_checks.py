@@ -1,10 +1,9 @@
 """Checks the files of Python functions.
 
-Invariant: this process may be root, so it runs neither a file nor its interpreter.
+Invariant: this process may become root, so it runs neither a file nor its interpreter.
 """
 
 import os
-import pathlib
 import re
 import symtable
 from collections.abc import Iterator
@@ -16,6 +15,8 @@ from balancer.config.model.function_fields import is_shown, stays_as_sent
 from balancer.config.reading.source import Path
 from balancer.config.schema.suggestions import did_you_mean
 from balancer.daemon.loading.tls_checks import Finding, unreadable_because
+from balancer.daemon.privileges.root_paths import rights_to_read
+from balancer.daemon.secret_files import read_named
 
 _HIDES_NAMES = re.compile(r"\bimport\s*\*|^def __getattr__\b|\bglobals\(\)", re.MULTILINE)
 _READS_FIELD = re.compile(r"""\.headers(?:\.get\(|\[)\s*["']([\w-]+)["']""")
@@ -34,14 +35,19 @@ def check_function_files(loaded: Loaded) -> Iterator[Finding]:
         else:
             yield from _source(place, function)
             yield from _reads_absent(place, function, _absent_fields(loaded, route))
-        if function.interpreter is not None and not os.path.isfile(function.interpreter):
+        if function.interpreter is not None and not _is_file(function.interpreter):
             message = f"there is no file {function.interpreter}; write a path such as /srv/app/.venv/bin/python"
             yield (*place, "interpreter"), message, False
 
 
+def _is_file(path: str) -> bool:
+    with rights_to_read(path):
+        return os.path.isfile(path)
+
+
 def _source(place: Path, function: Function) -> Iterator[Finding]:
     try:
-        text = decode_source(pathlib.Path(function.file).read_bytes())
+        text = decode_source(read_named(function.file))
         symbols = symtable.symtable(text, function.file, "exec").get_symbols()
     except (SyntaxError, ValueError, RecursionError, MemoryError) as error:
         if function.interpreter is not None:  # another Python may know another syntax
@@ -66,7 +72,7 @@ def _absent_fields(loaded: Loaded, route: Route) -> set[str]:
 
 
 def _reads_absent(place: Path, function: Function, absent: set[str]) -> Iterator[Finding]:
-    for name in dict.fromkeys(_READS_FIELD.findall(pathlib.Path(function.file).read_text("latin-1"))):
+    for name in dict.fromkeys(_READS_FIELD.findall(read_named(function.file).decode("latin-1"))):
         if name.lower() in absent:
             message = f"{function.file} reads the field {name}, which is absent there because `headers.request` sets it"
             advice = f'for the client\'s value, add values: {{sent: "{{header.{name}}}"}} to `python`'

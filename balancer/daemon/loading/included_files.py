@@ -3,6 +3,7 @@
 import glob
 import os
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 
 from balancer.config.model.config import SCHEME
 from balancer.config.reading.files import BYTES_MAX, FILES_MAX, Found, UnreadableError
@@ -33,10 +34,16 @@ def may_be_listed(pattern: str) -> bool:
 class IncludedFiles:
     """Returns the files that match an include pattern of the configuration at `path`. No file is returned twice.
 
-    `shared()` returns the texts of the shared configurations by name.
+    `shared()` returns the texts of the shared configurations by name. Each file is read inside of `rights(path)`.
     """
 
-    def __init__(self, path: str, shared: Callable[[], Mapping[str, bytes]] = dict) -> None:
+    def __init__(
+        self,
+        path: str,
+        shared: Callable[[], Mapping[str, bytes]] = dict,
+        rights: Callable[[str], AbstractContextManager[object]] = nullcontext,
+    ) -> None:
+        self._rights = rights
         self._shared = shared
         self._folder = os.path.dirname(path)
         # The set of files that were read. It begins with the main file, because a pattern can also match that file.
@@ -55,7 +62,8 @@ class IncludedFiles:
             if real in self._read:
                 continue
             self._read.add(real)
-            found.append((path, _content(path)))
+            with self._rights(path):
+                found.append((path, _content(path)))
             size += len(found[-1][1])
             if len(found) > FILES_MAX or size > BYTES_MAX:
                 break  # the caller reports that there are too many files, or that they are too large

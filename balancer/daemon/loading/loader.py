@@ -5,7 +5,8 @@ in a row. If the process fails, the loader raises no exception, but returns the 
 configuration.
 
 If root started the daemon, the process runs as root, even if the supervisor has changed its user. The reason is that
-the configuration file and the TLS keys may be readable only by root.
+the configuration file and the TLS keys may be readable only by root. It opens all other files as `user`; see
+`path_origins`.
 """
 
 import asyncio
@@ -24,9 +25,11 @@ from balancer.daemon.loading.loader_messages import (
     Answer,
     BadConfig,
     GoodConfig,
+    Replacements,
     Sources,
 )
 from balancer.daemon.loading.tls_files import TlsFiles
+from balancer.daemon.privileges import root_paths
 from balancer.daemon.processes import answering_process, fork_server
 from balancer.daemon.processes.answering_process import AnsweringProcess
 from balancer.daemon.processes.fork_server import Child, Program
@@ -81,7 +84,8 @@ class Loader:
 
         For the format of `wanted`, see `file_contents.read_replaced`.
         """
-        answer = await self._answer(msgspec.json.encode(wanted))
+        replacements = Replacements(list(wanted), os.getgid(), root_paths.in_use())
+        answer = await self._answer(msgspec.json.encode(Sources(replacements=replacements)))
         if isinstance(answer, BadConfig):
             return FileContents({}, answer.problems)
         return cast("FileContents", answer)

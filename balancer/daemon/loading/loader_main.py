@@ -1,8 +1,8 @@
 """Configuration process: reads and checks the configuration for the supervisor.
 
 Each line on standard input is a question. For an empty line, the process reads the configuration file and checks it as
-`balancer check` does. An object in JSON asks for the same, with `Sources`. Any other line is a list in JSON, which
-names TLS files, error pages and files with passwords. The process reads these files and checks them.
+`balancer check` does. Any other line has `Sources` in JSON. It asks for the same, or with `replacements`, for TLS
+files, error pages and files with passwords. A supervisor of 0.10.0 asks for those with a plain list.
 
 The process writes each result to standard output: the length in 4 bytes, then a `loader_messages.Answer` as msgpack.
 The process ends when its input ends.
@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from balancer.config.excerpt.loading import load_again
-from balancer.config.model.config import SCHEME
+from balancer.config.model.config import SCHEME, Config, RootPaths
 from balancer.daemon.loading.config_file import UnusableFileError, included_in, load_texts, read_config
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.file_contents import read_replaced
@@ -26,10 +26,13 @@ from balancer.daemon.loading.loader_messages import (
     Answer,
     BadConfig,
     GoodConfig,
+    Replacements,
     Sources,
 )
+from balancer.daemon.loading.path_origins import as_user_of
 from balancer.daemon.loading.tls_files import TlsFiles
 from balancer.daemon.loading.worker_files import FilesError, read_files
+from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.processes.exit_codes import OK
 from balancer.daemon.processes.process_setup import ignore_signals
 from balancer.errors import ConfigError
@@ -47,12 +50,13 @@ def read(path: str, sources: Sources = _ONLY_FILES) -> Answer:
             loaded = read_config(path, check, lambda *_: sources.shared, load)
         else:
             loaded = load_texts(sources.texts, path, check, load)
-        files = read_files(loaded.config)
+        with as_user_of(loaded.config):
+            files = read_files(loaded.config)
     except ConfigError as error:
         # The log and the status show only the first problems, so errors must come before warnings.
         errors_first = sorted(error.problems, key=lambda problem: problem.warning)
         return BadConfig(tuple(str(problem) for problem in errors_first))
-    except UnusableFileError as error:
+    except (UnusableFileError, PrivilegeError) as error:
         return BadConfig((str(error),))
     except FilesError as error:  # a file was removed or changed after `check_named_files` had checked it
         return BadConfig(tuple(str(error).splitlines()))
@@ -63,19 +67,31 @@ def read(path: str, sources: Sources = _ONLY_FILES) -> Answer:
     return GoodConfig(loaded.config, warnings, files, loaded.disabled, included_in(loaded), loaded.texts, loaded.memo)
 
 
+def _read_replaced(question: Replacements) -> Answer:
+    paths = question.root_paths
+    group = None if paths.user is None else str(question.group)
+    try:
+        with as_user_of(Config(user=paths.user, group=group, root_paths=paths, listeners=(), routes=(), pools=())):
+            return read_replaced(question.wanted)
+    except PrivilegeError as error:
+        return BadConfig((str(error),))
+
+
 def serve(path: str, questions: BinaryIO, answers: BinaryIO) -> None:
     """Write an answer for every line of `questions`, until the input ends."""
     for question in questions:
         gc.disable()  # nearly all objects of a file live until the answer
         wanted = _WANTED.decode(question) if question.strip() else _ONLY_FILES
-        answer = read(path, wanted) if isinstance(wanted, Sources) else read_replaced(wanted)
+        if not isinstance(wanted, Sources):
+            wanted = Sources(replacements=Replacements(wanted, os.getgid(), RootPaths()))
+        answer = read(path, wanted) if wanted.replacements is None else _read_replaced(wanted.replacements)
         message = msgspec.msgpack.encode(answer)
         answers.write(len(message).to_bytes(LENGTH, "little") + message)
         answers.flush()
         del answer  # otherwise the collector would visit the whole configuration
         gc.enable()
         # A full collection would cost more than a short list of bans.
-        gc.collect(2 if isinstance(wanted, Sources) else 0)
+        gc.collect(2 if wanted.replacements is None else 0)
 
 
 def main(path: str) -> int:

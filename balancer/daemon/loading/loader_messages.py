@@ -7,10 +7,20 @@ may start the process.
 import msgspec
 
 from balancer.config.model import Config
+from balancer.config.model.config import RootPaths
 from balancer.config.reading.files import Texts
 from balancer.daemon.loading.file_contents import FileContents
+from balancer.daemon.loading.tls_files import TlsFiles
 
 LENGTH = 4  # the number of bytes for the length at the beginning of each message (little-endian)
+
+
+class Replacements(msgspec.Struct, frozen=True):
+    """A question for `read_replaced`, with the rights of the configuration in use."""
+
+    wanted: list[TlsFiles | str]
+    group: int
+    root_paths: RootPaths
 
 
 class Sources(msgspec.Struct, frozen=True):
@@ -24,6 +34,7 @@ class Sources(msgspec.Struct, frozen=True):
     pushed: str = ""
     folders_in_use: frozenset[str] = frozenset()  # routes serve these already, so they may be missing
     memo: bytes = b""  # that of the last `GoodConfig`
+    replacements: Replacements | None = None  # if set, this is the whole question
 
 
 class Included(msgspec.Struct, frozen=True):

@@ -1,10 +1,7 @@
 """Reads error pages. This module runs in the process that has permission to read these files."""
 
-import os
-
-from balancer.config.model.config import is_secret
 from balancer.daemon.loading.tls_checks import unreadable_because
-from balancer.daemon.secret_files import open_named
+from balancer.daemon.secret_files import is_special, open_named
 from balancer.errors import BalancerError
 from balancer.text_encoding import EncodingError, decoded
 
@@ -20,7 +17,7 @@ class UnfitPageError(BalancerError):
 
 def read_page(path: str) -> bytes:
     """Return the content of an error page. Raises UnfitPageError."""
-    if not is_secret(path) and os.path.exists(path) and not os.path.isfile(path):
+    if is_special(path):
         raise UnfitPageError(f"{path} is not a file; give the path of a page")
     unreadable = unreadable_because(path)
     if unreadable:

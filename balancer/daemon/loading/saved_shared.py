@@ -4,8 +4,8 @@
 
 `secrets` is the copy of SECRETS, encrypted with the cluster token.
 
-Invariant: a daemon that root has started writes this file as root, and loads it only if root owns it. Root reads the
-files that a configuration names, so the daemon's user must not be able to choose them.
+Invariant: a daemon that root has started writes this file as root, and loads it only if root owns it. The daemon's
+user must not be able to choose what the balancer serves.
 """
 
 import os
@@ -16,11 +16,9 @@ from typing import Annotated, Final
 import msgspec
 
 from balancer.admin.shared_config import Version
-from balancer.atomic_file import replacing
 from balancer.cluster_token import ClusterToken, Purpose, SealError, TokenError, read_token
 from balancer.config.reading.shared_parts import SECRETS
-from balancer.daemon.privileges import runtime_dir
-from balancer.daemon.privileges.privileges import as_starter
+from balancer.daemon.privileges import runtime_dir, starter_files
 from balancer.daemon.saved_state import state_folder
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
@@ -107,5 +105,4 @@ def save(directory: Path, copies: Mapping[str, Copy], sealed: bytes = b"") -> No
     """`sealed` is saved in place of the secrets among `copies`. Waits for the disk. Raises OSError."""
     plain = {name: copy for name, copy in copies.items() if name != SECRETS}
     runtime_dir.claim(directory)
-    with as_starter(), replacing(directory / FILE, durable=True) as file:
-        file.write(msgspec.json.encode(_Saved(plain, sealed or msgspec.UNSET)))
+    starter_files.write(directory / FILE, msgspec.json.encode(_Saved(plain, sealed or msgspec.UNSET)))

@@ -15,6 +15,8 @@ from balancer.config.reading.source import Path
 from balancer.config.schema.addresses import backend_address
 from balancer.daemon.loading.certificate_ends import end_of
 from balancer.daemon.loading.tls_files import Purpose
+from balancer.daemon.privileges.privileges import as_starter
+from balancer.daemon.privileges.root_paths import rights_to_read
 from balancer.daemon.secret_files import open_named, read_named
 from balancer.transport.tls.contexts import load_authorities
 from balancer.transport.tls.key_pairs import UnusableFileError, load_pair
@@ -63,7 +65,7 @@ def check_service_tls(config: Config, now: float) -> Iterator[Finding]:
 def unreadable_because(path: str) -> str:
     """Return why the file at `path` cannot be read, or "" if it can be read."""
     try:
-        if not is_secret(path) and stat.S_ISFIFO(os.stat(path).st_mode):  # reading could wait for ever
+        if not is_secret(path) and _is_pipe(path):  # reading could wait for ever
             return f"{path} is a named pipe; give the path of a regular file"
         with open_named(path) as file:
             file.read(1)
@@ -72,6 +74,12 @@ def unreadable_because(path: str) -> str:
     except (OSError, ValueError) as error:
         return f"{path} cannot be read: {getattr(error, 'strerror', None) or error}"
     return ""
+
+
+def _is_pipe(path: str) -> bool:
+    with suppress(PermissionError), rights_to_read(path):  # the attempt to open it reports that
+        return stat.S_ISFIFO(os.stat(path).st_mode)
+    return False
 
 
 def _pools(config: Config, now: float) -> Iterator[Finding]:
@@ -114,7 +122,8 @@ def _member(place: Path, embedded: EmbeddedCluster, tls: ClusterTls, user: str |
     if not chain or not all(is_warning for _, _, is_warning in authorities):
         return
     try:
-        MemberTls(tls)
+        with as_starter():  # the main file names these, and `open_named` has read them
+            MemberTls(tls)
     except ValueError as error:
         yield (*place, "cert"), str(error), False
         return
@@ -140,7 +149,8 @@ def _readable_by(user: str, path: str) -> bool:
         account = pwd.getpwuid(int(user)) if user.isdigit() else pwd.getpwnam(user)
     except KeyError:
         return True
-    found = os.stat(path)
+    with rights_to_read(path):
+        found = os.stat(path)
     if account.pw_uid in (0, found.st_uid):
         return not account.pw_uid or bool(found.st_mode & stat.S_IRUSR)
     if found.st_gid in os.getgrouplist(account.pw_name, account.pw_gid):

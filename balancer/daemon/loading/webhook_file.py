@@ -1,15 +1,13 @@
 """Reads `notify.url_file`. Invariant: no message contains a part of the file."""
 
-import os
 from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
 from balancer.config.model import Config
-from balancer.config.model.config import is_secret
 from balancer.config.schema.notify import webhook
-from balancer.daemon.secret_files import open_named
+from balancer.daemon.secret_files import is_special, open_named
 from balancer.text_encoding import as_utf8
 
 _FILE_BYTES: Final = 8 * 1024
@@ -38,7 +36,7 @@ def check_webhook(config: Config) -> Iterator[str]:
 
 
 def _read(path: str) -> str:
-    if not is_secret(path) and os.path.exists(path) and not os.path.isfile(path):
+    if is_special(path):
         raise ValueError("this is no regular file")
     with open_named(path) as file:
         return webhook(as_utf8(file.read(_FILE_BYTES)).decode(errors="replace"))

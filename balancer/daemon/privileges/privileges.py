@@ -9,14 +9,21 @@ import os
 import pwd
 import resource
 import stat
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 
 import msgspec
 
+from balancer import lazy_imports
 from balancer.daemon.privileges.descriptor_limit import DESCRIPTORS_MAX
 from balancer.errors import BalancerError
-from balancer.transport.sockets.linux import PR_SET_DUMPABLE, drop_capabilities, prctl, set_thread_euid
+from balancer.transport.sockets.linux import (
+    PR_SET_DUMPABLE,
+    drop_capabilities,
+    prctl,
+    set_thread_account,
+    set_thread_euid,
+)
 
 # A worker needs this many descriptors for listening sockets, logs, the control channel, and connections that it
 # rejects.
@@ -25,6 +32,8 @@ BUDGET_MIN = 64
 
 # These numbers are from linux/prctl.h, because Python has no names for them.
 _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL = 47, 4
+
+_LINKS_MAX = 40  # in one path, as in Linux
 
 _CODECS = ("utf-8-sig", "utf-16", "utf-16-be", "utf-16-le", "utf-32", "utf-32-be", "utf-32-le")  # of `text_encoding`
 
@@ -76,16 +85,18 @@ def existing_folder(path: str) -> str:
     return above
 
 
-def make_folder(path: str) -> None:
+def make_folder(path: str, *, by_root: bool = True) -> None:
     """Create a private folder for the daemon's user. Do nothing if the path exists.
 
-    If this user lacks the permission, root creates the folder. For safety, root does this only if the user cannot
-    change any part of the path.
+    If this user lacks the permission, and `by_root` allows it, root creates the folder. For safety, root does this only
+    if the user cannot change any part of the path.
     """
     with suppress(FileExistsError):
         try:
             os.makedirs(path, mode=0o700)
         except PermissionError:
+            if not by_root:
+                raise
             with as_starter():
                 if not is_out_of_reach(existing_folder(path)):
                     raise
@@ -96,8 +107,8 @@ def make_folder(path: str) -> None:
 def take_folder(path: str) -> None:
     """Like `make_folder`, and make the daemon's user the owner of all files in it. Raises OSError.
 
-    The files may belong to another user, because an earlier daemon ran as that user. For safety, the owner stays
-    unchanged if the current user could have planted files in the folder.
+    Use this only for a folder that has nothing but the files of an earlier daemon, which ran as another user. For
+    safety, the owner stays unchanged if the current user could have planted files in the folder.
     """
     with as_starter():  # first, because the user may be unable to see the folder
         if os.geteuid() != os.getuid() and is_out_of_reach(path):
@@ -107,17 +118,23 @@ def take_folder(path: str) -> None:
 
 def _give(folder: str) -> None:
     """Change the owner of a folder and its regular files to the real user ID of this process. Do not follow links."""
-    for _, folders, files, descriptor in os.fwalk(folder, follow_symlinks=False):
-        for name in (*folders, *files):
-            with suppress(OSError):
-                item = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=descriptor)
-                try:
-                    found = os.fstat(item)
-                    if stat.S_ISDIR(found.st_mode) or (stat.S_ISREG(found.st_mode) and found.st_nlink == 1):
-                        os.fchown(item, os.getuid(), os.getgid())
-                finally:
-                    os.close(item)
+    for _, _, files, descriptor in os.fwalk(folder, topdown=False, follow_symlinks=False):
+        owners = {os.fstat(descriptor).st_uid}
+        for name in files:
+            give_file(name, owners=owners, folder=descriptor)
         os.fchown(descriptor, os.getuid(), os.getgid())
+
+
+def give_file(path: str, *, owners: Collection[int], folder: int | None = None) -> None:
+    """Give a file of an earlier daemon to the real user, unless it is a link, or belongs to none of `owners`."""
+    with suppress(OSError):  # the file stays as it is, and whoever needs it reports that
+        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=folder)
+        try:
+            found = os.fstat(descriptor)
+            if stat.S_ISREG(found.st_mode) and found.st_nlink == 1 and found.st_uid in owners:
+                os.fchown(descriptor, os.getuid(), os.getgid())
+        finally:
+            os.close(descriptor)
 
 
 def become(account: Account) -> None:
@@ -176,6 +193,35 @@ def as_starter() -> Iterator[None]:
         set_thread_euid(acting)
 
 
+@contextmanager
+def as_starter_at(path: str) -> Iterator[None]:
+    """Like `as_starter`, but stay the daemon's user if that user can choose where `path` leads."""
+    with as_starter():
+        if os.geteuid() == os.getuid() or is_protected(path):
+            yield
+            return
+    yield
+
+
+@contextmanager
+def acting_as(account: Account | None) -> Iterator[None]:
+    """Let this thread of root act inside the `with` block as it would after `become`. Raises PrivilegeError."""
+    if account is None:
+        yield
+        return
+    lazy_imports.finish()
+    _load_codecs()
+    before = os.getuid(), os.getgid(), os.getgroups()
+    try:
+        set_thread_account(account.uid, account.gid, os.getgrouplist(account.name, account.gid))
+    except OSError as error:
+        raise PrivilegeError(f"cannot become user {account.name}: {error.strerror}") from error
+    try:
+        yield
+    finally:
+        set_thread_account(*before)
+
+
 def is_out_of_reach(folder: str) -> bool:
     """Whether `folder` is safe from the daemon's user: the user cannot change the folder, or redirect its path.
 
@@ -183,27 +229,61 @@ def is_out_of_reach(folder: str) -> bool:
     folder does not exist.
     """
     try:
-        return not _may_write(folder) and _leads_where_it_did(folder)
+        return os.stat(folder).st_uid != os.getuid() and not _may_write(folder) and is_protected(folder)
     except OSError:
         return False
 
 
-def _leads_where_it_did(path: str) -> bool:
-    """Whether `path` is protected, so that the daemon's user cannot redirect it to another place.
+def is_protected(path: str) -> bool:
+    """Whether the daemon's user cannot choose where `path` leads: by a link, or by renaming a file or a directory.
 
-    This function checks every parent folder of `path`, beginning with `/`. If the user cannot write to a folder, the
-    user cannot replace the entries in it.
+    Call this as root. The path need not exist, and the user may own its last part.
     """
-    above = os.path.dirname(path)
-    if above != path and not _leads_where_it_did(above):
+    left = os.path.join(os.getcwd(), path).split("/") if not os.path.isabs(path) else path.split("/")
+    directory, links = "/", 0
+    try:
+        while left:
+            entry = os.path.normpath(os.path.join(directory, left.pop(0)))  # `directory` has no links, so ".." is right
+            if entry == directory:
+                continue
+            if _may_replace(entry):
+                return False
+            if not os.path.islink(entry):
+                directory = entry
+            elif (links := links + 1) > _LINKS_MAX:
+                return False
+            else:
+                target = os.readlink(entry)
+                left[:0] = target.split("/")
+                directory = "/" if os.path.isabs(target) else directory
+    except FileNotFoundError, NotADirectoryError:  # and the user cannot create the missing directory
+        return True
+    except OSError, ValueError:
         return False
-    found = os.lstat(path)
-    if found.st_uid == os.getuid():
+    return True
+
+
+def _may_replace(entry: str) -> bool:
+    """Whether the real user can put something else at `entry`, or may have done so."""
+    directory = os.path.dirname(entry)
+    above = os.stat(directory)
+    if above.st_uid == os.getuid():
+        return True
+    if not _may_write(directory):
         return False
-    if stat.S_ISLNK(found.st_mode):
-        return _leads_where_it_did(os.path.join(above, os.readlink(path)))
-    # In a folder with the sticky bit, such as /tmp, the user can change only the user's own entries.
-    return bool(found.st_mode & stat.S_ISVTX) or not _may_write(path)
+    # In a directory with the sticky bit, such as /tmp, the user can only add entries, and change those.
+    if not above.st_mode & stat.S_ISVTX or not os.path.lexists(entry):
+        return True
+    found = os.lstat(entry)
+    return found.st_uid == os.getuid() or (found.st_nlink > 1 and not stat.S_ISDIR(found.st_mode))
+
+
+def may_change_file(path: str) -> bool:
+    """Whether the real user can change the content of a file. Call this as root."""
+    try:
+        return os.stat(path).st_uid == os.getuid() or os.access(path, os.W_OK)
+    except OSError:
+        return True
 
 
 def _may_write(folder: str) -> bool:

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from balancer.atomic_file import replacing
 from balancer.clock import monotonic
-from balancer.daemon.privileges.privileges import as_starter, is_out_of_reach, make_folder
+from balancer.daemon.privileges.privileges import as_starter, give_file, is_out_of_reach, make_folder
 from balancer.errors import BalancerError
 
 LOCK = "lock"
@@ -42,7 +42,7 @@ SESSION_HISTORY = "session-history.json"  # the former names of the backends of 
 SESSION_SECRET = "session-secret"  # the secret for the cookies of sticky sessions
 GENERATED_TOKEN = "generated-token"  # the admin token, unless the configuration names one
 EARLIER_MEMBER = "member-data-dir"  # the path of the data directory of the last cluster member that served
-_SAVED = (LIVE_CHANGES, SHARED_CHANGES, DEPLOYMENT_MARKS, SESSION_SECRET, SESSION_HISTORY, EARLIER_MEMBER, REVOCATIONS)
+_SAVED = (LIVE_CHANGES, SHARED_CHANGES, DEPLOYMENT_MARKS, SESSION_HISTORY, EARLIER_MEMBER, REVOCATIONS)
 # Caches, which the next daemon uses until their sources answer:
 REGISTERED_BACKENDS = "registered-backends.json"
 KNOWN_NAMES = "known-names.json"
@@ -311,9 +311,12 @@ def _as_root_in(path: Path) -> Iterator[None]:
 
 
 def _make_ours(path: Path) -> None:
-    """Make the current user the owner of the folder and of the daemon's files in it. Other files are not changed."""
+    """Make the current user the owner of the folder and of the daemon's files in it. Other files are not changed.
+
+    Neither are the token and the session secret, or a file that the folder's former owner has moved or linked there.
+    """
     with _as_root_in(path):
-        for name in (LOCK, RUNNING, ADMIN_URL, GENERATED_TOKEN, HISTORY, *_SAVED, *_CACHES):
-            with suppress(FileNotFoundError):
-                os.chown(path / name, os.getuid(), os.getgid(), follow_symlinks=False)
+        former = os.lstat(path).st_uid
+        for name in (LOCK, RUNNING, ADMIN_URL, HISTORY, *_SAVED, *_CACHES):
+            give_file(str(path / name), owners={former, 0} if name == LOCK else {former})
         os.chown(path, os.getuid(), os.getgid())

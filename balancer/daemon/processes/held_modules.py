@@ -28,7 +28,7 @@ READ_OTHER_FILES: Final = (
     "balancer.admin.compiled_parts",
     "balancer.admin.dashboard.files",
     "balancer.daemon.functions.process",
-    "balancer.daemon.starting.permissions",
+    "balancer.daemon.privileges.permissions",
     "balancer.daemon.workers.installed_package",
     "balancer.version",
 )

@@ -12,6 +12,7 @@ from balancer.config.model import Config
 from balancer.config.renames import Renames
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.privileges.privileges import PrivilegeError
+from balancer.daemon.privileges.root_paths import use_root_paths
 from balancer.daemon.reloading.decide import Room
 from balancer.daemon.reloading.generation import Generation
 from balancer.daemon.reloading.plan import (
@@ -153,6 +154,7 @@ class Applier:
                     # The change cannot be undone from here on. Workers that start later prepare this generation.
                     opened.pop_all()
                     opened.enter_context(vital("reload"))
+                    use_root_paths(target.config.root_paths)
                     for _ in use:
                         await asyncio.sleep(0)
                     self._live.use(target.live)  # before the Commit, so that a drain has no gap

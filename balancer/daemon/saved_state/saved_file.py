@@ -49,7 +49,10 @@ class SavedFile:
 
     def load(self, source: Path) -> None:
         """Raises OSError. If `source` lies elsewhere, the next `flush` copies it."""
-        self.content = source.read_bytes()
+        self._use(source.read_bytes(), source)
+
+    def _use(self, content: bytes, source: Path) -> None:
+        self.content = content
         self.survives_reboot = source == self.path
         self.survives_restart = source in self.places
 
@@ -118,10 +121,13 @@ class SavedFile:
         if self._damaged is not None:
             replace_file(path.with_suffix(_UNREADABLE), self._damaged, 0o600, durable=True)
         elif path.exists() and (is_unknown or not os.access(path, os.R_OK)):
-            path.replace(path.with_suffix(_UNREADABLE))
+            self._set_file_aside(path)
         if is_unknown:
             self.was_skipped = False
         replace_file(path, self.content, 0o600, durable=True)
+
+    def _set_file_aside(self, path: Path) -> None:
+        path.replace(path.with_suffix(_UNREADABLE))
 
     def _report(self, error: str) -> None:
         folder = str(self.path.parent)

@@ -17,6 +17,7 @@ from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.saved_state import earlier_files, given_path, old_formats, saved_changes
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
+from balancer.daemon.saved_state.root_secrets import RootSessionSecret, RootToken
 from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.saved_state.site_mark import SiteMark, site_of
 from balancer.daemon.saved_state.state_base import SYSTEM, base_folder
@@ -58,9 +59,15 @@ def warn_of_hidden_link(config_path: str, environ: Mapping[str, str]) -> None:
 
 
 class StateFolder:
-    """The saved files of a daemon. Call `restore` first. Nothing is written before `begin_saving` or `own`."""
+    """The saved files of a daemon. Call `restore` first. Nothing is written before `begin_saving` or `own`.
 
-    def __init__(self, path: Path, runtime: Path, mark: SiteMark | None = None) -> None:
+    `default_of_root` is the default state folder if root has started the daemon for another user; see `root_secrets`.
+    """
+
+    def __init__(
+        self, path: Path, runtime: Path, mark: SiteMark | None = None, *, default_of_root: Path | None = None
+    ) -> None:
+        self._default_of_root = default_of_root
         self.path = path
         self._mark = mark
         self.unread = ""  # why the daemon has started without some saved state
@@ -69,7 +76,7 @@ class StateFolder:
         self.shared_changes = self._file(runtime_dir.SHARED_CHANGES)
         self.deployment_marks = self._file(runtime_dir.DEPLOYMENT_MARKS)
         self.history = self._file(runtime_dir.HISTORY)
-        self.session_secret = self._file(runtime_dir.SESSION_SECRET)
+        self.session_secret = self._file(runtime_dir.SESSION_SECRET, RootSessionSecret)
         self.session_history = self._file(runtime_dir.SESSION_HISTORY)
         self.member_data_dir = self._file(runtime_dir.EARLIER_MEMBER)
         self.revocations = self._file(runtime_dir.REVOCATIONS)
@@ -84,12 +91,16 @@ class StateFolder:
             self.revocations,
         ]
         # Not in `_files`: the daemon can make another one, so a failed save holds nothing up.
-        self.generated_token = self._file(runtime_dir.GENERATED_TOKEN)
+        self.generated_token = self._file(runtime_dir.GENERATED_TOKEN, RootToken)
         self._earlier: list[Path] = []  # the folders to clear when all files are saved
         self._copies: list[Path] = []  # these have no other purpose, so they are removed
 
-    def _file(self, name: str) -> SavedFile:
-        file = SavedFile(self.path / name, None if self.path == self._runtime else self._runtime / name)
+    def _file(self, name: str, of_root: type[RootToken | RootSessionSecret] | None = None) -> SavedFile:
+        path, fallback = self.path / name, None if self.path == self._runtime else self._runtime / name
+        if of_root is None or self._default_of_root is None:
+            file = SavedFile(path, fallback)
+        else:
+            file = of_root(path, fallback, self._default_of_root)
         file.may_write = False
         return file
 
@@ -115,6 +126,16 @@ class StateFolder:
                 self._earlier = []
         if os.path.isdir(self.path) and self.path not in folders:
             self._protect_skipped_files()
+        self._forget_exposed_token()
+
+    def _forget_exposed_token(self) -> None:
+        """Workers get the session secret, so it must not be the token under another name. And a daemon that stays root
+        uses no token of an earlier `user`.
+        """
+        token = self.generated_token
+        is_of_user = os.geteuid() == 0 and any(each.exists() and each.lstat().st_uid for each in token.places)
+        if token.content and (is_of_user or token.content.strip() in (self.session_secret.content or b"")):
+            token.content = None
 
     def _protect_skipped_files(self) -> None:
         for file in self._files:

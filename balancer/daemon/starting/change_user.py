@@ -10,8 +10,8 @@ from balancer.config.model import Config
 from balancer.daemon.acme import storage
 from balancer.daemon.loading.this_machine import is_default_data_dir
 from balancer.daemon.privileges import privileges
+from balancer.daemon.privileges.permissions import check_installation
 from balancer.daemon.privileges.privileges import Account
-from balancer.daemon.starting.permissions import check_installation
 from balancer.daemon.workers import access_log_file
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger

@@ -91,7 +91,7 @@ class MissingParts:
             self._missing = [part for part in self._missing if part in wanted]
             for part in list(self._missing):
                 if part.kind is _Kind.LOG:
-                    access_log_file.try_to_make_ready(part.name)
+                    access_log_file.try_to_make_ready(part.name, in_use.config)
                 if await self._thread.run(partial(part.is_missing, in_use.files)):
                     continue
                 self._missing.remove(part)

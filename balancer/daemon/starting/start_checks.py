@@ -9,6 +9,7 @@ import errno
 import os
 import shlex
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from pathlib import Path as FilePath
 from typing import Final
 
@@ -20,15 +21,15 @@ from balancer.config.load import Loaded
 from balancer.config.model.effective_access_log import log_places
 from balancer.config.reading.source import Path
 from balancer.daemon.cluster.loopback_member import find_loopback
-from balancer.daemon.loading.file_checks import check_named_files, log_key
+from balancer.daemon.loading.file_checks import check_named_files, log_key, place_and_text
 from balancer.daemon.loading.folder_checks import internal_folders, served_folders
 from balancer.daemon.loading.function_checks import needed_files
 from balancer.daemon.loading.this_machine import is_default_data_dir
 from balancer.daemon.loading.tls_checks import Finding
 from balancer.daemon.privileges import privileges
+from balancer.daemon.privileges.permissions import check_installation, what_is_closed
 from balancer.daemon.privileges.privileges import Account, PrivilegeError, as_starter, is_out_of_reach
 from balancer.daemon.privileges.runtime_dir import folder_problem
-from balancer.daemon.starting.permissions import check_installation, what_is_closed
 from balancer.daemon.workers import access_log_file
 from balancer.daemon.workers.shared_memory import CONNECTION_COLUMNS
 from balancer.daemon.workers.usable_cores import usable_cores
@@ -93,8 +94,7 @@ class StartChecks:
         try:
             account = privileges.find_account(config.user, config.group)
         except PrivilegeError as error:
-            key, _, text = str(error).partition(": ")
-            return [((key,), text, False)]
+            return [(*place_and_text(error), False)]
         if account is None or account.uid == os.geteuid():
             return list(_as_user(loaded, account))
         if os.geteuid() == 0:
@@ -120,16 +120,17 @@ def _as_user(loaded: Loaded, account: Account | None) -> Iterator[Finding]:
             privileges.become(account)
             check_installation(account)
         except PrivilegeError as error:
-            yield ("user",), str(error).removeprefix("user "), False
+            yield *place_and_text(error), False
             return
     for path, place in log_places(loaded.config).items():
-        problem = access_log_file.problem(path)
+        problem = access_log_file.problem(path, by_root=path in loaded.config.root_paths.to_create)
         if problem:
             yield log_key(place, loaded), problem, account is None
     user = "the current user" if account is None else f"user {account.name}"
     for key, path, minor in _own_folders(loaded.config):
         unusable = _wrong_runtime_dir(path) if key == ("runtime_dir",) else ""
-        closed = None if unusable else _closed_to_us(path)
+        by_root = key[0] != "listeners" or path in loaded.config.root_paths.to_create
+        closed = None if unusable else _closed_to_us(path, by_root=by_root)
         if unusable:
             yield key, f"{path}: {unusable}", account is None
         elif closed and not (minor and account is None):
@@ -164,12 +165,12 @@ def _wrong_runtime_dir(path: str) -> str:
         return ""
 
 
-def _closed_to_us(folder: str) -> str | None:
+def _closed_to_us(folder: str, *, by_root: bool) -> str | None:
     """Return the obstacle that keeps the daemon's user from writing to `folder`, or None. A missing folder is no
     obstacle if the user or root can create it, as in `make_folder`.
     """
     above = folder
-    with as_starter():
+    with as_starter() if by_root else nullcontext():
         while not os.path.lexists(above):
             above = os.path.dirname(above)
         root_creates = os.geteuid() == 0 and above != folder and is_out_of_reach(above)

@@ -29,11 +29,11 @@ from balancer.daemon.cluster.early_member import EarlyMember
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.takeover import Inheritance, Predecessor, Replaced, TakeoverError
 from balancer.daemon.handover.upgrade_rule import objection_to_keeper, objection_to_predecessor
-from balancer.daemon.handover.upgrade_steps import RunningSite, missing_steps
 from balancer.daemon.handover.vacancy_notice import answer_waiting
 from balancer.daemon.loading import saved_shared
 from balancer.daemon.loading.config_file import UnusableFileError, included_in, load_texts, read_config
 from balancer.daemon.loading.file_checks import check_named_files
+from balancer.daemon.loading.path_origins import as_user_of
 from balancer.daemon.loading.worker_files import FilesError, read_files
 from balancer.daemon.privileges import privileges, runtime_dir
 from balancer.daemon.privileges.descriptor_limit import raise_descriptor_limit
@@ -48,6 +48,7 @@ from balancer.daemon.starting.change_user import change_user
 from balancer.daemon.starting.missing_parts import can_serve
 from balancer.daemon.starting.moved_state import adopt_moved_state
 from balancer.daemon.starting.opened import Opened
+from balancer.daemon.starting.upgrade_steps import RunningSite, missing_steps
 from balancer.daemon.supervisor import Supervisor
 from balancer.daemon.workers.listening_sockets import ListeningSockets
 from balancer.daemon.workers.shared_memory import CONNECTION_COLUMNS
@@ -135,12 +136,14 @@ def _supervise(
     default_place = runtime_dir.default_path(config_path, os.environ, os.geteuid())
     place = config.runtime_dir or default_place
     mark = None if config.runtime_dir else SiteMark(_site(config_path, loaded))
-    state = StateFolder(Path(config.runtime_dir or default_state), Path(place), mark)
+    state = StateFolder(
+        Path(config.runtime_dir or default_state), Path(place), mark, default_of_root=_of_root(config, default_state)
+    )
     if config.runtime_dir is None:
         state_folder.warn_of_hidden_link(config_path, os.environ)
     try:
         if predecessor is not None:
-            inheritance = _offer_of(predecessor)
+            inheritance = _offer_of(predecessor, config)
             if inheritance.addresses and (refusals := refusals_of(texts)):
                 raise UnableError(refusals[0], BAD_CONFIGURATION)
             _check_steps(config, predecessor, inheritance)
@@ -202,10 +205,15 @@ def _supervise(
 
 def _read_named_files(config: Config, replaced: Replaced | None, *, lenient: bool) -> tuple[dict[str, bytes], Tokens]:
     """A replacement begins with the contents in use. Like any running daemon, it then takes each usable change."""
-    files = read_files(config, lenient=lenient, known={} if replaced is None else replaced.files)
-    if replaced is not None and replaced.tokens is not None:
-        return files, replaced.tokens
-    return files, Tokens(token_in(config.admin.token_file), token_in(config.admin.read_token_file))
+    with as_user_of(config):
+        files = read_files(config, lenient=lenient, known={} if replaced is None else replaced.files)
+        if replaced is not None and replaced.tokens is not None:
+            return files, replaced.tokens
+        return files, Tokens(token_in(config.admin.token_file), token_in(config.admin.read_token_file))
+
+
+def _of_root(config: Config, default_state: Path) -> Path | None:
+    return None if config.root_paths.user is None else default_state
 
 
 def _site(config_path: str, loaded: Loaded) -> Site:
@@ -214,15 +222,17 @@ def _site(config_path: str, loaded: Loaded) -> Site:
 
 def _check_steps(config: Config, predecessor: Predecessor, inheritance: Inheritance) -> None:
     folders = _predecessor_folders(inheritance)
-    site = RunningSite(config, inheritance.level, predecessor.pid, *folders) if folders else None
-    if site is not None and (steps := missing_steps(site, _steps_for_registrations)):
-        raise UnableError("\n".join(steps), BAD_CONFIGURATION)
+    with as_user_of(config):
+        if folders and (steps := missing_steps(RunningSite(config, inheritance.level, predecessor.pid, *folders))):
+            raise UnableError("\n".join(steps), BAD_CONFIGURATION)
 
 
-def _offer_of(predecessor: Predecessor) -> Inheritance:
+def _offer_of(predecessor: Predecessor, config: Config) -> Inheritance:
     inheritance = predecessor.offer()
-    if inheritance.folder and (objection := objection_to_predecessor(inheritance.level, Path(inheritance.folder[0]))):
-        raise UnableError(objection, BAD_CONFIGURATION)
+    folders = _predecessor_folders(inheritance)
+    with as_user_of(config):
+        if folders and (objection := objection_to_predecessor(inheritance.level, folders.runtime)):
+            raise UnableError(objection, BAD_CONFIGURATION)
     return inheritance
 
 
@@ -237,7 +247,11 @@ def _check_member(config: Config, predecessor: Predecessor, inherited: Predecess
 
 def _is_lenient(predecessor: Predecessor | None, inheritance: Inheritance, config: Config) -> bool:
     """A start serves all that it can. An upgrade is strict, because the running daemon may serve more."""
-    return predecessor is None and (inheritance.replaced is not None or can_serve(config))
+    if predecessor is not None or inheritance.replaced is not None:
+        return predecessor is None
+    with contextlib.suppress(PrivilegeError), as_user_of(config):  # the check of the files reports the error
+        return can_serve(config)
+    return False
 
 
 def _open_admin(config: Config, patience: float, inheritance: Inheritance, *, ahead: bool) -> ListeningSockets:
@@ -305,11 +319,3 @@ def _runtime_folder(path: str, inheritance: Inheritance, pid: int) -> RuntimeDir
             return RuntimeDir.inherit(Path(path), lock)
         os.close(lock)
     return RuntimeDir.take(Path(path), pid)
-
-
-def _steps_for_registrations(site: RunningSite) -> list[str]:
-    if site.config.coordination is None:  # such a balancer does not import the modules for clusters
-        return []
-    from balancer.daemon.starting.registration_steps import registration_steps
-
-    return list(registration_steps(site.config, site.runtime, site.state))

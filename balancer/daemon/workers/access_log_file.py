@@ -3,6 +3,8 @@
 The workers open the files by their paths: when they start, in a reload, and again after a rotation. If root started the
 daemon, the folder may be writable for root only, and a file that logrotate created there may belong to
 another user.
+
+Invariant: root only creates logs that `Config.root_paths` allows, and never changes the owner of an existing file.
 """
 
 import os
@@ -10,6 +12,7 @@ import pwd
 import stat
 from contextlib import suppress
 
+from balancer.atomic_file import replacing
 from balancer.config.model import Config
 from balancer.config.model.effective_access_log import NO_FILES, log_places
 from balancer.daemon.privileges.privileges import PrivilegeError, as_starter, is_out_of_reach
@@ -20,32 +23,33 @@ from balancer.telemetry.log_writer import MODE
 def make_all_ready(config: Config, *, lenient: bool = False) -> None:
     for path, place in log_places(config).items():
         if lenient:
-            try_to_make_ready(path)
+            try_to_make_ready(path, config)
         else:
-            make_ready(path, "log.access" if place == ("log",) else f"{place[0]}.{place[1]}.access_log")
+            key = "log.access" if place == ("log",) else f"{place[0]}.{place[1]}.access_log"
+            make_ready(path, key, by_root=path in config.root_paths.to_create)
 
 
-def try_to_make_ready(path: str) -> None:
+def try_to_make_ready(path: str, config: Config) -> None:
     with suppress(PrivilegeError):  # the workers log the reason, and count the lost lines
-        make_ready(path)
+        make_ready(path, by_root=path in config.root_paths.to_create)
 
 
 def is_unwritable(path: str) -> bool:
     return probe(path, _may_write) is False
 
 
-def make_ready(path: str, key: str = "log.access", *, rotated: bool = False) -> None:
+def make_ready(path: str, key: str = "log.access", *, by_root: bool = False, rotated: bool = False) -> None:
     """Make sure that the daemon's user may write to the log at `path`.
 
     If this is impossible, raises PrivilegeError with advice for the operator. The message begins with `key`, which is
     the configuration key of the log. A disk that does not answer is no error: the workers keep the lines meanwhile.
-    After a rotation, an empty file is taken over from any owner, because logrotate has just created it for the daemon.
+    After a rotation, an empty file of any owner is replaced, because logrotate has just created it for the daemon.
     """
     if path in NO_FILES or not is_unwritable(path):
         return
-    if _root_may_give(path, rotated=rotated):
+    if by_root and _root_may_create(path, rotated=rotated):
         with suppress(OSError), as_starter():
-            _give_to_user(path, rotated=rotated)
+            _create_for_user(path)
     elif rotated:
         with suppress(OSError):
             if _is_empty(os.lstat(path)):
@@ -54,9 +58,9 @@ def make_ready(path: str, key: str = "log.access", *, rotated: bool = False) -> 
         raise PrivilegeError(f"{key}: {_refusal(path)}")
 
 
-def problem(path: str) -> str:
+def problem(path: str, *, by_root: bool) -> str:
     """Return why `make_ready` would fail, or "". This function changes nothing."""
-    return "" if path in NO_FILES or _may_write(path) or _root_may_give(path) else _refusal(path)
+    return "" if path in NO_FILES or _may_write(path) or (by_root and _root_may_create(path)) else _refusal(path)
 
 
 def _refusal(path: str) -> str:
@@ -67,11 +71,10 @@ def _refusal(path: str) -> str:
     )
 
 
-def _root_may_give(path: str, *, rotated: bool = False) -> bool:
-    """Whether root started this process, and can safely transfer the log to the daemon's user.
+def _root_may_create(path: str, *, rotated: bool = False) -> bool:
+    """Whether root started this process, and can safely create the log for the daemon's user.
 
-    Returns False if that user can replace a part of the path, because the user could then trick root into transferring
-    another file.
+    Returns False if that user can replace a part of the path, because the user could then choose another folder.
     """
     folder = os.path.dirname(path)
     if not os.access(folder, os.X_OK):
@@ -83,7 +86,8 @@ def _root_may_give(path: str, *, rotated: bool = False) -> bool:
             found = os.lstat(path)
         except FileNotFoundError:
             return True
-        return _is_given(found, rotated=rotated) and bool(found.st_mode & stat.S_IWUSR)
+        is_replaceable = _is_empty(found) and found.st_nlink == 1 and bool(found.st_mode & stat.S_IWUSR)
+        return is_replaceable and (rotated or found.st_uid == 0)
 
 
 def _may_write(path: str) -> bool:
@@ -97,25 +101,18 @@ def _may_write(path: str) -> bool:
     return os.access(os.path.dirname(os.path.realpath(path)), os.W_OK | os.X_OK)
 
 
-def _give_to_user(path: str, *, rotated: bool) -> None:
-    """Create the file if it does not exist, and make the daemon's user its owner.
+def _create_for_user(path: str) -> None:
+    """Put a new file of the daemon's user at `path`. Call this as root.
 
-    The file keeps its group, because programs that read the log may belong to that group. Call this as root. Root may
-    have put a link at the path, and the daemon's user must not become the owner of the link's target. So this function
-    changes only a regular file that has no other hard links.
+    It gets the group and the mode of the empty file that it replaces, because programs that read the log may need them.
     """
-    descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK, MODE)
-    try:
-        found = os.fstat(descriptor)
-        if _is_given(found, rotated=rotated):
-            os.fchown(descriptor, os.getuid(), -1)
-    finally:
-        os.close(descriptor)
-
-
-def _is_given(file: os.stat_result, *, rotated: bool) -> bool:
-    """Whether `_give_to_user` changes the owner of this file."""
-    return stat.S_ISREG(file.st_mode) and file.st_nlink == 1 and (file.st_uid == 0 or (rotated and _is_empty(file)))
+    with replacing(path, durable=False, mode=MODE) as file:
+        group = -1
+        with suppress(FileNotFoundError):
+            former = os.lstat(path)
+            group = former.st_gid
+            os.fchmod(file.fileno(), former.st_mode & 0o666)
+        os.fchown(file.fileno(), os.getuid(), group)
 
 
 def _is_empty(file: os.stat_result) -> bool:

@@ -14,7 +14,7 @@ import os
 import socket
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import msgspec
 
@@ -105,6 +105,7 @@ class _Wanted(msgspec.Struct, frozen=True):
     bind: Bind
     same: _Address | None
     moved: _Address | None
+    by_root: bool = False  # root may create the file of this Unix socket
 
 
 class SocketPlan(msgspec.Struct, frozen=True):
@@ -309,7 +310,7 @@ class ListeningSockets:
                 moved = next((each for each in left if each.place == _place(bind)), None)
                 if moved is not None:
                     left.remove(moved)
-            addresses.append(_Wanted(listener, tls, bind, same, moved))
+            addresses.append(_Wanted(listener, tls, bind, same, moved, bind.path in config.root_paths.to_create))
         streams = frozenset(one.name for one in config.listeners if one.tcp is not None)
         http3 = frozenset(one.name for one in config.listeners if one.http3 is not None and not libraries.missing())
         return SocketPlan(tuple(addresses), tuple(left), streams, http3)
@@ -396,7 +397,7 @@ class ListeningSockets:
         """Bind a new address, with one socket for each slot."""
         bind = wanted.bind
         try:
-            sockets = _open(bind, len(slots), ahead=ahead)
+            sockets = _open(bind, len(slots), ahead=ahead, by_root=wanted.by_root)
         except BindError as error:
             ours = [each for each in self.all() if each.bind.port == bind.port != 0 and each.bind.udp == bind.udp]
             if not error.in_use or not ours:
@@ -404,7 +405,7 @@ class ListeningSockets:
             sockets = _beside_ours(bind, ours, len(slots))
         change._opened += sockets
         if bind.path:
-            with as_starter():
+            with as_starter() if wanted.by_root else nullcontext():
                 change._files[bind.path] = file_identity(bind.path)
         address = _Address(wanted.listener, wanted.tls, bind)
         for slot, sock in zip(slots, sockets, strict=False):
@@ -449,15 +450,15 @@ def _place(bind: Bind) -> tuple[str, int, str, bool]:
     return bind.host, bind.port, bind.path, bind.udp
 
 
-def _open(bind: Bind, slots: int, *, ahead: bool) -> list[socket.socket]:
+def _open(bind: Bind, slots: int, *, ahead: bool, by_root: bool) -> list[socket.socket]:
     """Open sockets with `bind_sockets`. If necessary, act as the user that started the daemon (the starter).
 
     Ports are always bound as the starter. There are two reasons: only root may bind low ports, and the kernel
     lets sockets share a port only if the same user has bound them.
 
-    A Unix socket is bound as the starter only if the daemon's user may not create the socket file. The daemon's user
-    then becomes the owner of the new file. This requires a path that the daemon's user cannot change. Otherwise, that
-    user could put another file there before the owner is changed.
+    A Unix socket is bound as the starter only with `by_root`, and if the daemon's user may not create the socket file.
+    The daemon's user then becomes the owner of the new file. This requires a path that the daemon's user cannot change.
+    Otherwise, that user could put another file there before the owner is changed.
     """
     if not bind.path:
         with as_starter():
@@ -465,6 +466,8 @@ def _open(bind: Bind, slots: int, *, ahead: bool) -> list[socket.socket]:
     try:
         return bind_sockets(bind, slots, ahead=ahead)
     except BindError:
+        if not by_root:
+            raise
         with as_starter():
             if not is_out_of_reach(existing_folder(bind.path)):
                 raise

@@ -1,6 +1,6 @@
 """Makes the workers reopen their access logs: after a signal, or when a log was renamed or removed.
 
-The supervisor watches the paths, because only it can take over a file that logrotate has created for another user.
+The supervisor watches the paths, because only it can replace a file that logrotate has created for another user.
 
 Invariant: each path has at most one `stat` under way, in a thread. So a disk that hangs delays no other log.
 """
@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from balancer.config.model import Config
 from balancer.config.model.effective_access_log import NO_FILES, log_places
+from balancer.daemon.privileges import root_paths
 from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.sources.names.look_up import LookUpThreads
 from balancer.daemon.workers.access_log_file import make_ready
@@ -103,7 +104,7 @@ def reopen_one(path: str, workers: Iterable[WorkerProcess]) -> None:
 
 def _take_over(path: str) -> None:
     try:
-        make_ready(path, rotated=True)
+        make_ready(path, by_root=path in root_paths.in_use().to_create, rotated=True)
     except PrivilegeError as error:
         text = str(error)
         log.error(events.ACCESS_LOG_REOPEN_FAILED, path=path, error=text)  # noqa: TRY400 - no traceback is needed

@@ -28,7 +28,10 @@ _MFD_CLOEXEC: Final = 1
 _MFD_ALLOW_SEALING: Final = 2
 _FALLOC_FL_KEEP_SIZE: Final = 1
 _FALLOC_FL_PUNCH_HOLE: Final = 2
-_SYS_SETRESUID: Final = {"x86_64": 117, "aarch64": 147}  # from asm/unistd.h, for programs with 64 bits
+# From asm/unistd.h, for programs with 64 bits.
+_SYS_SETRESUID: Final = {"x86_64": 117, "aarch64": 147}
+_SYS_SETRESGID: Final = {"x86_64": 119, "aarch64": 149}
+_SYS_SETGROUPS: Final = {"x86_64": 116, "aarch64": 159}
 
 
 def memfd_create(name: str) -> int:
@@ -78,6 +81,22 @@ def set_thread_euid(uid: int) -> None:
         os.seteuid(uid)
     else:
         _call("syscall", *map(c_long, (number, -1, uid, -1)))
+
+
+def set_thread_account(uid: int, gid: int, groups: list[int]) -> None:
+    """Like `set_thread_euid`, for the real and effective ids and the groups. The saved user id must be 0, and stays."""
+    from ctypes import c_long, c_uint32
+
+    set_thread_euid(0)
+    machine = os.uname().machine
+    if machine not in _SYS_SETRESUID or sys.maxsize < 2**32:
+        os.setgroups(groups)
+        os.setresgid(gid, gid, -1)
+        os.setresuid(uid, uid, -1)
+        return
+    _call("syscall", c_long(_SYS_SETGROUPS[machine]), c_long(len(groups)), (c_uint32 * len(groups))(*groups))
+    _call("syscall", *map(c_long, (_SYS_SETRESGID[machine], gid, gid, -1)))
+    _call("syscall", *map(c_long, (_SYS_SETRESUID[machine], uid, uid, -1)))
 
 
 def prctl(option: int, value: int) -> None:

@@ -343,10 +343,10 @@ def test_commands_run_as_root_find_a_single_daemon_but_ask_if_there_are_several(
         assert said.count("--admin http://127.0.0.1:") == 2
 
 
-def test_commands_of_root_find_the_generated_token_of_the_user(folder: Path) -> None:
+def test_commands_of_root_find_the_generated_token(folder: Path) -> None:
     environ = {"STATE_DIRECTORY": str(folder / "var"), "HOME": "/nowhere"}
     with Daemon(configuration(user=USER, workers=1, runtime_dir=None), folder, environ=environ) as daemon:
         [token] = folder.glob("var/*/generated-token")
-        assert (token.owner(), token.stat().st_mode & 0o777) == (USER, 0o600)
+        assert (token.owner(), token.stat().st_mode & 0o777) == ("root", 0o600)
         for command in ("reload", "upgrade", "stop"):
             subprocess.run([sys.executable, "-m", "balancer", command, "--admin", daemon.admin], check=True)

@@ -45,29 +45,38 @@ def test_saved_files_can_be_read_again_and_damaged_files_count_as_missing(tmp_pa
 
 AS_NOBODY = """
 import sys
+from msgspec.structs import replace
 from balancer.config.load import load
+from balancer.config.model.config import RootPaths
 from balancer.daemon.acme import storage
 from balancer.daemon.privileges.privileges import become, find_account
 acme = f"{{agree_to_terms: true, hosts: a.com, storage: {sys.argv[1]}}}"
 text = f"listeners: {{a: {{bind: '127.0.0.1:1', tls: {{acme: {acme}}}}}}}"
 config = load(f"{text}\\nroutes: [{{name: a, respond: {{status: 204}}}}]".encode(), "f", {}).config
 become(find_account("nobody", None))
-storage.make_ready(config)
+storage.make_ready(replace(config, root_paths=RootPaths("nobody", to_create=frozenset(sys.argv[1:]))))
 print(open(f"{sys.argv[1]}/authority/a.com.pem").read())
 """
 
 
 @pytest.mark.ci
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")
-def test_a_daemon_with_a_new_user_takes_over_the_files() -> None:
+@pytest.mark.parametrize("has_other_files", [False, True])
+def test_a_daemon_with_a_new_user_takes_over_only_the_files_of_a_daemon(has_other_files: bool) -> None:
     with TemporaryDirectory() as name:
         os.chmod(name, 0o755)
         base = Path(name, "certificates")
         storage.write(str(base / "authority" / "a.com.pem"), b"certificate")
         outside = Path(name, "outside")
         storage.write(str(outside), b"secret")
-        (base / "link").symlink_to(outside)
+        storage.write(str(base / "authority" / "me@a.com.account"), b"{}")
+        base.chmod(0o755 if has_other_files else 0o700)
+        if has_other_files:
+            storage.write(str(base / "private" / "key.pem"), b"key")
+        (base / "authority" / "link").symlink_to(outside)
         os.link(outside, base / "authority" / "hard")
         done = subprocess.run([sys.executable, "-c", AS_NOBODY, base], capture_output=True, text=True, check=False)
         assert done.stdout == "certificate\n", done.stderr
         assert outside.stat().st_uid == 0, "links give nothing away"
+        if has_other_files:
+            assert [each.stat().st_uid for each in (base, base / "private", base / "private/key.pem")] == [0, 0, 0]

@@ -142,7 +142,9 @@ def test_a_secret_of_a_side_task_and_a_guard_stops_traffic():
     [(0o755, 0o644, 0, True), (0o755, 0o640, 0, False), (0o700, 0o644, 0, False), (0o755, 0o644, os.ST_RDONLY, False)],
 )
 def test_a_token_that_all_accounts_can_read_gets_a_warning(monkeypatch, directory_mode, mode, mount_flags, is_warned):
-    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=mount_flags))
+    disk = os.statvfs("/tmp")
+    sizes = {name: getattr(disk, name) for name in dir(disk) if name.startswith("f_")}
+    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(**sizes | {"f_flag": mount_flags}))
     with tempfile.TemporaryDirectory(dir="/tmp") as directory:  # others cannot enter `tmp_path`
         Path(directory).chmod(directory_mode)
         token = Path(directory, "cluster.token")

@@ -181,13 +181,15 @@ def test_in_a_root_owned_folder_only_the_files_of_the_daemon_get_a_new_owner(bas
     folder = base / "run"
     folder.mkdir(mode=0o755)
     kept = ("live-changes.json", "cluster-changes.json", "registered-backends.json")
-    for name in ("lock", *kept, "precious"):
+    secrets = ("generated-token", "session-secret")
+    for name in ("lock", *kept, *secrets, "precious"):
         (folder / name).touch(0o600)
     (folder / "admin.url").symlink_to("precious")
+    (folder / "history.json").hardlink_to(folder / "precious")
     assert taken(folder) == ""
     owners = {file.name: file.lstat().st_uid for file in (folder, *folder.iterdir())}
-    ours = dict.fromkeys(("run", "running", "lock", "admin.url", *kept), NOBODY)
-    assert owners == {**ours, "precious": 0}
+    ours = dict.fromkeys(("run", "running", "lock", *kept), NOBODY)
+    assert owners == ours | dict.fromkeys(("precious", "admin.url", "history.json", *secrets), 0)
 
 
 @pytest.mark.ci

@@ -47,7 +47,7 @@ def test_root_as_the_configured_user_causes_no_warning(monkeypatch: pytest.Monke
 def test_the_error_names_the_folder_that_blocks_access_to_the_installation() -> None:
     """Usually, this is not the folder of the installation, but a folder to which a link in the installation leads."""
     script = (
-        "import os, sys\nfrom balancer.daemon.starting.permissions import what_is_closed\n"
+        "import os, sys\nfrom balancer.daemon.privileges.permissions import what_is_closed\n"
         "from balancer.daemon.privileges.privileges import become, find_account\nbecome(find_account('nobody', None))\n"
         "print(*(what_is_closed(path, os.X_OK) for path in sys.argv[1:]))"
     )

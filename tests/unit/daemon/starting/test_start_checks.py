@@ -108,7 +108,7 @@ def test_a_note_names_the_checks_that_only_root_can_make(folder: Path, monkeypat
 def test_missing_rights_cause_only_a_warning_if_the_file_names_no_user(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(start_checks.access_log_file, "problem", lambda path: "user ann may not write to it")
+    monkeypatch.setattr(start_checks.access_log_file, "problem", lambda path, by_root: "user ann may not write to it")
     status, text = check(folder, log={"access": "access.log"})
     assert status == 0
     assert "log.access: warning: user ann may not write to it" in text

@@ -24,8 +24,8 @@ def made_ready(path: Path) -> str:
         "import sys\nfrom balancer.daemon.privileges.privileges import *\n"
         "from balancer.daemon.workers.access_log_file import make_ready, problem\n"
         "become(find_account('nobody', None))\n"
-        "predicted, found = problem(sys.argv[1]), ''\n"
-        "try: make_ready(sys.argv[1])\nexcept PrivilegeError as error: found = str(error)\n"
+        "predicted, found = problem(sys.argv[1], by_root=True), ''\n"
+        "try: make_ready(sys.argv[1], by_root=True)\nexcept PrivilegeError as error: found = str(error)\n"
         "assert found.removeprefix('log.access: ') == predicted, (found, predicted)\nprint(found, end='')"
     )
     done = subprocess.run(
@@ -52,18 +52,20 @@ def test_a_missing_or_writable_log_file_is_not_changed(tmp_path: Path) -> None:
 
 @pytest.mark.ci
 @AS_ROOT
-def test_a_log_file_of_root_gets_the_user_as_owner_and_keeps_its_group(folder: Path) -> None:
+def test_an_empty_log_of_root_is_replaced_by_one_of_the_user_with_its_group_and_mode(folder: Path) -> None:
     path = folder / "access.log"
-    path.touch(0o640)
+    path.touch(0o604)
     os.chown(path, 0, 4)
-    assert made_ready(path) == ""
-    assert (path.stat().st_uid != 0, path.stat().st_gid) == (True, 4)
+    with path.open() as former:
+        assert made_ready(path) == ""
+        assert os.fstat(former.fileno()).st_uid == 0
+    assert (path.stat().st_uid, path.stat().st_gid, path.stat().st_mode & 0o777) == (NOBODY, 4, 0o604)
 
 
 @pytest.mark.ci
 @AS_ROOT
-@pytest.mark.parametrize("how", ["symlink", "link", "another's"])
-def test_a_file_keeps_its_owner_if_the_user_could_have_put_it_there(folder: Path, how: str) -> None:
+@pytest.mark.parametrize("how", ["symlink", "link", "another's", "filled"])
+def test_an_existing_file_keeps_its_owner(folder: Path, how: str) -> None:
     secret = folder / "secret"
     secret.touch(0o600)
     path = folder / "access.log"
@@ -71,6 +73,8 @@ def test_a_file_keeps_its_owner_if_the_user_could_have_put_it_there(folder: Path
         path.symlink_to(secret)
     elif how == "link":
         path.hardlink_to(secret)
+    elif how == "filled":
+        path.write_text("a line of root")
     else:
         secret.rename(path)
         os.chown(path, 12345, 12345)
@@ -92,7 +96,7 @@ def test_after_a_rotation_only_an_empty_file_of_another_user_is_taken_over(
         "import sys\nfrom balancer.daemon.privileges.privileges import *\n"
         "from balancer.daemon.workers.access_log_file import make_ready\n"
         "become(find_account('nobody', None))\n"
-        "try: make_ready(sys.argv[1], rotated=True)\nexcept PrivilegeError: pass"
+        "try: make_ready(sys.argv[1], by_root=True, rotated=True)\nexcept PrivilegeError: pass"
     )
     subprocess.run([sys.executable, "-c", script, str(path)], check=True, timeout=30)
     assert (path.stat().st_uid, path.read_text()) == (owner, content)

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from balancer.config.model import Config
 from balancer.daemon.handover.upgrade_rule import LEVEL
+from balancer.daemon.loading.foreign_paths import steps_for_paths
 
 
 class RunningSite(NamedTuple):
@@ -24,11 +25,24 @@ class RunningSite(NamedTuple):
 type Check = Callable[[RunningSite], Iterable[str]]
 """Yields a line for each thing that would stop working, with the step that keeps it working."""
 
-_CHECKS: tuple[Check, ...] = ()
+
+def _steps_for_paths(site: RunningSite) -> Iterable[str]:
+    return steps_for_paths(site.config)
 
 
-def missing_steps(site: RunningSite, *further: Check) -> list[str]:
-    """Return why the upgrade must be refused. Blocks."""
+def _steps_for_registrations(site: RunningSite) -> list[str]:
+    if site.config.coordination is None:  # such a balancer does not import the modules for clusters
+        return []
+    from balancer.daemon.starting.registration_steps import registration_steps
+
+    return list(registration_steps(site.config, site.runtime, site.state))
+
+
+_CHECKS: tuple[Check, ...] = (_steps_for_paths, _steps_for_registrations)
+
+
+def missing_steps(site: RunningSite) -> list[str]:
+    """Return why the upgrade must be refused. Call this as `user`. Blocks."""
     if site.level >= LEVEL:
         return []
-    return [step for check in (*_CHECKS, *further) for step in check(site)]
+    return [step for check in _CHECKS for step in check(site)]
