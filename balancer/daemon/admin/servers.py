@@ -7,6 +7,7 @@ metrics port cannot lock out an operator.
 import asyncio
 import os
 import stat
+from functools import partial
 
 from balancer.admin.api import AdminApi
 from balancer.admin.metrics_port import MetricsPort
@@ -14,7 +15,7 @@ from balancer.admin.problems.kinds import PART_MISSING, Problem
 from balancer.config.model import Config, Listener
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.daemon.workers.listening_sockets import ListeningSocket, ListeningSockets
-from balancer.transport.api.http_server import BACKLOG, HttpServer
+from balancer.transport.api.http_server import BACKLOG, HttpServer, Request, Response
 from balancer.transport.api.public_server import PublicServer
 from balancer.transport.api.tls_server import ServerTls
 
@@ -50,12 +51,18 @@ def _is_private(path: str) -> bool:
         return False
 
 
+async def _answer_at_private_socket(api: AdminApi, request: Request) -> Response:
+    """If root has started the daemon, the socket's file belongs to `user`, who must not get control by that."""
+    _, _, starter = os.getresuid()
+    return await (api.answer_owner(request) if request.client.uid in (0, starter) else api(request))
+
+
 class AdminServers:
     def __init__(self, api: AdminApi, tls: ServerTls | None = None) -> None:
         self._tls = tls
         self._servers = {
             _ADMIN: HttpServer(api),
-            _OWNER: HttpServer(api.answer_owner),
+            _OWNER: HttpServer(partial(_answer_at_private_socket, api)),
             _METRICS: PublicServer(MetricsPort(api.monitoring_paths), body_max=_METRICS_BODY_MAX),
         }
 

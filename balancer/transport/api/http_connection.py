@@ -1,12 +1,13 @@
 """One connection of the small HTTP server: a protocol object reads requests, and a task answers them."""
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator, Callable
 from typing import Any, Final, Protocol, cast
 
 from balancer.clock import DateField
 from balancer.rights import credential_of
-from balancer.transport.api.connection_names import address_text
+from balancer.transport.api.connection_names import address_text, peer_uid
 from balancer.transport.api.grpc_refusal import FIRST_BYTES
 from balancer.transport.api.http_message import (
     HEAD_MAX,
@@ -520,10 +521,12 @@ def _client_of(transport: asyncio.BaseTransport) -> Client:
     certificate = transport.get_extra_info("peercert")
     common_name = common_name_of(certificate)
     host = str(address[0]) if isinstance(address, tuple) else ""
+    sock = transport.get_extra_info("socket")
     return Client(
         host,
         common_name,
         credential_of(common_name, certificate),
         called=address_text(transport.get_extra_info("sockname")),
         has_tls=transport.get_extra_info("ssl_object") is not None,
+        uid=peer_uid(sock) if sock is not None and sock.family == socket.AF_UNIX else None,
     )

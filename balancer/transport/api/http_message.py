@@ -93,6 +93,7 @@ class Client(msgspec.Struct, frozen=True):
     credential: NamedCredential | None = None
     called: str = ""  # the HOST:PORT to which it has connected
     has_tls: bool = False
+    uid: int | None = None  # the account at the other end of a Unix socket
 
 
 UNKNOWN_CLIENT = Client()

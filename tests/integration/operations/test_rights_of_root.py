@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from pwd import getpwnam
 from tempfile import TemporaryDirectory
@@ -60,7 +61,8 @@ def accepts(daemon: Daemon, token: str) -> bool:
 
 def start(file: dict[str, Any], folder: Path, **environ: str) -> Daemon:
     settings = {"user": "nobody", "workers": 1, **file}
-    return Daemon(settings, folder, environ={"STATE_DIRECTORY": str(folder / "state"), **environ})
+    environ["STATE_DIRECTORY"] = str(folder / "state")
+    return Daemon(settings, folder, environ=environ, current_folder=folder)
 
 
 def secrets_of(daemon: Daemon) -> tuple[str, str]:
@@ -74,7 +76,7 @@ def secrets_of(daemon: Daemon) -> tuple[str, str]:
 
 STICKY = {
     "listeners": {"web": {"bind": "127.0.0.1:0", "pool": "app"}},
-    "pools": {"app": {"sticky": "cookie", "backends": ["127.0.0.1:9"]}},
+    "pools": {"app": {"sticky": "cookie", "backends": ["127.0.0.1:9", "127.0.0.2:9"]}},
 }
 
 
@@ -118,7 +120,7 @@ def test_the_state_of_the_baseline_keeps_its_sessions_and_drains_but_not_its_tok
         token, secret = ((folder / "run" / name).read_text().strip() for name in ("generated-token", "session-secret"))
         assert (folder / "run/generated-token").owner() == user
         (folder / "private/old").write_text(token)
-        assert command(daemon, "drain", "app", "127.0.0.1:9", "--token-file", "private/old", "--force")[0] == 0
+        assert command(daemon, "drain", "app", "127.0.0.1:9", "--token-file", "private/old")[0] == 0
         installation.put("2.0")
         if how == "upgrade":
             assert upgrade(daemon)[0] == 200, daemon.stderr
@@ -200,3 +202,13 @@ def test_an_upgrade_names_each_step_that_the_pushed_site_needs(folder: Path) -> 
         status, answer = upgrade(daemon)
         assert status == 200, answer
         assert get(("127.0.0.1", member.port), "/")[0] == 200
+
+
+def test_the_private_admin_socket_gives_control_to_root_but_not_to_the_user(folder: Path) -> None:
+    script = (
+        "import socket\nsock = socket.socket(socket.AF_UNIX)\nsock.connect('his/admin')\n"
+        "sock.sendall(b'GET /api/v1/config HTTP/1.1\\r\\nHost: localhost\\r\\n\\r\\n')\nprint(sock.recv(12).decode())"
+    )
+    with start(STICKY | {"admin": {"bind": ["127.0.0.1:0", "unix:his/admin"]}}, folder):
+        ask = partial(subprocess.check_output, [sys.executable, "-c", script], cwd=folder, text=True, timeout=PATIENCE)
+        assert (ask(user=0), ask(user=NOBODY.pw_uid)) == ("HTTP/1.1 200\n", "HTTP/1.1 401\n")

@@ -112,6 +112,8 @@ def test_the_real_site_of_the_readme_serves(project: Path, open_directory: Path)
     pair = issued("shop.example")
     curl = f"curl -sL --cacert {authority().cert_path} --connect-to ::127.0.0.1: http://shop.example"
     with shell(open_directory / "reader") as reader:
+        account = "balancer:x:64999:64999::/nonexistent:/usr/sbin/nologin"  # as by `useradd`, but only in this shell
+        reader.expect(f"(cat /etc/passwd; echo {account}) > passwd && mount --bind passwd /etc/passwd", "")
         reader.expect(f"export STATE_DIRECTORY={open_directory}/state", "")
         (reader.folder / "site.yaml").write_text(example(project))
         reader.expect(f"cp {pair.cert_path} site.pem && cp {pair.key_path} site.key", "")

@@ -5,7 +5,9 @@ import resource
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -173,3 +175,54 @@ def test_a_folder_is_safe_if_the_user_cannot_change_it_or_its_parents(tmp_path: 
         "    print(*sorted(name for name in glob.glob('**', recursive=True) if is_out_of_reach(os.path.abspath(name))))"
     )
     assert in_a_process(script) == "open/below roots roots/below roots/link"
+
+
+@pytest.fixture
+def base() -> Iterator[Path]:
+    """`private/file` is for root alone. `his` belongs to `nobody`, and all may write to `sticky`."""
+    with TemporaryDirectory() as name:
+        base = Path(name)
+        for folder, mode in {".": 0o755, "private": 0o700, "his": 0o755, "his/roots": 0o700, "sticky": 0o1777}.items():
+            (base / folder).mkdir(exist_ok=True)
+            (base / folder).chmod(mode)
+        shutil.chown(base / "his", "nobody")
+        (base / "private/file").touch(0o600)
+        yield base
+
+
+@pytest.mark.ci
+@AS_ROOT
+def test_root_acts_only_at_a_path_that_the_user_cannot_redirect(base: Path) -> None:
+    links = {"link": "private", "through": "his/link", "loop": "loop", "his/link": "../private"}
+    links |= {"sticky/of-root": "../private", "sticky/of-user": "../private", "private/absolute": f"{base}/private"}
+    for name, target in links.items():
+        (base / name).symlink_to(target)
+    shutil.chown(base / "sticky/of-user", "nobody", follow_symlinks=False)
+    (base / "sticky/hard").hardlink_to(base / "private/file")
+    safe = ["private/file", "private/missing/file", "link/file", "link/../private/file", "private/absolute/file"]
+    safe += ["his", "sticky/of-root/file"]
+    unsafe = ["his/file", "his/link/file", "his/roots/file", "his/roots/../../private/file", "through/file", "loop"]
+    unsafe += ["sticky/of-user/file", "sticky/hard", "sticky/missing"]
+    script = (
+        f"os.chdir({str(base)!r})\nbecome(find_account('nobody', None))\n"
+        f"for path in {safe + unsafe}:\n with as_starter_at(path):\n  if os.geteuid() == 0: print(path)\n"
+        "assert os.geteuid() != 0"
+    )
+    assert in_a_process(script).split() == safe
+
+
+@pytest.mark.ci
+@AS_ROOT
+def test_root_writes_its_own_files_only_where_the_user_could(base: Path) -> None:
+    (base / "his/link").symlink_to(base)
+    for name in ("file", ".file.new"):
+        (base / "his" / name).symlink_to("../private/file")
+    script = (
+        "from pathlib import Path\nfrom balancer.daemon.privileges.starter_files import write\n"
+        f"os.chdir({str(base)!r})\nbecome(find_account('nobody', None))\nwrite(Path('his/file'), b'word')\n"
+        "try: write(Path('his/link/file'), b'word')\nexcept PermissionError: print('refused')"
+    )
+    assert in_a_process(script) == "refused"
+    assert ((base / "his/file").lstat().st_uid, (base / "his/file").read_text()) == (0, "word")
+    assert (base / "private/file").read_text() == ""
+    assert sorted(os.listdir(base)) == ["his", "private", "sticky"]
