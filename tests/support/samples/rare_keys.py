@@ -174,6 +174,7 @@ LISTENERS = (
 SECTIONS = (
     (
         "user: www\ngroup: www\nruntime_dir: /run/a\nvia: a\nmax_connections: 999\nwatch: true\nshutdown_delay: 1s\n"
+        "certificate_dirs: /etc/letsencrypt\n"
         "shutdown_grace: 9s\ntunnel_grace: 9s\nrate_limit_clients: 9999\nbuffer_space: 1GiB"
     ),
     "log: {level: debug, format: json, access: all.log}",
