@@ -16,18 +16,19 @@ from balancer.client.errors import LockLostError, NotAcquiredError
 from balancer.client.grant import Grant
 from balancer.client.holder import Holder, printable
 from balancer.client.holdings import Holding, Holdings, Owner
-from balancer.client.interruption import TaskInterrupter
+from balancer.client.interruption.tasks import TaskInterrupter
 from balancer.client.kv import RANGE, get_prefix
 from balancer.client.lease import Context, Lease
 from balancer.client.loop_local import running_loop
 from balancer.client.shutdown import Caller
-from balancer.client.statement import find_statement
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.lock_values import SHARED
 from balancer.cluster.store.responses import KeyValue, RangeResponse
 
 type Timeout = float | EllipsisType | None
 """The timeout of one acquisition. `...` means that of the lock."""
+
+type Interrupt = bool | Literal["exit"]
 
 type Task = asyncio.Task[Any]
 
@@ -36,9 +37,14 @@ class Usage(NamedTuple):
     """How a program uses a lock object. `Coordination.lock` describes the fields."""
 
     thread_local: bool
-    interrupt: bool
+    interrupt: Interrupt
 
-    def updated(self, thread_local: bool | None, interrupt: bool | None) -> Usage:
+    def checked(self) -> Usage:
+        if isinstance(self.interrupt, str) and self.interrupt != "exit":
+            raise ValueError(f'`interrupt` is True, False or "exit", not {self.interrupt!r}')
+        return self
+
+    def updated(self, thread_local: bool | None, interrupt: Interrupt | None) -> Usage:
         return Usage(
             self.thread_local if thread_local is None else thread_local,
             self.interrupt if interrupt is None else interrupt,
@@ -89,7 +95,7 @@ class Acquirable[G: Grant]:
         self.name = queue_name(name)
         self._terms = Terms(context, self.name, lease, limit, rejoin)
         self._timeout = timeout
-        self._usage = usage
+        self._usage = usage.checked()
         self._contenders: dict[Contender[G], None] = {}
         self._holdings = Holdings[G](printable(self.name), thread_local=usage.thread_local)
 
@@ -152,13 +158,15 @@ class Acquirable[G: Grant]:
     async def __aenter__(self) -> G:
         block = Block.claim(self)
         task = asyncio.current_task()
-        statement = find_statement(sys._getframe(1)) if self._usage.interrupt else None
+        interrupter = None
+        if self._usage.interrupt and task is not None:
+            interrupter = TaskInterrupter(sys._getframe(1), task, exits=self._usage.interrupt == "exit")
         holding = await self._hold(owner_id(task), ..., is_block=True)
         if block is not None:
             block.holding = holding
-        if statement is not None and task is not None:
-            holding.interrupter = TaskInterrupter(statement, task)
-            holding.interrupter.watch(holding.grant)
+        if interrupter is not None:
+            holding.interrupter = interrupter
+            interrupter.watch(holding.grant)
         return holding.grant
 
     @exit_per_block

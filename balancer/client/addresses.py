@@ -7,6 +7,7 @@ from typing import Final
 
 ENDPOINTS: Final = "BALANCER_ENDPOINTS"
 DEFAULT: Final = "127.0.0.1:2379"
+NO_CLUSTER: Final = f"start a test cluster with `balancer cluster dev`, or give your cluster's addresses in {ENDPOINTS}"
 
 _HOST_AND_PORT: Final = re.compile(r"(?!unix:)[^/]+:\d+/?")
 

@@ -9,7 +9,8 @@ from functools import partial
 from random import Random, SystemRandom
 from typing import Self
 
-from balancer.client.acquire import Usage, owner_id, timeout_for
+from balancer.client.acquire import Interrupt, Usage, owner_id, timeout_for
+from balancer.client.addresses import NO_CLUSTER
 from balancer.client.background import LAST_TRY, Background
 from balancer.client.backup import Backups
 from balancer.client.calls import Calls
@@ -84,6 +85,7 @@ class Coordination(Keys, Members, Backups, Users):
             tls=tls,
             connect=connect,
             admin_token=admin_token,
+            advice=NO_CLUSTER if environ is None else "",
         )
         self._calls = Calls(self._endpoints, exactly_once=exactly_once)
         self._background = Background()
@@ -151,7 +153,7 @@ class Coordination(Keys, Members, Backups, Users):
         shared: bool = False,
         blocking: bool = True,
         thread_local: bool = True,
-        interrupt: bool = True,
+        interrupt: Interrupt = True,
     ) -> Lock:
         """Create a lock: `async with client.lock("deploy", ttl=10) as grant`.
 
@@ -162,6 +164,7 @@ class Coordination(Keys, Members, Backups, Users):
         With `shared`, this is the read side of a read/write lock: readers exclude only holders without `shared`.
         With `thread_local=False`, a grant of `acquire` belongs to no thread or task.
         With `interrupt=False`, a loss does not interrupt the block, which must then check `grant.held`.
+        With `interrupt="exit"`, the process ends if work of the block outlives the grant.
         """
         lease = Lease(self._context, ttl, margin)
         timeout = timeout_for(blocking, timeout)
@@ -178,7 +181,7 @@ class Coordination(Keys, Members, Backups, Users):
         timeout: float | None = None,
         margin: float | None = None,
         thread_local: bool = True,
-        interrupt: bool = True,
+        interrupt: Interrupt = True,
     ) -> Lock:
         """Create a lock with up to `limit` holders: `async with client.semaphore("exports", 3) as grant`."""
         if not isinstance(limit, int) or not 1 <= limit < 2**63:
@@ -195,7 +198,7 @@ class Coordination(Keys, Members, Backups, Users):
         timeout: float | None = None,
         margin: float | None = None,
         thread_local: bool = True,
-        interrupt: bool = True,
+        interrupt: Interrupt = True,
     ) -> Election:
         """Create an election: `async with client.election("scheduler") as leadership`.
 

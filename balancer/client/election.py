@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from typing import Self
 
-from balancer.client.acquire import Acquirable, Acquisition, Timeout, Usage
+from balancer.client.acquire import Acquirable, Acquisition, Interrupt, Timeout, Usage
 from balancer.client.claim import Claim, Name, oldest
 from balancer.client.contender import Contender, Terms
 from balancer.client.errors import ClosedError, CompactedError, CoordinationError, NotReachedError
@@ -142,7 +142,7 @@ class Election(Acquirable[Leadership]):
         margin: float | None = None,
         rejoin: bool = True,
         thread_local: bool | None = None,
-        interrupt: bool | None = None,
+        interrupt: Interrupt | None = None,
     ) -> Campaign:
         """Become a candidate, with other settings than those of the election. The block begins when this client leads.
 

@@ -7,6 +7,8 @@ same rule ("write at most once": learning/api_guarantees.md, client/v3/retry.go)
 
 import asyncio
 import copy
+import errno
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -79,7 +81,9 @@ class Endpoints:
         tls: Tls | None = None,
         connect: OpenSocket | None = None,
         admin_token: FindToken | None = None,
+        advice: str = "",
     ) -> None:
+        self._advice = advice  # for the case that no server listens
         self.timeout = timeout
         self.unanswered_changes = 0
         """Counts the attempts that a member may still apply later."""
@@ -356,7 +360,9 @@ class Endpoints:
 
     def _summary(self, failures: Mapping[str, str], began: float) -> str:
         """Return the last failure at each server, and how long the client tried in total."""
-        return f"{'; '.join(failures.values())} (tried for {self._clock() - began:.2g} s)"
+        summary = f"{'; '.join(failures.values())} (tried for {self._clock() - began:.2g} s)"
+        is_refused = all(reason.endswith(os.strerror(errno.ECONNREFUSED)) for reason in failures.values())
+        return f"{summary}; {self._advice}" if self._advice and is_refused else summary
 
     async def pause(self, attempt: int, most: float = _BACKOFF_MAX) -> None:
         """Wait if `attempt` was the last attempt of a round. In each round, every server is asked once.

@@ -1,5 +1,7 @@
 """The exceptions of the client. Each message states whether a change was applied, and what the caller can do."""
 
+from typing import Any
+
 from balancer.client.holder import Holder
 from balancer.cluster.store.errors import Code as Code
 from balancer.cluster.store.errors import CoordinationError as CoordinationError
@@ -100,6 +102,15 @@ class LeaseLostError(CoordinationError):
 
 class LockLostError(LeaseLostError):
     """A lock or a leadership was lost while the client held it. The client does not acquire it again by itself."""
+
+
+class LockLostInterrupt(BaseException):
+    """Unwinds a blocking `with` block whose lock is lost. The statement then raises LockLostError.
+
+    As with KeyboardInterrupt, `except Exception` does not catch it. If the block goes on, it comes again.
+    """
+
+    _interrupter: Any = None
 
 
 class NotAcquiredError(CoordinationError):

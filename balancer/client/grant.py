@@ -49,6 +49,7 @@ class Grant:
         self.token = token
         self.given_up = False
         self.on_release: Callable[[], None] | None = None  # lets the lock object forget this grant
+        self.on_give_up: Callable[[], None] | None = None  # ends the interruption of its block
         self.guarded_tasks: list[object] = []  # those inside `while_held`
         self._bound_keys = bound_keys
         self._context = context
@@ -147,6 +148,9 @@ class Grant:
         if self.given_up or self.inherited:
             return
         self.given_up = True
+        if self.on_give_up is not None:
+            self.on_give_up()
+            self.on_give_up = None
         if self._watching is not None:
             self._watching.cancel()
         if self.why == CLIENT_CLOSED:

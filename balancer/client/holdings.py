@@ -12,7 +12,7 @@ from typing import Any
 
 from balancer.client.errors import LockLostError
 from balancer.client.grant import Grant
-from balancer.client.interruption import Interrupter
+from balancer.client.interruption.interrupter import Interrupter
 
 type Owner = weakref.ref[Any] | None
 """A thread, greenlet or task."""

@@ -368,6 +368,9 @@ class Lease:
         interval = min(self.ttl / _RENEWALS, (self.ttl - self.margin) / 2)
         return self._renewed_at + interval - self._context.clock()
 
+    def _until_renewal_is_late(self) -> float:
+        return self._until_renewal() + self.ttl / _RETRY_SHARE
+
     def _renew_later(self) -> None:
         self._renewing = self._context.background.later(self._until_renewal(), self._renew, f"lease {self.id:x}")
 

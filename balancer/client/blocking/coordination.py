@@ -5,7 +5,7 @@ from contextlib import aclosing
 from functools import partial, wraps
 from typing import Any, Concatenate, Self
 
-from balancer.client.acquire import Usage, timeout_for
+from balancer.client.acquire import Interrupt, Usage, timeout_for
 from balancer.client.blocking.election import Election, Leadership
 from balancer.client.blocking.lease import Lease, Registration
 from balancer.client.blocking.lock import Grant, Lock
@@ -86,8 +86,20 @@ class Coordination:
         shared: bool = False,
         blocking: bool = True,
         thread_local: bool = True,
-        interrupt: bool = True,
+        interrupt: Interrupt = True,
     ) -> Lock:
+        """Create a lock: `with client.lock("deploy", ttl=10) as grant`. It is also a decorator, and has `acquire`.
+
+        If the holder stops renewing the lock, another client gets it after `ttl` seconds. `timeout` is the time to wait
+        for the lock in seconds, after which NotAcquiredError is raised; 0 and `blocking=False` mean one try.
+
+        A loss interrupts the block, and the `with` statement raises LockLostError. The program's code stops at least
+        `margin` seconds before the TTL ends. With `interrupt=False`, it goes on, and must check `grant.held`. With
+        `interrupt="exit"`, the process ends if work of the block outlives the grant.
+
+        With `shared`, this is the read side of a read/write lock. With `thread_local=False`, a grant of `acquire`
+        belongs to no thread. If a holder ends without a release, the next one waits `delay` seconds longer.
+        """
         timeout = timeout_for(blocking, timeout)
         create = partial(self._client.lock, name, ttl=ttl, timeout=timeout, margin=margin, delay=delay, shared=shared)
         return Lock(self._portal, create, Grant, Usage(thread_local, interrupt))
@@ -101,7 +113,7 @@ class Coordination:
         timeout: float | None = None,
         margin: float | None = None,
         thread_local: bool = True,
-        interrupt: bool = True,
+        interrupt: Interrupt = True,
     ) -> Lock:
         create = partial(self._client.semaphore, name, limit, ttl=ttl, timeout=timeout, margin=margin)
         return Lock(self._portal, create, Grant, Usage(thread_local, interrupt))
@@ -115,7 +127,7 @@ class Coordination:
         timeout: float | None = None,
         margin: float | None = None,
         thread_local: bool = True,
-        interrupt: bool = True,
+        interrupt: Interrupt = True,
     ) -> Election:
         create = partial(self._client.election, name, value=value, ttl=ttl, timeout=timeout, margin=margin)
         return Election(self._portal, create, Leadership, Usage(thread_local, interrupt))

@@ -4,13 +4,13 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from balancer.client.acquire import Timeout
-from balancer.client.blocking.interruption import call_program
+from balancer.client.acquire import Interrupt, Timeout
 from balancer.client.blocking.lock import Acquirable, Acquisition, Grant, require_blocking, require_finished
 from balancer.client.blocking.stream import Stream
 from balancer.client.election import Candidacy
 from balancer.client.election import Election as AsyncElection
 from balancer.client.election import Leadership as AsyncLeadership
+from balancer.client.interruption.body import call_program
 from balancer.client.kv import Text
 from balancer.cluster.store.responses import KeyValue
 
@@ -44,7 +44,7 @@ class Election(Acquirable[Leadership]):
         margin: float | None = None,
         rejoin: bool = True,
         thread_local: bool | None = None,
-        interrupt: bool | None = None,
+        interrupt: Interrupt | None = None,
     ) -> Acquisition[Leadership]:
         create = partial(self._lock.campaign, value, ttl=ttl, timeout=timeout, margin=margin, rejoin=rejoin)
         return Acquisition(self._portal, create, Leadership, self._usage.updated(thread_local, interrupt))

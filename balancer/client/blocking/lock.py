@@ -13,18 +13,26 @@ from typing import Any, Literal, overload
 from balancer.client.acquire import Acquirable as AsyncAcquirable
 from balancer.client.acquire import Timeout, Usage, timeout_for
 from balancer.client.block import Block, exit_per_block
-from balancer.client.blocking.interruption import ThreadInterrupter, call_program
 from balancer.client.blocking.lease import Lease
 from balancer.client.blocking.portal import Portal, end_thread_at_exit
 from balancer.client.errors import LockLostError, NotAcquiredError
 from balancer.client.grant import Grant as AsyncGrant
 from balancer.client.holder import Holder, printable
 from balancer.client.holdings import Holding, Holdings
-from balancer.client.interruption import Interrupter
+from balancer.client.interruption.body import call_program
+from balancer.client.interruption.interrupter import raise_if_due
+from balancer.client.interruption.threads import ThreadInterrupter
 from balancer.client.shutdown import Caller
-from balancer.client.statement import find_statement
 from balancer.client.threads import ThreadEvent, caller_id
 from balancer.cluster.store.requests import Compare, PutRequest
+
+
+class _Loss(ThreadEvent):
+    def wait(self, timeout: float | None = None) -> bool:
+        """This is a call of the client, so a block that sleeps here begins no further job after a loss."""
+        is_lost = super().wait(timeout)
+        raise_if_due()
+        return is_lost
 
 
 class Grant:
@@ -37,7 +45,7 @@ class Grant:
         self._lease: Lease | None = None
         self.key = grant.key
         self.token = grant.token
-        self.lost = ThreadEvent()
+        self.lost: ThreadEvent = _Loss()
         grant.on_loss(self.lost.set)
 
     def __repr__(self) -> str:
@@ -116,7 +124,7 @@ class Acquirable[G: "Grant"]:
         self._portal = portal
         self._create = create
         self._grant_type = grant_type
-        self._usage = usage
+        self._usage = usage.checked()
         self._lock = create()
         self.name = self._lock.name
         self._holdings = Holdings[G](printable(self.name), thread_local=usage.thread_local)
@@ -167,8 +175,9 @@ class Acquirable[G: "Grant"]:
 
     def __enter__(self) -> G:
         block = Block.claim(self) or Block()
-        statement = find_statement(sys._getframe(1)) if self._usage.interrupt else None
-        return self._begin(..., block, None if statement is None else ThreadInterrupter(statement))
+        if not self._usage.interrupt:
+            return self._begin(..., block)
+        return self._begin(..., block, ThreadInterrupter(sys._getframe(1), exits=self._usage.interrupt == "exit"))
 
     @exit_per_block
     def __exit__(
@@ -196,7 +205,7 @@ class Acquirable[G: "Grant"]:
 
         return locked
 
-    def _begin(self, timeout: Timeout, block: Block | None = None, interrupter: Interrupter | None = None) -> G:
+    def _begin(self, timeout: Timeout, block: Block | None = None, interrupter: ThreadInterrupter | None = None) -> G:
         owner = caller_id()
         caller = Caller(owner if block or self._usage.thread_local else None, owner, keeps=self._portal)
 
@@ -213,6 +222,8 @@ class Acquirable[G: "Grant"]:
             if block is not None:
                 block.holding = holding
                 block.on_interrupted_exit(grant._release_soon)
+            if interrupter is not None:
+                interrupter.begin()
         except BaseException:  # an interruption
             grant._release(check=False)
             raise

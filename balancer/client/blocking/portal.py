@@ -12,10 +12,10 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from balancer.client.background import LAST_TRY, cancel_all
-from balancer.client.blocking.interruption import raise_if_due
 from balancer.client.blocking.loop_thread import Call, Work, is_running
 from balancer.client.coordination import Coordination
 from balancer.client.errors import ClosedError, LockLostError
+from balancer.client.interruption.interrupter import raise_if_due
 from balancer.client.lease import Lease
 from balancer.client.loop_local import LoopLocal, Process, this_process
 from balancer.client.program_end import at_program_end, hook_child_exit
@@ -54,6 +54,7 @@ class Portal:
         """Run work that has a time limit of its own. The loss of a block around the call cancels it."""
         if self._closed:
             raise ClosedError
+        raise_if_due()
         call = Call(work)
         try:
             return call.run(raise_if_due)

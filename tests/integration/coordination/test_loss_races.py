@@ -7,14 +7,14 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from random import Random
 
 import pytest
 
-from balancer.client import LockLostError, blocking
-from balancer.client.blocking import interruption
+from balancer.client import Lease, LockLostError, blocking
+from balancer.client.interruption import interrupter
 from tests.support.daemons.daemon import wait_until
 from tests.support.daemons.queries import PATIENCE
 from tests.support.etcd.etcd_thread import ThreadedEtcd
@@ -61,15 +61,31 @@ def in_a_generator(lock: blocking.Lock, work: Work) -> None:
         work(grant)
 
 
+def in_a_helper(lock: blocking.Lock, work: Work) -> None:
+    @contextmanager
+    def helper() -> Iterator[blocking.Grant]:
+        with lock as grant:
+            yield grant
+
+    with helper() as grant:
+        work(grant)
+
+
 def spin(rounds: int) -> None:
     for _ in range(rounds):
         pass
 
 
+def lose(lease: Lease, is_sudden: bool) -> None:
+    if not is_sudden and lease.held:
+        lease._deadline = time.monotonic()
+    lease.lose("the test says so")
+
+
 def race(lock: blocking.Lock, seed: int, count: int) -> Counter[str]:
     def work(grant: blocking.Grant) -> None:
         lease = grant._grant._lease
-        lease._loop.call_soon_threadsafe(partial(lease.lose, "the test says so"))
+        lease._loop.call_soon_threadsafe(lose, lease, is_sudden)
         time.sleep(pause)
         spin(rounds)
 
@@ -77,7 +93,8 @@ def race(lock: blocking.Lock, seed: int, count: int) -> Counter[str]:
     outcomes: Counter[str] = Counter()
     pause = 0.001
     for _ in range(count):
-        form = rng.choice([plain, decorated, stacked, with_clean_up, in_a_generator])
+        form = rng.choice([plain, decorated, stacked, with_clean_up, in_a_generator, in_a_helper])
+        is_sudden = rng.random() < 0.5  # then the phase is gentle, and otherwise firm
         rounds = rng.randrange(300)
         try:
             form(lock, work)
@@ -111,7 +128,7 @@ def test_no_interruption_escapes_and_no_lock_stays_taken(
         outcomes = sum((job.result() for job in jobs), Counter())
         print(f"{outcomes.total()} races: {dict(outcomes)}")
         assert wait_until(lambda: client.get_prefix("").count == 0, PATIENCE)
-        assert wait_until(lambda: not interruption._monitored, PATIENCE)
+        assert wait_until(lambda: not interrupter._monitor.functions, PATIENCE)
         assert not any(lock._holdings._holdings for lock in locks)
     assert min(outcomes["interrupted"], outcomes["raised at the end"]) > races / 100
     assert not caplog.messages

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
+from balancer.client import Coordination
 from balancer.client.endpoints import LEARNED_MAX, Endpoints
 from balancer.client.errors import NotReachedError, OutcomeUnknownError, RefusedError
 from balancer.cluster.store.errors import Code
@@ -142,6 +143,17 @@ def test_a_refusal_is_marked_as_doubtful_if_an_earlier_answer_was_lost() -> None
         assert caught.value.doubtful
 
     with_two(scenario)
+
+
+def test_a_refused_connection_says_how_to_get_a_cluster() -> None:
+    async def run() -> None:
+        async with Coordination(NOWHERE, timeout=0.2) as client:
+            with pytest.raises(
+                NotReachedError, match=r"Connection refused.*`balancer cluster dev`.*BALANCER_ENDPOINTS"
+            ):
+                await client.get("k")
+
+    run_without_stalls(run())
 
 
 def test_an_unreachable_cluster_is_an_error_that_names_each_member_and_its_reason() -> None:

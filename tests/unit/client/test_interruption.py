@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from typing import Any
 
 import pytest
 
@@ -17,7 +18,13 @@ async def work() -> None:
             await asyncio.sleep(0.1)
 
 
-@pytest.mark.parametrize("kind", ["lock", "semaphore", "election", "decorator", "stack"])
+@asynccontextmanager
+async def helper(lock: Any) -> AsyncIterator[Grant]:
+    async with lock as grant:
+        yield grant
+
+
+@pytest.mark.parametrize("kind", ["lock", "semaphore", "election", "decorator", "stack", "helper"])
 def test_an_outage_ends_the_work_before_the_ttl(kind: str) -> None:
     async def scenario(store: Store) -> None:
         async def cut_off() -> None:
@@ -32,6 +39,9 @@ def test_an_outage_ends_the_work_before_the_ttl(kind: str) -> None:
             elif kind == "stack":
                 async with AsyncExitStack() as stack:
                     await stack.enter_async_context(lock)
+                    await cut_off()
+            elif kind == "helper":
+                async with helper(helper(lock)):
                     await cut_off()
             else:
                 async with lock:
@@ -92,17 +102,19 @@ def test_a_loss_in_the_last_step_cancels_nothing_behind_the_block() -> None:
     run(scenario)
 
 
-def test_while_held_takes_the_place_of_the_interruption() -> None:
+def test_a_handler_of_while_held_finishes_and_then_the_block_ends() -> None:
     async def scenario(store: Store) -> None:
         async with store.client()[0] as client:
             with pytest.raises(LockLostError):
                 async with client.lock("l") as grant:
                     await client.delete(grant.key)
-                    with suppress(LockLostError):
+                    try:
                         async with grant.while_held():
                             await work()
-                    await asyncio.sleep(5)
-        assert loop_time() > 5
+                    except LockLostError:
+                        await asyncio.sleep(5)
+                    await work()
+        assert loop_time() == pytest.approx(5.1)
 
     run(scenario)
 
@@ -119,7 +131,7 @@ def test_a_generator_is_cancelled_only_while_it_runs() -> None:
             for goes_on in (False, True):
                 began = loop_time()
                 with pytest.raises(LockLostError):
-                    async with asynccontextmanager(dependency)(goes_on=goes_on) as grant:
+                    async for grant in dependency(goes_on=goes_on):
                         await client.delete(grant.key)
                         await asyncio.sleep(5)
                 assert loop_time() - began == pytest.approx(5, abs=0.1)
@@ -138,7 +150,7 @@ def test_a_stack_without_a_statement_and_a_program_that_decides_itself_are_not_c
                     await asyncio.sleep(5)
             with pytest.raises(LockLostError):
                 await stack.aclose()
-        assert loop_time() >= 5
+        assert loop_time() == pytest.approx(5)
 
     run(scenario)
 
@@ -159,3 +171,85 @@ def test_after_close_a_block_goes_on_until_just_before_its_ttl_ends(is_cut_off: 
                     assert loop_time() == pytest.approx(stopped_at, abs=0.01)
 
     run(scenario)
+
+
+@pytest.mark.parametrize("form", ["block", "run", "gather", "task group"])
+def test_it_comes_again_after_a_failed_clean_up(form: str) -> None:
+    async def scenario(store: Store) -> None:
+        async def jobs() -> None:
+            while True:
+                try:
+                    try:
+                        steps.append("job")
+                        await asyncio.sleep(60)
+                    finally:
+                        await asyncio.sleep(0.5)
+                        steps.append("cleaned up")
+                        raise OSError("the rollback has failed")
+                except OSError:
+                    await asyncio.sleep(1)
+
+        async def lead(grant: Grant) -> None:
+            if steps:
+                return
+            await client.delete(grant.key)
+            if form == "gather":
+                await asyncio.gather(jobs())
+            elif form == "task group":
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(jobs())
+            else:
+                await jobs()
+
+        steps: list[str] = []
+        async with store.client()[0] as client:
+            if form == "run":
+                await client.election("l").run(lead)
+            else:
+                with pytest.raises(LockLostError):
+                    async with client.lock("l") as grant:
+                        await lead(grant)
+        assert steps == ["job", "cleaned up"]
+        assert asyncio.current_task().cancelling() == 0
+
+    run(scenario)
+
+
+def test_a_handler_of_the_cancellation_finishes_and_no_step_follows() -> None:
+    async def scenario(store: Store) -> None:
+        steps = []
+        async with store.client()[0] as client:
+            with pytest.raises(LockLostError):
+                async with client.lock("l") as grant:
+                    await client.delete(grant.key)
+                    try:
+                        await work()
+                    except asyncio.CancelledError:
+                        await asyncio.sleep(0.5)
+                        steps.append("handled")
+                    steps.append("too late")
+            await asyncio.sleep(1)
+        assert steps == ["handled"]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_a_task_that_a_lost_block_leaves_behind_is_logged(is_cancelled: bool, caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client:
+            neighbour = asyncio.create_task(work())
+            with pytest.raises(LockLostError):
+                async with client.lock("l") as grant:
+                    task = asyncio.create_task(work())
+                    await client.delete(grant.key)
+                    await work()
+            if is_cancelled:
+                task.cancel()
+            await asyncio.sleep(5)
+            task.cancel()
+            neighbour.cancel()
+
+    run(scenario)
+    errors = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
+    assert [error.count("in work") for error in errors] == ([] if is_cancelled else [1])

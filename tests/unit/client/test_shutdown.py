@@ -34,7 +34,7 @@ def test_the_next_leader_begins_after_the_function_or_the_ttl(
             await running
 
     run(scenario)
-    assert not caplog.messages
+    assert ["work under it goes on" in message for message in caplog.messages] == [True] * (job > 10)
 
 
 def test_a_block_may_close_its_own_client() -> None:

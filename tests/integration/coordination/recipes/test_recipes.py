@@ -1,6 +1,5 @@
 """The recipes of docs/how-to/python-locks.md work as printed, with real programs and only the client installed."""
 
-import os
 import re
 import shutil
 import sqlite3
@@ -25,7 +24,7 @@ from tests.integration.coordination.recipes.history import (
 )
 from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.coordination_own import Own
-from tests.support.real_parts.programs import RECIPES_PYTHON, require_program
+from tests.support.real_parts.programs import RECIPES_PYTHON
 from tests.support.running.tiers import scaled
 
 type Round = Sequence[Callable[[Faults], None]]
@@ -50,17 +49,6 @@ def folder(project: Path, tmp_path: Path) -> Path:
     for name, text in re.findall(r"^```\w+\n# (\S+)\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
         (folder / name).write_text(text, encoding="utf-8")
     return folder
-
-
-@pytest.fixture(scope="module")
-def environ(project: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
-    programs = require_program(RECIPES_PYTHON).parent
-    library = tmp_path_factory.mktemp("client")
-    build = [sys.executable, "setup.py", "-q", "build_py", "--build-lib", str(library)]
-    subprocess.run(build, cwd=project / ".ci/client", check=True)
-    home = str(tmp_path_factory.mktemp("home"))  # gunicorn puts its control socket there
-    path = f"{programs}:{Path(sys.executable).parent}:{os.environ['PATH']}"
-    return {**os.environ, "PATH": path, "PYTHONPATH": str(library), "HOME": home, "XDG_RUNTIME_DIR": home}
 
 
 def values_of(client: blocking.Coordination, key: str) -> list[int]:
