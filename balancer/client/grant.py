@@ -49,7 +49,6 @@ class Grant:
         self.token = token
         self.given_up = False
         self.on_release: Callable[[], None] | None = None  # lets the lock object forget this grant
-        self.on_give_up: Callable[[], None] | None = None  # ends the interruption of its block
         self.guarded_tasks: list[object] = []  # those inside `while_held`
         self._bound_keys = bound_keys
         self._context = context
@@ -57,6 +56,7 @@ class Grant:
         self._reusable = reusable
         self._unanswered_changes = context.calls.endpoints.unanswered_changes
         self._watching: Delayed | None = None
+        self.on_give_up: Callable[[], None] | None = None  # ends the interruption of its block
 
     def __repr__(self) -> str:
         if self.held:

@@ -43,7 +43,7 @@ _numbers = count()
 class Wake(LockLostInterrupt, KeyboardInterrupt):
     """Ends a wait. Libraries know Ctrl-C: psycopg cancels its query, and an event loop stops.
 
-    The program must not take it for a request to exit, so its own code gets a plain LockLostInterrupt instead.
+    The program must not take it for a request to exit, so it becomes a plain LockLostInterrupt in its own code.
     """
 
 
@@ -240,6 +240,8 @@ def _probe() -> None:
 
 
 def _on_step(code: CodeType, offset: int) -> object:
+    if type(error := sys.exception()) is Wake:  # it has reached a handler of the program
+        error.__class__ = LockLostInterrupt  # type: ignore[assignment]
     layout = layout_of(code)
     ends_round = any(offset in loop.ends for loop in layout.loops)
     blocks = due_blocks(sys._getframe(1)) if layout.begins_step(offset) else []
@@ -267,12 +269,6 @@ def _on_start(code: CodeType, offset: int) -> object:
     return None
 
 
-def _on_raise(code: CodeType, offset: int, error: BaseException) -> None:
-    each = error._interrupter if type(error) is Wake else None
-    if each is not None and sys._getframe(1) in each.body.own_code:
-        raise each.exception().with_traceback(error.__traceback__)
-
-
 def _update_monitor() -> None:
     due = _due.copy()
     wanted = {key: code for functions in due.values() for key, code in functions.copy().items()}
@@ -285,5 +281,5 @@ def _forget_parent() -> None:
         _update_monitor()
 
 
-_monitor = Monitor(_on_step, _on_start, _on_raise)
+_monitor = Monitor(_on_step, _on_start)
 at_fork(after_in_child=_forget_parent)

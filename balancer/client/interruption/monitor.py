@@ -12,28 +12,20 @@ from types import CodeType
 _NAME = "balancer.client"
 _TOOLS = (4, 3, 5, 2, 1, 0)  # the first two are not reserved
 _EVENTS = sys.monitoring.events
-_EVERYWHERE = _EVENTS.PY_START | _EVENTS.PY_RESUME | _EVENTS.RAISE
+# Do not add RAISE: CPython 3.15 crashes if it is turned on while a greenlet is suspended that then gets an exception.
+_EVERYWHERE = _EVENTS.PY_START | _EVENTS.PY_RESUME
 
+type Callback = Callable[[CodeType, int], object]
 type Functions = dict[int, CodeType]
 """By id, because equal functions may differ."""
 
 
 class Monitor:
-    """Calls `on_step` before each instruction of some functions. The other callbacks are for all functions."""
+    """Calls `on_step` before each instruction of some functions, and `on_start` when any function starts or resumes."""
 
-    def __init__(
-        self,
-        on_step: Callable[[CodeType, int], object],
-        on_start: Callable[[CodeType, int], object],
-        on_raise: Callable[[CodeType, int, BaseException], object],
-    ) -> None:
+    def __init__(self, on_step: Callback, on_start: Callback) -> None:
         self.functions: Functions = {}
-        self._callbacks: dict[int, Callable[..., object]] = {
-            _EVENTS.INSTRUCTION: on_step,
-            _EVENTS.PY_START: on_start,
-            _EVENTS.PY_RESUME: on_start,
-            _EVENTS.RAISE: on_raise,
-        }
+        self._callbacks = {_EVENTS.INSTRUCTION: on_step, _EVENTS.PY_START: on_start, _EVENTS.PY_RESUME: on_start}
 
     @staticmethod
     def is_available() -> bool:
