@@ -25,9 +25,9 @@ from balancer.client.errors import LockLostInterrupt
 from balancer.client.grant import Grant
 from balancer.client.interruption.body import Body, Place, Stack
 from balancer.client.interruption.layout import layout_of
-from balancer.client.interruption.monitor import Functions, Monitor
+from balancer.client.interruption.monitor import Monitor
 from balancer.client.interruption.overrun import Overrun
-from balancer.client.interruption.own_code import is_client, package_of
+from balancer.client.interruption.own_code import OwnCode, is_client, package_of
 from balancer.client.interruption.statement import frames_from
 from balancer.client.loop_local import at_fork, running_loop
 from balancer.client.retries import log
@@ -36,7 +36,6 @@ from balancer.client.shutdown import CLIENT_CLOSED, PROGRAM_ENDS
 REPEAT = 0.1  # seconds
 _CLEAN_UP_SHARE = 0.9  # of the margin; the rest is for the end of the process
 
-_due: dict[Interrupter, Functions] = {}
 _numbers = count()
 
 
@@ -155,8 +154,8 @@ class Interrupter:
         until_due = self._until_due()
         if is_active and until_due <= 0:
             self._attempt()
-        elif _due.pop(self, None) is not None:
-            _update_monitor()
+        else:
+            _due.discard(self)
         if self.grant.why:
             self._check_overrun()
         if is_active and until_due > 0:
@@ -167,22 +166,23 @@ class Interrupter:
 
     def _attempt(self) -> None:
         self.is_firm = bool(self.grant.why) and self._until_firm() <= 0
-        if self.is_firm and self in _due and not self.is_repeated:
+        if self.is_firm and self in _due.frames:
+            _monitor.add_starts(restart=not self.is_repeated)
             self.is_repeated = True
-            sys.monitoring.restart_events()  # those that our callbacks have disabled
-        functions = _due.setdefault(self, {})
-        while running := self._running_functions().items() - functions.copy().items():  # the thread may go on
-            functions.update(running)
-            _update_monitor()
-        _update_monitor()
+        _due.add(self)
+        added = set[int]()
+        while functions := [code for code in self._running_functions() if id(code) not in added]:  # it may go on
+            for code in functions:
+                _monitor.add(code, every_step=self.is_firm)
+                added.add(id(code))
         if self.is_firm:
             self._wake()
 
-    def _running_functions(self) -> Functions:
+    def _running_functions(self) -> list[CodeType]:
         frames = [statement.frame for statement in self.body.statements]
         for place in filter(None, map(self.body.find, self._stacks())):
             frames += place.frames
-        return {id(frame.f_code): frame.f_code for frame in frames if frame in self.body.own_code}
+        return [frame.f_code for frame in frames if frame in self.body.own_code]
 
     def _check_overrun(self) -> None:
         if self._is_reported or self._until_overrun() > 0:
@@ -205,6 +205,34 @@ class Interrupter:
             _warn_once(frame.f_code.co_filename, frame.f_lineno, gap)
 
 
+class _DueBlocks:
+    """The blocks in the gentle or firm phase. An outage can end thousands at once, so no step visits all of them."""
+
+    def __init__(self) -> None:
+        self.frames: dict[Interrupter, set[FrameType]] = {}  # those of their statements
+        self.in_frame: dict[FrameType, frozenset[Interrupter]] = {}
+        self.own_code = OwnCode(())
+
+    def add(self, block: Interrupter) -> None:
+        self.own_code.update(block.body.own_code)
+        for frame in self.frames.setdefault(block, {statement.frame for statement in block.body.statements}):
+            self.in_frame[frame] = self.in_frame.get(frame, frozenset()) | {block}
+
+    def discard(self, block: Interrupter) -> None:
+        if block not in self.frames:
+            return
+        for frame in self.frames.pop(block):
+            self.in_frame[frame] = self.in_frame.get(frame, frozenset()) - {block}
+            if not self.in_frame.get(frame):
+                self.in_frame.pop(frame, None)
+        if not self.frames:
+            _monitor.clear()
+
+    def clear(self) -> None:
+        for block in self.frames.copy():
+            self.discard(block)
+
+
 @lru_cache(maxsize=1024)
 def _warn_once(file: str, line: int, gap: str) -> None:
     advice = 'check `grant.held` and pass interrupt=False, or pass interrupt="exit"'
@@ -213,13 +241,14 @@ def _warn_once(file: str, line: int, gap: str) -> None:
 
 def due_blocks(top: FrameType | None) -> list[tuple[Interrupter, Place]]:
     """Return the due blocks on the stack that ends with `top`, outermost first."""
-    ordered = sorted(_due.copy(), key=lambda each: each.number)
+    blocks = {each for frame in frames_from(top) for each in _due.in_frame.get(frame, ())}
+    ordered = sorted(blocks, key=lambda each: each.number)
     return [(each, place) for each in ordered if (place := each.body.find(frames_from(top)))]
 
 
 def raise_if_due() -> None:
     """Let a call of the client end with the interruption of a lost block around it."""
-    if not _due:
+    if not _due.frames:
         return
     for each, place in due_blocks(next(dropwhile(is_client, frames_from(sys._getframe())), None)):
         if each.grant.why and each.may_interrupt(place):
@@ -245,14 +274,13 @@ def _on_step(code: CodeType, offset: int) -> object:
     layout = layout_of(code)
     ends_round = any(offset in loop.ends for loop in layout.loops)
     blocks = due_blocks(sys._getframe(1)) if layout.begins_step(offset) else []
-    is_needed = ends_round and not blocks  # by a block in another thread
+    is_needed = id(code) in _monitor.every_step or (ends_round and not blocks)  # perhaps by another thread
     for each, place in blocks:
         is_gentle_point = ends_round and each.body.ends_round(place)
         is_needed |= is_gentle_point
         is_point = is_gentle_point or (each.is_firm and place.frames[0] in each.body.own_code)
         if is_point and each.may_interrupt(place) and each.confirm_loss():
             raise each.exception()
-    is_needed |= any(each.is_firm and id(code) in functions for each, functions in _due.copy().items())
     return None if is_needed else sys.monitoring.DISABLE  # a short job must not become slow
 
 
@@ -261,25 +289,13 @@ def _on_start(code: CodeType, offset: int) -> object:
     if code is _probe.__code__:
         raise Wake
     frame = sys._getframe(1)
-    if not any(frame in each.body.own_code for each in _due.copy()):
+    if frame not in _due.own_code:
         return sys.monitoring.DISABLE
-    for each, _ in due_blocks(frame):
-        _due.get(each, {})[id(code)] = code
-        _monitor.add(code)
+    if blocks := due_blocks(frame):
+        _monitor.add(code, every_step=any(each.is_firm for each, _ in blocks))
     return None
 
 
-def _update_monitor() -> None:
-    due = _due.copy()
-    wanted = {key: code for functions in due.values() for key, code in functions.copy().items()}
-    _monitor.update(wanted, everywhere=any(each.is_repeated for each in due))
-
-
-def _forget_parent() -> None:
-    if _due:
-        _due.clear()
-        _update_monitor()
-
-
+_due = _DueBlocks()
 _monitor = Monitor(_on_step, _on_start)
-at_fork(after_in_child=_forget_parent)
+at_fork(after_in_child=_due.clear)

@@ -20,10 +20,13 @@ class OwnCode:
     def __init__(self, frames: Iterable[FrameType]) -> None:
         self._packages = {package for frame in frames for package in _authors(frame)} - sys.stdlib_module_names
 
+    def update(self, other: OwnCode) -> None:
+        self._packages |= other._packages
+
     def __contains__(self, frame: FrameType) -> bool:
-        if is_client(frame):
-            return False
         package = package_of(frame)
+        if package == _CLIENT.partition(".")[0]:  # the balancer has modules that its client uses
+            return False
         return package in self._packages or not (package in sys.stdlib_module_names or is_installed(frame))
 
 

@@ -6,26 +6,49 @@ that the block has started, if the first has reached them, as through `gather` o
 
 import asyncio
 import gc
+import math
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextvars import ContextVar
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
 from typing import Any
+from weakref import WeakSet
 
 from balancer.client.errors import LockLostInterrupt
 from balancer.client.grant import Grant
 from balancer.client.interruption.body import Place, Stack
 from balancer.client.interruption.interrupter import REPEAT, Interrupter
 from balancer.client.interruption.statement import Statement, frames_from, is_generator
-from balancer.client.loop_local import running_loop
+from balancer.client.loop_local import LoopLocal, running_loop
 from balancer.client.threads import ThreadEvent, start_thread
 
 type Task = asyncio.Task[Any]
 
 _OPAQUE_AWAITABLES = ("async_generator_asend", "async_generator_athrow", "anext_awaitable", "coroutine_wrapper")
 
-_open_blocks: ContextVar[frozenset[int]] = ContextVar("open_blocks", default=frozenset())  # new tasks inherit them
+_open_blocks: ContextVar[Iterable[TaskInterrupter]] = ContextVar("open_blocks", default=())  # new tasks inherit them
+
+
+class _StartedTasks:
+    """The tasks of an event loop, by the blocks that have started them. Blocks that are lost together share a scan."""
+
+    def __init__(self) -> None:
+        self._tasks: dict[int, WeakSet[Task]] = {}
+        self._valid_until = -math.inf
+
+    def of(self, block: TaskInterrupter) -> list[Task]:
+        now = asyncio.get_running_loop().time
+        if now() >= self._valid_until:
+            self._tasks = {}
+            for task in asyncio.all_tasks():
+                for each in task.get_context().get(_open_blocks, ()):
+                    self._tasks.setdefault(each.number, WeakSet()).add(task)
+            self._valid_until = now() + REPEAT / 2
+        return list(self._tasks.get(block.number, ()))
+
+
+_started_tasks = LoopLocal(_StartedTasks)
 
 
 class TaskInterrupter(Interrupter):
@@ -42,7 +65,7 @@ class TaskInterrupter(Interrupter):
         self._ended = ThreadEvent()
 
     def watch(self, grant: Grant) -> None:
-        _open_blocks.set(_open_blocks.get() | {self.number})
+        _open_blocks.set(WeakSet([self, *(each for each in _open_blocks.get() if not each._has_ended)]))
         super().watch(grant)
         if self._overrun.exits:
             start_thread(self._guard)
@@ -50,7 +73,6 @@ class TaskInterrupter(Interrupter):
     def end(self, error: BaseException | None) -> bool:
         super().end(error)
         self._ended.set()
-        _open_blocks.set(_open_blocks.get() - {self.number})
         while self._cancellations:
             self._cancellations -= 1
             self._task.uncancel()
@@ -105,9 +127,8 @@ class TaskInterrupter(Interrupter):
 
     def _children(self) -> list[Task]:
         """Return the tasks that the block has started with the program's code."""
-        tasks = asyncio.all_tasks(self._loop) - {self._task}
-        started = (task for task in tasks if self.number in task.get_context().get(_open_blocks, ()))
-        return [task for task in started if any(frame in self.body.own_code for _, frame in _awaits(task))]
+        stacks = {task: _stack_of(task) for task in _started_tasks.get().of(self) if task is not self._task}
+        return [task for task, stack in stacks.items() if any(frame in self.body.own_code for frame in stack)]
 
     def _note_left_behind(self) -> None:
         super()._note_left_behind()

@@ -18,6 +18,7 @@ from balancer.client.interruption.interrupter import REPEAT, Interrupter, Wake, 
 from balancer.client.interruption.overrun import thread_stacks
 from balancer.client.interruption.statement import frames_from
 from balancer.client.interruption.wake_signal import WakeSignal
+from balancer.client.loop_local import running_loop
 from balancer.client.threads import ThreadEvent, current_greenlet
 
 _POLL = 0.01  # seconds
@@ -58,6 +59,8 @@ class ThreadInterrupter(Interrupter):
 
     def exception(self, kind: type[LockLostInterrupt] = LockLostInterrupt) -> BaseException:
         self._is_unwinding = True
+        if (loop := running_loop()) is not None and kind is not Wake:  # only one of its tasks may end
+            loop.call_later(max(self._until_firm(), 0) + REPEAT, self._end_event_loop)
         return super().exception(kind)
 
     def confirm_loss(self) -> bool:
@@ -85,14 +88,21 @@ class ThreadInterrupter(Interrupter):
         return self._is_unwinding
 
     def _stacks(self) -> list[Stack]:
-        own = getattr(self._greenlet, "gr_frame", None) or sys._current_frames().get(self._thread)
-        return [list(frames_from(own)), *thread_stacks()]  # generators change threads
+        top = getattr(self._greenlet, "gr_frame", None) or sys._current_frames().get(self._thread)
+        stack = list(frames_from(top))
+        return [stack] if self.body.find(stack) else [stack, *thread_stacks()]  # generators change threads
 
     def _wake(self) -> None:
         _signal.send(self)
         if self._hub is not None and self._has_tried_to_wake:
             self._hub.loop.run_callback_threadsafe(self._wake_greenlet)
         self._has_tried_to_wake = True
+
+    def _end_event_loop(self) -> None:
+        """End an event loop that runs inside the block, in any thread."""
+        place = self.body.find(frames_from(sys._getframe(1)))
+        if place and self.may_interrupt(place):
+            raise self.exception(Wake)
 
     def _wake_greenlet(self) -> None:
         place = self.body.find(frames_from(self._greenlet.gr_frame))

@@ -331,6 +331,25 @@ def test_an_event_loop_inside_the_block_ends(client: blocking.Coordination, new_
         runner.get_loop().run_until_complete(serve())
 
 
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
+def test_an_event_loop_ends_in_another_thread_too(client: blocking.Coordination, run: Any) -> None:
+    async def tick() -> None:
+        while True:
+            await asyncio.sleep(0.01)
+
+    async def serve(grant: blocking.Grant) -> None:
+        threading.Timer(0.05, expire, [grant]).start()
+        await asyncio.wait([asyncio.create_task(tick()), asyncio.Future()], timeout=PATIENCE)
+
+    def hold() -> None:
+        with pytest.raises(LockLostError) as raised, client.lock("l") as grant:
+            run(serve(grant))
+        assert "in _end_event_loop" in "".join(traceback.format_exception(raised.value))
+
+    with ThreadPoolExecutor(1) as threads:
+        threads.submit(hold).result()
+
+
 def test_an_exit_stack_is_interrupted_only_inside_its_own_statement(client: blocking.Coordination) -> None:
     def enter(stack: ExitStack) -> blocking.Grant:
         return stack.enter_context(client.lock("l"))
