@@ -3,7 +3,7 @@
 import json
 from base64 import b64encode
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -11,6 +11,8 @@ import grpc
 import msgspec
 import pytest
 
+from balancer.admin.change_requests import BODY_MAX
+from balancer.client.tls import Tls
 from balancer.cluster.api.grpc import streams
 from balancer.cluster.api.grpc.codec import Codec
 from balancer.cluster.api.grpc.server import PACKAGES
@@ -21,6 +23,8 @@ from balancer.cluster.api.messages import LeaseKeepAliveRequest, WatchRequest
 from balancer.cluster.store.requests import LeaderRequest
 from balancer.cluster_token import read_token
 from balancer.rights import Right
+from balancer.transport.api.blocking_client import Connection
+from balancer.transport.api.http_client import Response
 from tests.support.cluster.programs import Credential, cluster, first_line
 from tests.support.cluster.three_balancers import PATIENCE, configuration, merged
 from tests.support.daemons.daemon import Daemon, wait_until
@@ -113,6 +117,53 @@ CLUSTER_CALLS: list[tuple[str, dict[str, Any], str]] = [
 ]
 """The calls of the member. Many name something that does not exist, so that they change nothing if they are allowed."""
 
+# At the admin API, users make no difference. Its address is on loopback here, so `local` may read.
+OPEN, READERS, WATCHERS = "xxxxxxxxxx", "x...x.xxxx", "....x.xxxx"
+DEPLOYERS, PUSHERS, CONTROL, ONLY_TOKEN = "......x.xx", ".......xxx", "........xx", ".........x"
+
+ADMIN_ROUTES = {
+    "GET /livez": OPEN,
+    "GET /readyz": OPEN,
+    "GET /metrics": READERS,
+    "GET /api/v1/status": READERS,
+    "GET /api/v1/pools": READERS,
+    "GET /api/v1/overview": READERS,
+    "GET /api/v1/history": READERS,
+    "GET /api/v1/events": READERS,
+    "GET /api/v1/cluster": READERS,
+    "GET /api/v1/cluster/balancers": READERS,
+    "GET /api/v1/upgrade/member": READERS,
+    "GET /api/v1/decisions": WATCHERS,
+    "GET /api/v1/restrictions": WATCHERS,
+    "POST /api/v1/restrictions": DEPLOYERS,
+    "POST /api/v1/cache/purge": DEPLOYERS,
+    "POST /api/v1/pools/{pool}/backends": DEPLOYERS,
+    "PATCH /api/v1/pools/{pool}/backends/{name}": DEPLOYERS,
+    "DELETE /api/v1/pools/{pool}/backends/{name}": DEPLOYERS,
+    "GET /api/v1/pools/{pool}/deployment": DEPLOYERS,
+    "POST /api/v1/pools/{pool}/deployment": DEPLOYERS,
+    "GET /api/v1/config": PUSHERS,
+    "POST /api/v1/explain": PUSHERS,
+    "GET /api/v1/shared-config": PUSHERS,
+    "GET /api/v1/shared-config/push": PUSHERS,
+    "POST /api/v1/shared-config/push": PUSHERS,
+    "DELETE /api/v1/shared-config/push": PUSHERS,
+    "GET /api/v1/secrets": PUSHERS,
+    "POST /api/v1/secrets": PUSHERS,
+    "GET /api/v1/containers": CONTROL,
+    "GET /api/v1/requests": CONTROL,
+    "GET /api/v1/process": CONTROL,
+    "GET /api/v1/cluster/token": CONTROL,
+    "GET /api/v1/cluster/revocations": CONTROL,
+    "POST /api/v1/cluster/revocations": CONTROL,
+    "POST /api/v1/notify/test": CONTROL,
+    "POST /api/v1/reload": CONTROL,
+    "POST /api/v1/upgrade": CONTROL,
+    "POST /api/v1/upgrade/member/stop": CONTROL,
+    "GET /api/v1/cluster/credential": ONLY_TOKEN,
+}
+"""The routes of the admin API. Each change gets a body that it rejects after the check of the caller."""
+
 METHODS = Gateway(MemoryService()).dispatcher.methods
 STREAMS = {
     "Watch/Watch": ("/v3/watch", WatchRequest),
@@ -194,6 +245,22 @@ class Site:
         if has_grpc(name):
             yield self.by_grpc(name, body, column)
 
+    def ask_admin(self, route: str, column: str) -> Response:
+        method, path = route.format(pool="app", name="none").split()
+        credential, token = self.callers[column]
+        url, tls = self.daemon.admin, None
+        if credential is not None:
+            url = url.replace("http:", "https:")
+            tls = Tls(ca=credential.ca, cert=credential.cert, key=credential.key).context()
+        body = b"" if method == "GET" else b"x" * (BODY_MAX + 1)
+        with closing(Connection(url, PATIENCE, tls)) as connection:
+            return connection.ask(method, path, body, [("authorization", f"Bearer {token}")] if token else [])
+
+    def admin_row(self, route: str) -> str:
+        statuses = [self.ask_admin(route, column).status for column in COLUMNS]
+        assert max(statuses) < 500
+        return "".join("." if status in (401, 403) else "x" for status in statuses)
+
     def row(self, name: str, body: object, *, has_users: bool) -> str:
         marks = ""
         for column in COLUMNS:
@@ -240,3 +307,18 @@ def test_each_caller_has_only_its_calls_of_the_cluster(site: Site) -> None:
         with_users = [site.row(name, body, has_users=True) for name, body, _ in CLUSTER_CALLS]
     found = zip(CLUSTER_CALLS, without, with_users, strict=True)
     assert [(*row, f"{first} {second}") for row, first, second in found if row[2] != f"{first} {second}"] == []
+
+
+def test_each_route_of_the_admin_api_has_a_row(site: Site) -> None:
+    def refusal_of(route: str) -> str:
+        return str(json.loads(site.ask_admin(route, "token").body)["error"]["message"])
+
+    paths = refusal_of("GET /unknown").partition("paths are ")[2].split(", ")
+    methods = {path: refusal_of(f"PUT {path}").removeprefix("use ").split(" or ") for path in paths}
+    assert {f"{method} {path}" for path in paths for method in methods[path] if method != "HEAD"} == ADMIN_ROUTES.keys()
+
+
+def test_each_caller_has_only_its_routes_of_the_admin_api(site: Site) -> None:
+    assert {route: site.admin_row(route) for route in ADMIN_ROUTES} == ADMIN_ROUTES
+    with site.with_users():
+        assert {route: site.admin_row(route) for route in ADMIN_ROUTES} == ADMIN_ROUTES
