@@ -37,8 +37,8 @@ REFUSED = click.ClickException.exit_code
 NOT_REACHED = 2
 _MAY_APPLY = "but the balancer may still carry out this command; `balancer status` shows the result"
 _FOR_TLS = (
-    "A balancer has TLS if it has a cluster token. `balancer cluster credentials` makes the files for a command, and "
-    "`admin.hosts` adds names to the balancer's certificate"
+    "TLS needs a cluster token at the balancer, and files that `balancer cluster credentials` has made since its last "
+    "rotation. `admin.hosts` adds names to the balancer's certificate"
 )
 _PROCESS_PATH = "/api/v1/process"
 _ATTEMPTS = 5  # enough for each token of a local daemon

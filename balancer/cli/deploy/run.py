@@ -510,36 +510,41 @@ class Run:
         elif self._everywhere:
             path += f"?{IN_CLUSTER}"
         deadline = monotonic() + _DAEMON_PATIENCE
+        fail_overs_left = len(self._daemon.urls) - 1 if self._name else 0
         while True:
             order = Order(action, self._owner, balancer=target.balancer, **details)
             try:
                 answer = self._daemon.ask(path, "POST", order, timeout=_DAEMON_PATIENCE, message=self._options.message)
                 break
             except (NoDaemonError, RefusedError) as error:
-                if not (_may_pass(error) and self._has_begun) or self._signals > 1 or monotonic() >= deadline:
+                if not (_may_pass(error) and self._has_begun) or self._signals > 1:
                     raise
-                if isinstance(error, NoDaemonError) and self._name:
-                    self._fail_over()
+                if isinstance(error, NoDaemonError) and fail_overs_left and self._fail_over():
+                    fail_overs_left -= 1
+                    deadline = monotonic() + _DAEMON_PATIENCE
+                elif monotonic() >= deadline:
+                    raise
             self._output.progress("waiting for the daemon")
             sleep(LOOK_EVERY)
         target.seen = self._daemon.decoded(answer, Progress)
         target.is_open = action not in ("plan", "finish", "undo")
         self._has_begun |= target.is_open
 
-    def _fail_over(self) -> None:
+    def _fail_over(self) -> bool:
         """Go on through another balancer. The lost one stays a target, and gets its orders through the cluster."""
         try:
             answer = self._daemon.fail_over(balancers.PATH)
         except NoDaemonError, RefusedError:  # the caller tries again, and reports its own error at the end
-            return
+            return False
         lost, self._name = self._name, self._daemon.decoded(answer, balancers.Balancers).name
         if lost == self._name:
-            return
+            return False
         for target in self._all_targets:
             name = target.balancer or lost
             target.balancer = "" if name == self._name else name
         self._others = [lost, *(name for name in self._others if name != self._name)]
         self._note(f"balancer {lost} does not answer, so the command goes on through {self._name}")
+        return True
 
 
 def _may_pass(error: NoDaemonError | RefusedError) -> bool:

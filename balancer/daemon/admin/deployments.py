@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from balancer.admin.api import Paths, json_response
-from balancer.admin.authors import NOBODY, Author
+from balancer.admin.authors import Author
 from balancer.admin.change_requests import BadRequestError, author_of, decoded_body
 from balancer.admin.changes import NewBackend, OutOfReachError, RefusedChangeError, UnknownBackendError
 from balancer.admin.deployments import IN_CLUSTER, PATH, RUNNING, SCOPE, Order, Progress, Relayed, Scope
@@ -211,15 +211,16 @@ class Deployments:
         if self._relay is None:
             raise RefusedChangeError(ON_ITS_OWN)
         text = msgspec.json.encode(order).decode()
-        answer = await self._relay.send(order.balancer, pool, text, is_patient=request.query != RUNNING)
+        is_patient = request.query != RUNNING
+        answer = await self._relay.send(order.balancer, pool, text, is_patient=is_patient, author=author_of(request))
         if answer.code:
             raise BadRequestError(answer.status, answer.code, f"balancer {order.balancer}: {answer.body}")
         return json_response(msgspec.Raw(answer.body))
 
-    async def obey(self, pool: str, order: str) -> Relayed:
+    async def obey(self, pool: str, order: str, author: Author) -> Relayed:
         """Carry out an order that another balancer has passed on."""
         try:
-            progress = await self._carry_out(msgspec.json.decode(order, type=Order), pool, NOBODY, in_cluster=True)
+            progress = await self._carry_out(msgspec.json.decode(order, type=Order), pool, author, in_cluster=True)
         except (BadRequestError, UnknownBackendError) as error:
             return Relayed(409, str(error), error.code)
         except (RefusedChangeError, msgspec.DecodeError) as error:

@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from balancer.admin.authors import NOBODY, Author
 from balancer.admin.changes import OutOfReachError
 from balancer.admin.deployments import Relayed
 from balancer.admin.tokens import Tokens
@@ -50,6 +51,7 @@ class _Envelope(msgspec.Struct, frozen=True):
     sent: float
     signature: str = ""
     version: int = VERSION
+    author: Author = NOBODY  # release 0.10 signs without it; a rewritten key has another version, and so is invalid
 
     def signed_parts(self, key: bytes, create_revision: int, version: int) -> tuple[object, ...]:
         return key, create_revision, version, self.pool, self.order, self.sent
@@ -71,11 +73,15 @@ class OrderRelay:
         self._arrived = asyncio.Event()
         self.obey_pushes: Callable[[str], Awaitable[Relayed]] | None = None
 
-    def connect(self, obey: Callable[[str, str], Awaitable[Relayed]], tokens: Callable[[], Awaitable[Tokens]]) -> None:
+    def connect(
+        self, obey: Callable[[str, str, Author], Awaitable[Relayed]], tokens: Callable[[], Awaitable[Tokens]]
+    ) -> None:
         self._obey = obey
         self._tokens = tokens
 
-    async def send(self, balancer: str, pool: str, order: str, *, is_patient: bool = True) -> Relayed:
+    async def send(
+        self, balancer: str, pool: str, order: str, *, is_patient: bool = True, author: Author = NOBODY
+    ) -> Relayed:
         """Raises OutOfReachError. A patient sender still waits when the receiver has stopped, as for a restart."""
         not_reached = OutOfReachError(f"balancer {balancer} is not reached through the cluster")
         if balancer not in self.nodes.running:
@@ -88,7 +94,7 @@ class OrderRelay:
         key = f"{ORDERS}{balancer}/{name}".encode()
         try:
             async with client.lease(STALL_MAX) as lease, lease.while_held(), asyncio.timeout(ANSWER_WITHIN):
-                await self._store(key, _Envelope(pool, order, wall()), token, lease.id)
+                await self._store(key, _Envelope(pool, order, wall(), author=author), token, lease.id)
                 while (answer := await client.get(ANSWERS + name, serializable=True)) is None:
                     if not is_patient and balancer not in self.nodes.running:
                         raise not_reached
@@ -151,4 +157,4 @@ class OrderRelay:
             return _NOT_SIGNED
         if envelope.pool == SHARED_CONFIG and self.obey_pushes is not None:
             return await self.obey_pushes(envelope.order)
-        return await self._obey(envelope.pool, envelope.order)
+        return await self._obey(envelope.pool, envelope.order, envelope.author)

@@ -36,6 +36,7 @@ if TYPE_CHECKING:  # local commands do not import it
     import ssl
 
 _READ_MAX = 64 * 1024
+_VANISHED_AFTER = 10  # seconds until a silent machine counts as lost, even if the request may take minutes
 _NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")  # how OpenSSL reports an answer in plain HTTP
 
 type _Place = tuple[int, Any]  # a family and an address, in the form of the socket module
@@ -74,6 +75,8 @@ class Connection:
             raise ExchangeError(f"cannot talk to {url}: {reason_of(error)}", sent=False) from None
         except ValueError as error:  # the host name is not valid
             raise ExchangeError(f"cannot talk to {url}: {error}", sent=False) from None
+        if not socket_path:
+            _set_tcp_options(self.socket, is_remote=not self.is_loopback)
         if tls is not None:
             self._encrypt(tls, server_name or host, patience)
 
@@ -124,6 +127,15 @@ class Connection:
 
     def close(self) -> None:
         self.socket.close()
+
+
+def _set_tcp_options(sock: socket.socket, *, is_remote: bool) -> None:
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # a request must not wait for the handshake's last ACK
+    if is_remote and hasattr(socket, "TCP_USER_TIMEOUT"):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 2)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _VANISHED_AFTER * 1000)
 
 
 def _time_left(until: float) -> float:
@@ -207,9 +219,9 @@ def _ask(connection: socket.socket, request: bytes, until: float) -> _Answer:
         while not answer.is_complete:
             connection.settimeout(_time_left(until))
             answer.feed(connection.recv(_READ_MAX))
-    except TimeoutError:
-        raise
     except OSError as error:
+        if isinstance(error, TimeoutError) and error.errno != errno.ETIMEDOUT:  # ours, and not the kernel's
+            raise
         # In TLS 1.3, the server checks the client's certificate after the client has finished its handshake.
         alert = str(getattr(error, "reason", "")).partition("ALERT_")[2]
         if "CERTIFICATE" in alert or alert == "UNKNOWN_CA":

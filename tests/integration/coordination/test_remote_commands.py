@@ -115,13 +115,14 @@ async def deploy_across_a_cut(ci: Pipeline, network: Namespaces, first: Machine,
     async def has_begun() -> bool:
         return " 50 %" in await first.must("status")
 
+    links = [(ci.machine.name, first.name), (first.name, ci.machine.name)]
     steps = ("--steps", "50", "--step-time", "5s", "--step-timeout", "5s")
     async with asyncio.TaskGroup() as tasks:
         deploying = tasks.create_task(ci.must("deploy", "app", address, *steps))
         await eventually(has_begun)
-        await network.cut([(ci.machine.name, first.name)])
+        await network.cut(links)
     assert f"balancer {first.ip} does not answer, so the command goes on" in deploying.result()
-    await network.mend([(ci.machine.name, first.name)])
+    await network.mend(links)
 
 
 async def run_pipeline(folder: Path) -> None:
@@ -162,7 +163,7 @@ async def run_pipeline(folder: Path) -> None:
         await until_all_serve(others, b"green")
         await ci.must("block", "203.0.113.7", "--for", "1h")
         decisions = (await ci.must("history")).splitlines()
-        for what in ("secret put", "config push", green, "203.0.113.7"):
+        for what in ("secret put", "config push", blue, green, "203.0.113.7"):
             assert [line for line in decisions if what in line and " ci (root@" in line], decisions
 
         assert "lacks the right `admin`" in await ci.refused("reload")

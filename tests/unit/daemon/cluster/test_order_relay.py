@@ -18,7 +18,7 @@ async def two_balancers(store, own="a", other="a", seconds=0, links=()):
     """Yields the sender, a client, and the stored orders that the receiver has obeyed, each within `seconds`."""
     obeyed = []
 
-    async def obey(pool: str, order: str) -> Relayed:
+    async def obey(pool: str, order: str, _author: object) -> Relayed:
         assert (pool, order) == ("web", "look")
         obeyed.extend((await links[1].client.get_prefix(ORDERS)).kvs)
         await asyncio.sleep(seconds)
