@@ -14,7 +14,7 @@ from balancer.config.model import Config
 from balancer.errors import ConfigError
 
 _POOL_KEYS: Final = ("pool", "fallback", "php", "otherwise")
-_ROUTE_KEYS: Final = ("routes", "plain_routes")
+_ROUTE_KEYS: Final = ("routes", "plain_routes", "bypasses")
 
 
 def config_of(text: str, environ: Mapping[str, str]) -> Config | None:

@@ -59,7 +59,7 @@ def test_maintenance_covers_each_reading_of_a_path(virtual):
     virtual.start(f"""
         routes:
           - {{name: status, match: {{path: /api/status}}, pool: app}}
-          - {{name: api, match: {{path_prefix: /api/}}, pool: app}}
+          - {{name: api, match: {{path_prefix: /api/, not: {{values: {{"{{query.a}}": b}}}}}}, pool: app}}
           - {{name: docs, match: {{path_prefix: /Api/}}, pool: app}}
           - {{name: site, pool: app}}
         pools: {{app: {{backends: ["{APP}"]}}}}

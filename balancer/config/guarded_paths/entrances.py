@@ -37,6 +37,7 @@ class Guard(NamedTuple):
     match: model.Match
     ways: Ways
     networks: frozenset[str] = frozenset()
+    is_sealed: bool = False  # the next route answers the same requests of all other clients
 
 
 class Entrance:
@@ -110,7 +111,9 @@ class Entrance:
             if not (match.client or match.any or match.none) or not (networks := probes.networks_in(match)):
                 continue
             if self._admits_only(networks, route, match):
-                yield self._client_guard(route.name, route, _EVERYTHING, networks)
+                following = self.routes[position + 1 : position + 2]
+                is_sealed = any(is_answer(each) and each.match == replace(match, client=()) for each in following)
+                yield self._client_guard(route.name, route, _EVERYTHING, networks)._replace(is_sealed=is_sealed)
             elif any(map(probes.networks_in, match.none)):  # it leaves these networks to later routes
                 only = probes.for_any_client(match)
                 for later in self._index.overlapping(probes.hosts_of(only), probes.beginnings_of(only)):

@@ -194,12 +194,14 @@ class _Pair(NamedTuple):
     def is_decided_by_order(self) -> bool:
         """Whether both routes compete for the same URLs at both listeners, so that each URL has only one route."""
         guard, route = self.guard, self.delivery.route
-        if guard.networks or not (self.move.keeps_path and self.delivery.move.keeps_path):
+        if not (self.move.keeps_path and self.delivery.move.keeps_path):
             return False
-        if self.entrance.ways.get(guard.name) != guard.ways or route.name not in self.guarded.ways:
-            return False
+        if guard.networks:
+            compete = guard.is_sealed and self.entrance is self.guarded
+        else:
+            compete = self.entrance.ways.get(guard.name) == guard.ways and route.name in self.guarded.ways
         hosts = probes.hosts_of(route.match)
-        return hosts == self.delivery.hosts and (bool(hosts) or not probes.hosts_of(guard.match))
+        return compete and hosts == self.delivery.hosts and (bool(hosts) or not probes.hosts_of(guard.match))
 
     def probes(self) -> Iterator[tuple[Probe, Probe]]:
         """Yield requests for the guard, each with one for the open route that arrives at the pool alike."""

@@ -29,7 +29,7 @@ from balancer.telemetry.request_record import LOGIN, RATE_LIMIT
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange
-    from balancer.proxy.exchange.listener_plan import ListenerPlan
+    from balancer.proxy.exchange.listener_plan import AnyTable, ListenerPlan
 
 log: Final = get_logger()
 _unlogged: Final = LineLimit(5)  # lines per minute about broken gates; one traceback is enough to find the bug
@@ -119,15 +119,18 @@ def _closed_reading(exchange: Exchange, restrictions: Restrictions) -> str:
     if not spellings.is_used:
         return ""
     closed = spellings, restrictions.is_in_maintenance
-    return closed_reading(exchange.head, exchange.client_address(), route.guards, closed, partial(_guards_at, exchange))
+    request = exchange.values()
+    find = partial(_guards_in, listener.tables[request.view.scheme])
+    return closed_reading(request, request.view.address, route.guards, closed, find)
 
 
-def _guards_at(exchange: Exchange, reading: Request, client: str) -> Guards | None:
-    assert isinstance(reading, RequestHead)
+def _guards_in(table: AnyTable, reading: Request, client: str) -> Guards | None:
+    assert isinstance(reading, RequestValues)
     try:
-        return _guards_for(exchange, reading)
+        route = table.find(reading, client)
     except ProtocolError:  # the request itself has passed the guards of its readings
         return None
+    return None if route is None else route.guards
 
 
 def try_pass_gates(exchange: Exchange, route: RoutePlan, first: int = 0) -> bool:
