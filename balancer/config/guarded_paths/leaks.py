@@ -228,14 +228,16 @@ class _Pair(NamedTuple):
 
     def _paths(self, mine: Branch, theirs: Branch) -> list[tuple[str, str]]:
         move, other = self.move, self.delivery.move
-        paths = self.guarded.example_paths(self.guard.route, mine, move.old)
-        open_paths = self.entrance.example_paths(self.delivery.route, theirs, other.old)
+        paths = [*self.guarded.example_paths(self.guard.route, mine, move.old), *move.examples]
+        open_paths = [*self.entrance.example_paths(self.delivery.route, theirs, other.old), *other.examples]
         own_targets = [*filter(None, map(move.target, paths)), f"{move.new}/{UNNAMED}"]
         open_targets = [*filter(None, map(other.target, open_paths)), f"{other.new}/{UNNAMED}"]
         targets = [*own_targets, *open_targets]
         for directories, names in ((own_targets, open_targets), (open_targets, own_targets)):  # such as /app and *.php
             below = [each.removesuffix(f"/{UNNAMED}") for each in directories if each.endswith(UNNAMED)]
-            targets += [directory + name for directory in below for name in names if not name.endswith(UNNAMED)]
+            named = [name for name in names if not name.endswith(UNNAMED)]
+            ends = dict.fromkeys(name[at:] for name in named for at, sign in enumerate(name) if sign == "/")
+            targets += [directory + end for directory in below if directory for end in ends]
         return [
             (path, open_path)
             for target in dict.fromkeys(targets)

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from balancer.config.guarded_paths.pattern_examples import examples_of
 from balancer.config.guarded_paths.probes import below_prefix, normal
 from balancer.config.model import Match, Rewrite
 from balancer.config.schema.path_pattern import has_alternatives, matcher_of
@@ -33,6 +34,7 @@ class Move(NamedTuple):
     new: str = ""
     is_fixed: bool = False
     kept_out: tuple[Match, ...] = ()
+    examples: tuple[str, ...] = ()  # of the paths that the pattern of a fixed move accepts
 
     def target(self, path: str) -> str | None:
         rest = _rest(self.old, path)
@@ -76,7 +78,7 @@ def moves_of(rewrite: Rewrite | None) -> list[Move]:
 def _by_pattern(regex: str | None, to: str) -> Iterator[Move]:
     if "{" not in to and "?" not in to.removesuffix("?"):
         others = () if regex is None else (Match(none=(Match(path_regex=regex),)),)
-        yield Move(new=normal(to.removesuffix("?")), is_fixed=True, kept_out=others)
+        yield Move(new=normal(to.removesuffix("?")), is_fixed=True, kept_out=others, examples=examples_of(regex) if regex else ())
     elif (old := _PREFIX_AND_REST.fullmatch(regex or "")) and (new := _NEW_PREFIX.fullmatch(to)):
         yield Move(old["prefix"].replace("\\", ""), normal(new["prefix"]))
 
