@@ -20,7 +20,7 @@ _STRICTER: Final = (
     ("connect", "Backends have 3.5 s to accept a connection."),
     ("ejection", "Failing backends are ejected."),
     ("", "Ambiguous requests are normalised or refused; TRACE is refused."),
-    ("guards", "Access rules cover their paths in any letter case."),
+    ("guards", "Access rules cover their paths in any letter case, and with or without a last slash."),
     ("pools", "Only `trusted_proxies` can send fields such as X-Forwarded-For."),
     ("", "docs/reference/import-defaults.md lists all defaults."),
 )

@@ -78,7 +78,12 @@ def moves_of(rewrite: Rewrite | None) -> list[Move]:
 def _by_pattern(regex: str | None, to: str) -> Iterator[Move]:
     if "{" not in to and "?" not in to.removesuffix("?"):
         others = () if regex is None else (Match(none=(Match(path_regex=regex),)),)
-        yield Move(new=normal(to.removesuffix("?")), is_fixed=True, kept_out=others, examples=examples_of(regex) if regex else ())
+        yield Move(
+            new=normal(to.removesuffix("?")),
+            is_fixed=True,
+            kept_out=others,
+            examples=examples_of(regex) if regex else (),
+        )
     elif (old := _PREFIX_AND_REST.fullmatch(regex or "")) and (new := _NEW_PREFIX.fullmatch(to)):
         yield Move(old["prefix"].replace("\\", ""), normal(new["prefix"]))
 

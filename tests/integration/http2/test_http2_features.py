@@ -14,7 +14,7 @@ import pytest
 from websockets.asyncio.client import connect
 
 from tests.support.clients.http2_talk import Http2Client
-from tests.support.daemons.scripted import PATIENCE, Message, Origin, Scene, Talk, eventually, ok
+from tests.support.daemons.scripted import PATIENCE, Message, Origin, Scene, Talk, eventually, ok, with_open_twins
 from tests.support.network.certificates import authority, issued
 from tests.support.origins.reported_origin import ReportedOrigin
 from tests.support.origins.websocket_origin import running_websocket_origins
@@ -71,35 +71,40 @@ def scene(origins: dict[str, Origin], echo: int, tmp_path_factory: pytest.TempPa
     behind = {**plain, "trusted_proxies": ["127.0.0.1"]}
     certificates = [{"cert": str(pair.cert_path), "key": str(pair.key_path)}]
     scene = Scene(
-        {
-            "workers": 1,
-            "rate_limits": {"paced": {"requests": "2/s", "burst": 1, "wait": "2s"}},
-            "listeners": {
-                "plain": plain,
-                "behind": behind,
-                "few": {**behind, "limits": {"max_connections_per_client": 2}},
-                "identified": {
-                    "bind": "127.0.0.1:0",
-                    "tls": {"certificates": certificates, "client_ca": str(authority().cert_path)},
-                    "headers": {"response": {"set": {"X-User": "{tls.common_name}"}}},
+        with_open_twins(
+            {
+                "workers": 1,
+                "rate_limits": {"paced": {"requests": "2/s", "burst": 1, "wait": "2s"}},
+                "listeners": {
+                    "plain": plain,
+                    "behind": behind,
+                    "few": {**behind, "limits": {"max_connections_per_client": 2}},
+                    "identified": {
+                        "bind": "127.0.0.1:0",
+                        "tls": {"certificates": certificates, "client_ca": str(authority().cert_path)},
+                        "headers": {"response": {"set": {"X-User": "{tls.common_name}"}}},
+                    },
+                    "secure": {
+                        "bind": "127.0.0.1:0",
+                        "tls": {"certificates": certificates, "passthrough": {"raw.test": "web"}},
+                    },
                 },
-                "secure": {
-                    "bind": "127.0.0.1:0",
-                    "tls": {"certificates": certificates, "passthrough": {"raw.test": "web"}},
-                },
-            },
-            "routes": [
-                *({"name": name, "match": {"path_prefix": f"/{name}"}, "pool": name} for name in ("login", "reported")),
-                {"name": "small", "match": {"path_prefix": "/small"}, "pool": "web", "compress": True},
-                {"name": "paced", "match": {"path_prefix": "/paced"}, "pool": "web", "rate_limits": "paced"},
-                {"name": "socket", "match": {"path": "/socket"}, "pool": "socket"},
-                {"name": "whole", "match": {"path_prefix": "/whole"}, "pool": "whole"},
-                {"name": "one", "match": {"path_prefix": "/one"}, "pool": "one"},
-                {"name": "watched", "match": {"path_prefix": "/watched"}, "pool": "watched"},
-                {"name": "all", "pool": "web"},
-            ],
-            "pools": pools,
-        },
+                "routes": [
+                    *(
+                        {"name": name, "match": {"path_prefix": f"/{name}"}, "pool": name}
+                        for name in ("login", "reported")
+                    ),
+                    {"name": "small", "match": {"path_prefix": "/small"}, "pool": "web", "compress": True},
+                    {"name": "paced", "match": {"path_prefix": "/paced"}, "pool": "web", "rate_limits": "paced"},
+                    {"name": "socket", "match": {"path": "/socket"}, "pool": "socket"},
+                    {"name": "whole", "match": {"path_prefix": "/whole"}, "pool": "whole"},
+                    {"name": "one", "match": {"path_prefix": "/one"}, "pool": "one"},
+                    {"name": "watched", "match": {"path_prefix": "/watched"}, "pool": "watched"},
+                    {"name": "all", "pool": "web"},
+                ],
+                "pools": pools,
+            }
+        ),
         tmp_path_factory.mktemp("http2"),
     )
     yield scene

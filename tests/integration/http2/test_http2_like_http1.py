@@ -22,7 +22,7 @@ from tests.support.clients.curl_http3 import CurlHttp3
 from tests.support.clients.http2_talk import Answer, Http2Client
 from tests.support.clients.http3_client import Http3Client
 from tests.support.daemons.http3_site import listener, tls_for
-from tests.support.daemons.scripted import CutError, Message, Origin, Scene, Talk, eventually
+from tests.support.daemons.scripted import CutError, Message, Origin, Scene, Talk, eventually, with_open_twins
 from tests.support.network.certificates import authority
 from tests.support.network.quic_site import needs_http3
 from tests.support.running.tiers import scaled
@@ -139,22 +139,24 @@ def scene(origin: Origin, refusing: int, tmp_path_factory: pytest.TempPathFactor
         "web": {"pool": "web"},
     }
     scene = Scene(
-        {
-            "workers": 1,
-            "listeners": {"both": {"bind": "127.0.0.1:0", "http2": True}, "secure": listener(tls=tls_for("a"))},
-            "routes": [{"name": name, **route} for name, route in routes.items()],
-            "pools": {
-                "web": {"backends": [here]},
-                "again": {"backends": [here], "retry": {"attempts": 3, "when": ["503"]}},
-                "streamed": {"backends": [here], "buffer_requests": "off"},
-                "dead": {"backends": [f"127.0.0.1:{refusing}"]},
-                "sticky": {"backends": [here], "sticky": "cookie"},
-                "hashed": {"backends": [here, here.replace("127.0.0.1", "localhost")], **HASHED},
-                "fresh": {"backends": [here], "keepalive": {"max_idle": "off"}},
-                "hasty": {"backends": [here], "timeouts": {"first_byte": "100ms"}},
-                "whole": {"backends": [here], "buffer_requests": "1MiB"},
-            },
-        },
+        with_open_twins(
+            {
+                "workers": 1,
+                "listeners": {"both": {"bind": "127.0.0.1:0", "http2": True}, "secure": listener(tls=tls_for("a"))},
+                "routes": [{"name": name, **route} for name, route in routes.items()],
+                "pools": {
+                    "web": {"backends": [here]},
+                    "again": {"backends": [here], "retry": {"attempts": 3, "when": ["503"]}},
+                    "streamed": {"backends": [here], "buffer_requests": "off"},
+                    "dead": {"backends": [f"127.0.0.1:{refusing}"]},
+                    "sticky": {"backends": [here], "sticky": "cookie"},
+                    "hashed": {"backends": [here, here.replace("127.0.0.1", "localhost")], **HASHED},
+                    "fresh": {"backends": [here], "keepalive": {"max_idle": "off"}},
+                    "hasty": {"backends": [here], "timeouts": {"first_byte": "100ms"}},
+                    "whole": {"backends": [here], "buffer_requests": "1MiB"},
+                },
+            }
+        ),
         tmp_path_factory.mktemp("both"),
     )
     yield scene

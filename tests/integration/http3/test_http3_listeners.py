@@ -45,6 +45,7 @@ def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
             **{name: listener(timeouts={name: "200ms"}) for name in ("keepalive_idle", "body_idle", "send")},
             head=listener(timeouts={"head": "1s"}),
         )
+        file["routes"][0]["bypasses"] = "all"
         file["rate_limits"] = {"rare": {"connections": "1/h"}}
         file["log"] = {"access": str(folder / "access.log")}
         with Daemon(file, folder) as running:

@@ -36,6 +36,7 @@ from tests.support.real_parts.php_fpm import PhpFpm
 
 PRODUCTS: dict[str, ModuleType] = {"nginx": nginx, "haproxy": haproxy, "caddy": caddy, "traefik": traefik}
 SITES = 50  # in one file
+_LAST_SLASH = re.compile(r"/(?=[? ]|$)")
 
 
 @dataclass(frozen=True)
@@ -85,6 +86,26 @@ class Verdict:
             result = Result.FOUND
         if result not in (Result.SAME, Result.REFUSED):
             self.differences.append(Difference(asked, result, original, ours))
+
+
+def _by_guarded_spelling(asked: Asked, found: list[Seen], ask_original: Callable[[Asked], Seen]) -> list[Seen]:
+    """An access rule covers its path with and without a last slash. So if the import gives the answer that the original
+    has for the other spelling, return that as both answers.
+    """
+    original, ours = found
+    if compare(original, ours, asked.target) not in (Result.CLOSED, Result.CHANGED):
+        return found
+    path, mark, query = asked.target.partition("?")
+    other = ask_original(
+        replace(asked, target=f"{path[:-1]}{mark}{query}") if path[1:].endswith("/") else asked.slashed
+    )
+
+    def without_slash(seen: Seen) -> Seen:
+        fields = tuple((name, _LAST_SLASH.sub("", value)) for name, value in seen.fields)
+        return replace(seen, fields=fields, received=_LAST_SLASH.sub("", seen.received), backend=None)
+
+    is_alike = compare(without_slash(other), without_slash(ours), asked.target) is Result.SAME
+    return [ours, ours] if is_alike or (other.is_refused and other.status == ours.status != 404) else found
 
 
 def _is_remarked(found: Difference, remarks: str) -> bool:
@@ -262,6 +283,7 @@ def _try(
                 found = [client.ask(host, asked) for client in clients]
                 if any(asked.slashed.target == each.location for each in found):  # clients follow such redirects
                     found = [client.ask(host, asked.slashed) for client in clients]
+                found = _by_guarded_spelling(asked, found, partial(clients[0].ask, host))
                 if not of_applications:  # their pools may have several
                     found = [replace(each, backend=None) for each in found]
                 news = _log(around.folder).removeprefix(logged)

@@ -1,9 +1,15 @@
 """Adds lines without a counterpart to random sites, and opens the parts that the import closes because of them."""
 
+import json
 import re
 from dataclasses import replace
 from random import Random
 
+import yaml
+
+from balancer.config.checks.open_paths import MEANT
+from balancer.config.load import load
+from balancer.errors import ConfigError
 from tests.integration.imports.sites import Site
 
 _OFFENCES = {
@@ -46,5 +52,17 @@ def offending(product: str, site: Site, rng: Random) -> Site:
 
 
 def opened(text: str) -> str:
-    """Do what the manual says: remove the closed routes of an import's result, and enable those behind them."""
-    return _CLOSED.sub("", text).replace("    enabled: false\n", "")
+    """Do what the manual says: remove the closed routes of an import's result, and enable those behind them.
+
+    Then write the `bypasses` that `check` names.
+    """
+    text = _CLOSED.sub("", text).replace("    enabled: false\n", "")
+    try:
+        load(text.encode(), "balancer.yaml", {})
+    except ConfigError as error:  # the import writes `bypasses` only for enabled routes
+        tree = yaml.load(text, Loader=yaml.CBaseLoader)
+        names = [each.message.rpartition(MEANT)[2][1:-1] for each in error.problems if MEANT in each.message]
+        for listener in tree["listeners"].values():
+            listener["bypasses"] = [*listener.get("bypasses", ()), *", ".join(names).split(", ")]
+        return json.dumps(tree)
+    return text

@@ -1,12 +1,10 @@
 """A closed part hides nothing: once it is opened, the import equals that of the file without the offending line."""
 
-import json
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 
 import pytest
-import yaml
 
 from balancer.config.load import load
 from balancer.config.model import Config
@@ -28,14 +26,6 @@ def _imported(product: str, sites: Sequence[Site], around: Surroundings) -> str:
     for name, text in made.files(sites, around).items():
         (around.folder / name).write_text(text)
     return import_file(str(around.folder / made.FILE), "", {}).text
-
-
-def _loaded(text: str) -> Config:
-    """The import writes `bypasses` only for enabled routes. For an opened one, `check` names that line."""
-    tree = yaml.load(text, Loader=yaml.CBaseLoader)
-    for listener in tree["listeners"].values():
-        listener["bypasses"] = [route["name"] for route in tree["routes"]]
-    return load(json.dumps(tree).encode(), "balancer.yaml", {}).config
 
 
 def _treatment(config: Config, site: Site, asked: Asked) -> tuple[object, ...]:
@@ -61,7 +51,7 @@ def test_an_opened_import_equals_that_without_the_offending_line(product: str, s
     changed = [offending(product, site, rng) for site in sites]
     texts = [_imported(product, each, around) for each in (sites, changed)]
     assert texts[1].count("-closed") >= texts[0].count("-closed") + SITES // 2
-    plain, reopened = (_loaded(opened(text)) for text in texts)
+    plain, reopened = (load(opened(text).encode(), "balancer.yaml", {}).config for text in texts)
     for site in changed:
         for asked in site.requests:
             assert _treatment(reopened, site, asked) == _treatment(plain, site, asked), (

@@ -27,6 +27,7 @@ from tests.support.daemons.scripted import (
     eventually,
     ok,
     request,
+    with_open_twins,
 )
 from tests.support.network.certificates import authority, issued
 
@@ -157,15 +158,22 @@ def scene(origins: dict[str, Origin], speaks_plainly: int, tmp_path_factory: pyt
         "asking-in-vain": pool("asking", ca=ca, server_name="backend.test"),
     }
     scene = Scene(
-        {
-            "listeners": listeners(),
-            "routes": [
-                {"name": "here", "match": {"path": "/here"}, "respond": {"body": "here"}},
-                {"name": "dav", "match": {"path_prefix": "/dav"}, "rewrite": {"strip_prefix": "/dav"}, "pool": "plain"},
-                *({"name": name, "match": {"path_prefix": f"/{name}"}, "pool": name} for name in pools),
-            ],
-            "pools": pools,
-        },
+        with_open_twins(
+            {
+                "listeners": listeners(),
+                "routes": [
+                    {"name": "here", "match": {"path": "/here"}, "respond": {"body": "here"}},
+                    {
+                        "name": "dav",
+                        "match": {"path_prefix": "/dav"},
+                        "rewrite": {"strip_prefix": "/dav"},
+                        "pool": "plain",
+                    },
+                    *({"name": name, "match": {"path_prefix": f"/{name}"}, "pool": name} for name in pools),
+                ],
+                "pools": pools,
+            }
+        ),
         tmp_path_factory.mktemp("tls"),
     )
     yield scene

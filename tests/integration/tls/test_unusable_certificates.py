@@ -13,6 +13,7 @@ from balancer.cli.main import main
 from tests.support.daemons.daemon import Daemon, DaemonFailedError, wait_until
 from tests.support.daemons.queries import PATIENCE, problems_of
 from tests.support.daemons.reloads import by_request
+from tests.support.daemons.scripted import with_open_twins
 from tests.support.network.certificates import Pair, authority, issued
 from tests.support.network.ports import free_ports
 
@@ -67,7 +68,7 @@ def test_unusable_files_cost_only_their_own_hosts_and_heal(tmp_path: Path) -> No
         {"name": name, "match": {"path_prefix": f"/{name}"}, "pool": name, "rewrite": {"strip_prefix": f"/{name}"}}
         for name in pools
     ]
-    file = {"workers": 1, "listeners": listeners, "routes": routes + ROUTES, "pools": pools}
+    file = with_open_twins({"workers": 1, "listeners": listeners, "routes": routes + ROUTES, "pools": pools})
     with Daemon(file, tmp_path) as daemon:
 
         def statuses() -> list[int]:

@@ -314,6 +314,12 @@ def full_backlog() -> Iterator[int]:
             sock.close()
 
 
+def with_open_twins(configuration: dict[str, Any]) -> dict[str, Any]:
+    """Let all routes deliver what other routes or listeners guard. Tests of protocols share a few pools."""
+    names = [route["name"] for route in configuration["routes"]]
+    return configuration | {"routes": [route | {"bypasses": names} for route in configuration["routes"]]}
+
+
 class Scene:
     """A daemon with its access log in a file, and clients for its listeners.
 
