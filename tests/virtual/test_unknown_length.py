@@ -236,7 +236,7 @@ def test_gunicorn_gets_the_length_in_place_of_trailers(virtual):
     backend = start(virtual, NEED_LENGTH["gunicorn threads"])
     begin(virtual, b"a", "Trailer: X-Sum").send(b"0\r\nX-Sum: 1\r\n\r\n")
     assert backend.take().body() == b"a"
-    assert (uploads(virtual)[0].field("content-length"), uploads(virtual)[0].field("trailer")) == ("1", "")
+    assert uploads(virtual)[0].field("content-length") == "1"
 
 
 def test_status_names_the_line_for_bodies_that_often_wait(virtual):

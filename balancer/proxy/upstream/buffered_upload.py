@@ -39,7 +39,6 @@ if TYPE_CHECKING:
 
 log: Final = get_logger()
 EXPECT: Final = re.compile(rb"\r\nExpect:[^\r]*", re.IGNORECASE)
-_TRAILER: Final = re.compile(rb"\r\nTrailer:[^\r]*", re.IGNORECASE)
 STREAM_AFTER: Final = 5.0  # seconds; most bodies end sooner, and a live stream can bear this delay
 PROBE_AFTER: Final = STREAM_AFTER - ANSWER_WITHIN - 0.5
 DECIDE_EVERY: Final = 1.0  # seconds, while the server is not known to read chunks
@@ -263,7 +262,6 @@ class BufferedUpload:
         request.replace_lines(EXPECT)  # we have already asked the client for the body
         if self._chunked and self._buffer.complete and not self._keeps_chunks:
             self._trailers = b""
-            request.replace_lines(_TRAILER)
             request.set_length(self._buffer.size)
 
     def start_sending(self, stream: BackendStream, progress: Callback, sent: Callback, failed: OnFailure) -> None:

@@ -274,13 +274,16 @@ class Destination:
 
 def needs_buffer(pool: PoolPlan, head: RequestHead, request: BackendRequest, is_call: bool) -> bool:
     """Whether the body is collected before a backend of `pool` gets it."""
-    if request.ended and not request.trailers:
-        return False
     if not may_buffer(pool, is_call):
         return False
+    if request.length == CHUNKED:
+        needs_only_length = request.ended and not request.trailers
+        return pool.stores_bodies or not (needs_only_length or is_marked_as_stream(head))
+    if request.ended:
+        return False
     if pool.stores_bodies:
-        return request.length == CHUNKED or pool.buffers_by_auto or request.length <= pool.buffer_max
-    return (request.length == CHUNKED or has_few_workers(pool.state.backends)) and not is_marked_as_stream(head)
+        return pool.buffers_by_auto or request.length <= pool.buffer_max
+    return has_few_workers(pool.state.backends) and not is_marked_as_stream(head)
 
 
 def may_buffer(pool: PoolPlan, is_call: bool) -> bool:

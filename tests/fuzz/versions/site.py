@@ -38,7 +38,6 @@ POOLS: dict[str, tuple[str, dict[str, Any]]] = {
     "second": ("one", {"host": "second.example", "strategy": "adaptive"}),
     "narrow": ("narrow", {"retry": _RETRY, "queue_timeout": "1h"}),
     "buffered": ("one spare", {"buffer_requests": "100KiB", "retry": _RETRY}),
-    "hardly_buffered": ("one", {"buffer_requests": "100B", "retry": _ONCE}),
     "scripts": ("one spare", {**_SCRIPTS, "retry": _RETRY}),
     "kept_scripts": ("one", {**_SCRIPTS, "keepalive": {"max_idle": 4}}),
     "php": ("one", {"fastcgi": {"params": {"CASE": "{header.X-Case} {path}"}}, "retry": _ONCE}),
@@ -106,7 +105,6 @@ ROUTES: dict[str, dict[str, Any]] = {
             "empty": ("second", "scripts", "buffered"),
             "once_scripts": ("second", "kept_scripts"),
             "once_buffered": ("second", "scripts"),
-            "hardly_buffered": ("scripts",),
         }.items()
         for second in seconds
     },

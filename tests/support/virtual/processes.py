@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager
 from contextvars import Context, ContextVar, copy_context
 from random import Random
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any, TextIO, cast
 
 import msgspec
 import pytest
@@ -149,7 +149,7 @@ class Processes:
 
     def kill(self) -> None:
         """Drop the timers and descriptors that the daemon still waits for, because the loop may run on."""
-        loop = self._world.loop
+        loop: Any = self._world.loop  # asyncio has no public list of them
         for handle in (*loop._ready, *loop._scheduled):
             if self.owns(handle.get_context()):
                 handle.cancel()
@@ -198,10 +198,11 @@ class World:
         self.loop = NetworkLoop(lambda *connection: self.current.dial(*connection))
         self.first: Processes | None = None
         self.endings = ExitStack()
-        self.events = _OfCurrent(lambda: self.current.events)
+        self.events = cast("TextIO", _OfCurrent(lambda: self.current.events))
 
     @property
     def current(self) -> Processes:
+        assert self.first is not None
         return _CURRENT.get(self.first)
 
     @contextmanager
