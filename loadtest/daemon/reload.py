@@ -28,8 +28,8 @@ from typing import cast
 import click
 import uvloop
 
-from loadtest.admin_token import generated_token
 from loadtest.harness.processes import environment, tree
+from tests.support.daemons.generated_token import generated_token
 
 TRAFFIC_GATE_MS = 100.0
 RELOAD_GATE_S = 3.0

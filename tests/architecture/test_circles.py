@@ -1,6 +1,7 @@
 """Circles of imports, and the border of the backend side. Imports for types count."""
 
 import ast
+import re
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -94,6 +95,15 @@ def test_the_checks_see_circles_through_imports_for_types() -> None:
     for for_types, expected in ((True, ["p.a", "p.b", "p.c"]), (False, [])):
         graph = {module: imports(tree, for_types=for_types) & parsed.keys() for module, tree in parsed.items()}
         assert largest_circle(graph) == expected
+
+
+@pytest.mark.parametrize(
+    ("directory", "forbidden"), [("tests/support", r"loadtest\b"), ("loadtest", r"tests\.(?!support\b)")]
+)
+def test_load_tests_build_only_on_the_support_of_tests(project: Path, directory: str, forbidden: str) -> None:
+    files = (project / directory).rglob("*.py")
+    statement = re.compile(rf"^\s*(?:from|import) {forbidden}", re.MULTILINE)
+    assert [file for file in files if statement.search(file.read_text())] == []
 
 
 def test_the_architecture_shows_each_package(project: Path) -> None:

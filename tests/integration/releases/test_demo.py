@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from balancer.cli.local_daemons import LocalDaemons
-from loadtest.admin_token import generated_token
 from tests.support.daemons.daemon import wait_until
+from tests.support.daemons.generated_token import generated_token
 from tests.support.daemons.printed_commands import shell
 
 END_SECONDS = 20.0

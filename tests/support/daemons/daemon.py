@@ -17,8 +17,8 @@ from urllib.parse import urlsplit
 import yaml
 
 from balancer.daemon.privileges.runtime_dir import GENERATED_TOKEN
-from loadtest.admin_token import generated_token
 from tests.support.cluster.engines import with_engine
+from tests.support.daemons.generated_token import generated_token
 
 READY_SECONDS = 100.0
 STOP_SECONDS = 60.0

@@ -1,6 +1,6 @@
 """The dashboard of a daemon in a real browser."""
 
-from loadtest.admin_token import generated_token
+from tests.support.daemons.generated_token import generated_token
 from tests.support.real_parts.browser_page import Page
 
 # The page shows words between backticks as code. This script puts the backticks back.
