@@ -2,6 +2,8 @@
 
 import os
 import shutil
+import socket
+import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -22,7 +24,7 @@ from tests.support.daemons.installation import Installation
 from tests.support.daemons.queries import PATIENCE, get
 from tests.support.daemons.releases import BASELINE
 from tests.support.daemons.upgrades import upgrade
-from tests.support.network.certificates import issued
+from tests.support.network.certificates import authority, issued
 from tests.support.network.ports import free_ports
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")]
@@ -123,7 +125,8 @@ def test_the_state_of_the_baseline_keeps_its_sessions_and_drains_but_not_its_tok
         assert command(daemon, "drain", "app", "127.0.0.1:9", "--token-file", "private/old")[0] == 0
         installation.put("2.0")
         if how == "upgrade":
-            assert upgrade(daemon)[0] == 200, daemon.stderr
+            status, said = command(daemon, "upgrade")
+            assert (status, "note" in said) == (0, False), said
         else:
             assert daemon.stop() == 0
             daemon = stack.enter_context(start(STICKY, folder))
@@ -202,6 +205,19 @@ def test_an_upgrade_names_each_step_that_the_pushed_site_needs(folder: Path) -> 
         status, answer = upgrade(daemon)
         assert status == 200, answer
         assert get(("127.0.0.1", member.port), "/")[0] == 200
+
+        before, renewed = certificate_at(folder / "var/socket"), issued("site.test", common_name="renewed")
+        shutil.copy(renewed.key_path, folder / "private/key.pem")
+        shutil.copy(renewed.cert_path, folder / "private/cert.pem")
+        assert wait_until(lambda: certificate_at(folder / "var/socket") != before, PATIENCE), daemon.stderr
+
+
+def certificate_at(path: Path) -> bytes | None:
+    context = ssl.create_default_context(cafile=str(authority().cert_path))
+    with context.wrap_socket(socket.socket(socket.AF_UNIX), server_hostname="site.test") as sock:
+        sock.settimeout(PATIENCE)
+        sock.connect(str(path))
+        return sock.getpeercert(binary_form=True)
 
 
 def test_the_private_admin_socket_gives_control_to_root_but_not_to_the_user(folder: Path) -> None:
