@@ -144,6 +144,10 @@ async def run_pipeline(folder: Path) -> None:
         assert "plain text" in await ci.refused(*put, *with_token, f"http://{first.ip}:{ADMIN_PORT}")
         assert "plain text" in await ci.refused(*put, "--admin", f"{first.ip}:{ADMIN_PORT}")
         await ci.must("history", *with_token, f"{first.ip}:{ADMIN_PORT}")
+        (etc / "password").write_text("a long password")
+        member = ("--endpoints", f"http://{first.ip}:2379")
+        for words in (("status", "--user", "ci", "--password-file"), ("user", "add", "ci", "--new-password-file")):
+            assert "a password in plain text" in await ci.refused("cluster", *words, "password", *member)
         for name in ("cluster.token", "balancer.yaml"):
             (etc / name).rename(etc / f"{name}.aside")
 
