@@ -168,6 +168,7 @@ class Fleet(Daemons):
             "BALANCER_ADMIN": f"http://{self.hosts[at]}:9901",
             "BALANCER_ADMIN_TOKEN_FILE": str(self.folder / "token"),
             "BALANCER_ENDPOINTS": f"http://{self.hosts[at]}:2379",
+            "BALANCER_PLAINTEXT": "1",
         }
         line = [sys.executable, "-m", "balancer", *words]
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
