@@ -3,6 +3,7 @@
 import shlex
 from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import click
@@ -22,14 +23,16 @@ lazy from balancer.transport.tls.certificate_authority import Authority
 
 
 @click.command("credentials", short_help="Make or revoke the certificate of a program.")
-@click.argument("words", metavar="CONFIG NAME", nargs=-1)
+@click.argument("config", required=False)
+@click.argument("name", required=False)
 @may_option
 @click.option("--revoke", "revokes", is_flag=True, help="End all certificates of NAME for good. CONFIG is optional.")
 @click.option("--folder", metavar="FOLDER", help="Directory for the files. [default: NAME]")
 @admin_option("url")
 @token_option
 def credentials(
-    words: tuple[str, ...],
+    config: str | None,
+    name: str | None,
     *,
     rights: frozenset[Right],
     revokes: bool,
@@ -43,18 +46,18 @@ def credentials(
     locks, elections and the keys of programs. If the cluster has users, the program acts as the user NAME. The files
     are valid for two years, or until the token is rotated.
     """
-    if len(words) != 2 and not (revokes and len(words) == 1):
+    if revokes and name is None:
+        config, name = None, config
+    if name is None:
         raise click.UsageError("give the configuration file and the program's name, such as: balancer.yaml cron")
-    name = words[-1]
     check_client_name(name, "NAME")
-    if not revokes:
-        _issue(words[0], name, rights, folder, lambda: known_revocations(words[0], url, token_file))
+    if config is not None and not revokes:
+        _issue(config, name, rights, folder, partial(known_revocations, config, url, token_file))
     elif rights or folder:
         raise click.UsageError("--revoke ends all certificates of the name, so it takes neither --may nor --folder")
-    elif len(words) == 1 and name.endswith((".yaml", ".yml")):
+    elif config is None and name.endswith((".yaml", ".yml")):
         raise click.UsageError(f"the name is missing; write --revoke {shlex.quote(name)} NAME")
     else:
-        config = words[0] if len(words) == 2 else None
         fingerprints = () if config is None else _fingerprints(config)
         with balancer_of(config, url, token_file) as daemon:
             revoke(daemon, name, fingerprints)

@@ -6,6 +6,7 @@ differ.
 """
 
 import gzip
+import re
 import socket
 import ssl
 import time
@@ -28,6 +29,7 @@ from tests.support.network.quic_site import needs_http3
 from tests.support.running.tiers import scaled
 
 FRAMING = {"connection", "keep-alive", "transfer-encoding", "date"}
+REQUEST_ID = re.compile(rb'(?:Request ID: |"request_id": ?")\w+')
 USER = "alice:$apr1$abcdefgh$J4iz5XxMpbI5FbNAVWEv.."
 HASHED = {"strategy": "consistent_hash", "hash_by": "{path}"}
 
@@ -264,7 +266,7 @@ def _comparable(answer: Answer) -> dict[str, object]:
     return {
         "status": answer.status,
         "fields": fields,
-        "body": body,
+        "body": REQUEST_ID.sub(b"", body),
         "trailers": answer.trailers,
         "interim": answer.interim,
         "cut": cut,
