@@ -25,7 +25,13 @@ from balancer.daemon.loading.network_files import check_network_files
 from balancer.daemon.loading.page_checks import check_pages
 from balancer.daemon.loading.password_files import check_passwords
 from balancer.daemon.loading.path_origins import as_user_of
-from balancer.daemon.loading.tls_checks import Finding, check_service_tls, check_site_tls, unreadable_because
+from balancer.daemon.loading.tls_checks import (
+    Finding,
+    check_cluster_tls,
+    check_report_tls,
+    check_site_tls,
+    unreadable_because,
+)
 from balancer.daemon.loading.webhook_file import check_webhook
 from balancer.daemon.privileges.privileges import PrivilegeError, as_starter_at
 from balancer.daemon.privileges.root_paths import in_use, rights_to_read, why_closed
@@ -88,7 +94,7 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
         if listener.http3 is not None and (why := libraries.missing()):
             yield ("listeners", listener.name, "http3"), f"clients cannot use HTTP/3: {why}", True
     yield from _http2_to_backends(config)
-    yield from check_service_tls(config, wall())
+    yield from check_cluster_tls(config, wall())
     yield from check_passwords(loaded)
     yield from check_network_files(loaded)
     yield from check_login_files(loaded)
@@ -96,7 +102,6 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
     yield from _tokens(config.admin)
     yield from _cluster_token(config.coordination, config.admin)
     yield from _kubeconfigs(config)
-    yield from ((("notify", "url_file"), problem, False) for problem in check_webhook(config))
     for pool in config.pools:
         if pool.sticky is not None and pool.sticky.secret_file is not None:
             yield from _word(("pools", pool.name, "sticky", "secret_file"), pool.sticky.secret_file, "secret")
@@ -117,6 +122,8 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
 
 def _of_single_parts(loaded: Loaded, folders_in_use: Collection[str]) -> Iterator[Finding]:
     yield from check_site_tls(loaded.config, wall())
+    yield from check_report_tls(loaded.config, wall())
+    yield from ((("notify", "url_file"), problem, False) for problem in check_webhook(loaded.config))
     yield from check_pages(loaded)
     yield from check_folders(loaded, folders_in_use)
     for path, place in log_places(loaded.config).items():

@@ -48,12 +48,18 @@ def check_site_tls(config: Config, now: float) -> Iterator[Finding]:
     yield from _pools(config, now)
 
 
-def check_service_tls(config: Config, now: float) -> Iterator[Finding]:
-    """Check the files for tracing, notifications and the cluster."""
-    if config.tracing is not None and config.tracing.ca is not None:
-        yield from check_authorities(("tracing", "ca"), config.tracing.ca, Purpose.BACKEND_CA, now)
-    if config.notify is not None and config.notify.ca is not None:
-        yield from check_authorities(("notify", "ca"), config.notify.ca, Purpose.BACKEND_CA, now)
+def report_cas(config: Config) -> dict[str, str]:
+    """Return the CA files of `tracing` and `notify`, by section."""
+    sections = {"tracing": config.tracing, "notify": config.notify}
+    return {name: section.ca for name, section in sections.items() if section is not None and section.ca is not None}
+
+
+def check_report_tls(config: Config, now: float) -> Iterator[Finding]:
+    for section, path in report_cas(config).items():
+        yield from check_authorities((section, "ca"), path, Purpose.BACKEND_CA, now)
+
+
+def check_cluster_tls(config: Config, now: float) -> Iterator[Finding]:
     etcd = config.coordination.etcd if config.coordination is not None else None
     if etcd is not None and etcd.tls is not None:
         yield from _client(("coordination", "etcd", "tls"), etcd.tls, now)

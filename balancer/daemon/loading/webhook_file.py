@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from balancer.config.model import Config
+from balancer.config.model import Config, Notify
 from balancer.config.schema.notify import webhook
 from balancer.daemon.secret_files import is_special, open_named
 from balancer.text_encoding import as_utf8
@@ -14,25 +14,35 @@ _FILE_BYTES: Final = 8 * 1024
 
 
 def with_webhook(config: Config) -> Config:
-    """Fill in `notify.url`. Commands may lack the permission, so only `check_webhook` reports an unusable file."""
-    notify = config.notify
-    if notify is None or notify.url_file is None:
+    """Fill in `notify.url`. It stays empty if the file is unusable, because commands may lack the permission."""
+    if config.notify is None:
         return config
     try:
-        return replace(config, notify=replace(notify, url=_read(notify.url_file)))
-    except OSError, ValueError:
-        return replace(config, notify=None)
+        return replace(config, notify=with_url(config.notify))
+    except ValueError:
+        return config
 
 
 def check_webhook(config: Config) -> Iterator[str]:
-    if config.notify is None or (path := config.notify.url_file) is None:
+    if config.notify is None:
         return
     try:
-        _read(path)
-    except OSError as error:
-        yield f"{path} cannot be read: {error.strerror}"
+        with_url(config.notify)
     except ValueError as error:
-        yield f"{path}: {error}"
+        yield str(error)
+
+
+def with_url(notify: Notify) -> Notify:
+    """Raises ValueError if `url_file` is unusable."""
+    path = notify.url_file
+    if path is None:
+        return notify
+    try:
+        return replace(notify, url=_read(path))
+    except OSError as error:
+        raise ValueError(f"{path} cannot be read: {error.strerror}") from None
+    except ValueError as error:
+        raise ValueError(f"{path}: {error}") from None
 
 
 def _read(path: str) -> str:

@@ -22,6 +22,7 @@ from balancer.backoff import exponential
 from balancer.clock import monotonic
 from balancer.config.model import Notify
 from balancer.daemon.handover.takeover_messages import Past
+from balancer.daemon.loading.webhook_file import with_url
 from balancer.daemon.notify import message
 from balancer.daemon.notify.news import Episode, Episodes, News
 from balancer.daemon.notify.services import format_of, service_of
@@ -97,6 +98,9 @@ class Notifier:
 
     async def _look(self, settings: Notify) -> float:
         """Return the seconds until the next look."""
+        if not settings.url:
+            await self._read_url(settings)
+            return LOOK_MIN
         began = monotonic()
         listed = await self._survey()
         now = monotonic()
@@ -110,6 +114,17 @@ class Notifier:
                     await self._tell(settings, news)
         usual = min(max(settings.after / 10, LOOK_MIN), LOOK_MAX)
         return max(usual, min(IDLE_FACTOR * (now - began), 2 * LOOK_MAX))
+
+    async def _read_url(self, settings: Notify) -> None:
+        """The daemon has started without `url_file`."""
+        try:
+            complete = await asyncio.to_thread(with_url, settings)
+        except ValueError as error:
+            if settings is self._settings:
+                self._note_error(WebhookError(str(error)))
+        else:
+            if settings is self._settings:
+                self.configure(complete)
 
     async def _look_in_cluster(
         self, cluster: ClusterParts, settings: Notify, listed: list[Problem], now: float, *, may_post: bool
@@ -177,6 +192,8 @@ class Notifier:
             raise RefusedChangeError(
                 'the configuration in use has no `notify`; add notify: "${CHAT_WEBHOOK}", and reload'
             )
+        if not settings.url:
+            raise OutOfReachError(self._error or f"{settings.url_file} has not been read yet; try again")
         form = format_of(settings)
         try:
             await post(settings, message.for_test(socket.gethostname(), form))

@@ -12,13 +12,16 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from balancer.admin.problems.kinds import PART_MISSING, Problem
+from balancer.client.tls import Tls
 from balancer.config.model import Config, FilesAction, Listener
 from balancer.config.model.effective_access_log import NO_FILES, log_places
 from balancer.config.model.errors import UNREAD
 from balancer.daemon.admin.servers import as_listeners
+from balancer.daemon.loading.tls_checks import report_cas, unreadable_because
 from balancer.daemon.loading.tls_files import Purpose, site_files
 from balancer.daemon.loading.unusable_tls import can_offer_tls
 from balancer.daemon.loading.worker_files import error_pages, served_paths
+from balancer.daemon.secret_files import read_named
 from balancer.daemon.sources.names.look_up import LookUpThreads
 from balancer.daemon.workers import access_log_file
 from balancer.daemon.workers.messages import Prepare
@@ -38,6 +41,7 @@ class _Kind(Enum):
     SERVER = "the certificate with the file {} cannot be used, so TLS fails for its hosts"
     CLIENT_CA = "the CA {} cannot be used, so no client certificate is accepted"
     POOL_TLS = "the TLS file {} cannot be used, so its pools cannot connect"
+    REPORT_CA = "the CA {} cannot be used, so the traces or notifications that need it are not sent"
     LOG = "the access log {} cannot be written, so its lines are lost"
     ADDRESS = "this machine does not have the address {}, so no client can connect there"
     BUFFERS = "bodies cannot be buffered in {}, so large uploads without a length can fail; set TMPDIR"
@@ -61,6 +65,8 @@ class _Part(NamedTuple):
                 return _lacks_folder(self.name)
             case _Kind.PAGE | _Kind.SERVER | _Kind.CLIENT_CA | _Kind.POOL_TLS:
                 return files.get(self.name) == UNREAD
+            case _Kind.REPORT_CA:
+                return _lacks_ca(self.name)
             case _Kind.LOG:
                 return access_log_file.is_unwritable(self.name)
             case _Kind.ADDRESS:
@@ -125,6 +131,7 @@ def _parts_of(config: Config) -> Iterator[_Part]:
     yield from (_Part(_Kind.PAGE, path) for path in error_pages(config))
     for one in site_files(config):
         yield from (_Part(_OF_LISTENERS.get(one.purpose, _Kind.POOL_TLS), path) for path in one.paths)
+    yield from (_Part(_Kind.REPORT_CA, path) for path in report_cas(config).values())
     yield from (_Part(_Kind.LOG, path) for path in log_places(config) if path not in NO_FILES)
     for listener in (*config.listeners, *as_listeners(config).listeners):
         yield from (_Part(_Kind.ADDRESS, bind.host) for bind in listener.bind if not bind.path)
@@ -134,6 +141,16 @@ def _parts_of(config: Config) -> Iterator[_Part]:
 
 def _folders_of(files: FilesAction) -> list[str]:
     return [folder for folder in (files.root, files.fallback_root) if folder is not None]
+
+
+def _lacks_ca(path: str) -> bool:
+    if unreadable_because(path):  # a named pipe would block
+        return True
+    try:
+        Tls(ca=path, read=read_named).context()
+    except ValueError:
+        return True
+    return False
 
 
 def _lacks_folder(path: str) -> bool:

@@ -95,3 +95,28 @@ def test_unusable_files_cost_only_their_own_hosts_and_heal(tmp_path: Path) -> No
 def test_a_start_fails_if_no_listener_could_serve(tmp_path: Path) -> None:
     with pytest.raises(DaemonFailedError, match=r"(?s)ended with 1 .*gone\.pem does not exist"):
         Daemon({"listeners": {"web": listener("gone")}, "routes": ROUTES}, tmp_path)
+
+
+def test_unusable_files_of_tracing_and_notify_stop_no_start_and_heal(tmp_path: Path) -> None:
+    (tmp_path / "traces.pem").write_text("damaged")
+    (port,) = free_ports(1)
+    file = {
+        "workers": 1,
+        "listeners": {"web": {"bind": "127.0.0.1:0"}},
+        "routes": ROUTES,
+        "tracing": {"collector": f"https://127.0.0.1:{port}", "ca": "traces.pem"},
+        "notify": {"url_file": "hook", "ca": "chat.pem"},
+    }
+    with Daemon(file, tmp_path) as daemon:
+        assert wait_until(lambda: "hook cannot be read" in str(problems_of(daemon, "notify_fails")), PATIENCE)
+        named = " ".join(problems_of(daemon, "part_missing"))
+        assert "traces.pem" in named
+        assert "chat.pem" in named
+        assert not by_request(daemon).ok
+        assert CliRunner().invoke(main, ["check", str(daemon.config_path)]).exit_code == 1
+
+        (tmp_path / "hook").write_text(f"https://127.0.0.1:{port}/hook")
+        for name in ("traces.pem", "chat.pem"):
+            (tmp_path / name).write_bytes(authority().cert)
+        assert wait_until(lambda: not problems_of(daemon, "part_missing"), PATIENCE)
+        assert wait_until(lambda: "hook cannot be read" not in str(problems_of(daemon, "notify_fails")), PATIENCE)

@@ -24,7 +24,7 @@ from balancer.config.model import (
     Tracing,
 )
 from balancer.daemon.loading.certificate_ends import DAY, end_of
-from balancer.daemon.loading.tls_checks import Finding, check_service_tls, check_site_tls
+from balancer.daemon.loading.tls_checks import Finding, check_cluster_tls, check_report_tls, check_site_tls
 from balancer.daemon.loading.tls_files import Purpose
 from balancer.transport.tls.x509 import read_certificates
 from tests.support.network.certificates import Pair, authority, issued, tls_files
@@ -33,7 +33,7 @@ NOW = time.time() + 3600  # certificates are made while the tests run
 
 
 def check_tls_files(config: Config, now: float) -> list[Finding]:
-    return [*check_site_tls(config, now), *check_service_tls(config, now)]
+    return [*check_site_tls(config, now), *check_report_tls(config, now), *check_cluster_tls(config, now)]
 
 
 def soon_after(pair: Pair) -> float:
