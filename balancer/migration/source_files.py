@@ -101,11 +101,8 @@ class SourceFiles:
     def _matches(self, pattern: str) -> tuple[list[str], dict[str, str]]:
         """Return the files that the import may read, and a sentence for each of the others."""
         found: list[str] = []
-        obstacles: dict[str, str] = {}
-        folder = os.path.dirname(pattern)
-        if os.path.isdir(folder) and not os.access(folder, os.R_OK | os.X_OK) and not os.path.exists(pattern):
-            obstacles[folder] = f"{folder} cannot be read; run the import with sudo"
-        for match in sorted(glob.iglob(pattern)):
+        obstacles = dict(self._closed_folders(pattern))
+        for match in self._glob(pattern):
             path = self._in_copy(match)
             if os.path.isdir(path) or os.path.realpath(path) in (os.path.realpath(self.main), os.devnull):
                 continue
@@ -115,12 +112,30 @@ class SourceFiles:
                 found.append(path)
         return found, obstacles
 
+    def _glob(self, pattern: str) -> list[str]:
+        """The name of the main file's folder is no pattern, even if it has brackets."""
+        if pattern.startswith(f"{self.folder}/"):
+            pattern = glob.escape(self.folder) + pattern.removeprefix(self.folder)
+        return sorted(glob.iglob(pattern))
+
+    def _closed_folders(self, pattern: str) -> Iterator[tuple[str, str]]:
+        """Yield the folders that hide matches of `pattern`, which `glob` skips in silence, each with a sentence."""
+        path = Path(pattern)
+        for parent, name in zip(path.parents, reversed(path.parts), strict=False):
+            needed = os.X_OK if glob.escape(name) == name else os.R_OK | os.X_OK
+            for folder in self._glob(str(parent)):
+                hidden = os.path.join(folder, path.relative_to(parent))
+                if _is_broken_link(folder):
+                    yield hidden, f"{self.name(folder)} {_about_broken_link(folder)}"
+                elif os.path.isdir(folder) and not os.access(folder, needed):
+                    yield hidden, f"{folder} cannot be read; run the import with sudo"
+
     def _obstacle(self, path: str) -> str:
         if not self._allowed(path):
             option = shlex.join(["--allow-dir", os.path.dirname(os.path.abspath(path))])
             return f"is outside of {self.folder}; to read it, add {option}"
-        if os.path.islink(path) and not os.path.exists(path):
-            return f"is a link to {os.readlink(path)}, which is missing or hidden from you; provide that file"
+        if _is_broken_link(path):
+            return _about_broken_link(path)
         return "" if os.path.isfile(path) else "is no regular file; replace it by one"
 
     def _in_copy(self, path: str) -> str:
@@ -140,7 +155,7 @@ class SourceFiles:
 
     def exists_outside(self, pattern: str) -> bool:
         """Whether `pattern` matches a file outside of the folders that the import may read."""
-        return any(not self._allowed(path) for path in glob.iglob(os.path.join(self.folder, pattern)))
+        return any(not self._allowed(path) for path in self._glob(os.path.join(self.folder, pattern)))
 
     def has_folder(self, pattern: str) -> bool:
         return any(os.path.isdir(os.path.dirname(each)) for each in self._candidates(pattern))
@@ -181,6 +196,14 @@ class SourceFiles:
             passed.append(passed[-1].parent)
         places = [os.path.realpath(each) for each in passed]
         return any(_is_below(place, folder) for folder in (*self._folders, *mounted) for place in places)
+
+
+def _is_broken_link(path: str) -> bool:
+    return os.path.islink(path) and not os.path.exists(path)
+
+
+def _about_broken_link(path: str) -> str:
+    return f"is a link to {os.readlink(path)}, which is missing or hidden from you; provide that file"
 
 
 def _is_below(real: str, folder: str) -> bool:

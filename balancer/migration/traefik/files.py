@@ -168,7 +168,12 @@ def _files_at(files: SourceFiles, place: str) -> list[str]:
         return single
     found = files.included(os.path.join(place, FILES))
     start = os.path.dirname(found[0]) if found else os.path.join(files.folder, place)
-    for folder, folders, names in os.walk(start):
+
+    def report_closed(error: OSError) -> None:
+        if isinstance(error, PermissionError):
+            files.included(os.path.join(glob.escape(error.filename), FILES))
+
+    for folder, folders, names in os.walk(start, onerror=report_closed):
         folders[:] = sorted(name for name in folders if not name.startswith("."))  # Kubernetes keeps copies in these
         for name in sorted(names):
             if name.lower().endswith((".yml", ".yaml", ".toml")):

@@ -1,6 +1,8 @@
 """`balancer import` reads each file that an include matches, or names it and fails."""
 
 import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -148,3 +150,43 @@ def test_a_list_of_haproxy_outside_is_named(tmp_path: Path, line: str) -> None:
 def test_changed_retries_of_post_are_shown_without_verbose(tmp_path: Path, name: str, text: str) -> None:
     (tmp_path / name).write_text(text)
     assert "retry_non_idempotent" in CliRunner().invoke(main, ["import", str(tmp_path / name)]).stderr
+
+
+@each_product
+def test_brackets_in_the_name_of_the_directory_are_no_pattern(tmp_path: Path, name: str) -> None:
+    site = Site(tmp_path, name)
+    site.main = site.main.parent.rename(tmp_path / "etc [old]") / name
+    assert "blog:1" in site.run().stdout
+
+
+@each_product
+def test_a_dangling_link_to_a_directory_is_named(tmp_path: Path, name: str) -> None:
+    site = Site(tmp_path, name)
+    site.sites.rename(tmp_path / "moved")
+    site.sites.symlink_to(tmp_path / "gone")
+    done = site.run()
+    assert (done.exit_code != 0, "sites is a link to" in done.stderr) == (True, True), done.stderr
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("nginx.conf", "events {} http { include sites/*.yml; include sites/*/*/shop.yml; }"),
+        ("nginx.conf", "events {} http { include sites/*.yml; include sites/closed/inner/*; }"),
+        ("Caddyfile", "import sites/*.yml\nimport sites/*/inner/shop.yml\n"),
+        ("traefik.yml", "providers: {file: {directory: sites}}"),
+    ],
+)
+def test_a_closed_directory_on_the_way_is_named(tmp_path: Path, name: str, text: str) -> None:
+    site = Site(tmp_path, name)
+    site.main.write_text(text)
+    closed = site.sites / "closed"
+    site.write(closed / "inner/shop.yml")
+    like_others = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"] if os.geteuid() == 0 else []
+    command = [*like_others, sys.executable, "-m", "balancer", "import", str(site.main)]
+    closed.chmod(0)
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+    finally:
+        closed.chmod(0o700)
+    assert (done.returncode, f"{closed} cannot be read" in done.stderr) == (1, True), done.stderr
