@@ -17,7 +17,6 @@ from balancer.transport.api.connection_names import plain_ip
 lazy from balancer.client import environment
 lazy from balancer.client.tls import Tls
 lazy from balancer.cluster_token import ClusterToken, TokenError, parse_token
-lazy from balancer.transport.tls.certificate_authority import Authority
 
 ADMIN: Final = "BALANCER_ADMIN"
 PLAINTEXT: Final = "BALANCER_PLAINTEXT"
@@ -71,6 +70,8 @@ class Access:
             variables = variables | {environment.CERT: "", environment.KEY: ""}
         try:
             if self._cluster_token is not None and "--ca" not in self._tls_files:
+                from balancer.transport.tls.certificate_authority import Authority  # `cluster lock` must not load it
+
                 trusted = b"".join(Authority.of_token(key).certificate for key in self._cluster_token.ca_keys)
                 tls = Tls(ca="the cluster token", read=lambda _: trusted)
             else:

@@ -81,9 +81,8 @@ class LocalTokens:
         return Found(tuple(tokens), _NOT_USABLE if tokens or daemon.record.token_files else _NOT_SAVED)
 
     def _candidates(self, connection: Connection) -> Iterator[LocalDaemon]:
-        yield from (each for each in self._daemons.running() if _leads_to(each.record.url, connection))
         yield from held_by_listener(connection.peer_url)
-        # In a container, root lacks CAP_SYS_PTRACE, and so does not see what the processes of `user` hold.
+        # Other accounts, and root in a container (without CAP_SYS_PTRACE), do not see what a process holds.
         yield from (each for each in self._daemons.running(files_in_use()) if _leads_to(each.record.url, connection))
 
     def _is_run_by(self, daemon: LocalDaemon, listeners: set[int]) -> bool:
