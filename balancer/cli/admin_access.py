@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 import click
 
 from balancer.cli.local_daemons import NoDaemonError
+from balancer.cli.plaintext import allows_plaintext, plaintext_option
 from balancer.text_encoding import EncodingError, decoded
 from balancer.token_prefix import has_cluster_token
 from balancer.transport.api.connection_names import plain_ip
@@ -19,11 +20,6 @@ lazy from balancer.client.tls import Tls
 lazy from balancer.cluster_token import ClusterToken, TokenError, parse_token
 
 ADMIN: Final = "BALANCER_ADMIN"
-PLAINTEXT: Final = "BALANCER_PLAINTEXT"
-IN_PLAIN_TEXT: Final = (
-    "the command would send {what} in plain text to {url}, so it has sent nothing. Use https:// with the files of "
-    f"`balancer cluster credentials`, or an SSH tunnel. If you trust the network, add --plaintext, or set {PLAINTEXT}=1"
-)
 _TLS_OPTIONS: Final = ("--ca", "--cert", "--key")
 _TYPED: Final = f"{__name__}.typed"  # in `click.Context.meta`: the values of these options, by option
 
@@ -156,16 +152,6 @@ def token_option[F: Callable[..., Any]](function: F) -> F:
     )(plaintext_option(function))
 
 
-def plaintext_option[F: Callable[..., Any]](function: F) -> F:
-    return click.option(
-        "--plaintext", is_flag=True, envvar=PLAINTEXT, hidden=True, expose_value=False, callback=_remember_plaintext
-    )(function)
-
-
-def allows_plaintext(context: click.Context) -> bool:
-    return bool(context.meta.get(PLAINTEXT))
-
-
 def typed_options(context: click.Context) -> list[str]:
     """Return the options of `token_option` that a command does not get as parameters."""
     words = [word for pair in context.meta.get(_TYPED, {}).items() for word in pair]
@@ -175,8 +161,3 @@ def typed_options(context: click.Context) -> list[str]:
 def _remember_file(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     if value is not None:
         context.meta.setdefault(_TYPED, {})[parameter.opts[0]] = value
-
-
-def _remember_plaintext(context: click.Context, _parameter: click.Parameter, value: bool) -> None:
-    if value:
-        context.meta[PLAINTEXT] = True

@@ -103,7 +103,7 @@ class LocalTokens:
             return ()
         if path == daemon.record.cluster_token:
             return parse_token(content, path).admin_tokens
-        token = decoded(content).strip()
+        token = (decoded(content) if is_written else content.decode("ascii")).strip()
         return (token,) if token and token.isprintable() else ()
 
 

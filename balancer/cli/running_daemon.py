@@ -24,9 +24,10 @@ import msgspec
 from click.core import ParameterSource
 
 from balancer.admin.authors import Author
-from balancer.cli.admin_access import IN_PLAIN_TEXT, Access, admin_option, token_option, typed_options
+from balancer.cli.admin_access import Access, admin_option, token_option, typed_options
 from balancer.cli.local_daemons import Intent, LocalDaemons, NoDaemonError
 from balancer.cli.local_tokens import Found, LocalTokens
+from balancer.cli.plaintext import IN_PLAIN_TEXT
 from balancer.cli.terminal import printable
 from balancer.errors import BalancerError
 from balancer.transport.api.blocking_client import Connection, TlsError

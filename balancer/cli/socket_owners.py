@@ -60,7 +60,8 @@ def _unix_inodes(path: str) -> Iterator[str]:
 
 def _tcp_inodes(url: str) -> Iterator[str]:
     parts = urlsplit(url)
-    hosts = {ipaddress.ip_address(entry[4][0]) for entry in socket.getaddrinfo(parts.hostname, None)}
+    host = (parts.hostname or "").encode()  # a text would load the codec for international names
+    hosts = {ipaddress.ip_address(entry[4][0]) for entry in socket.getaddrinfo(host, None)}
     return (fields[9] for fields in _listeners(hosts, parts.port or 80))
 
 

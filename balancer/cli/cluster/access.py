@@ -15,8 +15,7 @@ from urllib.parse import urlsplit
 
 import click
 
-from balancer.cli.admin_access import IN_PLAIN_TEXT, PLAINTEXT, allows_plaintext, plaintext_option
-from balancer.cli.local_daemons import local_addresses
+from balancer.cli.plaintext import IN_PLAIN_TEXT, PLAINTEXT, allows_plaintext, plaintext_option
 from balancer.client import environment
 from balancer.client.addresses import DEFAULT, ENDPOINTS
 from balancer.client.coordination import TIMEOUT, Coordination
@@ -132,6 +131,8 @@ def client_of(
 
 def require_privacy(context: click.Context) -> None:
     """Call this before a password is sent. Raises click.ClickException if it would leave the machine without TLS."""
+    from balancer.cli.local_daemons import local_addresses  # a `lazy import` would load it for each `cluster lock`
+
     if allows_plaintext(context):
         return
     for url in endpoints_of(context, os.environ):
