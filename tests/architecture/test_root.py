@@ -63,6 +63,7 @@ TASKS = {
     "keeps its own files in the directories of the user": (
         "privileges/starter_files privileges/daemon_record saved_state/root_secrets",
         f"{RIGHTS}::test_the_user_can_neither_read_nor_plant_the_token_or_the_session_secret",
+        f"{RIGHTS}::test_the_user_cannot_write_a_decision",
         "unit/daemon/privileges/test_privileges.py::test_root_writes_its_own_files_only_where_the_user_could",
     ),
     "starts, stops and prioritises processes": (

@@ -42,7 +42,7 @@ SESSION_HISTORY = "session-history.json"  # the former names of the backends of 
 SESSION_SECRET = "session-secret"  # the secret for the cookies of sticky sessions
 GENERATED_TOKEN = "generated-token"  # the admin token, unless the configuration names one
 EARLIER_MEMBER = "member-data-dir"  # the path of the data directory of the last cluster member that served
-_SAVED = (LIVE_CHANGES, SHARED_CHANGES, DEPLOYMENT_MARKS, SESSION_HISTORY, EARLIER_MEMBER, REVOCATIONS)
+_SAVED = (DEPLOYMENT_MARKS, SESSION_HISTORY, EARLIER_MEMBER, REVOCATIONS)
 # Caches, which the next daemon uses until their sources answer:
 REGISTERED_BACKENDS = "registered-backends.json"
 KNOWN_NAMES = "known-names.json"
@@ -313,7 +313,7 @@ def _as_root_in(path: Path) -> Iterator[None]:
 def _make_ours(path: Path) -> None:
     """Make the current user the owner of the folder and of the daemon's files in it. Other files are not changed.
 
-    Neither are the token and the session secret, or a file that the folder's former owner has moved or linked there.
+    Neither are those of `root_secrets`, or a file that the folder's former owner has moved or linked there.
     """
     with _as_root_in(path):
         former = os.lstat(path).st_uid

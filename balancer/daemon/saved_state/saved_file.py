@@ -119,12 +119,15 @@ class SavedFile:
     def _write(self, path: Path) -> None:
         is_unknown = self.was_skipped and path == self.path
         if self._damaged is not None:
-            replace_file(path.with_suffix(_UNREADABLE), self._damaged, 0o600, durable=True)
+            self._write_damaged_copy(path)
         elif path.exists() and (is_unknown or not os.access(path, os.R_OK)):
             self._set_file_aside(path)
         if is_unknown:
             self.was_skipped = False
         replace_file(path, self.content, 0o600, durable=True)
+
+    def _write_damaged_copy(self, path: Path) -> None:
+        replace_file(path.with_suffix(_UNREADABLE), self._damaged, 0o600, durable=True)
 
     def _set_file_aside(self, path: Path) -> None:
         path.replace(path.with_suffix(_UNREADABLE))

@@ -17,7 +17,7 @@ from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.saved_state import earlier_files, given_path, old_formats, saved_changes
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
-from balancer.daemon.saved_state.root_secrets import RootSessionSecret, RootToken
+from balancer.daemon.saved_state.root_secrets import RootDecisions, RootFile, RootSessionSecret, RootToken
 from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.saved_state.site_mark import SiteMark, site_of
 from balancer.daemon.saved_state.state_base import SYSTEM, base_folder
@@ -72,8 +72,8 @@ class StateFolder:
         self._mark = mark
         self.unread = ""  # why the daemon has started without some saved state
         self._runtime = runtime
-        self.live_changes = self._file(runtime_dir.LIVE_CHANGES)
-        self.shared_changes = self._file(runtime_dir.SHARED_CHANGES)
+        self.live_changes = self._file(runtime_dir.LIVE_CHANGES, RootDecisions)
+        self.shared_changes = self._file(runtime_dir.SHARED_CHANGES, RootDecisions)
         self.deployment_marks = self._file(runtime_dir.DEPLOYMENT_MARKS)
         self.history = self._file(runtime_dir.HISTORY)
         self.session_secret = self._file(runtime_dir.SESSION_SECRET, RootSessionSecret)
@@ -95,7 +95,7 @@ class StateFolder:
         self._earlier: list[Path] = []  # the folders to clear when all files are saved
         self._copies: list[Path] = []  # these have no other purpose, so they are removed
 
-    def _file(self, name: str, of_root: type[RootToken | RootSessionSecret] | None = None) -> SavedFile:
+    def _file(self, name: str, of_root: type[RootFile] | None = None) -> SavedFile:
         path, fallback = self.path / name, None if self.path == self._runtime else self._runtime / name
         if of_root is None or self._default_of_root is None:
             file = SavedFile(path, fallback)
@@ -104,14 +104,21 @@ class StateFolder:
         file.may_write = False
         return file
 
-    def restore(self, default: Path, others: Sequence[Path], predecessor: PredecessorFolders | None = None) -> None:
-        """Load all files. `default` is the state folder without `runtime_dir`. `others` may have earlier files too."""
+    def restore(
+        self, default: Path, others: Sequence[Path], predecessor: PredecessorFolders | None = None, *, level: int = 0
+    ) -> None:
+        """Load all files. `default` is the state folder without `runtime_dir`. `others` may have earlier files too.
+
+        `level` is that of the predecessor. 0.10.0 has none, and its files belong to `user`.
+        """
         self._copies = old_formats.copies_beside(default)
         candidates = [self.path, self._runtime, *(predecessor or ()), *others, default, *self._copies]
         folders = [folder for folder in dict.fromkeys(candidates) if self._claim(folder)]
         self._earlier = [folder for folder in folders if os.path.realpath(folder) != os.path.realpath(self.path)]
         for file in (*self._files, self.generated_token):
             name = file.path.name
+            if isinstance(file, RootFile):
+                file.is_of_release_before = predecessor is not None and not level
             try:
                 if predecessor is None:
                     source = earlier_files.newest(name, folders)

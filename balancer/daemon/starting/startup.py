@@ -164,7 +164,7 @@ def _supervise(
     try:
         with contextlib.ExitStack() as opened:
             opened.callback(runtime.close)
-            state.restore(default_state, [default_place], inherited)
+            state.restore(default_state, [default_place], inherited, level=inheritance.level)
             patience = PATIENCE_AFTER_CRASH if runtime.after_crash else 0.0
             bindings = ListeningSockets.open(config, patience=patience, inherited=inheritance.addresses, ahead=lenient)
             opened.callback(bindings.remove_files)

@@ -112,6 +112,44 @@ def test_the_user_can_neither_read_nor_plant_the_token_or_the_session_secret(fol
     assert (folder / "private/word").read_text() == PLANTED
 
 
+def test_the_user_cannot_write_a_decision(folder: Path) -> None:
+    run = folder / "run"
+    with start(STICKY, folder) as daemon:
+        assert command(daemon, "drain", "app", "127.0.0.1:9")[0] == 0
+        assert daemon.stop() == 0
+    assert not as_user("echo >> live-changes.json", run)
+    saved = (run / "live-changes.json").read_text()
+    (folder / "var/decisions").write_text(saved)
+    for planting in ("cp ../var/decisions new", "mv live-changes.unreadable new"):
+        assert as_user(f"{planting} && mv new live-changes.json", run)
+        with start(STICKY, folder) as daemon:
+            said = command(daemon, "status")[1]
+            assert ("drained" in said, "has started without them" in said) == (False, True), said
+            assert daemon.stop() == 0
+        assert (run / "live-changes.unreadable").read_text() == saved
+    os.chown((run / "live-changes.unreadable").replace(run / "live-changes.json"), 0, 0)  # as the log advises
+    with start(STICKY, folder) as daemon:
+        assert "drained" in command(daemon, "status")[1]
+
+
+def test_without_a_place_for_notes_only_an_upgrade_takes_a_session_secret_of_the_user(folder: Path) -> None:
+    installation = Installation(folder / "site")
+    installation.put_commit(BASELINE)
+    (folder / "state").symlink_to("run")  # so STATE_DIRECTORY is the `runtime_dir`
+    with start(STICKY, folder, **installation.environ) as daemon:
+        secret = (folder / "run/session-secret").read_text().strip()
+        installation.put("2.0")
+        assert command(daemon, "upgrade")[0] == 0
+        assert secrets_of(daemon)[1] == secret
+        assert daemon.stop() == 0
+    with start(STICKY, folder) as daemon:
+        assert secrets_of(daemon)[1] == secret
+        assert daemon.stop() == 0
+    assert as_user(f"echo {PLANTED} > new && mv new session-secret", folder / "run")
+    with start(STICKY, folder) as daemon:
+        assert secrets_of(daemon)[1] != PLANTED
+
+
 @pytest.mark.parametrize("how", ["upgrade", "restart", "restart with another user"])
 def test_the_state_of_the_baseline_keeps_its_sessions_and_drains_but_not_its_token(folder: Path, how: str) -> None:
     installation = Installation(folder / "site")
@@ -132,6 +170,7 @@ def test_the_state_of_the_baseline_keeps_its_sessions_and_drains_but_not_its_tok
             daemon = stack.enter_context(start(STICKY, folder))
         assert secrets_of(daemon)[1] == secret
         assert not accepts(daemon, token)
+        assert wait_until(lambda: (folder / "run/live-changes.json").owner() == "root", PATIENCE)
         assert "drain" in command(daemon, "status")[1]
         assert command(daemon, "reload")[0] == 0
 

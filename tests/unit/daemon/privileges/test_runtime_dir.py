@@ -180,8 +180,8 @@ def taken(path: Path, then: str = "") -> str:
 def test_in_a_root_owned_folder_only_the_files_of_the_daemon_get_a_new_owner(base: Path) -> None:
     folder = base / "run"
     folder.mkdir(mode=0o755)
-    kept = ("live-changes.json", "cluster-changes.json", "registered-backends.json")
-    secrets = ("generated-token", "session-secret")
+    kept = ("cluster-deployments.json", "registered-backends.json")
+    secrets = ("generated-token", "session-secret", "live-changes.json", "cluster-changes.json")
     for name in ("lock", *kept, *secrets, "precious"):
         (folder / name).touch(0o600)
     (folder / "admin.url").symlink_to("precious")
