@@ -26,6 +26,7 @@ from balancer.transport.api.connection_names import plain_ip
 from balancer.transport.api.http_server import HttpServer
 from balancer.transport.api.tls_server import ServerTls
 from balancer.transport.sockets.listening import url
+from balancer.transport.tls.member_tls import ZOOKEEPER
 from balancer.transport.tls.token_tls import PeerTls, TokenTls
 
 if TYPE_CHECKING:
@@ -100,7 +101,7 @@ class ClientApi:
         refused, contexts = log_refused(), self._contexts
         tls = None
         if contexts is not None:
-            tls = replace(self._server_tls(service, contexts.for_zookeeper, refused), not_tls=b"")
+            tls = replace(self._server_tls(service, partial(contexts.for_clients, ZOOKEEPER), refused), not_tls=b"")
         self._zookeeper = ZooKeeperPort(service, settings, refused)
         await self._zookeeper.start(sock, tls)
 

@@ -177,7 +177,7 @@ class TlsServer:
                 if self._tls.opened is not None:
                     self._tls.opened(transport)
             except HandshakeError as error:
-                self._tls.refused(address, _reason(error.cause, context.minimum_version))
+                self._tls.refused(address, _reason(error.cause))
                 await send_last(kept, error.alert)
             except TimeoutError:
                 self._tls.refused(address, f"its handshake took more than {HANDSHAKE_TIMEOUT:.0f} s")
@@ -199,7 +199,7 @@ def _is_local(connection: socket.socket) -> bool:
     return client == connection.getsockname()[0] or plain_ip(client).is_loopback
 
 
-def _reason(error: ssl.SSLError, oldest: ssl.TLSVersion) -> str:
+def _reason(error: ssl.SSLError) -> str:
     """Return why a handshake failed, as the rest of a sentence. The caller adds the client's address in front."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is not accepted: {error.verify_message}"
@@ -207,7 +207,7 @@ def _reason(error: ssl.SSLError, oldest: ssl.TLSVersion) -> str:
     if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
         return "it has no certificate"
     if reason == "UNSUPPORTED_PROTOCOL":
-        return f"it does not support TLS {'1.3' if oldest is ssl.TLSVersion.TLSv1_3 else '1.2 or 1.3'}"
+        return "it does not support TLS 1.2 or 1.3"
     _, is_alert, alert = reason.partition("ALERT_")
     if is_alert:
         return f"it refused the certificate of this member: {alert.lower().replace('_', ' ')}"

@@ -32,14 +32,17 @@ _NO_CHECK_TIME: Final = 0x200000
 _STEPS: Final = 4
 """The steps of the test handshake in memory. TLS 1.3 needs two, and TLS 1.2 three."""
 
+HTTP: Final = ("http/1.1", "h2")
+"""HTTP/2 serves only gRPC, whose clients offer nothing else. All other clients get HTTP/1.1, which comes first."""
+ZOOKEEPER: Final = ()
+
 
 class _Contexts(msgspec.Struct, frozen=True):
     files: Files
     own: Certificate
     members: ssl.SSLContext
-    clients: ssl.SSLContext
+    clients: Contexts  # has the loaded key
     outgoing: ssl.SSLContext
-    zookeeper: Contexts  # has the loaded key
 
 
 class MemberTls:
@@ -75,18 +78,9 @@ class MemberTls:
         """
         return self._contexts.members
 
-    def for_clients(self) -> ssl.SSLContext:
-        """Return the context for connections of API clients. `client_auth` decides whether they need a certificate."""
-        return self._contexts.clients
-
-    def for_zookeeper(self) -> ssl.SSLContext:
-        """Like `for_clients`, but also with TLS 1.2, the only version that ZooKeeper 3.8's client offers by default.
-
-        TLS 1.2 resumes sessions from the cache of a context, which Python cannot turn off. So each call makes a new
-        context, in about a millisecond.
-        """
-        contexts = self._contexts
-        return accepting(self._tls, contexts.files, self._tls.client_auth, (), oldest="1.2", known=contexts.zookeeper)
+    def for_clients(self, alpn: tuple[str, ...] = HTTP) -> ssl.SSLContext:
+        """Return the context for one connection of a client. `client_auth` decides whether it needs a certificate."""
+        return for_client(self._tls, self._contexts.files, alpn, self._contexts.clients)
 
     def to_members(self) -> ssl.SSLContext:
         """Return the context for connections to other members. It verifies the other member's certificate and host."""
@@ -157,10 +151,8 @@ def _contexts(tls: model.ClusterTls, files: Files) -> _Contexts:
         files=files,
         own=own,
         members=accepting(tls, files, "required"),
-        # HTTP/2 serves only gRPC, whose clients offer nothing else. All other clients get HTTP/1.1, which comes first.
-        clients=accepting(tls, files, tls.client_auth, ("http/1.1", "h2")),
+        clients=loaded_for_clients(tls, files),
         outgoing=client_context(model.PoolTls(ca=tls.ca, cert=tls.cert, key=tls.key), files),
-        zookeeper=accepting(tls, files, tls.client_auth, (), oldest="1.2").certificates.contexts,
     )
     # Members accept only chains that end at a root, whichever of them opens the connection.
     found.outgoing.verify_flags &= ~ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
@@ -179,6 +171,21 @@ def _renewed(tls: model.ClusterTls, files: Files) -> _Contexts:
     if found.own.ends <= wall():
         raise UnusableFileError(tls.cert, "has expired; give a certificate that is valid now")
     return found
+
+
+def for_client(tls: model.ClusterTls, files: Files, alpn: tuple[str, ...], known: Contexts) -> ListenerContext:
+    """Also with TLS 1.2, the only version that `etcdctl` 3.5.1, and by default ZooKeeper 3.8's client, offer.
+
+    TLS 1.2 resumes sessions from the cache of a context, which Python cannot turn off. So each connection gets a new
+    context, in about a millisecond.
+    """
+    return accepting(tls, files, tls.client_auth, alpn, oldest="1.2", known=known)
+
+
+def loaded_for_clients(tls: model.ClusterTls, files: Files) -> Contexts:
+    """Return the argument `known` for `for_client`, which then loads no key."""
+    both = (for_client(tls, files, alpn, {}).certificates.contexts for alpn in (HTTP, ZOOKEEPER))
+    return {key: context for contexts in both for key, context in contexts.items()}
 
 
 def accepting(

@@ -19,7 +19,7 @@ from balancer.config import model
 from balancer.transport.tls.contexts import Contexts, client_context
 from balancer.transport.tls.key_pairs import Files
 from balancer.transport.tls.machine_names import addresses_of_machine
-from balancer.transport.tls.member_tls import EVERY, MemberTls, accepting
+from balancer.transport.tls.member_tls import EVERY, HTTP, MemberTls, accepting, for_client, loaded_for_clients
 
 RENEW_AFTER: Final = 3600.0
 """Seconds. Certificates are also renewed if the clock is set by this much, as on a machine that boots in 1970."""
@@ -40,9 +40,8 @@ class _Contexts(NamedTuple):
     issued_at: float
     issuers: frozenset[str]
     members: ssl.SSLContext
-    clients: ssl.SSLContext
+    clients: Contexts
     offers: dict[str, Offer]  # by fingerprint
-    zookeeper: Contexts
     settings: model.ClusterTls  # of `clients`
     files: Files
 
@@ -83,13 +82,9 @@ class TokenTls:
     def for_members(self) -> ssl.SSLContext:
         return self._contexts.members
 
-    def for_clients(self) -> ssl.SSLContext:
-        return self._contexts.clients
-
-    def for_zookeeper(self) -> ssl.SSLContext:
+    def for_clients(self, alpn: tuple[str, ...] = HTTP) -> ssl.SSLContext:
         contexts = self._contexts
-        settings = contexts.settings
-        return accepting(settings, contexts.files, settings.client_auth, (), oldest="1.2", known=contexts.zookeeper)
+        return for_client(contexts.settings, contexts.files, alpn, contexts.clients)
 
     def offers(self) -> list[Offer]:
         """Return the ways to connect to another member, in the order in which to try them."""
@@ -174,9 +169,8 @@ class TokenTls:
             issued_at=issued_at,
             issuers=frozenset(each.name for each in authorities.values()),
             members=accepting(settings, files, "required", further=for_members),
-            clients=accepting(settings, files, settings.client_auth, ("http/1.1", "h2")),
+            clients=loaded_for_clients(settings, files),
             offers=offers,
-            zookeeper=accepting(settings, files, settings.client_auth, (), oldest="1.2").certificates.contexts,
             settings=settings,
             files=files,
         )

@@ -19,7 +19,7 @@ from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.etcd.etcd_grpc import RawClient
 from tests.support.network.ports import free_ports
 
-# Debian's etcd-client. The etcdctl of etcd 3.5.1 does not support TLS 1.3.
+# Debian's etcd-client.
 PROGRAM = shutil.which("etcdctl", path="/usr/bin:/usr/local/bin") or ""
 
 pytestmark = [

@@ -26,8 +26,8 @@ from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.releases import BASELINE
 from tests.support.daemons.upgrades import upgrade
+from tests.support.etcd.etcd_versions import require_etcd
 from tests.support.network.ports import free_ports
-from tests.support.real_parts.programs import require_program
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
@@ -145,11 +145,12 @@ def credential(request: pytest.FixtureRequest, member: OpenMember, tmp_path: Pat
 
 
 @pytest.mark.real_part("etcdctl")
-def test_etcdctl_follows_the_member_list(member: OpenMember, credential: Credential | None) -> None:
+@pytest.mark.parametrize("version", ["3.4", "3.5"])  # 3.5.1 lacks TLS 1.3
+def test_etcdctl_follows_the_member_list(member: OpenMember, credential: Credential | None, version: str) -> None:
     url = f"http{'s' if credential else ''}://127.0.0.1:{member.port}"
     tls = [] if credential is None else ["--cacert", credential.ca, "--cert", credential.cert, "--key", credential.key]
     for words in ("put greeting hello", "lock job /bin/true", "endpoint health --cluster", "member list"):
-        line = [require_program("etcdctl"), "--endpoints", url, *tls, *words.split()]
+        line = [require_etcd(version).with_name("etcdctl"), "--endpoints", url, *tls, *words.split()]
         done = subprocess.run(line, capture_output=True, text=True, timeout=PATIENCE, env={"ETCDCTL_API": "3"})
         assert done.returncode == 0, done.stderr
     assert f", {url}," in done.stdout

@@ -14,7 +14,8 @@ import pytest
 
 from balancer.config.model import ClusterTls
 from balancer.transport.tls import member_tls
-from balancer.transport.tls.member_tls import MemberTls
+from balancer.transport.tls.listener_context import ListenerContext
+from balancer.transport.tls.member_tls import HTTP, ZOOKEEPER, MemberTls
 from tests.support.network.certificates import Pair, authority, issued
 
 
@@ -36,6 +37,14 @@ def renewed(tls: MemberTls) -> list[str]:
 
 
 # ---- files
+
+
+def certificate_for_clients(tls: MemberTls) -> ssl.SSLContext:
+    """Each connection has a context of its own, but they share this one."""
+    context = tls.for_clients()
+    assert isinstance(context, ListenerContext)
+    (shared,) = context.certificates.contexts.values()
+    return shared
 
 
 def test_members_always_need_a_certificate_and_clients_only_if_configured(tmp_path: Path) -> None:
@@ -83,15 +92,15 @@ def test_an_expired_certificate_is_accepted_until_new_files_arrive(tmp_path: Pat
 
 def test_replaced_files_are_used_once_two_reads_return_the_same_content(tmp_path: Path) -> None:
     tls = MemberTls(put(tmp_path))
-    before = tls.for_members(), tls.for_clients(), tls.to_members()
+    before = tls.for_members(), certificate_for_clients(tls), tls.to_members()
     assert renewed(tls) == ["", ""]
-    assert (tls.for_members(), tls.for_clients(), tls.to_members()) == before
+    assert (tls.for_members(), certificate_for_clients(tls), tls.to_members()) == before
     put(tmp_path, issued("127.0.0.1", "n1.test"))
     assert tls.renew() == ""
     assert tls.for_members() is before[0]
     assert tls.renew() == ""
     assert tls._contexts.own.names == ("127.0.0.1", "n1.test")
-    assert not {tls.for_members(), tls.for_clients(), tls.to_members()} & {*before}
+    assert not {tls.for_members(), certificate_for_clients(tls), tls.to_members()} & {*before}
 
 
 def test_files_that_do_not_match_yet_change_nothing(tmp_path: Path) -> None:
@@ -157,7 +166,7 @@ def test_members_trust_only_chains_that_end_at_a_root(tmp_path: Path) -> None:
         assert ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN not in context.verify_flags
 
 
-# ---- ZooKeeper's port
+# ---- TLS 1.2
 
 
 def shaken(
@@ -171,7 +180,10 @@ def shaken(
     return sides
 
 
-def test_only_zookeepers_port_has_tls_1_2_with_good_ciphers_and_without_resumption(tmp_path: Path) -> None:
+@pytest.mark.parametrize("alpn", [HTTP, ZOOKEEPER])
+def test_only_clients_have_tls_1_2_with_good_ciphers_and_without_resumption(
+    tmp_path: Path, alpn: tuple[str, ...]
+) -> None:
     tls = MemberTls(put(tmp_path))
     for ca in ("test authority", "x"):
         files = put(tmp_path, ca=ca)
@@ -180,14 +192,13 @@ def test_only_zookeepers_port_has_tls_1_2_with_good_ciphers_and_without_resumpti
         client.load_verify_locations(files.ca)
         client.maximum_version = ssl.TLSVersion.TLSv1_2
         with pytest.raises(ssl.SSLError, match="DID_NOT_RETURN_A_CERTIFICATE"):
-            shaken(tls.for_zookeeper(), client)
+            shaken(tls.for_clients(alpn), client)
         client.load_cert_chain(files.cert, files.key)
-        first = shaken(tls.for_zookeeper(), client)
-        again = shaken(tls.for_zookeeper(), client, first[0].session)
+        first = shaken(tls.for_clients(alpn), client)
+        again = shaken(tls.for_clients(alpn), client, first[0].session)
         assert (again[1].version(), again[1].session_reused) == ("TLSv1.2", False)
-        for context in (tls.for_clients(), tls.for_members()):
-            with pytest.raises(ssl.SSLError, match="UNSUPPORTED_PROTOCOL"):
-                shaken(context, client)
+        with pytest.raises(ssl.SSLError, match="UNSUPPORTED_PROTOCOL"):
+            shaken(tls.for_members(), client)
         client.set_ciphers("ALL:!ECDHE+AESGCM:!ECDHE+CHACHA20")
         with pytest.raises(ssl.SSLError, match="NO_SHARED_CIPHER"):
-            shaken(tls.for_zookeeper(), client)
+            shaken(tls.for_clients(alpn), client)
