@@ -38,7 +38,7 @@ listeners:
     tls: {{cert: "cluster:site.pem", key: "cluster:site.key"}}
     pool: app
 pools:
-  app: {{backends: ["{backend}"]}}
+  app: {{backends: ["{backend}"]{more}}}
 """
 
 
@@ -154,13 +154,13 @@ async def run_pipeline(folder: Path) -> None:
         on_balancer, on_pipeline = steps_of_readme()
         await ci.get_credentials(first, on_balancer)
         await ci.must(*put)
-        (etc / "site.yaml").write_text(SITE.format(backend=green))
+        (etc / "site.yaml").write_text(SITE.format(backend=green, more=""))
         await ci.must("config", "push", "site.yaml")
         await deploy_across_a_cut(ci, network, first, blue)
         await until_all_serve(balancers, b"blue")
 
         first.power_off()
-        (etc / "site.yaml").write_text(SITE.format(backend=blue))
+        (etc / "site.yaml").write_text(SITE.format(backend=blue, more=", sticky: cookie"))  # as in the README
         status, output = await ci.machine.shell(on_pipeline.replace("10.0.1.7:8080", green))
         assert status == 0, output
         assert f"using https://{others[0].ip}:{ADMIN_PORT}" in output
