@@ -43,7 +43,8 @@ def registration_steps(config: Config, runtime: Path, state: Path) -> Iterator[s
         credential = "the admin token, as the password of the user root"
     yield (
         f"registering a backend will need a credential, and these may have been registered without one: {listed}. "
-        f"Give each program {credential}; root's `balancer cluster register` on a member's machine needs nothing. "
+        f"Give each program {credential}; root's `balancer cluster register` on a member's machine needs only a "
+        "restart after the upgrade, or it cannot register again if it loses its lease. "
         f"Then confirm with `touch {shlex.quote(str(state / CONFIRMATION))}`. Or accept everybody, with "
         "`insecure: true` in `coordination.embedded`"
     )

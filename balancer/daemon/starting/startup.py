@@ -67,6 +67,7 @@ _WITHOUT_COPY = (
     "This is the saved version of a shared configuration. To start without it, and to take the cluster's current "
     f"version, delete {saved_shared.FILE} in the state directory."
 )
+_WITH_COPY = "This is the shared configuration in use. Follow the advice above, or first push a corrected version."
 
 
 def supervise(
@@ -119,7 +120,7 @@ def _supervise(
     if predecessor is not None and (objection := objection_to_keeper(keeper)):
         raise UnableError(objection, BAD_CONFIGURATION)
     is_lenient = partial(_is_lenient, predecessor, inheritance)
-    loaded = _read(config_path, is_lenient, inheritance.replaced)
+    loaded = _read(config_path, is_lenient, inheritance.replaced, _WITHOUT_COPY if predecessor is None else _WITH_COPY)
     logs.configure(loaded.config.log.level, loaded.config.log.format, sys.stderr, process="supervisor")
     default_state = state_folder.default_path(config_path, os.environ, os.geteuid())
     may_adopt = loaded.config.runtime_dir is None and predecessor is None and inheritance.replaced is None
@@ -271,7 +272,11 @@ async def _serve(new: Callable[[], Supervisor]) -> int:
     return await new().serve()
 
 
-def _read(config_path: str, is_lenient: Callable[[Config], bool], replaced: Replaced | None) -> Loaded:
+def _read(
+    config_path: str, is_lenient: Callable[[Config], bool], replaced: Replaced | None, advice: str = _WITHOUT_COPY
+) -> Loaded:
+    """`advice` follows the errors of a shared configuration."""
+
     def check(loaded: Loaded) -> list[Problem]:
         return check_named_files(loaded, is_start=True, lenient=is_lenient(loaded.config))
 
@@ -279,7 +284,7 @@ def _read(config_path: str, is_lenient: Callable[[Config], bool], replaced: Repl
         return _load(config_path, check, replaced)
     except (UnusableFileError, ConfigError) as error:
         is_shared = isinstance(error, ConfigError) and any(each.file.startswith(SCHEME) for each in error.problems)
-        text = f"{error}\n{_WITHOUT_COPY}" if is_shared else str(error)
+        text = f"{error}\n{advice}" if is_shared else str(error)
         raise UnableError(text, BAD_CONFIGURATION, verbatim=True) from error
 
 

@@ -231,6 +231,7 @@ def test_an_upgrade_names_each_step_that_the_pushed_site_needs(folder: Path) -> 
 
         status, answer = upgrade(daemon)
         assert (status != 200, "add its directory to `certificate_dirs`" in str(answer)) == (True, True), answer
+        assert "delete" not in str(answer), "an upgrade is refused without the saved version too"
         daemon.write({"user": "nobody", "workers": 1, "certificate_dirs": "private", **member.file})
 
         status, answer = upgrade(daemon)
