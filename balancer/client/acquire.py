@@ -16,7 +16,6 @@ from balancer.client.errors import LockLostError, NotAcquiredError
 from balancer.client.grant import Grant
 from balancer.client.holder import Holder, printable
 from balancer.client.holdings import Holding, Holdings, Owner
-from balancer.client.interruption.tasks import TaskInterrupter
 from balancer.client.kv import RANGE, get_prefix
 from balancer.client.lease import Context, Lease
 from balancer.client.loop_local import running_loop
@@ -160,6 +159,8 @@ class Acquirable[G: Grant]:
         task = asyncio.current_task()
         interrupter = None
         if self._usage.interrupt and task is not None:
+            from balancer.client.interruption.tasks import TaskInterrupter  # `cluster lock` starts without it
+
             interrupter = TaskInterrupter(sys._getframe(1), task, exits=self._usage.interrupt == "exit")
         holding = await self._hold(owner_id(task), ..., is_block=True)
         if block is not None:

@@ -8,11 +8,13 @@ Invariant: nothing is guessed. A lost grant counts until its release, so that a 
 
 import weakref
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from balancer.client.errors import LockLostError
 from balancer.client.grant import Grant
-from balancer.client.interruption.interrupter import Interrupter
+
+if TYPE_CHECKING:
+    from balancer.client.interruption.interrupter import Interrupter
 
 type Owner = weakref.ref[Any] | None
 """A thread, greenlet or task."""

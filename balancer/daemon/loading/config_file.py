@@ -17,7 +17,7 @@ from balancer.config.reading.shared_parts import SECRETS, shared_in
 from balancer.daemon.loading.included_files import IncludedFiles
 from balancer.daemon.loading.loader_messages import Included
 from balancer.daemon.loading.this_machine import ThisMachine
-from balancer.daemon.loading.webhook_file import with_webhook
+from balancer.daemon.notify.webhook_file import with_webhook
 from balancer.daemon.secret_files import use_secrets
 from balancer.daemon.sources.kubernetes.credentials import secret_files
 from balancer.daemon.workers.usable_cores import usable_cores

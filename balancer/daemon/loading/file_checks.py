@@ -32,7 +32,7 @@ from balancer.daemon.loading.tls_checks import (
     check_site_tls,
     unreadable_because,
 )
-from balancer.daemon.loading.webhook_file import check_webhook
+from balancer.daemon.notify.webhook_file import check_webhook
 from balancer.daemon.privileges.privileges import PrivilegeError, as_starter_at
 from balancer.daemon.privileges.root_paths import in_use, rights_to_read, why_closed
 from balancer.daemon.secret_files import open_named

@@ -22,11 +22,11 @@ from balancer.backoff import exponential
 from balancer.clock import monotonic
 from balancer.config.model import Notify
 from balancer.daemon.handover.takeover_messages import Past
-from balancer.daemon.loading.webhook_file import with_url
 from balancer.daemon.notify import message
 from balancer.daemon.notify.news import Episode, Episodes, News
 from balancer.daemon.notify.services import format_of, service_of
 from balancer.daemon.notify.webhook import WebhookError, post
+from balancer.daemon.notify.webhook_file import with_url
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import Request, Response
