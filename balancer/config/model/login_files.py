@@ -16,3 +16,7 @@ def login_files(config: Config) -> dict[str, str]:
     """Return the key of each path."""
     logins = all_logins((*config.listeners, *config.routes))
     return {path: key for login in logins for key, path in files_of(login).items()}
+
+
+def login_cas(config: Config) -> list[str]:
+    return [path for path, key in login_files(config).items() if key == "ca"]

@@ -5,6 +5,7 @@ order is longer. The pause is never shorter than the authority demands.
 """
 
 import asyncio
+import errno
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from random import Random
@@ -249,7 +250,10 @@ def _question(state: CertificateState) -> Order:
 
 def _authority(wanted: Wanted) -> Authority:
     path = wanted.settings.authority_ca
-    return Authority(wanted.settings.authority, "" if path is None else storage.read_named(path))
+    trusted = "" if path is None else storage.read_named(path)
+    if path is not None and not trusted:  # "" would trust the CAs of the system
+        raise OSError(errno.ENODATA, "the file is empty", path)
+    return Authority(wanted.settings.authority, trusted)
 
 
 def why(error: Exception) -> str:

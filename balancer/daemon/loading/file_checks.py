@@ -70,13 +70,20 @@ def check_named_files(
 
 def _check(loaded: Loaded, folders_in_use: Collection[str], *, is_start: bool, lenient: bool) -> list[Problem]:
     findings = [
-        (path, message, warning or (lenient and path[0] == "coordination"))
-        for path, message, warning in _findings(loaded)
+        (path, message, warning or (lenient and _is_dispensable(path))) for path, message, warning in _findings(loaded)
     ]
     of_parts = _of_single_parts(loaded, folders_in_use)
     findings += [(path, message, warning or lenient) for path, message, warning in of_parts]
     findings += [(path, message, warning or is_start) for path, message, warning in check_function_files(loaded)]
     return [loaded.source.problem(path, message, warning=warning) for path, message, warning in findings]
+
+
+def _is_dispensable(place: Path) -> bool:
+    """Whether a start can do without this file of the cluster, of an identity provider or of certificate orders."""
+    if place[-1] == "shared_secret_file":  # a short one would expose the keys
+        return False
+    is_for_orders = place[0] == "listeners" and place[2:4] == ("tls", "acme")
+    return is_for_orders or place[0] == "coordination" or place[-1] == "ca"
 
 
 def place_and_text(error: PrivilegeError) -> tuple[Path, str]:

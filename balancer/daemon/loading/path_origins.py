@@ -19,7 +19,7 @@ from balancer.config.model import Config
 from balancer.config.model.acme import STORAGE, Acme
 from balancer.config.model.config import SCHEME, RootPaths
 from balancer.config.model.effective_access_log import log_places
-from balancer.config.model.login_files import files_of, login_files
+from balancer.config.model.login_files import files_of, login_cas
 from balancer.config.model.network_lists import FILE, network_files
 from balancer.config.model.tokens import all_logins
 from balancer.config.reading.source import Path, Source
@@ -128,7 +128,7 @@ def _acmes(config: Config) -> Iterator[Acme]:
 
 def _certificates(config: Config) -> Iterator[str]:
     yield from named_files(config)
-    yield from (path for path, key in login_files(config).items() if key == "ca")
+    yield from login_cas(config)
     yield from filter(None, (acme.authority_ca for acme in _acmes(config)))
     yield from filter(None, (part.ca for part in (config.notify, config.tracing) if part is not None))
 

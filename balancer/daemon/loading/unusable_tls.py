@@ -1,4 +1,4 @@
-"""Finds the TLS files of listeners and pools that a start must do without.
+"""Finds the TLS files of listeners, pools and identity providers that a start must do without.
 
 Invariant: no file is left out that a usable pair needs, such as a key that several certificates share.
 """
@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Iterator, Mapping
 
 from balancer.config import model
+from balancer.config.model.login_files import login_cas
 from balancer.daemon.loading.tls_checks import unreadable_because
 from balancer.daemon.loading.tls_files import Purpose, TlsFiles, site_files
 from balancer.daemon.secret_files import read_named
@@ -16,7 +17,8 @@ from balancer.transport.tls.key_pairs import UnusableFileError, load_pair
 
 def unusable_tls_files(config: model.Config, known: Mapping[str, bytes]) -> Iterator[str]:
     """Yield the unreadable files, and one file of each pair that does not fit. `known` has contents that are in use."""
-    uses = {(one.purpose, one.paths): one for one in site_files(config)}.values()
+    of_logins = [TlsFiles("", Purpose.BACKEND_CA, path) for path in login_cas(config)]
+    uses = {(one.purpose, one.paths): one for one in (*site_files(config), *of_logins)}.values()
     unusable = [one for one in uses if not _is_usable(one, known)]
     needed = {path for one in uses if one not in unusable for path in one.paths}
     for one in unusable:

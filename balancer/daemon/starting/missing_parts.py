@@ -16,6 +16,7 @@ from balancer.client.tls import Tls
 from balancer.config.model import Config, FilesAction, Listener
 from balancer.config.model.effective_access_log import NO_FILES, log_places
 from balancer.config.model.errors import UNREAD
+from balancer.config.model.login_files import login_cas
 from balancer.daemon.admin.servers import as_listeners
 from balancer.daemon.loading.tls_checks import report_cas, unreadable_because
 from balancer.daemon.loading.tls_files import Purpose, site_files
@@ -41,6 +42,7 @@ class _Kind(Enum):
     SERVER = "the certificate with the file {} cannot be used, so TLS fails for its hosts"
     CLIENT_CA = "the CA {} cannot be used, so no client certificate is accepted"
     POOL_TLS = "the TLS file {} cannot be used, so its pools cannot connect"
+    LOGIN_CA = "the CA {} cannot be used, so its identity provider cannot be reached"
     REPORT_CA = "the CA {} cannot be used, so the traces or notifications that need it are not sent"
     LOG = "the access log {} cannot be written, so its lines are lost"
     ADDRESS = "this machine does not have the address {}, so no client can connect there"
@@ -63,7 +65,7 @@ class _Part(NamedTuple):
         match self.kind:
             case _Kind.FOLDER:
                 return _lacks_folder(self.name)
-            case _Kind.PAGE | _Kind.SERVER | _Kind.CLIENT_CA | _Kind.POOL_TLS:
+            case _Kind.PAGE | _Kind.SERVER | _Kind.CLIENT_CA | _Kind.POOL_TLS | _Kind.LOGIN_CA:
                 return files.get(self.name) == UNREAD
             case _Kind.REPORT_CA:
                 return _lacks_ca(self.name)
@@ -131,6 +133,7 @@ def _parts_of(config: Config) -> Iterator[_Part]:
     yield from (_Part(_Kind.PAGE, path) for path in error_pages(config))
     for one in site_files(config):
         yield from (_Part(_OF_LISTENERS.get(one.purpose, _Kind.POOL_TLS), path) for path in one.paths)
+    yield from (_Part(_Kind.LOGIN_CA, path) for path in login_cas(config))
     yield from (_Part(_Kind.REPORT_CA, path) for path in report_cas(config).values())
     yield from (_Part(_Kind.LOG, path) for path in log_places(config) if path not in NO_FILES)
     for listener in (*config.listeners, *as_listeners(config).listeners):

@@ -66,6 +66,21 @@ def test_a_listener_gets_its_certificate_automatically(tmp_path: Path) -> None:
     assert pebble.said.count("Issued certificate") == 1
 
 
+def test_a_stored_certificate_serves_after_a_start_without_the_files_for_orders(tmp_path: Path) -> None:
+    (http,) = free_ports(1)
+    with Pebble(tmp_path, http=http) as pebble:
+        acme = pebble.settings(tmp_path / "certificates", hosts="site.test")
+        with Daemon(configuration(http, acme), tmp_path) as daemon:
+            assert is_trusted(daemon, pebble), daemon.stderr + pebble.said
+        (tmp_path / "empty.pem").touch()
+        acme |= {"authority_ca": "empty.pem", "hosts": ["site.test", "new.test"]}
+        with Daemon(configuration(http, acme), tmp_path) as daemon:
+            assert is_trusted(daemon, pebble), daemon.stderr
+            assert wait_until(lambda: bool(daemon.events("certificate.order_failed")), PATIENCE)
+            assert "the file is empty" in daemon.events("certificate.order_failed")[0]["error"]
+            assert not by_request(daemon).ok
+
+
 def is_trusted(daemon: Daemon, pebble: Pebble, host: str = "site.test") -> bool:
     """Whether the listener gets a certificate that browsers trust within this time."""
     root = pebble.root

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from balancer.cli.main import main
 from tests.support.daemons.daemon import Daemon, DaemonFailedError, wait_until
-from tests.support.daemons.queries import PATIENCE, problems_of
+from tests.support.daemons.queries import PATIENCE, get, problems_of
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.scripted import with_open_twins
 from tests.support.network.certificates import Pair, authority, issued
@@ -120,3 +120,16 @@ def test_unusable_files_of_tracing_and_notify_stop_no_start_and_heal(tmp_path: P
             (tmp_path / name).write_bytes(authority().cert)
         assert wait_until(lambda: not problems_of(daemon, "part_missing"), PATIENCE)
         assert wait_until(lambda: "hook cannot be read" not in str(problems_of(daemon, "notify_fails")), PATIENCE)
+
+
+def test_an_unusable_ca_of_an_identity_provider_closes_only_its_routes(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    jwt = {"issuer": f"https://127.0.0.1:{port}", "audience": "api", "ca": "provider.pem"}
+    routes = [{"name": "api", "match": {"path_prefix": "/api"}, "jwt": jwt, "respond": {"body": "secret"}}, *ROUTES]
+    with Daemon({"workers": 1, "listeners": {"web": {"bind": "127.0.0.1:0"}}, "routes": routes}, tmp_path) as daemon:
+        assert [get(daemon.address("web"), path)[0] for path in ("/", "/api")] == [200, 401]
+        assert "provider.pem" in str(problems_of(daemon, "part_missing"))
+        assert not by_request(daemon).ok
+
+        (tmp_path / "provider.pem").write_bytes(authority().cert)
+        assert wait_until(lambda: not problems_of(daemon, "part_missing"), PATIENCE)
