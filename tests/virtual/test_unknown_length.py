@@ -239,12 +239,13 @@ def test_gunicorn_gets_the_length_in_place_of_trailers(virtual):
     assert uploads(virtual)[0].field("content-length") == "1"
 
 
-def test_status_names_the_line_for_bodies_that_often_wait(virtual):
+@pytest.mark.parametrize("seconds", [10, 70])
+def test_status_names_the_line_for_bodies_that_often_wait(virtual, seconds):
     start(virtual, NODE)
     for _ in range(3):
         assert "uploads_delayed" not in problems(virtual)
         client = begin(virtual)
-        trickle(virtual, client, 70)
+        trickle(virtual, client, seconds)
         client.close()
     delayed = problems(virtual)["uploads_delayed"]
     assert delayed["pool"] == "app"

@@ -68,6 +68,7 @@ class BufferedUpload:
         "_buffer",
         "_chunked",
         "_collecting",
+        "_delay_lines",
         "_drained",
         "_end_early",
         "_keeps_chunks",
@@ -101,6 +102,7 @@ class BufferedUpload:
         self._length = request.length
         self._drained = asyncio.Event()
         self._lines = context.upload_lines
+        self._delay_lines = context.delay_lines
         self._probes = context.server_probes
         self._pool: PoolPlan | None = None  # the last one for which the body was collected
         self._trailers = request.trailers
@@ -244,7 +246,7 @@ class BufferedUpload:
     def _report_streaming(self, pool: str, *, is_large: bool) -> None:
         if is_large:
             self._space.count_limit(pool, DAEMON)
-        elif (unlogged := self._lines.admit((events.UPLOAD_DELAYED, pool), monotonic())) is not None:
+        elif (unlogged := self._delay_lines.admit(pool, monotonic())) is not None:
             log.info(events.UPLOAD_DELAYED, pool=pool, unlogged=unlogged)
 
     def end_collecting(self, now: float) -> None:

@@ -59,6 +59,7 @@ class UpstreamContext:
         self.collecting = CollectingUploads(loads)
         self.server_probes = ServerProbes(self.loop)
         self.upload_lines = LineLimit(100)  # in the log
+        self.delay_lines = LineLimit(100, per_kind=3)  # the status needs three cases, which may come in one minute
 
     def count_retry(self, pool: str, reason: str) -> None:
         self.registry.cells(metrics.RETRIES, pool, reason)[0] += 1
