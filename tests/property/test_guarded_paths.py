@@ -23,7 +23,7 @@ type Part = dict[str, Any]
 
 OFFICE = "10.1.1.1"
 GUARDS: list[Part] = [{"basic_auth": {"users": ["ann:{PLAIN}ab12"]}}, {"allow": "10.0.0.0/8"}]
-POOLS = {"app": "10.0.0.1:80", "other": "10.0.0.2:80"}
+POOLS = {"app": "10.0.0.1:80", "other": "10.0.0.2:80", "twin": "10.0.0.1:80"}
 HOSTS: list[Part] = [{}, {}, {}, {"hosts": "a.test"}, {"hosts": "b.a.test"}, {"hosts": "*.a.test"}]
 PATHS: list[Part] = [
     *({}, {"path": "/admin"}, {"path": "/admin/x"}, {"path": ["/x", "/v1/x"]}, {"path_regex": "^/admin/[a-x]$"}),
@@ -35,12 +35,13 @@ REWRITES: list[Part] = [
     {"strip_prefix": "/v1", "replace_prefix": "/admin"},
     {"strip_prefix": "/admin", "replace_prefix": "/v1/admin"},
     {"regex": "/v1/(.*)", "to": "/{1}"},
+    {"regex": "/v[0-9]+/(.*)", "to": "/{1}"},
     {"to": "/admin/x"},
 ]
 ASKED_HOSTS = ("a.test", "b.a.test", "c.test")
 ASKED_PATHS = [
     *("/", "/x", "/admin", "/admin/", "/admin/x", "/ADMIN/x", "/admin/x/"),
-    *("/v1/x", "/v1/admin", "/v1/admin/", "/v1/admin/x", "/v1/ADMIN"),
+    *("/v1/x", "/v1/admin", "/v1/admin/", "/v1/admin/x", "/v1/ADMIN", "/v20/admin/x"),
 ]
 
 
@@ -48,7 +49,7 @@ def drawn(rng: Random) -> Part:
     routes: list[Part] = []
     for number in range(rng.randint(2, 5)):
         match = rng.choice(HOSTS) | rng.choice(PATHS)
-        route = {"name": f"r{number}", "match": match, "pool": rng.choice(["app"] * 5 + ["other"])}
+        route = {"name": f"r{number}", "match": match, "pool": rng.choice(["app"] * 4 + ["twin", "other"])}
         route["headers"] = {"request": {"set": {"X-Route": route["name"]}}}
         if rng.random() < 0.3:
             route["rewrite"] = rng.choice(REWRITES)

@@ -1,6 +1,7 @@
 """Refuses a file in which an open route delivers a guarded path to its pool. It reads the converted configuration.
 
-Invariant: a leak that does not refuse the file is closed, unless `bypasses` names its guard.
+Invariant: a leak that does not refuse the file is closed, unless `bypasses` names its guard. See also
+`Leak.spares_other_hosts`.
 """
 
 from collections.abc import Iterator, Mapping
@@ -53,10 +54,22 @@ def _problems(place: Path, leaks: list[Leak], source: Source, places: Mapping[st
     owner = f"listener {shown(first.listener.name)}" if place[0] == "listeners" else f"route {shown(first.route.name)}"
     written = (first.listener if place[0] == "listeners" else first.route).bypasses
     names = ", ".join(map(in_list, dict.fromkeys((*written, *(leak.guard.name for leak in leaks)))))
-    advice = f"to answer such requests with 403, write {CLOSE} in {owner}; {MEANT}[{names}]"
+    closing = f"to answer such requests with 403, write {CLOSE} in {owner}"
+    if any(leak.is_of_all_paths for leak in leaks):
+        closing += ", which closes all paths"
+    if any(leak.spares_other_hosts for leak in leaks):
+        closing += "; to serve other sites, name them in match.hosts"
+    advice = f"{closing}; {MEANT}[{names}]"
     for part in shared.values() or (place,):
-        closed = "; the balancer answers 403 as long as this text is stored" if shared else ""
+        closed = f"; as long as this text is stored, {outcome(first)}" if shared else ""
         yield source.problem(part, f"{describe(first)}{closed}; {advice}", may_be_stored=True)
+
+
+def outcome(leak: Leak) -> str:
+    """Return what happens to the requests of a leak that refuses no file."""
+    if leak.spares_other_hosts:
+        return "other hosts stay open, because they may be other sites"
+    return "the balancer answers 403"
 
 
 def in_list(name: str) -> str:

@@ -7,6 +7,7 @@ A guard here is an access rule that admits only some visitors: authentication, a
   for regular expressions.
 - `entrances` routes these requests with the help of `route_index`, and lists the guards.
 - `rewrites` follows a path from the client to the pool, and back.
+- `servers` tells which pools are the same.
 - `leaks` finds the open routes that deliver a guarded path, and closes those paths.
 - `protections` gives workers the headers to remove (`identity_headers`), and the responses to mark as private.
 """

@@ -192,7 +192,8 @@ def _ways(listener: model.Listener, route: model.Route) -> Ways:
 
 
 def _of_lists(lists: list[AddressLists]) -> Iterator[Demand]:
-    return (("allow", frozenset(each.allow)) for each in lists if not each.admits_strangers)
+    narrow = (each for each in lists if not each.admits_strangers and "0.0.0.0/0" not in each.allow)
+    return (("allow", frozenset(each.allow)) for each in narrow)
 
 
 def _of_logins(logins: list[LoginSettings]) -> Iterator[Demand]:

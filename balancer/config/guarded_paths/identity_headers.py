@@ -8,7 +8,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from balancer.config.guarded_paths.entrances import Entrance
-from balancer.config.model import Config, HeaderEdits, Listener, LookupTable, Pool, Route
+from balancer.config.guarded_paths.servers import servers_of
+from balancer.config.model import Config, HeaderEdits, Listener, LookupTable, Route
 from balancer.config.model.claim_uses import receiving_pools
 from balancer.config.model.function_fields import spelling, stays_as_sent
 from balancer.config.model.listeners import forward_auth_of
@@ -204,16 +205,7 @@ class _Supplies:
     def _servers(self, pools: list[str]) -> Iterator[object]:
         for name in pools:
             yield name
-            yield from _servers_of(self._pools[name])
-
-
-def _servers_of(pool: Pool) -> Iterator[object]:
-    for backend in pool.backends:
-        host = "localhost" if backend.host in ("127.0.0.1", "::1") else backend.host.lower()
-        yield host, backend.port, backend.path, backend.service
-    source = pool.backends_from
-    if source is not None:
-        yield source.prefix, repr(source.kubernetes)
+            yield from servers_of(self._pools[name])
 
 
 def _is_standard(name: str) -> bool:

@@ -5,6 +5,7 @@ pair of requests that arrive at the pool alike: one is routed to the guard, and 
 exception before a guard, such as an open /healthz, is no leak: that request never is routed to the guard.
 """
 
+import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from http import HTTPStatus
 from itertools import islice, product
@@ -18,11 +19,15 @@ from balancer.config.guarded_paths.entrances import OPEN, Demand, Entrance, Guar
 from balancer.config.guarded_paths.probes import UNNAMED, Branch, Probe
 from balancer.config.guarded_paths.rewrites import Move, as_requested, moves_of
 from balancer.config.guarded_paths.route_index import RouteIndex
+from balancer.config.guarded_paths.servers import twins_of
 from balancer.config.model.tokens import covers_host
 
 PROBES_MAX: Final = 200_000  # a few seconds; after them, each remaining pair of a guard and an open route is a leak
 _EXCEPTIONS_MAX: Final = 32  # of one refusal; it closes the further ones too
 _REFUSAL: Final = model.RespondAction(status=HTTPStatus.FORBIDDEN.value, body="Forbidden\n")
+_HEALTH_CHECK: Final = re.compile(
+    r"/_?(?:health(?:z|y|[-_]?check)?(?:/|$)|(?:livez?|readyz?|liveness|readiness|ping|up)/?$)"
+)
 
 type IsChosen = Callable[[model.Listener, model.Route], bool]
 """Whether the operator has put a route at a listener by name. Its own pages are then meant to be there."""
@@ -39,6 +44,13 @@ class Leak(NamedTuple):
     missing: list[str]  # keys of the access rules that the route lacks
     example: Probe | None  # None if the search has reached PROBES_MAX
     requests: model.Match
+    is_of_all_paths: bool = False  # the guard names no path, so `requests` may be all that `route` serves
+    of_guarded_hosts: model.Match | None = None  # the part of these for its hosts, if the backend sees the difference
+
+    @property
+    def spares_other_hosts(self) -> bool:
+        """Unless the file asks for it, the guard of a whole host must not end all other sites of its pool."""
+        return self.of_guarded_hosts is not None and not self.is_refused
 
     @property
     def is_refused(self) -> bool:
@@ -81,19 +93,45 @@ class _Search:
     def __init__(self, config: model.Config, is_chosen: IsChosen) -> None:
         self._is_chosen = is_chosen
         self._sent_hosts = {pool.name: pool.host for pool in config.pools if pool.host not in ("keep", "backend")}
+        self._hiding_hosts = {pool.name for pool in config.pools if pool.host != "keep"}
+        self._twins = twins_of(config.pools)
         self._probes_left = PROBES_MAX
 
     def at(self, entrance: Entrance, guards: list[tuple[Entrance, Guard]]) -> Iterator[Leak]:
         by_target: dict[str, list[tuple[Entrance, Guard]]] = {}
         for guarded, guard in guards:
-            for target in _targets(guard.route, with_spares=False):
+            for target in self._targets(guard.route, with_mirrors=False):
                 by_target.setdefault(target, []).append((guarded, guard))
         routes: dict[str, list[model.Route]] = {}
         for route in entrance.routes:
-            for target in _targets(route, with_spares=True):
+            for target in self._targets(route, with_mirrors=True):
                 routes.setdefault(target, []).append(route)
         for target in sorted(by_target.keys() & routes.keys()):
             yield from self._to(target, entrance, routes[target], by_target[target])
+
+    def _targets(self, route: model.Route, *, with_mirrors: bool) -> set[str]:
+        action = route.action
+        if is_answer(route) and route.python is None:
+            return set()
+        pools = route.answering_pools
+        if with_mirrors:
+            pools += [mirror.pool for mirror in route.mirror]
+        if not isinstance(action, model.FilesAction):
+            return set(map(self._target, pools))
+        return {f"directory {action.root}", *(self._target(pool) for pool in pools if pool != action.php)}
+
+    def _target(self, pool: str) -> str:
+        return f"the servers of pool `{self._twins[pool]}`" if pool in self._twins else f"pool `{pool}`"
+
+    def _are_apart(self, guarded: model.Route, route: model.Route, target: str) -> bool:
+        """Whether the routes share only a pool for errors, or ask the servers for different sites."""
+        if all(each.fallback is not None and self._is_only_fallback(each, target) for each in (guarded, route)):
+            return True
+        own, other = _written_host(guarded), _written_host(route)
+        return bool(own and other) and own != other and "{" not in own + other
+
+    def _is_only_fallback(self, route: model.Route, target: str) -> bool:
+        return target not in self._targets(replace(route, fallback=None), with_mirrors=True)
 
     def _to(
         self, target: str, entrance: Entrance, routes: list[model.Route], guards: list[tuple[Entrance, Guard]]
@@ -119,12 +157,14 @@ class _Search:
                 for move in moves_of(guard.route.rewrite):
                     for position in index.overlapping(hosts, move.beginnings(beginnings)):
                         pair = _Pair(guarded, guard, move, entrance, deliveries[position])
-                        if not pair.is_decided_by_order() and not self._is_meant(pair):
+                        if pair.is_decided_by_order() or self._is_meant(pair):
+                            continue
+                        if not self._are_apart(guard.route, pair.delivery.route, target):
                             yield from self._leak(pair, target, missing)
 
     def _deliveries(self, route: model.Route) -> Iterator[_Delivery]:
         hosts = probes.hosts_of(route.match)
-        sent = [value for name, value in route.headers.request.set.items() if name.lower() == "host"]
+        sent = [host] if (host := _written_host(route)) else []
         sent += [self._sent_hosts[pool] for pool in route.answering_pools if pool in self._sent_hosts]
         if hosts:
             hosts += tuple(host.lower().partition(":")[0] for host in sent if "{" not in host)
@@ -138,32 +178,43 @@ class _Search:
         return guard.name == route.name and self._is_chosen(listener, route)
 
     def _leak(self, pair: _Pair, target: str, missing: list[str]) -> Iterator[Leak]:
-        example, requests = None, model.Match()
-        if self._probes_left > 0:
-            for guarded, stranger in pair.probes():
-                self._probes_left -= 1
-                if pair.leaks(guarded, stranger):
-                    example, requests = stranger, pair.requests(stranger)
-                    break
-                if self._probes_left <= 0:
-                    break
-            else:
-                return
         route = pair.delivery.route
-        yield Leak(pair.entrance.listener, route, pair.guarded.listener, pair.guard, target, missing, example, requests)
+        leak = Leak(
+            pair.entrance.listener, route, pair.guarded.listener, pair.guard, target, missing, None, model.Match()
+        )
+        if self._probes_left <= 0:
+            yield leak
+            return
+        for guarded, stranger in pair.probes():
+            self._probes_left -= 1
+            if pair.leaks(guarded, stranger):
+                is_of_all = pair.guards_all_paths(guarded)
+                is_of_site = is_of_all and bool(probes.hosts_of(pair.guard.match)) and self._passes_hosts(pair)
+                yield leak._replace(
+                    example=stranger,
+                    requests=pair.requests(stranger),
+                    is_of_all_paths=is_of_all,
+                    of_guarded_hosts=pair.requests(stranger, keeps_hosts=True) if is_of_site else None,
+                )
+                return
+            if self._probes_left <= 0:
+                yield leak
+                return
+
+    def _passes_hosts(self, pair: _Pair) -> bool:
+        """Whether a backend gets the hosts of both routes, and so can serve different sites."""
+        return not pair.delivery.hosts and not any(
+            isinstance(route.action, model.FilesAction)
+            or _written_host(route)
+            or self._hiding_hosts.intersection(route.answering_pools)
+            for route in (pair.guard.route, pair.delivery.route)
+        )
 
 
-def _targets(route: model.Route, *, with_spares: bool) -> set[str]:
-    """A fallback or a mirror can deliver a page. But it has no guarded page, since many sites share one for errors."""
-    action = route.action
-    if is_answer(route) and route.python is None:
-        return set()
-    pools = route.answering_pools[0 if with_spares or route.fallback is None else 1 :]
-    if with_spares:
-        pools += [mirror.pool for mirror in route.mirror]
-    if not isinstance(action, model.FilesAction):
-        return {f"pool `{pool}`" for pool in pools}
-    return {f"directory {action.root}", *(f"pool `{pool}`" for pool in pools if pool != action.php)}
+def _written_host(route: model.Route) -> str:
+    """Return the Host that `headers` sends in place of the client's, or ""."""
+    written = (value.lower() for name, value in route.headers.request.set.items() if name.lower() == "host")
+    return next((value for value in written if value not in ("{host}", "{header.host}")), "")
 
 
 def _known_demands(guarded: Entrance, guard: Guard) -> frozenset[Demand]:
@@ -255,12 +306,24 @@ class _Pair(NamedTuple):
                 return False
         if self.entrance.route_for(stranger) is not route or self._is_guard_itself(stranger):
             return False
+        if self._is_health_check(stranger.path) and self.guards_all_paths(guarded):
+            return False
         if self.guarded is self.entrance and guarded.path == stranger.path:
             guarded = guarded._replace(facts=stranger.facts)  # an earlier route that asks for a header is an exception
         visitors = [guarded, *(guarded._replace(networks=frozenset((each,))) for each in guard.networks)]
         return any(
             probes.accepts(guard.match, each) and self.guarded.route_for(each) is guard.route for each in visitors
         )
+
+    def guards_all_paths(self, guarded: Probe) -> bool:
+        """Whether the guard also takes a request like `guarded` whose path nobody names."""
+        return probes.accepts(self.guard.match, guarded._replace(path=f"/{UNNAMED}", networks=self.guard.networks))
+
+    def _is_health_check(self, path: str) -> bool:
+        """Its route is an exception from the guard of a whole site, even at another listener or after the guard."""
+        move = self.delivery.move
+        paths = (path, move.new) if move.is_fixed else (move.target(path) or "",)
+        return any(map(_HEALTH_CHECK.search, paths))
 
     def is_same_url(self, guarded: Probe, stranger: Probe) -> bool:
         """At one listener, the routing itself decides about a last slash."""
@@ -272,10 +335,10 @@ class _Pair(NamedTuple):
         is_same = self.guarded is self.entrance and self.guard.route is self.delivery.route
         return is_same and probes.accepts(self.guard.match, stranger)
 
-    def requests(self, example: Probe) -> model.Match:
+    def requests(self, example: Probe, *, keeps_hosts: bool = False) -> model.Match:
         match = probes.for_any_client(self.guard.match)
         match = replace(match, none=(*match.none, *islice(self._exceptions(), _EXCEPTIONS_MAX)))
-        if not _is_among(example.host, probes.hosts_of(match)) or not self.delivery.hosts:
+        if not keeps_hosts and (not _is_among(example.host, probes.hosts_of(match)) or not self.delivery.hosts):
             match = probes.for_any_host(match)
         return as_requested(match, self.move, self.delivery.move, example.path)
 
@@ -304,7 +367,8 @@ def with_refusals(config: model.Config, leaks: Iterable[Leak]) -> model.Config:
     by_route: dict[str, dict[str, list[model.Match]]] = {}
     for leak in leaks:
         requests = by_route.setdefault(leak.route.name, {}).setdefault(leak.listener.name, [])
-        requests += [] if leak.requests in requests else [leak.requests]
+        closed = (leak.spares_other_hosts and leak.of_guarded_hosts) or leak.requests
+        requests += [] if closed in requests else [closed]
     if not by_route:
         return config
     taken = {route.name for route in config.routes}

@@ -1,7 +1,7 @@
 """Relates the paths by which two routes deliver the same path to their pool.
 
 It follows `strip_prefix` and `replace_prefix`, a fixed `to` without a query, and a pattern that only replaces a prefix,
-such as `/old/(.*)` with `/new/{1}`. Any other `to` hides its paths from the check.
+such as `/old/(.*)` or `/v[0-9]+/(.*)` with `/new/{1}`. Any other `to` hides its paths from the check.
 """
 
 import re
@@ -11,16 +11,21 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from balancer.config.guarded_paths.pattern_examples import examples_of
-from balancer.config.guarded_paths.probes import below_prefix, normal
+from balancer.config.guarded_paths.probes import UNNAMED, below_prefix, normal
 from balancer.config.model import Match, Rewrite
-from balancer.config.schema.path_pattern import has_alternatives, matcher_of
+from balancer.config.schema.path_pattern import Groups, has_alternatives, matcher_of
 
 _LITERAL: Final = r"(?:[\w/~-]|\\[./-])*"
 _PREFIX_AND_REST: Final = re.compile(
     rf"(?:\(\?[is]+\))?\^?(?P<prefix>{_LITERAL}?)(?:/?\??|\((?:\?:)?/\|\$\))"
     r"(?:\((?:\?P?<\w+>)?/?\.[*+]\)\??|\(\?:/\((?:\?P?<\w+>)?\.[*+]\)\)\?)\$?"
 )
-_NEW_PREFIX: Final = re.compile(r"(?P<prefix>[^{}?]*?)/?\{\w+\}(?:\?.*)?")
+_IN_SEGMENT: Final = r"(?:[\w~+*?-]|\\[dw.-]|\{[\d,]+\}|\[\^/\]|\[(?:\w-\w|\w|\\[dw.-]|\.)+-?\])"
+_SEGMENTS_AND_REST: Final = re.compile(
+    rf"\^?(?P<prefix>(?:/(?![*+?{{])(?:{_IN_SEGMENT}|\((?:\?:|\?P?<\w+>)?(?:{_IN_SEGMENT}|\|)++\))++)+)"
+    r"(?:(?:/|\((?:\?:)?/\|\$\))\((?:\?P?<\w+>)?\.[*+]\)|\((?:\?P?<\w+>)?/\.[*+]\)\??)\$?"
+)
+_NEW_PREFIX: Final = re.compile(r"(?P<prefix>[^{}?]*?)/?\{(?P<group>\w+)\}(?:\?.*)?")
 _PATTERN_BEGINNING: Final = re.compile(rf"(?P<flags>\(\?[is]+\))?\^?(?P<literal>{_LITERAL})(?![*+?{{])(?P<rest>.*)")
 
 
@@ -35,6 +40,7 @@ class Move(NamedTuple):
     is_fixed: bool = False
     kept_out: tuple[Match, ...] = ()
     examples: tuple[str, ...] = ()  # of the paths that the pattern of a fixed move accepts
+    old_pattern: str = ""  # `old` is only one example of this
 
     def target(self, path: str) -> str | None:
         rest = _rest(self.old, path)
@@ -67,8 +73,9 @@ def moves_of(rewrite: Rewrite | None) -> list[Move]:
     old, new = (normal(each).rstrip("/") for each in (rewrite.strip_prefix, rewrite.replace_prefix))
     if rewrite.to is None:
         return [Move(old, new), *([Move(kept_out=(Match(path_prefix=old),))] if old else [])]
-    if rewrite.strip_prefix and rewrite.regex is not None:
-        return []
+    if rewrite.strip_prefix and rewrite.regex is not None:  # follow the paths that the pattern leaves alone
+        pattern = _moved_pattern(rewrite.regex, Move(new, old))
+        return [] if pattern is None else [Move(old, new, kept_out=(Match(path_regex=pattern),))]
     moves = list(_by_pattern(rewrite.regex, rewrite.to))
     if rewrite.regex is not None and not rewrite.must_match:
         moves.append(Move(kept_out=(Match(path_regex=rewrite.regex),)))
@@ -86,6 +93,11 @@ def _by_pattern(regex: str | None, to: str) -> Iterator[Move]:
         )
     elif (old := _PREFIX_AND_REST.fullmatch(regex or "")) and (new := _NEW_PREFIX.fullmatch(to)):
         yield Move(old["prefix"].replace("\\", ""), normal(new["prefix"]))
+    elif (old := _SEGMENTS_AND_REST.fullmatch(regex or "")) and (new := _NEW_PREFIX.fullmatch(to)):
+        for example in examples_of(old["prefix"]):
+            rest = Groups(regex).capture(f"{example}/{UNNAMED}".encode()).get(new["group"], b"")
+            if rest.lstrip(b"/") == UNNAMED.encode():
+                yield Move(example, normal(new["prefix"]), old_pattern=re.sub(r"\(\?P?<\w+>", "(", old["prefix"]))
 
 
 def _rest(prefix: str, path: str) -> str | None:
@@ -105,6 +117,24 @@ def as_requested(match: Match, own: Move, other: Move, example: str) -> Match:
 
     `example` is the path of one such request. In doubt, the result accepts more.
     """
+    requests = _as_requested(match, own, other, example)
+    return _for_all_prefixes(requests, other) if other.old_pattern else requests
+
+
+def _for_all_prefixes(match: Match, move: Move) -> Match:
+    """Replace `move.old` by its pattern in all paths of `match`."""
+    pattern = None
+    if match.path_regex is not None:
+        pattern = match.path_regex.replace(re.escape(move.old), move.old_pattern, 1)
+    elif (path := match.path or match.path_prefix) is not None:
+        below = "" if match.path else ".*" if path.endswith(("*", "/")) else "(/.*)?"
+        pattern = move.old_pattern + re.escape(path.removeprefix(move.old).removesuffix("*")) + below
+    groups = tuple(tuple(_for_all_prefixes(part, move) for part in group) for group in match.any)
+    none = tuple(_for_all_prefixes(part, move) for part in match.none)
+    return replace(match, path=None, path_prefix=None, path_regex=pattern, any=groups, none=none)
+
+
+def _as_requested(match: Match, own: Move, other: Move, example: str) -> Match:
     if other.is_fixed:
         return other.condition
     if own.is_fixed:

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from balancer.config.checks.open_paths import MEANT, describe, in_list
+from balancer.config.checks.open_paths import MEANT, describe, in_list, outcome
 from balancer.config.guarded_paths.leaks import find_leaks, with_refusals
 from balancer.config.labels.definitions import LabelProblem
 from balancer.config.labels.translation import Translation
@@ -45,7 +45,7 @@ def without_leaks(config: Config, made: Translation) -> tuple[Config, set[LabelP
         LabelProblem(
             containers.get(leak.route.name, "") or containers.get(leak.guard.name, ""),
             "",
-            f"such requests get 403, because otherwise {describe(leak)}; "
+            f"{describe(leak)}; {outcome(leak)}; "
             f"{MEANT}[{in_list(leak.guard.name)}] in listener `{leak.listener.name}`",
         )
         for leak in leaks

@@ -19,7 +19,15 @@ SHOP_ADMIN = ADMIN.replace("path_prefix", "hosts: shop.test, path_prefix")
 SITE = "{name: site, pool: app}"
 V1 = "{name: v1, match: {path_prefix: /v1}, rewrite: {strip_prefix: /v1}, pool: app}"
 REFUSAL = "respond: {status: 403}"
-POOLS = "pools: {app: [10.0.0.1:80], other: [10.0.0.2:80], php: {backends: [10.0.0.3:9000], fastcgi: {}}}"
+POOLS = """pools:
+  app: [10.0.0.1:80]
+  other: [10.0.0.2:80]
+  php: {backends: [10.0.0.3:9000], fastcgi: {}}
+  quick: [10.0.0.4:80, 10.0.0.5:80]
+  slow: [10.0.0.5:80]
+  bucket: {backends: [10.0.0.1:80], host: bucket.test}
+  spared: [10.0.0.6:80, {address: 10.0.0.1:80, backup: true}]
+"""
 WORDPRESS = "files: {root: /srv/wp, php: php, index: index.php, fallback_file: /index.php}"
 
 
@@ -139,6 +147,30 @@ LEAKS = [
         "/a",
     ),
     ([ADMIN], "web: {bind: 80, routes: [], pool: app}, public: {bind: 81}", "/admin", "/a"),
+    ([SHOP_ADMIN.replace("app", "quick"), "{name: site, pool: slow}"], WEB, "/admin", "/a"),
+    ([ADMIN.replace("app", "other, fallback: app"), V1], WEB, "/v1/admin", "/v1/a"),
+    ([SHOP_ADMIN, "{name: site, pool: app, allow: [0.0.0.0/0, '::/0']}"], WEB, "/admin", "/a"),
+    ([ADMIN, rewriting("path_regex: '/v[0-9]+/(.*)'", "to: '/{1}'")], WEB, "/v27/admin/a", "/v27/admins"),
+    ([guard("path: /a"), rewriting("path_regex: '^/(en|de)(/.*)$'", "to: '{2}?l={1}'")], WEB, "/de/a/", "/de/a/b"),
+    (
+        [guard("path_regex: '^/a[0-9]$'"), rewriting("", "regex: '/t/(?P<t>[^/]+)/(?P<r>.*)', to: '/{r}'")],
+        WEB,
+        "/t/acme/a1",
+        "/t/acme/ab",
+    ),
+    (
+        [ADMIN, rewriting("path_prefix: /v1", "strip_prefix: /v1, regex: '/old/(.*)', to: '/new/{1}'")],
+        WEB,
+        "/v1/admin",
+        "/v1/a",
+    ),
+    (
+        [guard("hosts: a.test, path: /healthz"), "{match: {path: [/healthz, /a]}, pool: app}"],
+        WEB,
+        "b.test/healthz",
+        "/a",
+    ),
+    ([rewriting("path_prefix: /health", "strip_prefix: /health"), guard("")], WEB, "/health/a", "/a"),
 ]
 
 
@@ -199,7 +231,24 @@ HONEST = {
     ),
     "a prefix beside the guard": ([ADMIN, ADDING.replace("/admin", "/api"), SITE], WEB),
     "another pool": ([SHOP_ADMIN, "{pool: other}"], WEB),
-    "one pool for errors": ([SHOP_ADMIN.replace("app", "app, fallback: other"), "{pool: other}"], WEB),
+    "one pool for errors": ([SHOP_ADMIN.replace("app", "app, fallback: other"), "{pool: slow, fallback: other}"], WEB),
+    "another site of the same server": ([SHOP_ADMIN, "{pool: bucket}"], WEB),
+    "the same server as a backup": ([SHOP_ADMIN, "{pool: spared}"], WEB),
+    "routes that ask one pool for different hosts": (
+        [
+            each.replace("app", f"app, headers: {{request: {{set: {{Host: {host}}}}}}}")
+            for each, host in ((ADMIN, "a"), (V1, "b"))
+        ],
+        WEB,
+    ),
+    "an allowlist of everybody": ([guard("hosts: a.test", "allow: 0.0.0.0/0"), SITE], WEB),
+    "healthz after the guard of a host": ([guard("hosts: a.test"), HEALTH], WEB),
+    "healthz with another path at the backend": ([rewriting("path: /healthz", "to: /status"), guard("")], WEB),
+    "healthz at a listener of its own": (
+        ["{name: health, match: {path_prefix: /actuator/health}, pool: app}", SITE],
+        f"web: {{bind: 80, routes: [site], {PASSWORD}}}, probes: {{bind: 81, routes: [health]}}",
+    ),
+    "a pattern that keeps only its first segment": ([ADMIN, rewriting("path_regex: '/(a|b)/(.*)'", "to: '/{1}'")], WEB),
     "a denylist": ([SHOP_ADMIN.replace(PASSWORD, "deny: 192.0.2.1"), SITE], WEB),
     "a listener with its own rule": (
         [ADMIN, SITE],
@@ -230,6 +279,13 @@ def test_a_file_that_only_looks_like_a_leak_loads(name: str) -> None:
 def test_a_loopback_address_exempts_no_listener() -> None:
     [error] = errors([SITE], f"local: {{bind: '127.0.0.1:81'}}, web: {{bind: 80, {PASSWORD}}}")
     assert "write guarded_paths: refuse in listener `local`" in error
+
+
+def test_the_guard_of_a_whole_host_closes_other_hosts_only_on_request() -> None:
+    routes = [guard("hosts: staging.test"), SITE]
+    [error] = errors(routes)
+    assert "which closes all paths; to serve other sites, name them in match.hosts" in error
+    assert is_refused(loaded(routes, "web: {bind: 80, guarded_paths: refuse}").config, "/a")
 
 
 def test_a_bypass_opens_only_the_guard_that_it_names() -> None:

@@ -9,6 +9,8 @@ from click.testing import CliRunner
 from balancer.admin.shared_config import Version
 from balancer.cli.local_config import read_local_config
 from balancer.cli.main import main
+from balancer.config.guarded_paths.entrances import entrances_of
+from balancer.config.guarded_paths.probes import Probe
 from balancer.config.reading.include import form_problems
 from balancer.daemon.loading import loader_main, saved_shared
 from balancer.daemon.loading.config_file import load_texts
@@ -74,6 +76,20 @@ def test_a_stored_text_with_an_open_path_loads_closed_and_cannot_be_pushed_again
     assert [route.name.partition("-at-")[0] for route in stored.config.routes][:3] == ["admin", "all-guarded", "all"]
     assert any("answers 403" in each for each in stored.warnings)
     assert "write guarded_paths: refuse" in loader_main.read(machine, Sources(shared, pushed="site")).problems[0]
+
+
+@pytest.mark.parametrize(("host", "is_open"), [("keep", True), ("backend", False)])
+def test_a_stored_guard_of_a_whole_host_spares_the_sites_that_its_backend_can_tell_apart(machine, host, is_open):
+    guard = "{name: staging, match: {hosts: a.test}, pool: vhosts, allow: 10.0.0.0/8}"
+    text = f"""
+listeners: {{one: {{bind: 8081, routes: [all]}}, two: {{bind: 8082, routes: [staging, all]}}}}
+routes: [{guard}, {{name: all, pool: vhosts}}]
+pools: {{app: [10.0.0.8:80], vhosts: {{backends: [10.0.0.9:80], host: {host}}}}}
+"""
+    stored = loader_main.read(machine, Sources({"site": text.encode()}))
+    one = next(each for each in entrances_of(stored.config) if each.listener.name == "one")
+    assert [one.route_for(Probe(each, "/")).name == "all" for each in ("a.test", "b.test")] == [False, is_open]
+    assert any("other hosts stay open" in each for each in stored.warnings) == is_open
 
 
 def test_a_stored_text_with_domains_and_groups_loads(machine):
