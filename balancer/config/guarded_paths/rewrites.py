@@ -94,7 +94,9 @@ def _by_pattern(regex: str | None, to: str) -> Iterator[Move]:
     elif (old := _PREFIX_AND_REST.fullmatch(regex or "")) and (new := _NEW_PREFIX.fullmatch(to)):
         yield Move(old["prefix"].replace("\\", ""), normal(new["prefix"]))
     elif (old := _SEGMENTS_AND_REST.fullmatch(regex or "")) and (new := _NEW_PREFIX.fullmatch(to)):
-        for example in examples_of(old["prefix"]):
+        # Earlier routes often take the first versions.
+        examples = (each.replace("1", digit) for each in examples_of(old["prefix"]) for digit in "129")
+        for example in dict.fromkeys(examples):
             rest = Groups(regex).capture(f"{example}/{UNNAMED}".encode()).get(new["group"], b"")
             if rest.lstrip(b"/") == UNNAMED.encode():
                 yield Move(example, normal(new["prefix"]), old_pattern=re.sub(r"\(\?P?<\w+>", "(", old["prefix"]))

@@ -151,6 +151,12 @@ LEAKS = [
     ([ADMIN.replace("app", "other, fallback: app"), V1], WEB, "/v1/admin", "/v1/a"),
     ([SHOP_ADMIN, "{name: site, pool: app, allow: [0.0.0.0/0, '::/0']}"], WEB, "/admin", "/a"),
     ([ADMIN, rewriting("path_regex: '/v[0-9]+/(.*)'", "to: '/{1}'")], WEB, "/v27/admin/a", "/v27/admins"),
+    (
+        [ADMIN, "{match: {path_prefix: /v1}, pool: other}", rewriting("path_regex: '/v[0-9]/(.*)'", "to: '/{1}'")],
+        WEB,
+        "/v3/admin",
+        "/v3/a",
+    ),
     ([guard("path: /a"), rewriting("path_regex: '^/(en|de)(/.*)$'", "to: '{2}?l={1}'")], WEB, "/de/a/", "/de/a/b"),
     (
         [guard("path_regex: '^/a[0-9]$'"), rewriting("", "regex: '/t/(?P<t>[^/]+)/(?P<r>.*)', to: '/{r}'")],
