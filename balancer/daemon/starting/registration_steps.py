@@ -1,14 +1,13 @@
 """The step before an upgrade from a release in which every local program could register a backend.
 
-That release did not record who wrote a key. So the operator confirms that each program has its credential, unless all
-registrations come from `balancer cluster register` of the account that controls this balancer.
+That release did not record who wrote a key. So the operator confirms that each program has its credential. Root's
+`balancer cluster register` of that release sends none either, and could not register again after losing its lease.
 """
 
 import asyncio
 import os
 import shlex
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -31,7 +30,7 @@ def registration_steps(config: Config, runtime: Path, state: Path) -> Iterator[s
     cluster = None if config.coordination is None else config.coordination.embedded
     if cluster is None or cluster.insecure or os.path.exists(state / CONFIRMATION):
         return
-    keys = sorted(_registered_keys(config, runtime) - _arguments_of_own_registrars())
+    keys = sorted(_registered_keys(config, runtime))
     if not keys or asyncio.run(_has_users(cluster)):
         return
     listed = ", ".join(keys[:_LISTED]) + (f" and {len(keys) - _LISTED:,} more" if len(keys) > _LISTED else "")
@@ -44,7 +43,7 @@ def registration_steps(config: Config, runtime: Path, state: Path) -> Iterator[s
     yield (
         f"registering a backend will need a credential, and these may have been registered without one: {listed}. "
         f"Give each program {credential}; root's `balancer cluster register` on a member's machine needs only a "
-        "restart after the upgrade, or it cannot register again if it loses its lease. "
+        "restart right after the upgrade. "
         f"Then confirm with `touch {shlex.quote(str(state / CONFIRMATION))}`. Or accept everybody, with "
         "`insecure: true` in `coordination.embedded`"
     )
@@ -59,22 +58,6 @@ def _registered_keys(config: Config, runtime: Path) -> set[str]:
     except OSError, UnreadableJsonError:
         return {f"{prefix}*" for prefix in prefixes if prefix}
     return {pool.prefix + backend.name for pool in pools if pool.prefix in prefixes for backend in pool.backends}
-
-
-def _arguments_of_own_registrars() -> set[str]:
-    """Such a command keeps its lease after the upgrade, and finds the admin token at its next start."""
-    accounts = {0, os.getresuid()[2]}
-    arguments: dict[bool, set[str]] = {True: set(), False: set()}  # by whether the account controls the balancer
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # it has ended
-            words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
-            if "cluster" in words and "register" in words:
-                arguments[_real_uid(process) in accounts].update(words)
-    return arguments[True] - arguments[False]  # root's `runuser` has the same arguments as its child
-
-
-def _real_uid(process: Path) -> int:
-    return int((process / "status").read_text(errors="replace").partition("\nUid:")[2].split()[0])
 
 
 async def _has_users(cluster: EmbeddedCluster) -> bool:

@@ -214,7 +214,7 @@ def test_an_upgrade_asks_for_credentials_and_empties_no_pool(tmp_path: Path) -> 
             return done.exit_code, done.output
 
         status, said = try_upgrade()
-        assert (status, f"without one: {PREFIX}fixed, {PREFIX}leased. " in said) == (1, True), said
+        assert (status, f"without one: {PREFIX}fixed, {PREFIX}leased, {PREFIX}own. " in said) == (1, True), said
         Path(said.partition("`touch ")[2].partition("`")[0]).touch()
         status, said = try_upgrade()
         assert status == 0, said

@@ -25,9 +25,8 @@ from balancer.config.model import Config
 from balancer.daemon import components
 from balancer.daemon.health.health_schedule import HealthSchedule
 from balancer.daemon.loading import loader_main
-from balancer.daemon.loading.file_contents import read_replaced
 from balancer.daemon.loading.loader import Loader
-from balancer.daemon.loading.loader_messages import Answer
+from balancer.daemon.loading.loader_messages import Answer, Sources
 from balancer.daemon.processes.process_setup import Settling
 from balancer.daemon.sources.names import look_up
 from balancer.daemon.sources.names.known_name import Answer as NameAnswer
@@ -99,7 +98,10 @@ class _LocalLoader(Loader):
         if not question:
             return loader_main.read(self._path)
         wanted = loader_main._WANTED.decode(question)
-        return read_replaced(wanted) if isinstance(wanted, list) else loader_main.read(self._path, wanted)
+        assert isinstance(wanted, Sources)
+        if wanted.replacements is not None:
+            return loader_main._read_replaced(wanted.replacements)
+        return loader_main.read(self._path, wanted)
 
 
 class _MemoryLog:
