@@ -80,7 +80,7 @@ class Interrupter:
             self._note_left_behind()
         self._has_ended = True
         self.body.close()
-        return isinstance(error, LockLostInterrupt) and error._interrupter is self
+        return self._has_raised(error)
 
     def exception(self, kind: type[LockLostInterrupt] = LockLostInterrupt) -> BaseException:
         interrupt = kind(str(self.grant.loss()))
@@ -94,6 +94,11 @@ class Interrupter:
     def confirm_loss(self) -> bool:
         """The block is between two rounds. Returns False if it may go on."""
         return True
+
+    def _has_raised(self, error: BaseException | None) -> bool:
+        if isinstance(error, BaseExceptionGroup):  # as from a task group
+            return any(map(self._has_raised, error.exceptions))
+        return isinstance(error, LockLostInterrupt) and error._interrupter is self
 
     # ---- methods that threads and tasks override
 

@@ -82,8 +82,12 @@ class Layout:
     @cached_property
     def yields(self) -> list[int]:
         """The offsets at which a generator passes control to its caller. An `await` has another argument."""
-        steps = (step for step in self.steps.values() if step.opname == "YIELD_VALUE")
-        return [step.offset for step in steps if step.arg == 0 or self._code.co_flags & CO_GENERATOR]
+        return [at for at in self.suspensions if self.steps[at].arg == 0 or self._code.co_flags & CO_GENERATOR]
+
+    @cached_property
+    def suspensions(self) -> list[int]:
+        """The offsets of each `yield` and `await`."""
+        return [step.offset for step in self.steps.values() if step.opname == "YIELD_VALUE"]
 
     @cached_property
     def loops(self) -> list[Loop]:

@@ -67,7 +67,7 @@ def _recorded_in(directory: Path) -> set[str]:
 
 
 def _authors(frame: FrameType) -> Iterator[str]:
-    """Yield the package of a frame, and those of the functions that it was given, as a decorator is."""
+    """Yield the package of a frame, and those of what it runs: a decorated function, or a subclass."""
     code = frame.f_code
     if not is_client(frame):
         yield package_of(frame)
@@ -75,5 +75,7 @@ def _authors(frame: FrameType) -> Iterator[str]:
         value = frame.f_locals.get(name)
         while type(value) is partial:
             value = value.func
-        if type(value) in (FunctionType, MethodType) or (is_client(frame) and name == "function"):
+        if name == "self":
+            value = type(value)
+        if name == "self" or type(value) in (FunctionType, MethodType) or (is_client(frame) and name == "function"):
             yield str(getattr(value, "__module__", "")).partition(".")[0]

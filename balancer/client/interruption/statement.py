@@ -37,6 +37,9 @@ class Statement:
         """Whether the body passes control to the caller of a generator."""
         return any(map(self._contains, self._layout.yields))
 
+    def can_await(self) -> bool:
+        return any(self._contains(at) for at in self._layout.suspensions if at not in self._layout.yields)
+
     def is_in_finally(self, frame: FrameType) -> bool:
         """Whether `frame`, which runs in the body, is in a `finally` clause that does not enclose the statement."""
         clauses = layout_of(frame.f_code).finally_clauses_at(frame.f_lasti)
@@ -54,15 +57,21 @@ class Statement:
 def find_statements(caller: FrameType) -> list[Statement]:
     """`caller` has called the enter method. Returns the statements that are sure to call the exit method.
 
-    If one yields to an enter method, as with `@contextmanager`, the statement that has called that method follows.
+    An enter method passes the lock on to the statement that has called it. It may keep the lock in an exit stack, or
+    in a generator, as `@contextmanager` does.
     """
-    statement = _find_statement(caller)
-    if statement is None:
-        return []
-    consumer = next(dropwhile(is_generator, frames_from(statement.frame)), None)
-    if statement.can_yield() and consumer is not None and consumer.f_code.co_name in ENTER_METHODS:
-        return [statement, *find_statements(consumer)]
-    return [statement]
+    if caller.f_code.co_qualname in _STACK_METHODS:
+        statement = _statement_of_stack(caller.f_locals["self"], caller)
+        consumer = caller.f_back if statement is None else statement.frame
+    else:
+        statement = _statement_at(caller)
+        consumer = caller if statement is None else None
+    found = [statement] if statement else []
+    if statement and statement.can_yield():
+        consumer = next(dropwhile(is_generator, frames_from(statement.frame)), None)
+    if consumer and consumer.f_back and consumer.f_code.co_name in ENTER_METHODS:
+        return found + find_statements(consumer.f_back)
+    return found
 
 
 def frames_from(frame: FrameType | None) -> Iterator[FrameType]:
@@ -75,17 +84,10 @@ def is_generator(frame: FrameType) -> bool:
     return bool(frame.f_code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR))
 
 
-def _find_statement(caller: FrameType) -> Statement | None:
-    for frame in frames_from(caller):
-        if frame.f_code.co_qualname in _STACK_METHODS:
-            return _statement_of_stack(frame.f_locals["self"], frame)
-        layout = layout_of(frame.f_code)
-        position = layout.steps[frame.f_lasti].positions
-        if position in layout.withs.values():
-            return Statement(frame, position)
-        if frame.f_code.co_name not in ENTER_METHODS:
-            break
-    return None
+def _statement_at(frame: FrameType) -> Statement | None:
+    layout = layout_of(frame.f_code)
+    position = layout.steps[frame.f_lasti].positions
+    return Statement(frame, position) if position in layout.withs.values() else None
 
 
 def _statement_of_stack(stack: object, caller: FrameType) -> Statement | None:

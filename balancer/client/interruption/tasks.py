@@ -116,8 +116,7 @@ class TaskInterrupter(Interrupter):
             child.cancel()
 
     def _cleans_up(self, task: Task, place: Place) -> bool:
-        """The last object to which a suspended coroutine refers is the exception that it handles, if there is one."""
-        handled = (gc.get_referents(coroutine)[-1] for coroutine, frame in _awaits(task) if frame in place.frames)
+        handled = (error for frame, error in handled_by(task).items() if frame in place.frames)
         return any(map(self.body.is_unwinding, handled)) or self.body.cleans_up(place)
 
     def _place(self) -> Place | None:
@@ -143,6 +142,11 @@ class TaskInterrupter(Interrupter):
             self._check_overrun()
             pause = ThreadEvent() if self._has_ended else self._ended
             pause.wait(min(max(self._until_overrun(), REPEAT / 10), self._lease.margin))
+
+
+def handled_by(task: Task) -> dict[FrameType, object]:
+    """The last object to which a suspended coroutine refers is the exception that it handles, if there is one."""
+    return {frame: gc.get_referents(coroutine)[-1] for coroutine, frame in _awaits(task)}
 
 
 def _awaits(task: Task) -> Iterator[tuple[object, FrameType]]:

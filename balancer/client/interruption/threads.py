@@ -5,6 +5,7 @@ In the firm phase, a signal ends a wait of the main thread, and gevent's hub tha
 be woken. Each has one repetition's time to return by itself, so a quick query is left alone.
 """
 
+import asyncio
 import sys
 import threading
 import time
@@ -17,6 +18,7 @@ from balancer.client.interruption.body import Stack
 from balancer.client.interruption.interrupter import REPEAT, Interrupter, Wake, due_blocks, is_in_debugger
 from balancer.client.interruption.overrun import thread_stacks
 from balancer.client.interruption.statement import frames_from
+from balancer.client.interruption.tasks import handled_by
 from balancer.client.interruption.wake_signal import WakeSignal
 from balancer.client.loop_local import running_loop
 from balancer.client.threads import ThreadEvent, current_greenlet
@@ -41,6 +43,8 @@ class ThreadInterrupter(Interrupter):
         self._is_unwinding = False  # for the hub, which cannot see the exception of a greenlet
         self._sample: _Sample | None = None
         self._has_tried_to_wake = False
+        if self.body.statements and self.body.statements[-1].can_await():
+            self._warn("only the asyncio client can end an `await`", caller)
         if _signal.find() is None and threading.current_thread() is threading.main_thread():
             self._warn("no signal is free to end a wait", caller)
 
@@ -79,6 +83,12 @@ class ThreadInterrupter(Interrupter):
             return False
         return now.cpu_time - last.cpu_time < _WAITING_LOAD * (now.time - last.time)
 
+    def awaits_clean_up(self) -> bool:
+        """Whether an event loop inside the block waits for a task that cleans up. Call this in its thread."""
+        if running_loop() is None or asyncio.current_task() is not None:
+            return False
+        return any(self.body.is_unwinding(error) for task in asyncio.all_tasks() for error in handled_by(task).values())
+
     def _pause(self) -> None:
         while self.grant.held and self._until_due() <= 0:
             ThreadEvent().wait(_POLL)
@@ -102,7 +112,9 @@ class ThreadInterrupter(Interrupter):
         """End an event loop that runs inside the block, in any thread."""
         place = self.body.find(frames_from(sys._getframe(1)))
         if place and self.may_interrupt(place):
-            raise self.exception(Wake)
+            if not self.awaits_clean_up():
+                raise self.exception(Wake)
+            asyncio.get_running_loop().call_later(REPEAT, self._end_event_loop)
 
     def _wake_greenlet(self) -> None:
         place = self.body.find(frames_from(self._greenlet.gr_frame))
@@ -114,7 +126,7 @@ def _on_signal(number: int, top: FrameType | None) -> None:
     for each, place in due_blocks(top):
         if not isinstance(each, ThreadInterrupter) or not each.is_firm or not each.may_interrupt(place):
             continue
-        if each.is_waiting(place.frames[0]) and not is_in_debugger():
+        if each.is_waiting(place.frames[0]) and not each.awaits_clean_up() and not is_in_debugger():
             raise each.exception(Wake)
 
 

@@ -76,6 +76,28 @@ class Wrapper:
         self._lock.__exit__(*error)
 
 
+class StackWrapper:
+    def __init__(self, lock: Any) -> None:
+        self._lock = lock
+        self._stack = ExitStack()
+
+    def __enter__(self) -> blocking.Grant:
+        return self._stack.enter_context(self._lock)
+
+    def __exit__(self, *error: Any) -> None:
+        self._stack.__exit__(*error)
+
+
+class MovingWrapper(StackWrapper):
+    """The recipe in the manual of contextlib."""
+
+    def __enter__(self) -> blocking.Grant:
+        with ExitStack() as stack:
+            grant = stack.enter_context(self._lock)
+            self._stack = stack.pop_all()
+        return grant
+
+
 @contextmanager
 def helper(lock: Any) -> Iterator[blocking.Grant]:
     with lock as grant:
@@ -95,6 +117,9 @@ KINDS: dict[str, Callable[[blocking.Coordination], Any]] = {
     "election": lambda client: client.election("l"),
     "campaign": lambda client: client.election("l", interrupt=False).campaign(interrupt=True),
     "wrapper": lambda client: Wrapper(client.lock("l")),
+    "wrapper with a stack": lambda client: StackWrapper(client.lock("l")),
+    "wrapper with pop_all": lambda client: MovingWrapper(client.lock("l")),
+    "wrappers": lambda client: stack_helper(MovingWrapper(StackWrapper(helper(client.lock("l"))))),
     "helper": lambda client: helper(client.lock("l")),
     "helpers": lambda client: helper(stack_helper(Wrapper(helper(client.lock("l"))))),
 }
@@ -136,6 +161,7 @@ except LockLostError:
 def test_no_step_follows_a_long_c_call_but_finally_runs(client: blocking.Coordination) -> None:
     def call(grant: blocking.Grant) -> bool:
         try:
+            threads.submit(lambda: (expire(grant), asleep.release()))
             return asleep.acquire()
         finally:
             steps.append("first")
@@ -146,7 +172,6 @@ def test_no_step_follows_a_long_c_call_but_finally_runs(client: blocking.Coordin
     asleep = threading.Lock()
     asleep.acquire()
     with ThreadPoolExecutor(1) as threads, interrupted(), client.lock("l") as grant:
-        threads.submit(lambda: (expire(grant), asleep.release()))
         call(grant)
         steps.append("too late")
     assert steps == ["first", "second"]
@@ -350,6 +375,31 @@ def test_an_event_loop_ends_in_another_thread_too(client: blocking.Coordination,
         threads.submit(hold).result()
 
 
+@pytest.mark.parametrize("form", ["task", "gather", "task group"])
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
+def test_the_tasks_of_an_event_loop_in_the_block_clean_up(client: blocking.Coordination, run: Any, form: str) -> None:
+    async def tick() -> None:
+        try:
+            expire(grant)
+            while True:
+                pass
+        finally:
+            await asyncio.sleep(0.5)
+            steps.append("cleaned up")
+
+    async def serve() -> None:
+        if form == "task group":
+            async with asyncio.TaskGroup() as group:
+                group.create_task(tick())
+        else:
+            await (asyncio.gather(tick()) if form == "gather" else tick())
+
+    steps: list[str] = []
+    with pytest.raises(LockLostError), client.lock("l") as grant:
+        run(serve())
+    assert steps == ["cleaned up"]
+
+
 def test_an_exit_stack_is_interrupted_only_inside_its_own_statement(client: blocking.Coordination) -> None:
     def enter(stack: ExitStack) -> blocking.Grant:
         return stack.enter_context(client.lock("l"))
@@ -523,6 +573,11 @@ def locked(lock, function):
 def serve(manager):
     with manager:
         pass
+
+class Leader:
+    def run(self, lock):
+        with lock as grant:
+            self.work(grant)
 """
 
 PROGRAM = """
@@ -583,6 +638,9 @@ def test_an_installed_program_is_no_library(client: blocking.Coordination, libra
         library.locked(client.lock("l"), partial(program.spin))
     with interrupted():
         library.locked(helper(client.lock("l")), program.spin)
+    subclass = type("Leader", (library.Leader,), {"__module__": "program", "work": staticmethod(program.spin)})
+    with interrupted():
+        subclass().run(client.lock("l"))
 
 
 WAITS: dict[str, Callable[[], object]] = {
@@ -648,6 +706,12 @@ def test_a_block_that_cannot_be_protected_warns_once(client: blocking.Coordinati
         with client.lock("l"):
             yield
 
+    async def handler() -> None:
+        with client.lock("l"):
+            pass
+        with client.lock("l"):
+            await asyncio.sleep(0)
+
     interrupter._warn_once.cache_clear()
     for _ in range(2):
         list(dependency())
@@ -655,8 +719,9 @@ def test_a_block_that_cannot_be_protected_warns_once(client: blocking.Coordinati
     stack.enter_context(client.lock("l"))
     stack.close()
     library.serve(helper(client.lock("l")))
+    asyncio.run(handler())
     reasons = [message.partition("because ")[2][:16] for message in caplog.messages]
-    assert reasons == ["a generator hold", "no `with` statem", "its block is in "]
+    assert reasons == ["a generator hold", "no `with` statem", "its block is in ", "only the asyncio"]
     assert all(message.startswith(__file__) for message in caplog.messages)
 
 

@@ -24,7 +24,19 @@ async def helper(lock: Any) -> AsyncIterator[Grant]:
         yield grant
 
 
-@pytest.mark.parametrize("kind", ["lock", "semaphore", "election", "decorator", "stack", "helper"])
+class StackWrapper:
+    def __init__(self, lock: Any) -> None:
+        self._lock = lock
+        self._stack = AsyncExitStack()
+
+    async def __aenter__(self) -> None:
+        await self._stack.enter_async_context(self._lock)
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._stack.aclose()
+
+
+@pytest.mark.parametrize("kind", ["lock", "semaphore", "election", "decorator", "stack", "helper", "wrapper"])
 def test_an_outage_ends_the_work_before_the_ttl(kind: str) -> None:
     async def scenario(store: Store) -> None:
         async def cut_off() -> None:
@@ -39,6 +51,9 @@ def test_an_outage_ends_the_work_before_the_ttl(kind: str) -> None:
             elif kind == "stack":
                 async with AsyncExitStack() as stack:
                     await stack.enter_async_context(lock)
+                    await cut_off()
+            elif kind == "wrapper":
+                async with StackWrapper(lock):
                     await cut_off()
             elif kind == "helper":
                 async with helper(helper(lock)):
