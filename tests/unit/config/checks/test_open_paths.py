@@ -330,3 +330,16 @@ def test_labels_refuse_no_file_but_lose_the_guarded_path() -> None:
 )
 def test_the_examples_of_a_pattern_match_it(pattern: str) -> None:
     assert {matcher_of(pattern).matches(each.encode()) for each in examples_of(pattern)} == {True}
+
+
+def test_the_labels_for_a_whole_host_end_no_other_site() -> None:
+    router = "traefik.http.routers"
+    labels = [
+        f"{router}.staging.rule=Host(`staging.test`)",
+        f"{router}.staging.middlewares=office",
+        "traefik.http.middlewares.office.ipallowlist.sourcerange=10.0.0.0/8",
+        f"{router}.site.rule=PathPrefix(`/`)",
+    ]
+    made = Made(container("web", *labels))
+    [problem] = made.leaks
+    assert (is_refused(made.config, "www.test/a"), "other hosts stay open" in problem.text) == (False, True)
