@@ -135,7 +135,8 @@ class BufferedUpload:
         """
         if not self._chunked:
             return self._pool is None and not self._buffer.complete
-        return pool is not self._pool and (not self._buffer.complete or bool(self._trailers))
+        may_keep_trailers = bool(self._trailers) and not pool.stores_bodies
+        return pool is not self._pool and (not self._buffer.complete or may_keep_trailers)
 
     def begin_collecting(self, pool: PoolPlan, end_collecting: Callback) -> None:
         """`stream_now` may call `end_collecting`."""
@@ -259,10 +260,11 @@ class BufferedUpload:
         waited = now - self._began - self.delay
         return waited > self.delay + LEAVES_WITHIN
 
-    def describe(self, request: BackendRequest) -> None:
-        """Adapt the head of `request` to the collected body."""
+    def describe(self, request: BackendRequest, pool: PoolPlan) -> None:
+        """Adapt the head of `request` for `pool` to the collected body."""
         request.replace_lines(EXPECT)  # we have already asked the client for the body
-        if self._chunked and self._buffer.complete and not self._keeps_chunks:
+        keeps_chunks = self._keeps_chunks and pool is self._pool
+        if self._chunked and self._buffer.complete and not keeps_chunks:
             self._trailers = b""
             request.set_length(self._buffer.size)
 

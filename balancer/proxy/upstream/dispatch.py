@@ -500,7 +500,7 @@ class Dispatch:
             self._task = self._context.loop.create_task(self._collect(upload, destination, request, again))
             return None
         else:
-            upload.describe(request)
+            upload.describe(request, destination.pool)
             self._context.collecting.before_pick(upload)
         return self._pick(destination, request, now, again)
 
@@ -525,7 +525,7 @@ class Dispatch:
             return
         self.give_up()
         self.requester.invite_body()  # the task may not have begun
-        upload.describe(request)
+        upload.describe(request, destination.pool)
         now = monotonic()
         upload.end_collecting(now)
         self._context.collecting.before_pick(upload)
