@@ -325,7 +325,7 @@ async def command(line: str, at: Sequence[RealMember]) -> str:
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
-            env={**os.environ, "BALANCER_ENDPOINTS": urls},
+            env={**os.environ, "BALANCER_ENDPOINTS": urls, "BALANCER_PLAINTEXT": "1"},
         )
         said = (await process.communicate())[0].decode()
         if process.returncode == 0:
