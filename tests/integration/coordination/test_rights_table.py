@@ -216,6 +216,9 @@ class Site:
             yield
         finally:
             self.administer("auth/disable", {})
+            self.administer("auth/role/delete", {"role": "app"})
+            for name in ("root", "program", "admin"):
+                self.administer("auth/user/delete", {"name": name})
 
     def _channel(self, credential: Credential | None) -> grpc.Channel:
         if credential is None:

@@ -247,7 +247,9 @@ def test_a_client_or_backend_that_stops_reading_uses_limited_memory(
                 held = (resident(worker) - base) / clients
                 print(f"{clients} stalled clients, {direction}: {held:,.0f} bytes each")
                 assert held <= HELD_MAX, f"{held:,.0f} bytes are held for each client, {HELD_MAX:,} is the bound"
-                assert scrape(daemon.admin, "balancer_backend_in_flight") == clients
+                # A response that is completely in its buffer has freed its backend.
+                waiting = "balancer_backend_in_flight" if direction == "upload" else "balancer_downstream_connections"
+                assert scrape(daemon.admin, waiting) == clients
             if direction == "upload":
                 # A client's FIN stands behind bytes that nobody reads; the backend's end is seen at once.
                 backend.close()
