@@ -34,6 +34,7 @@ from balancer.client.retries import log
 from balancer.client.shutdown import CLIENT_CLOSED, PROGRAM_ENDS
 
 REPEAT = 0.1  # seconds
+_TICK = 0.001  # seconds; a shorter timer may fire before the clock has moved, again and again
 _CLEAN_UP_SHARE = 0.9  # of the margin; the rest is for the end of the process
 
 _numbers = count()
@@ -164,10 +165,10 @@ class Interrupter:
         if self.grant.why:
             self._check_overrun()
         if is_active and until_due > 0:
-            self._timer = self._loop.call_later(until_due, self._advance)
+            self._timer = self._loop.call_later(max(until_due, _TICK), self._advance)
         elif is_active or (not self._is_reported and self._left_behind()):
             delay = min(seconds for seconds in (REPEAT, self._until_firm(), self._until_overrun()) if seconds > 0)
-            self._timer = self._loop.call_later(delay, self._advance)
+            self._timer = self._loop.call_later(max(delay, _TICK), self._advance)
 
     def _attempt(self) -> None:
         self.is_firm = bool(self.grant.why) and self._until_firm() <= 0
