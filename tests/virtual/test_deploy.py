@@ -12,13 +12,12 @@ from typing import Any
 
 import pytest
 
-from balancer.admin.api import json_response
 from balancer.config.model import STRATEGY_NAMES
-from balancer.daemon.admin.deployments import Deployments
 from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD, SILENT, Reply
 from tests.support.virtual.daemon import VirtualDaemon, virtual_daemon
 from tests.support.virtual.deploying import BLUE, GREEN, RED, SPARE, Terminal, file
+from tests.support.virtual.fleet import Fleet
 
 PATH = "/api/v1/pools/app/deployment"
 SHORT_STEPS = ("--steps", "5,25", "--step-time", "1", "--step-timeout", "1")
@@ -469,14 +468,11 @@ def test_a_scanner_changes_no_verdict(
     assert terminal.deploy(GREEN, "--steps", "5,25,100") == status
 
 
-def test_undo_names_the_balancers_that_it_leaves_alone(
-    virtual: VirtualDaemon, terminal: Terminal, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Deployments, "_other_balancers", lambda *_, **__: asyncio.sleep(0, json_response(["n2"])))
-    virtual.start(file())
-    virtual.admin(PATH, "POST", {"action": "begin", "owner": "killed", "addresses": [GREEN]})
-    assert terminal.deploy("--undo") == 0
-    assert terminal.said("a deployment at n2 would stay")
+def test_undo_names_the_balancers_that_it_leaves_alone(tmp_path) -> None:
+    with Fleet(tmp_path).machines(file(), ("n1", "n2")) as (first, _):
+        first.virtual.admin(PATH, "POST", {"action": "begin", "owner": "killed", "addresses": [GREEN]})
+        assert first.deploy("--undo", "--local") == 0
+        assert first.said("a deployment at n2 would stay")
 
 
 def test_back_does_not_complete_the_deployment_under_way(virtual: VirtualDaemon, terminal: Terminal) -> None:
