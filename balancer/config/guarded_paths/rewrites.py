@@ -129,8 +129,9 @@ def _for_all_prefixes(match: Match, move: Move) -> Match:
     if match.path_regex is not None:
         pattern = match.path_regex.replace(re.escape(move.old), move.old_pattern, 1)
     elif (path := match.path or match.path_prefix) is not None:
-        below = "" if match.path else ".*" if path.endswith(("*", "/")) else "(/.*)?"
-        pattern = move.old_pattern + re.escape(path.removeprefix(move.old).removesuffix("*")) + below
+        pattern = move.old_pattern + re.escape(path.removeprefix(move.old).removesuffix("*"))
+        if not match.path:
+            pattern += ".*" if path.endswith(("*", "/")) else "(/.*)?"
     groups = tuple(tuple(_for_all_prefixes(part, move) for part in group) for group in match.any)
     none = tuple(_for_all_prefixes(part, move) for part in match.none)
     return replace(match, path=None, path_prefix=None, path_regex=pattern, any=groups, none=none)
