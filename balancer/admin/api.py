@@ -40,7 +40,7 @@ from balancer.admin.scrape import Scrapes
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import PROBES, READABLE, Access, Tokens, TokenSource, TrustedRequest, problems_without_values
 from balancer.config.schema.addresses import normal_name
-from balancer.rights import NamedCredential
+from balancer.credentials.rights import NamedCredential
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.api.host_check import HostCheck
 from balancer.transport.api.http_server import Request, Response, error_response

@@ -1,4 +1,4 @@
-"""The balancers of a cluster in the form that PATH returns. `daemon.cluster.roster` computes it."""
+"""The balancers of a cluster in the form that PATH returns. `fleet.presence.roster` computes it."""
 
 from typing import Final, Literal
 
@@ -9,7 +9,7 @@ PATH: Final = "/api/v1/cluster/balancers"
 
 class BalancerStatus(msgspec.Struct, frozen=True, kw_only=True):
     """One balancer. `reason` explains each state but `ready`. The state `unknown` is that of a running balancer
-    without a report. The fields after `reason` are those of `daemon.cluster.report`, and are empty without a report.
+    without a report. The fields after `reason` are those of `fleet.presence.report`, and are empty without a report.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""The state of the cluster in the form that /api/v1/cluster returns. `daemon.cluster.survey` computes it."""
+"""The state of the cluster in the form that /api/v1/cluster returns. `fleet.presence.survey` computes it."""
 
 import msgspec
 

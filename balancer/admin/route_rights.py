@@ -6,7 +6,7 @@ Invariant: a route that is not listed is closed to all credentials.
 from typing import Final
 
 from balancer.admin.tokens import READABLE
-from balancer.rights import NamedCredential, Right
+from balancer.credentials.rights import NamedCredential, Right
 
 _API: Final = "/api/v1/"
 # `/cluster/credential` is left out, because it gives away the admin token, which no revocation would end.

@@ -12,12 +12,12 @@ import click
 
 from balancer.cli.local_daemons import NoDaemonError
 from balancer.cli.plaintext import allows_plaintext, plaintext_option
-from balancer.text_encoding import EncodingError, decoded
-from balancer.token_prefix import has_cluster_token
+from balancer.credentials.token_prefix import has_cluster_token
+from balancer.disk.text_encoding import EncodingError, decoded
 from balancer.transport.api.connection_names import plain_ip
 lazy from balancer.client import environment
 lazy from balancer.client.tls import Tls
-lazy from balancer.cluster_token import ClusterToken, TokenError, parse_token
+lazy from balancer.credentials.cluster_token import ClusterToken, TokenError, parse_token
 
 ADMIN: Final = "BALANCER_ADMIN"
 _TLS_OPTIONS: Final = ("--ca", "--cert", "--key")

@@ -129,7 +129,7 @@ class Backend:
 
     def _start(self) -> Child:
         # A frozen process would not handle SIGTERM.
-        return Child("balancer.demo_backends", f"{self.name}:{self.port}", end_signal=signal.SIGKILL)
+        return Child("balancer.cli.demo_backends", f"{self.name}:{self.port}", end_signal=signal.SIGKILL)
 
     def wait_until_ready(self) -> None:
         self._child.startup_line(f"the backend {self.name}")

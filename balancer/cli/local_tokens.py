@@ -15,9 +15,9 @@ from urllib.parse import urlsplit
 from balancer.cli.daemon_processes import files_in_use
 from balancer.cli.local_daemons import LocalDaemon, LocalDaemons, held_by_listener, read_regular_file
 from balancer.cli.socket_owners import listening_accounts
-from balancer.cluster_token import parse_token
+from balancer.credentials.cluster_token import parse_token
 from balancer.daemon.privileges.runtime_dir import GENERATED_TOKEN
-from balancer.text_encoding import EncodingError, decoded
+from balancer.disk.text_encoding import EncodingError, decoded
 from balancer.transport.api.blocking_client import Connection
 from balancer.transport.api.connection_names import peer_uid, plain_ip
 

@@ -15,7 +15,7 @@ from balancer.cli.config_argument import config_argument
 from balancer.cli.pydantic_plugins import without_pydantic_plugins
 
 if TYPE_CHECKING:
-    from balancer.daemon.cluster.early_member import EarlyMember
+    from balancer.daemon.member_process.early_member import EarlyMember
 
 
 @click.command()
@@ -112,7 +112,7 @@ def _streams_installed_afterwards(warning: str) -> Iterator[io.StringIO]:
 def _start_member_early(config: str) -> EarlyMember | None:
     usual = os.getpriority(os.PRIO_PROCESS, 0)
     python_process.run_urgently()
-    from balancer.daemon.cluster import early_member
+    from balancer.daemon.member_process import early_member
 
     member = early_member.start(config)
     os.setpriority(os.PRIO_PROCESS, 0, usual)

@@ -12,7 +12,7 @@ from balancer.cli.running_daemon import RefusedError, RunningDaemon, print_notes
 from balancer.cli.shared_config import dry_run_option, exit_unless_done, follow_push, force_option
 from balancer.cli.terminal import print_plain_table, printable
 from balancer.config.model.config import NAME, NAME_RULE, SCHEME
-from balancer.token_prefix import has_cluster_token
+from balancer.credentials.token_prefix import has_cluster_token
 
 _ANSWER_WITHIN = 60.0  # seconds; the daemon answers slowly while it reloads a large configuration
 _NO_SECRETS = "this daemon has no secrets, because it has no `coordination`"

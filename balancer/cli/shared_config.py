@@ -46,7 +46,7 @@ from balancer.cli.running_daemon import (
 from balancer.cli.terminal import printable
 from balancer.config.model.config import NAME, NAME_RULE, SCHEME
 from balancer.config.reading.include import form_problems
-from balancer.text_encoding import EncodingError, as_utf8, decoded
+from balancer.disk.text_encoding import EncodingError, as_utf8, decoded
 
 _LOOK_EVERY = 0.1  # seconds
 _ANSWER_WITHIN = 60.0  # seconds; the daemon answers slowly while it reloads a large configuration

@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 from balancer.client.addresses import urls_of
 from balancer.client.errors import NotReachedError
 from balancer.client.tls import Tls
-from balancer.text_encoding import EncodingError, decoded
-from balancer.token_prefix import NO_PASSWORD, has_cluster_token
+from balancer.credentials.token_prefix import NO_PASSWORD, has_cluster_token
+from balancer.disk.text_encoding import EncodingError, decoded
 
 USER: Final = "BALANCER_ETCD_USER"
 PASSWORD_FILE: Final = "BALANCER_ETCD_PASSWORD_FILE"

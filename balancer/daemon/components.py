@@ -23,8 +23,6 @@ from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.config.reading.shared_parts import shared_in
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.admin.admin_view import AdminView
-from balancer.daemon.admin.cluster_deployments import ClusterDeployments
-from balancer.daemon.admin.deployments import Deployments
 from balancer.daemon.admin.explanations import Explanations
 from balancer.daemon.admin.generated_token import GeneratedToken
 from balancer.daemon.admin.history_view import history_paths
@@ -38,9 +36,8 @@ from balancer.daemon.admin.restriction_requests import RestrictionRequests
 from balancer.daemon.admin.servers import port_problems
 from balancer.daemon.admin.token_files import TokenFiles
 from balancer.daemon.admin.traffic_view import TrafficView
-from balancer.daemon.cluster.joining import join
-from balancer.daemon.cluster.member_process import member_of
-from balancer.daemon.cluster.token_watch import TokenWatch
+from balancer.daemon.deployments.cluster_deployments import ClusterDeployments
+from balancer.daemon.deployments.deployments import Deployments
 from balancer.daemon.functions.functions import Functions
 from balancer.daemon.handover import successor_member
 from balancer.daemon.handover.metrics_relay import TOTALS, MetricsRelay
@@ -48,19 +45,21 @@ from balancer.daemon.handover.takeover import Predecessor
 from balancer.daemon.handover.takeover_messages import Past, TakeOver
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.joining import join
 from balancer.daemon.loading.certificates_in_use import CertificatesInUse
 from balancer.daemon.loading.config_watch import ConfigWatch
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.network_watch import NetworkWatch
 from balancer.daemon.loading.replaced_files import ReplacedFiles
 from balancer.daemon.logins.providers import Providers
+from balancer.daemon.member_process.member_process import member_of
 from balancer.daemon.notify.notifier import Notifier
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.processes.task_failures import TaskFailures
 from balancer.daemon.reloading.apply import Applier
 from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.reload import Reloader
-from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
+from balancer.daemon.saved_state.applied_decisions import AppliedDecisions
 from balancer.daemon.saved_state.history import History
 from balancer.daemon.saved_state.session_history import SessionHistory
 from balancer.daemon.saved_state.session_secret import SessionSecret
@@ -84,6 +83,7 @@ from balancer.daemon.workers.shared_memory import ROWS_MIN, Area, SharedMemory
 from balancer.daemon.workers.shared_memory_slots import SHARED_BACKENDS, SharedMemorySlots, room_for
 from balancer.daemon.workers.usable_cores import usable_cores
 from balancer.daemon.workers.worker_slots import Workers
+from balancer.fleet.token_watch import TokenWatch
 from balancer.health.backlogs import LONGEST_SILENCE
 from balancer.telemetry import logs
 from balancer.telemetry.aggregate import Aggregate
@@ -101,7 +101,7 @@ from balancer.transport.scheduling.containment import (
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
     from balancer.daemon.admin.admin_tls import AdminTls
-    from balancer.daemon.shared_config.requests import SharedConfigRequests
+    from balancer.fleet.shared_config.requests import SharedConfigRequests
 
 
 class Components:
@@ -130,7 +130,9 @@ class Components:
         self.member = member_of(config, counted, opened, bind=not has_predecessor)
         self.member_upgrade = None
         if self.member is not None:
-            from balancer.daemon.cluster.member_upgrade import MemberUpgrade  # now, before its file can be replaced
+            from balancer.daemon.member_process.member_upgrade import (
+                MemberUpgrade,  # now, before its file can be replaced
+            )
 
             self.member_upgrade = MemberUpgrade(self.member)
             self.member.follow_token(self.cluster_token)
@@ -145,8 +147,8 @@ class Components:
             history=self.history,
             token=self.cluster_token,
         )
-        self._live = AppliedLiveChanges(
-            self._state.live_changes,
+        self._live = AppliedDecisions(
+            self._state.decisions,
             self.standings,
             first_pools=config.pools,
             registered=self._found,
@@ -394,9 +396,9 @@ class Components:
     def _make_shared_config(self, opened: Opened) -> SharedConfigRequests | None:
         if self.coordination is None or self.stored_deployments is None:
             return None
-        from balancer.daemon.shared_config.follower import Follower
-        from balancer.daemon.shared_config.lost_pools import LostPools
-        from balancer.daemon.shared_config.requests import SharedConfigRequests
+        from balancer.daemon.reloading.lost_pools import LostPools
+        from balancer.fleet.shared_config.follower import Follower
+        from balancer.fleet.shared_config.requests import SharedConfigRequests
 
         follower = Follower(
             self.coordination.link,
@@ -465,7 +467,7 @@ class Components:
         assert self._in_charge is not None, "run comes first"
         self._in_charge.cancel()
         self._retired.set()
-        self._state.live_changes.may_write = False
+        self._state.decisions.may_write = False
         self._state.deployment_marks.may_write = False
         self._state.session_history.may_write = False
         self._state.history.may_write = False

@@ -10,6 +10,6 @@ from balancer.telemetry import standard_streams
 if __name__ == "__main__":
     standard_streams.install()  # before the imports, which can warn or fail
     with permanent_imports():
-        from balancer.daemon.cluster.member_main import main
+        from balancer.daemon.member_process.member_main import main
 
     main()

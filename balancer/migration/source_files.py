@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Final
 
 from balancer.config.hints.pasted_text import other_format
+from balancer.disk.text_encoding import EncodingError, decoded_lines
 from balancer.migration.plan import MigrationError
-from balancer.text_encoding import EncodingError, decoded_lines
 
 FILES_MAX: Final = 1000  # our own `include` has the same limit
 # The maximum size of the whole configuration. Only long lists of addresses make a configuration larger.

@@ -11,9 +11,9 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from balancer.config.model.value_names import PLACEHOLDER, is_known
+from balancer.disk.text_encoding import as_utf8
 from balancer.protocols.http1.answers import JSON, REASONS
 from balancer.routing.values import Escape, RequestValues
-from balancer.text_encoding import as_utf8
 
 OWN_VALUES: Final = ("status", "reason")
 """The values that only error pages have."""

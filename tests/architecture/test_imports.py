@@ -79,7 +79,7 @@ FOR_SOME_USERS = (
         ("balancer.daemon.preload", ("click", "prometheus_client", "balancer.cluster.member")),
         ("balancer.daemon.handover.keeper", (*CHECKING, *SUPERVISING, *UNUSED_AT_FIRST, "msgspec")),
         (STATUS, (*CHECKING, *SUPERVISING, *SERVING, "prometheus_client", "balancer.config.model")),
-        ("balancer.daemon.cluster.member_main", CHECKING),
+        ("balancer.daemon.member_process.member_main", CHECKING),
     ],
     ids=["worker", "loader", "supervisor", "fork server", "keeper", "status", "member"],
 )

@@ -8,11 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 from balancer.config.model import Backend, Pool
-from balancer.daemon.overrides import untold_renames
-from balancer.daemon.overrides.decisions import Decision
-from balancer.daemon.overrides.identity import Names
-from balancer.daemon.overrides.live_changes import LiveChanges
-from balancer.daemon.saved_state import saved_changes
+from balancer.daemon.saved_state import saved_decisions
+from balancer.fleet.decisions import untold_renames
+from balancer.fleet.decisions.decision import Decision
+from balancer.fleet.decisions.identity import Names
+from balancer.fleet.decisions.record import DecisionRecord
 from tests.simulation.decisions.search import failures
 from tests.support.running.tiers import scaled
 
@@ -57,18 +57,18 @@ async def test_decisions_hold_under_many_more_random_events(first: int) -> None:
 async def test_a_local_decision_that_outlasts_a_later_one_of_the_cluster_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def local_ones_last(live: LiveChanges, shared: Sequence[Decision], cluster: int) -> LiveChanges:
+    def local_ones_last(live: DecisionRecord, shared: Sequence[Decision], cluster: int) -> DecisionRecord:
         local = (each for each in live.decisions if not each.is_shared)
         return replace(live, decisions=(*shared, *local), cluster=cluster)
 
-    monkeypatch.setattr(LiveChanges, "with_shared", local_ones_last)
+    monkeypatch.setattr(DecisionRecord, "with_shared", local_ones_last)
     assert "is_shared=True" in (await first_failure(range(CHUNK))).rpartition("FAILED")[2]
 
 
 @pytest.mark.ci
 async def test_a_restart_that_loses_local_decisions_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    to_bytes = saved_changes.to_bytes
-    monkeypatch.setattr(saved_changes, "to_bytes", lambda live: to_bytes(live.discarded()))
+    to_bytes = saved_decisions.to_bytes
+    monkeypatch.setattr(saved_decisions, "to_bytes", lambda live: to_bytes(live.discarded()))
     assert "\nstart " in await first_failure(range(CHUNK))
 
 

@@ -12,12 +12,12 @@ import pytest
 from balancer.cli import drain
 from balancer.config import convert
 from balancer.config.model import BackendsFrom, KubernetesService
-from balancer.daemon.overrides import carrying
 from balancer.daemon.saved_state import old_formats
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.slices import Slice, select
 from balancer.daemon.sources.registered.registrations import backend_of
 from balancer.daemon.workers import retiring_slots
+from balancer.fleet.decisions import carrying
 from balancer.health.standing import SESSION_GRACE
 from balancer.telemetry.metrics import BACKEND_IN_FLIGHT
 from balancer.telemetry.registry import Sample
@@ -215,7 +215,7 @@ def test_a_drain_that_was_saved_without_a_uid_holds(virtual: VirtualDaemon, monk
     source = Kubernetes(virtual, monkeypatch)
     change = {"pool": "app", "entry": {"name": "ours", "host": OURS, "port": 80}, "drained": True}
     saved = msgspec.json.encode({"version": 1, "changes": [change], "added": []})
-    virtual.components._live.changes = old_formats.live_changes(saved)
+    virtual.components._live.changes = old_formats.decisions(saved)
     source.set(present=True)
     assert source.share() == 0
 

@@ -15,11 +15,11 @@ from balancer.admin.tokens import Tokens
 from balancer.cli.deploy.run import Run
 from balancer.cli.deploy.target import Target
 from balancer.cluster.store.errors import Code, CoordinationError
-from balancer.daemon.admin import cluster_deployments
-from balancer.daemon.cluster.deployment_keys import PREFIX, key_of
-from balancer.daemon.cluster.history_keys import PREFIX as HISTORY
-from balancer.daemon.cluster.nodes import PREFIX as NODES
-from balancer.daemon.cluster.order_relay import ANSWER_WITHIN, OrderRelay
+from balancer.daemon.deployments import cluster_deployments
+from balancer.fleet.order_relay import ANSWER_WITHIN, OrderRelay
+from balancer.fleet.presence.nodes import PREFIX as NODES
+from balancer.fleet.shared.deployment_keys import PREFIX, key_of
+from balancer.fleet.shared.history_keys import PREFIX as HISTORY
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.deploying import BLUE, GREEN, RED, SPARE, file
 from tests.support.virtual.fleet import TOKEN, Fleet, Machine

@@ -2,7 +2,7 @@
 
 import pytest
 
-from balancer.daemon.cluster.cluster_purges import KEY, LIST_MAX
+from balancer.fleet.shared.cluster_purges import KEY, LIST_MAX
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.deploying import BLUE, file
 from tests.support.virtual.fleet import Fleet, Machine

@@ -4,8 +4,8 @@ import pytest
 
 from balancer.admin.changes import RefusedChangeError
 from balancer.config.model import Pool
-from balancer.daemon.overrides.deployment_plan import planned
-from balancer.daemon.overrides.live_changes import LiveChanges
+from balancer.fleet.decisions.deployment_plan import planned
+from balancer.fleet.decisions.record import DecisionRecord
 from tests.support.virtual.backends import HOLD, RESET, SILENT, Reply
 from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.site import Site
@@ -267,4 +267,4 @@ def test_the_excess_of_a_full_backend_waits_and_reaches_no_later_backup(virtual,
 def test_deploy_refuses_the_pool() -> None:
     pool = Pool(name="app", strategy="first")
     with pytest.raises(RefusedChangeError, match="cannot divide its traffic"):
-        planned(LiveChanges(), pool, [], "owner")
+        planned(DecisionRecord(), pool, [], "owner")

@@ -15,11 +15,11 @@ from balancer.balancing.backend import BackendState
 from balancer.config import convert
 from balancer.config.excerpt import loading
 from balancer.config.model import Backend, BackendsFrom, Pool
-from balancer.daemon.overrides import descriptions
 from balancer.daemon.reloading.reload import Reloader
-from balancer.daemon.saved_state.applied_live_changes import Edit
+from balancer.daemon.saved_state.applied_decisions import Edit
 from balancer.daemon.workers import retiring_slots, shared_memory, shared_memory_slots, two_phase_commit
 from balancer.daemon.workers.worker_main import Worker
+from balancer.fleet.decisions import descriptions
 from balancer.proxy.server import ProxyServer
 from balancer.telemetry.registry import BACKEND_FAMILIES
 from tests.support.running.tiers import others_in_full, scaled

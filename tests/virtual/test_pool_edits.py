@@ -10,7 +10,7 @@ import pytest
 
 from balancer.admin.changes import NewBackend
 from balancer.config.session_labels import RESERVED_FOR
-from balancer.daemon.overrides.decisions import Decision
+from balancer.fleet.decisions.decision import Decision
 from tests.released.interfaces import FOLDER
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.daemon import virtual_daemon

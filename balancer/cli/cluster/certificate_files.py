@@ -15,14 +15,14 @@ from typing import Final
 
 import click
 
-from balancer.atomic_file import replacing
 from balancer.cli.local_config import read_local_config
 from balancer.config.load import Loaded
 from balancer.config.model import Config, EmbeddedCluster
 from balancer.config.schema.addresses import backend_address
+from balancer.credentials.rights import NamedCredential
 from balancer.daemon.loading.config_file import UnusableFileError
+from balancer.disk.atomic_file import replacing
 from balancer.errors import ConfigError, Problem
-from balancer.rights import NamedCredential
 from balancer.transport.tls.certificate_authority import (
     COMMON_NAME_MAX,
     Authority,

@@ -7,7 +7,7 @@ import click
 
 from balancer.cli.admin_access import admin_option, token_option
 from balancer.cli.cluster.named_credentials import known_revocations, may_option
-from balancer.rights import NamedCredential, Right
+from balancer.credentials.rights import NamedCredential, Right
 lazy from balancer.cli.cluster.certificate_files import (
     CertificateFiles,
     authority_for_clients,

@@ -8,15 +8,15 @@ from pathlib import Path
 
 import click
 
-from balancer.atomic_file import replacing
 from balancer.cli.admin_access import ADMIN, admin_option, token_option
 from balancer.cli.cluster.named_credentials import balancer_of, described, known_revocations, may_option, revoke
 from balancer.client import environment
 from balancer.client.addresses import ENDPOINTS
-from balancer.cluster_token import TokenError, read_token
 from balancer.config.model import Admin, Bind, EmbeddedCluster
 from balancer.config.schema.addresses import backend_address
-from balancer.rights import NamedCredential, Revocations, Right
+from balancer.credentials.cluster_token import TokenError, read_token
+from balancer.credentials.rights import NamedCredential, Revocations, Right
+from balancer.disk.atomic_file import replacing
 from balancer.transport.api.connection_names import plain_ip
 lazy from balancer.cli.cluster.certificate_files import check_client_name, read_cluster, stem_of
 lazy from balancer.transport.tls.certificate_authority import Authority

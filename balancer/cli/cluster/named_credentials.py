@@ -9,7 +9,7 @@ import click
 from balancer.admin import revocations, token_rotation
 from balancer.cli.local_daemons import LocalDaemons
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, daemon_at, print_notes
-from balancer.rights import NamedCredential, Right
+from balancer.credentials.rights import NamedCredential, Right
 
 
 def _rights(_context: click.Context, _option: click.Parameter, values: Sequence[str]) -> frozenset[Right]:

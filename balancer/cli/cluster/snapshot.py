@@ -10,7 +10,6 @@ from typing import BinaryIO
 import click
 import msgspec
 
-from balancer.atomic_file import replacing
 from balancer.cli.cluster.client import with_admin_client
 from balancer.client.coordination import Coordination
 from balancer.client.errors import NotReachedError
@@ -25,6 +24,7 @@ from balancer.cluster.store.new_beginning import jump_to_clock
 from balancer.config.model import Config, EmbeddedCluster
 from balancer.daemon.loading.config_file import UnusableFileError, read_without_traffic
 from balancer.daemon.privileges import privileges
+from balancer.disk.atomic_file import replacing
 from balancer.errors import BalancerError, ConfigError
 
 _LOST = (

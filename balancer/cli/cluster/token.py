@@ -8,10 +8,10 @@ from pathlib import Path
 import click
 
 from balancer.admin.token_rotation import PATH, RotationState
-from balancer.atomic_file import replacing
 from balancer.cli.admin_access import admin_option, token_option
 from balancer.cli.running_daemon import RefusedError, daemon_at
-from balancer.cluster_token import TokenError, new_token, read_token
+from balancer.credentials.cluster_token import TokenError, new_token, read_token
+from balancer.disk.atomic_file import replacing
 
 _RISK = "a balancer without the new token is locked out, and values that still have the old one cannot be read"
 

@@ -12,7 +12,7 @@ from balancer.cli.cluster.access import password_in, require_privacy
 from balancer.cli.cluster.client import shown, with_admin_client
 from balancer.client.coordination import Coordination
 from balancer.client.users import ROOT
-from balancer.token_prefix import NO_PASSWORD, has_cluster_token
+from balancer.credentials.token_prefix import NO_PASSWORD, has_cluster_token
 
 _STANDARD_INPUT: Final = "-"
 

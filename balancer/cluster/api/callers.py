@@ -31,7 +31,7 @@ from balancer.cluster.store.refusals import (
     USER_EMPTY,
 )
 from balancer.cluster.store.users import NAME_MAX, OWN_USER
-from balancer.rights import NamedCredential, Right
+from balancer.credentials.rights import NamedCredential, Right
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_message import Request

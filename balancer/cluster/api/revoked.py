@@ -6,7 +6,7 @@ from typing import Final
 from balancer.cluster.store.access_keys import revocation_in, revocation_key
 from balancer.cluster.store.key_space import KeySpace
 from balancer.cluster.store.watch_index import prefix_end
-from balancer.rights import NamedCredential, Revocations, credential_of
+from balancer.credentials.rights import NamedCredential, Revocations, credential_of
 from balancer.transport.tls.client_certificate import common_name_of
 
 _PRUNE_FROM: Final = 256

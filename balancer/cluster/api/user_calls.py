@@ -35,7 +35,7 @@ from balancer.cluster.store.responses import ResponseHeader
 from balancer.cluster.store.state_machine import StateMachine
 from balancer.cluster.store.users import MEMBER_USER, ROOT, User
 from balancer.config.model.tokens import is_loopback
-from balancer.rights import NamedCredential
+from balancer.credentials.rights import NamedCredential
 
 MAJORITY_WAIT: Final = 0.5  # seconds; a log-in without a majority must end before the timeout of its client
 

@@ -58,9 +58,9 @@ from balancer.cluster.storage.wal_record import Identity
 from balancer.cluster.storage.wal_replay import Recovered
 from balancer.cluster.store.snapshot import Reader, View
 from balancer.cluster.store.state_machine import StateMachine
-from balancer.cluster_token import CaKey
 from balancer.config.model import ClusterTls, ZooKeeper
 from balancer.config.schema.addresses import backend_address
+from balancer.credentials.cluster_token import CaKey
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.tls.key_pairs import UnusableFileError

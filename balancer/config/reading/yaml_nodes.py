@@ -16,8 +16,8 @@ from balancer.config.hints.syntax_problems import DEPTH_MAX, TOO_DEEP, Spot, cha
 from balancer.config.reading import yaml12
 from balancer.config.reading.files import BYTES_MAX
 from balancer.config.schema.scalars import shown
+from balancer.disk.text_encoding import EncodingError, decoded
 from balancer.errors import ConfigError, Problem
-from balancer.text_encoding import EncodingError, decoded
 
 # The maximum number of nodes, including the content of aliases. Checking a file of this size takes less than two
 # seconds.

@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from balancer.text_encoding import as_utf8, is_utf8
+from balancer.disk.text_encoding import as_utf8, is_utf8
 
 _BASE: Final = rb"[./0-9A-Za-z]"
 _control: Final = re.compile(rb"[\x00-\x1f\x7f]").search

@@ -32,7 +32,7 @@ from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
 
 if TYPE_CHECKING:
-    from balancer.daemon.cluster.parts import ClusterParts
+    from balancer.fleet.parts import ClusterParts
 
 log = get_logger()
 

@@ -26,10 +26,10 @@ from balancer.daemon.acme.schedule import DAY, HOUR, Schedule, advised_renewal
 from balancer.daemon.acme.wanted import Wanted
 from balancer.daemon.privileges import root_paths
 from balancer.daemon.privileges.privileges import make_folder
+from balancer.disk.text_encoding import EncodingError
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
-from balancer.text_encoding import EncodingError
 
 log = get_logger()
 

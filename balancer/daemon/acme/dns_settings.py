@@ -5,7 +5,7 @@ import os
 from balancer.config.model.dns_providers import DnsProvider, Setting
 from balancer.daemon.acme import storage
 from balancer.daemon.acme.messages import DnsAccess
-from balancer.text_encoding import EncodingError
+from balancer.disk.text_encoding import EncodingError
 
 
 class SettingError(Exception):

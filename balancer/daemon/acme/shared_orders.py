@@ -14,7 +14,7 @@ from balancer.client.errors import NotAcquiredError
 from balancer.client.grant import Grant
 from balancer.clock import wall
 from balancer.cluster.store.errors import CoordinationError
-from balancer.cluster_token import SealError
+from balancer.credentials.cluster_token import SealError
 from balancer.daemon.acme import storage
 from balancer.daemon.acme.certificate_orders import CertificateOrders, Step, why
 from balancer.daemon.acme.certificate_process import CertificateProcess
@@ -23,13 +23,13 @@ from balancer.daemon.acme.messages import Answer, Challenge, Failed, Made, Seal,
 from balancer.daemon.acme.published_answers import PublishedAnswers
 from balancer.daemon.acme.schedule import Schedule, alone_after
 from balancer.daemon.acme.sharing import CERTIFICATES, Sharing
+from balancer.disk.text_encoding import EncodingError
 from balancer.telemetry import events
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
-from balancer.text_encoding import EncodingError
 
 if TYPE_CHECKING:
-    from balancer.daemon.cluster.parts import ClusterParts
+    from balancer.fleet.parts import ClusterParts
 
 log = get_logger()
 

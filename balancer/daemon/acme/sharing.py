@@ -23,15 +23,15 @@ from balancer.client.kv import modified_at, put
 from balancer.client.lease import Lease
 from balancer.client.lock import Lock
 from balancer.cluster.store.errors import CoordinationError
-from balancer.cluster_token import Purpose, SealError, Unsealed
+from balancer.credentials.cluster_token import Purpose, SealError, Unsealed
 from balancer.daemon.acme.messages import Challenge
 from balancer.daemon.acme.published_answers import PublishedAnswers
-from balancer.daemon.cluster.key_mirror import KeyMirror
-from balancer.daemon.cluster.link import Reached
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
+from balancer.disk.saved_json import UnreadableJsonError, decode
+from balancer.fleet.key_mirror import KeyMirror
+from balancer.fleet.link import Reached
 
 if TYPE_CHECKING:
-    from balancer.daemon.cluster.parts import ClusterParts
+    from balancer.fleet.parts import ClusterParts
 
 CERTIFICATES: Final = "/balancer/certificates/"
 ORDERS: Final = "/balancer/certificate-orders/"

@@ -13,15 +13,15 @@ from pathlib import Path
 
 import msgspec
 
-from balancer.atomic_file import replacing
 from balancer.config.model import Config
 from balancer.daemon import secret_files
 from balancer.daemon.acme.messages import Account
 from balancer.daemon.acme.schedule import VERSION, Schedule
 from balancer.daemon.acme.wanted import Wanted
 from balancer.daemon.privileges.privileges import as_starter_at, make_folder, take_folder
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
-from balancer.text_encoding import decoded
+from balancer.disk.atomic_file import replacing
+from balancer.disk.saved_json import UnreadableJsonError, decode
+from balancer.disk.text_encoding import decoded
 
 
 def read(path: str) -> bytes:

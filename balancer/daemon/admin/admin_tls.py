@@ -7,7 +7,7 @@ from typing import Final
 from balancer.clock import monotonic
 from balancer.config.model import Config
 from balancer.config.schema.addresses import backend_address
-from balancer.daemon.cluster.token_watch import TokenWatch
+from balancer.fleet.token_watch import TokenWatch
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger

@@ -84,7 +84,7 @@ from balancer.transport.scheduling.containment import (
 )
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
-    from balancer.daemon.cluster.parts import ClusterParts
+    from balancer.fleet.parts import ClusterParts
 
 PROBED = 60.0  # seconds for which `is_probed` stays true after a readiness check; load balancers check more often
 NAMES_SHOWN = 5  # the readiness probe lists at most this number of backends without an address

@@ -18,7 +18,7 @@ from balancer.telemetry.registry import Sample
 from balancer.transport.api.http_server import Request, Response
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
-    from balancer.daemon.cluster.cluster_purges import ClusterPurges
+    from balancer.fleet.shared.cluster_purges import ClusterPurges
 
 _LIKE = '{"url": "https://example.com/news"}, {"prefix": "https://example.com/news/"} or {"all": true}'
 _GAUGES = (metrics.CACHE_ENTRIES, metrics.CACHE_BYTES, metrics.CACHE_SIZE)

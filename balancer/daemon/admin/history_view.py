@@ -8,7 +8,7 @@ from balancer.daemon.saved_state.history import History
 from balancer.transport.api.http_server import Request, Response
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
-    from balancer.daemon.cluster.parts import ClusterParts
+    from balancer.fleet.parts import ClusterParts
 
 
 def history_paths(local: History, cluster: ClusterParts | None) -> Paths:

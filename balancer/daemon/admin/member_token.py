@@ -10,7 +10,7 @@ from balancer.transport.api.http_server import Request, Response
 from balancer.transport.scheduling.ticks import sleep_about
 
 if TYPE_CHECKING:
-    from balancer.daemon.cluster.member_process import MemberProcess
+    from balancer.daemon.member_process.member_process import MemberProcess
 
 _LOOK_EVERY = 1.0  # seconds; the member's report wakes the supervisor as often
 

@@ -36,19 +36,19 @@ from balancer.daemon.handover.orphan_work import orphan_notes
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.loading.loader_messages import Sources
-from balancer.daemon.overrides.decisions import Decision
-from balancer.daemon.overrides.deployment import names_of
-from balancer.daemon.overrides.descriptions import origin
-from balancer.daemon.overrides.identity import placed_at
-from balancer.daemon.overrides.layers import Layers
 from balancer.daemon.reloading import lost_sessions
 from balancer.daemon.reloading.reload import Reloader
-from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit
+from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit
 from balancer.daemon.saved_state.history import History
+from balancer.fleet.decisions.decision import Decision
+from balancer.fleet.decisions.deployment import names_of
+from balancer.fleet.decisions.descriptions import origin
+from balancer.fleet.decisions.identity import placed_at
+from balancer.fleet.decisions.layers import Layers
 from balancer.health.known_backend import State
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
-    from balancer.daemon.cluster.cluster_live_changes import ClusterLiveChanges
+    from balancer.fleet.shared.cluster_decisions import ClusterDecisions
 
 STILL_FAILING = 5.0
 """If the next report about a failing backend is this many seconds late, the status no longer shows it as failing.
@@ -91,13 +91,13 @@ class Operator:
 
     def __init__(
         self,
-        live: AppliedLiveChanges,
+        live: AppliedDecisions,
         standings: Standings,
         reloader: Reloader,
         removed: RemovedBackends,
         *,
         history: History,
-        cluster: ClusterLiveChanges | None = None,
+        cluster: ClusterDecisions | None = None,
         upgrade: Callable[[], Awaitable[str]],
         end_tunnels: Callable[[frozenset[int]], None],
         reopen_logs: Callable[[], None],

@@ -12,13 +12,13 @@ from balancer.admin.problems.kinds import OF_OTHERS, Problem
 from balancer.admin.status import Lately
 from balancer.clock import monotonic
 from balancer.daemon.admin.admin_view import AdminView
-from balancer.daemon.cluster.report import PROBLEMS_MAX, TEXT_MAX, Report, name_of
+from balancer.fleet.presence.report import PROBLEMS_MAX, TEXT_MAX, Report, name_of
 from balancer.transport.api.http_server import Request, Response
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
-    from balancer.daemon.cluster.incidents import Incidents
-    from balancer.daemon.cluster.parts import ClusterParts
-    from balancer.daemon.shared_config.follower import Follower
+    from balancer.fleet.parts import ClusterParts
+    from balancer.fleet.presence.incidents import Incidents
+    from balancer.fleet.shared_config.follower import Follower
 
 MEASURE_EVERY: Final = 5.0  # seconds; traffic and problems cost more than the rest of a report
 

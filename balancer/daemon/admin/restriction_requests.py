@@ -15,10 +15,10 @@ from balancer.config.model import Config
 from balancer.config.schema import addresses
 from balancer.config.schema.scalars import duration, shown
 from balancer.daemon.admin.operator import Operator
-from balancer.daemon.overrides.decisions import Decision
-from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
+from balancer.daemon.saved_state.applied_decisions import AppliedDecisions
 from balancer.daemon.workers.messages import Restrict
 from balancer.daemon.workers.worker_slots import Workers
+from balancer.fleet.decisions.decision import Decision
 from balancer.protocols.http1.mapped_addresses import plain_network
 from balancer.transport.api.http_server import Request, Response
 
@@ -32,7 +32,7 @@ class RestrictionRequests:
     """`config()` returns the configuration in use."""
 
     def __init__(
-        self, live: AppliedLiveChanges, operator: Operator, workers: Workers, config: Callable[[], Config]
+        self, live: AppliedDecisions, operator: Operator, workers: Workers, config: Callable[[], Config]
     ) -> None:
         self._live = live
         self._operator = operator

@@ -10,12 +10,12 @@ from ipaddress import ip_address
 from balancer.admin.tokens import Tokens
 from balancer.config.model import Admin
 from balancer.daemon.admin.generated_token import GeneratedToken
-from balancer.daemon.cluster.token_watch import TokenWatch
 from balancer.daemon.loading.file_states import Look, look_at
 from balancer.daemon.secret_files import read_named
+from balancer.disk.text_encoding import EncodingError, decoded
+from balancer.fleet.token_watch import TokenWatch
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.text_encoding import EncodingError, decoded
 
 log = get_logger()
 

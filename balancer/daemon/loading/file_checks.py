@@ -10,13 +10,13 @@ from functools import partial
 from typing import Final
 
 from balancer.clock import wall
-from balancer.cluster_token import TokenError, read_token
 from balancer.config import model
 from balancer.config.hints.file_names import is_file_name
 from balancer.config.load import Loaded
 from balancer.config.model.config import RootPaths
 from balancer.config.model.effective_access_log import NO_FILES, log_places
 from balancer.config.reading.source import Path
+from balancer.credentials.cluster_token import TokenError, read_token
 from balancer.daemon.loading.acme_checks import check_acme_files
 from balancer.daemon.loading.folder_checks import check_folders
 from balancer.daemon.loading.function_checks import check_function_files
@@ -38,11 +38,11 @@ from balancer.daemon.privileges.root_paths import in_use, rights_to_read, why_cl
 from balancer.daemon.secret_files import open_named
 from balancer.daemon.sources.kubernetes.credentials import CredentialsError, of_kubeconfig
 from balancer.daemon.workers import access_log_file
+from balancer.disk.text_encoding import EncodingError, as_utf8, decoded
 from balancer.errors import Problem
 from balancer.protocols.http2 import session as http2
 from balancer.proxy.upstream import buffer_directory
 from balancer.telemetry.log_probe import probe
-from balancer.text_encoding import EncodingError, as_utf8, decoded
 from balancer.transport.quic import libraries
 
 _PATH_MAX: Final = 4096  # bytes, the limit of Linux

@@ -17,7 +17,7 @@ from balancer.daemon.loading.page_checks import parts_with_places
 from balancer.daemon.loading.tls_checks import Finding, unreadable_because
 from balancer.daemon.loading.worker_files import as_used
 from balancer.daemon.secret_files import open_named
-from balancer.text_encoding import decoded
+from balancer.disk.text_encoding import decoded
 from balancer.transport.tls.contexts import load_authorities
 from balancer.transport.tls.key_pairs import UnusableFileError
 

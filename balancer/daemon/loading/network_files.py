@@ -10,10 +10,10 @@ from balancer.config.model.network_lists import FILE, is_file, network_files, ne
 from balancer.daemon.loading.page_checks import parts_with_places
 from balancer.daemon.loading.tls_checks import Finding, unreadable_because
 from balancer.daemon.secret_files import open_named
+from balancer.disk.text_encoding import EncodingError, decoded_lines
 from balancer.errors import BalancerError
 from balancer.protocols.http1.network_table import NetworkTable, pack
 from balancer.protocols.http1.network_text import NETWORKS_MAX, parse_networks
-from balancer.text_encoding import EncodingError, decoded_lines
 
 FILE_BYTES: Final = 16 * 1024 * 1024  # room for NETWORKS_MAX usual lines
 _COMMENT: Final = re.compile(rb"[#;][^\r\n\0]*")

@@ -7,7 +7,7 @@ from balancer.config.model import Listener, Route
 from balancer.config.reading.source import Path, Source
 from balancer.daemon.loading.page_files import UnfitPageError, read_page
 from balancer.daemon.loading.tls_checks import Finding
-from balancer.text_encoding import as_utf8
+from balancer.disk.text_encoding import as_utf8
 
 
 def check_pages(loaded: Loaded) -> Iterator[Finding]:

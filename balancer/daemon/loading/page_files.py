@@ -2,8 +2,8 @@
 
 from balancer.daemon.loading.tls_checks import unreadable_because
 from balancer.daemon.secret_files import is_special, open_named
+from balancer.disk.text_encoding import EncodingError, decoded
 from balancer.errors import BalancerError
-from balancer.text_encoding import EncodingError, decoded
 
 PAGE_BYTES = 256 * 1024
 """The maximum size of an error page in bytes. It leaves room for embedded pictures. A worker keeps a copy of the page

@@ -16,11 +16,11 @@ from typing import Annotated, Final
 import msgspec
 
 from balancer.admin.shared_config import Version
-from balancer.cluster_token import ClusterToken, Purpose, SealError, TokenError, read_token
 from balancer.config.reading.shared_parts import SECRETS
+from balancer.credentials.cluster_token import ClusterToken, Purpose, SealError, TokenError, read_token
 from balancer.daemon.privileges import runtime_dir, starter_files
 from balancer.daemon.saved_state import state_folder
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
+from balancer.disk.saved_json import UnreadableJsonError, decode
 
 FILE: Final = "shared-config.json"
 VERSION: Final = 1

@@ -8,7 +8,7 @@ from functools import cached_property
 from pathlib import Path
 
 from balancer.config.reading.own_member import Route
-from balancer.daemon.cluster import own_address
+from balancer.daemon.member_process import own_address
 from balancer.daemon.saved_state.state_base import base_folder
 
 _ANY_PORT = 9  # a UDP socket needs one to choose a route

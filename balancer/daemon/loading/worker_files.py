@@ -17,8 +17,8 @@ from balancer.daemon.loading.tls_checks import unreadable_because
 from balancer.daemon.loading.tls_files import named_files
 from balancer.daemon.loading.unusable_tls import unusable_tls_files
 from balancer.daemon.secret_files import read_named
+from balancer.disk.text_encoding import as_utf8
 from balancer.errors import BalancerError
-from balancer.text_encoding import as_utf8
 
 
 class FilesError(BalancerError):

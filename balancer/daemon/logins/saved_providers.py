@@ -10,7 +10,7 @@ from balancer.clock import wall
 from balancer.config.model import Provider
 from balancer.daemon.logins.documents import Metadata
 from balancer.daemon.logins.known_provider import KnownProvider
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode, replace_file
+from balancer.disk.saved_json import UnreadableJsonError, decode, replace_file
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

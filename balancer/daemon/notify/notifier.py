@@ -32,7 +32,7 @@ from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import Request, Response
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import this module
-    from balancer.daemon.cluster.parts import ClusterParts
+    from balancer.fleet.parts import ClusterParts
 
 log = get_logger()
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from balancer.config.model import Config, Notify
 from balancer.config.schema.notify import webhook
 from balancer.daemon.secret_files import is_special, open_named
-from balancer.text_encoding import as_utf8
+from balancer.disk.text_encoding import as_utf8
 
 _FILE_BYTES: Final = 8 * 1024
 

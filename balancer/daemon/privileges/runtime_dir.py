@@ -14,9 +14,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 
-from balancer.atomic_file import replacing
 from balancer.clock import monotonic
 from balancer.daemon.privileges.privileges import as_starter, give_file, is_out_of_reach, make_folder
+from balancer.disk.atomic_file import replacing
 from balancer.errors import BalancerError
 
 LOCK = "lock"

@@ -11,8 +11,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from balancer.atomic_file import sync_folder
 from balancer.daemon.privileges.privileges import as_starter
+from balancer.disk.atomic_file import sync_folder
 
 
 class Found(NamedTuple):

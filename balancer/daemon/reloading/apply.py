@@ -21,7 +21,7 @@ from balancer.daemon.reloading.plan import (
     Target,
 )
 from balancer.daemon.reloading.pool_table import PoolTable
-from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
+from balancer.daemon.saved_state.applied_decisions import AppliedDecisions
 from balancer.daemon.saved_state.session_history import SessionHistory
 from balancer.daemon.workers import access_log_file, two_phase_commit
 from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding
@@ -55,7 +55,7 @@ class Applier:
         sockets: ListeningSockets,
         slots: SharedMemorySlots,
         health: HealthChecks,
-        live: AppliedLiveChanges,
+        live: AppliedDecisions,
         sessions: SessionHistory,
         configure: Callable[[Prepare], Iterator[None]],
         configure_pools: Callable[[Prepare, Prepare], Iterator[None]],

@@ -9,9 +9,6 @@ from typing import NamedTuple
 from balancer.config.model import Config
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import NO_RENAMES, Address, Place
-from balancer.daemon.overrides import inherited_drains
-from balancer.daemon.overrides.descriptions import revived_servers, silent_servers
-from balancer.daemon.overrides.untold_renames import Site, untold_spellings
 from balancer.daemon.reloading import emptied_pools, lost_sessions
 from balancer.daemon.reloading.inputs import Inputs
 from balancer.daemon.reloading.plan import (
@@ -22,11 +19,14 @@ from balancer.daemon.reloading.plan import (
     pools_to_replace,
     renames_of,
 )
-from balancer.daemon.saved_state.applied_live_changes import LivePlan
+from balancer.daemon.saved_state.applied_decisions import LivePlan
 from balancer.daemon.sources.found_backends import Listing
 from balancer.daemon.workers.backend_slots import Resolution
 from balancer.daemon.workers.listening_sockets import SocketPlan
 from balancer.daemon.workers.messages import Prepare
+from balancer.fleet.decisions import inherited_drains
+from balancer.fleet.decisions.descriptions import revived_servers, silent_servers
+from balancer.fleet.decisions.untold_renames import Site, untold_spellings
 
 
 class Room(NamedTuple):

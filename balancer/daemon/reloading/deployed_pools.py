@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from balancer.config.model import Backend, Config, HealthCheck, Pool, ResolvedBackend
 from balancer.config.renames import Address, address_of
 from balancer.daemon.health.health_checks import HealthChecks
-from balancer.daemon.overrides.deployed import addresses_of, regular
-from balancer.daemon.overrides.live_changes import LiveChanges
-from balancer.daemon.saved_state.applied_live_changes import Review
+from balancer.daemon.saved_state.applied_decisions import Review
 from balancer.daemon.sources.names.backend_names import BackendNames
+from balancer.fleet.decisions.deployed import addresses_of, regular
+from balancer.fleet.decisions.record import DecisionRecord
 
 _TIMEOUT = 2.0  # seconds; enough for one lost SYN
 _CONNECTS = HealthCheck(type="tcp", tls=None, timeout=_TIMEOUT)
@@ -25,13 +25,13 @@ class DeployedPools:
     health: HealthChecks
     files: Mapping[str, bytes]  # for health checks with TLS
 
-    async def review(self, live: LiveChanges, file: Config) -> Review:
+    async def review(self, live: DecisionRecord, file: Config) -> Review:
         """`live` is already carried to `file`."""
         answering: dict[str, Collection[Address]] = dict.fromkeys(live.deployed, ())
         answering |= await self._ask_contested(live, file)
-        return partial(LiveChanges.reviewed, answering=answering)
+        return partial(DecisionRecord.reviewed, answering=answering)
 
-    async def end_of_guards(self, live: LiveChanges, part: Config) -> Review | None:
+    async def end_of_guards(self, live: DecisionRecord, part: Config) -> Review | None:
         """Ask again for pools whose deployment holds back the file. Returns None if all guards stay.
 
         If no server answers at all, the deployed ones may just restart, and the file has nothing better.
@@ -47,7 +47,7 @@ class DeployedPools:
     async def any_runs(self, pool: Pool, entries: tuple[Backend, ...], file: Config) -> bool:
         return bool(await self._answering(replace(pool, backends=()), entries, file))
 
-    async def _ask_contested(self, live: LiveChanges, file: Config) -> dict[str, set[Address]]:
+    async def _ask_contested(self, live: DecisionRecord, file: Config) -> dict[str, set[Address]]:
         records = live.deployed
         contested = [pool for pool in file.pools if pool.name in records and records[pool.name].is_contested(pool)]
         answers = await asyncio.gather(

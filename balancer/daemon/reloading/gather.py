@@ -23,7 +23,7 @@ from balancer.daemon.reloading.plan import (
     NotUsableError,
     Target,
 )
-from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit, LivePlan
+from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.found_backends import FoundBackends, Listing
@@ -45,7 +45,7 @@ class Gatherer:
     sources: Sequence[Source]
     found: FoundBackends
     containers: ContainerRoutes
-    live: AppliedLiveChanges
+    live: AppliedDecisions
     health: HealthChecks
     certificates: AutomaticCertificates
     session_secret: SessionSecret

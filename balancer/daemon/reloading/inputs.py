@@ -8,7 +8,7 @@ import msgspec
 
 from balancer.config.model import Config
 from balancer.daemon.loading.loader_messages import GoodConfig
-from balancer.daemon.saved_state.applied_live_changes import Edit, LivePlan
+from balancer.daemon.saved_state.applied_decisions import Edit, LivePlan
 from balancer.daemon.sources.found_backends import Listing
 from balancer.daemon.sources.names.backend_names import Prefetched
 from balancer.daemon.workers.backend_slots import Resolution

@@ -20,7 +20,7 @@ from balancer.daemon.loading.loader_messages import GoodConfig
 from balancer.daemon.loading.tls_files import named_files, tls_files
 from balancer.daemon.loading.worker_files import error_pages, passwords, session_secrets
 from balancer.daemon.reloading.pool_table import PoolTable
-from balancer.daemon.saved_state.applied_live_changes import LivePlan
+from balancer.daemon.saved_state.applied_decisions import LivePlan
 from balancer.daemon.workers.backend_slots import Address, Resolution, is_name
 from balancer.daemon.workers.listening_sockets import SocketPlan
 from balancer.daemon.workers.messages import Prepare

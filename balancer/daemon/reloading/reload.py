@@ -33,7 +33,7 @@ from balancer.daemon.reloading.plan import (
     pool_changes_in_words,
 )
 from balancer.daemon.reloading.pool_table import PoolTable
-from balancer.daemon.saved_state.applied_live_changes import Edit
+from balancer.daemon.saved_state.applied_decisions import Edit
 from balancer.daemon.secret_files import use_secrets
 from balancer.daemon.workers.backend_slots import is_name
 from balancer.daemon.workers.messages import Prepare

@@ -14,7 +14,7 @@ from balancer.admin.authors import Author
 from balancer.admin.decisions import ENTRIES_MAX, Entry
 from balancer.clock import wall
 from balancer.daemon.saved_state.saved_file import SavedFile
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
+from balancer.disk.saved_json import UnreadableJsonError, decode
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

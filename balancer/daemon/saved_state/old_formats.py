@@ -23,14 +23,14 @@ from msgspec.structs import replace
 
 from balancer.config import model
 from balancer.config.renames import Address, address_of
-from balancer.daemon.overrides.backend_change import LiveChange
-from balancer.daemon.overrides.decisions import Decision
-from balancer.daemon.overrides.deployed import Deployed, addresses_of, named_by, regular
-from balancer.daemon.overrides.deployment import Deployment
-from balancer.daemon.overrides.live_changes import LiveChanges
-from balancer.daemon.overrides.shared_values import Change, decisions_in, key_of
-from balancer.daemon.saved_state import saved_changes
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode, version_of
+from balancer.daemon.saved_state import saved_decisions
+from balancer.disk.saved_json import UnreadableJsonError, decode, version_of
+from balancer.fleet.decisions.backend_change import LiveChange
+from balancer.fleet.decisions.decision import Decision
+from balancer.fleet.decisions.deployed import Deployed, addresses_of, named_by, regular
+from balancer.fleet.decisions.deployment import Deployment
+from balancer.fleet.decisions.record import DecisionRecord
+from balancer.fleet.decisions.shared_values import Change, decisions_in, key_of
 
 TOMBSTONE = "live-changes.deleted"  # its time says when the last live change ended
 LEFTOVERS = (TOMBSTONE, "not-restored")
@@ -79,11 +79,11 @@ def copies_beside(default: Path) -> list[Path]:
     return [default.with_name(name) for name in sorted(names)]
 
 
-def live_changes(data: bytes, file: Sequence[model.Pool] = ()) -> LiveChanges:
+def decisions(data: bytes, file: Sequence[model.Pool] = ()) -> DecisionRecord:
     """Read any version. Raises UnreadableJsonError. `file` supplies what was not saved. Call `carried_to` next."""
     version = version_of(data)
     if version not in (1, 2):
-        return saved_changes.from_bytes(data)
+        return saved_decisions.from_bytes(data)
     saved = decode(data, _Saved, version)
     records = saved.deployed
     if version == 1:
@@ -91,11 +91,11 @@ def live_changes(data: bytes, file: Sequence[model.Pool] = ()) -> LiveChanges:
         deployed = (_without(record, saved.beside.get(record.pool, ())) for record in records)
         records = tuple(_completed(each, pools.get(each.pool)) for each in (*_records_from(saved, pools), *deployed))
     try:
-        decisions = tuple(replace(each, id=f"saved {number}") for number, each in enumerate(_decisions_in(saved)))
+        numbered = tuple(replace(each, id=f"saved {number}") for number, each in enumerate(_decisions_in(saved)))
     except ValueError as error:
         raise UnreadableJsonError(str(error)) from None
-    return LiveChanges(
-        decisions=decisions,
+    return DecisionRecord(
+        decisions=numbered,
         deployed={each.pool: each for each in records},
         deployments={each.pool: each for each in saved.deployments},
     )
@@ -110,7 +110,7 @@ def _decisions_in(saved: _Saved) -> Iterator[Decision]:
             yield replace(decision, is_written=change.written, until=change.expires, has_moved=change.has_moved)
 
 
-def with_copy_of_cluster(live: LiveChanges, data: bytes) -> LiveChanges:
+def with_copy_of_cluster(live: DecisionRecord, data: bytes) -> DecisionRecord:
     """Add the content of cluster-changes.json. Raises UnreadableJsonError.
 
     The cluster's weight counted before a local one. Either drain was enough, and sessions stayed only if both said so.

@@ -16,10 +16,10 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from balancer.atomic_file import replacing
 from balancer.daemon.privileges import starter_files
 from balancer.daemon.privileges.privileges import as_starter_at, existing_folder
 from balancer.daemon.saved_state.saved_file import SavedFile
+from balancer.disk.atomic_file import replacing
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from balancer.daemon.privileges import runtime_dir
-from balancer.daemon.saved_state.saved_json import replace_file
+from balancer.disk.saved_json import replace_file
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

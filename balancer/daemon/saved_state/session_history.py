@@ -19,7 +19,7 @@ from balancer.config.model.sticky import SessionPast
 from balancer.config.renames import Address, Inventory, Server, find_renames
 from balancer.config.session_labels import NO_PAST, RESERVED_FOR, Labelled, signed_labels
 from balancer.daemon.saved_state.saved_file import SavedFile
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
+from balancer.disk.saved_json import UnreadableJsonError, decode
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from balancer.config.model import Config
 from balancer.daemon.privileges import runtime_dir
-from balancer.daemon.saved_state.saved_json import replace_file
+from balancer.disk.saved_json import replace_file
 
 _LISTENERS, _CONFIG_FILE = "listeners", "config-file"
 _BYTES_MAX = 16 * 1024**2  # a start reads the directories of other daemons

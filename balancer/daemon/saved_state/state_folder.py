@@ -13,14 +13,14 @@ from itertools import islice
 from pathlib import Path
 
 from balancer.config.model import Config
-from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges import runtime_dir
-from balancer.daemon.saved_state import earlier_files, given_path, old_formats, saved_changes
+from balancer.daemon.saved_state import earlier_files, given_path, old_formats, saved_decisions
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
 from balancer.daemon.saved_state.root_secrets import RootDecisions, RootFile, RootSessionSecret, RootToken
 from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.saved_state.site_mark import SiteMark, site_of
 from balancer.daemon.saved_state.state_base import SYSTEM, base_folder
+from balancer.fleet.decisions.record import DecisionRecord
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.ticks import sleep_about
@@ -72,7 +72,7 @@ class StateFolder:
         self._mark = mark
         self.unread = ""  # why the daemon has started without some saved state
         self._runtime = runtime
-        self.live_changes = self._file(runtime_dir.LIVE_CHANGES, RootDecisions)
+        self.decisions = self._file(runtime_dir.LIVE_CHANGES, RootDecisions)
         self.shared_changes = self._file(runtime_dir.SHARED_CHANGES, RootDecisions)
         self.deployment_marks = self._file(runtime_dir.DEPLOYMENT_MARKS)
         self.history = self._file(runtime_dir.HISTORY)
@@ -81,7 +81,7 @@ class StateFolder:
         self.member_data_dir = self._file(runtime_dir.EARLIER_MEMBER)
         self.revocations = self._file(runtime_dir.REVOCATIONS)
         self._files = [
-            self.live_changes,
+            self.decisions,
             self.shared_changes,
             self.deployment_marks,
             self.session_secret,
@@ -127,7 +127,7 @@ class StateFolder:
                 if source is not None:
                     file.load(source)
                 elif earlier_files.has_traces(name, folders):
-                    file.overwrite(saved_changes.to_bytes(LiveChanges()) if file is self.live_changes else None)
+                    file.overwrite(saved_decisions.to_bytes(DecisionRecord()) if file is self.decisions else None)
             except OSError as error:
                 self._report_unread(error)
                 self._earlier = []
@@ -172,7 +172,7 @@ class StateFolder:
     def unsaved(self) -> list[str]:
         """Describe each file whose last save has failed."""
         files = {
-            "the state of drains and weights": self.live_changes,
+            "the state of drains and weights": self.decisions,
             "the copy of the cluster's drains and weights": self.shared_changes,
             "the secret of sticky sessions": self.session_secret,
             "the path of the member's data": self.member_data_dir,
@@ -215,7 +215,7 @@ class StateFolder:
     def mark_reload(self, text: bytes, config: Config) -> None:
         if self._mark is not None:
             self._mark.site = site_of(self._mark.site.path, text, config)
-            if self.live_changes.may_write:
+            if self.decisions.may_write:
                 self._mark.save_in(self.path)
 
     def save_for_successor(self) -> None:

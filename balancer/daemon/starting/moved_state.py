@@ -21,9 +21,9 @@ from balancer.daemon.loading import saved_shared
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.privileges.privileges import PrivilegeError, find_account
 from balancer.daemon.saved_state import old_formats, session_secret
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.daemon.saved_state.site_mark import Site, is_in_use, read_bounded, read_site
 from balancer.daemon.saved_state.state_folder import NEIGHBOURS_MAX, default_path, likely_places
+from balancer.disk.saved_json import UnreadableJsonError
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -131,7 +131,7 @@ class _Search:
         if not saved:
             return False
         try:
-            live = old_formats.live_changes(saved)
+            live = old_formats.decisions(saved)
         except UnreadableJsonError:
             return True
         has_decisions = any(each.is_on and not each.has_expired(wall()) for each in live.last.values())

@@ -20,7 +20,6 @@ from balancer.config import model
 from balancer.config.load import Loaded
 from balancer.config.model.effective_access_log import log_places
 from balancer.config.reading.source import Path
-from balancer.daemon.cluster.loopback_member import find_loopback
 from balancer.daemon.loading.file_checks import check_named_files, log_key, place_and_text
 from balancer.daemon.loading.folder_checks import internal_folders, served_folders
 from balancer.daemon.loading.function_checks import needed_files
@@ -34,6 +33,7 @@ from balancer.daemon.workers import access_log_file
 from balancer.daemon.workers.shared_memory import CONNECTION_COLUMNS
 from balancer.daemon.workers.usable_cores import usable_cores
 from balancer.errors import Problem
+from balancer.fleet.presence.loopback_member import find_loopback
 from balancer.transport.sockets.listening import bind_problem
 
 _MANY_CORES: Final = 4  # with fewer cores, a second worker gains little, because local backends need cores, too

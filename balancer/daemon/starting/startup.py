@@ -24,8 +24,6 @@ from balancer.config.model.config import SCHEME
 from balancer.config.reading.shared_parts import awaited_in, refusals_of
 from balancer.daemon.admin.servers import as_listeners
 from balancer.daemon.admin.token_files import token_in
-from balancer.daemon.cluster import early_member
-from balancer.daemon.cluster.early_member import EarlyMember
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.takeover import Inheritance, Predecessor, Replaced, TakeoverError
 from balancer.daemon.handover.upgrade_rule import objection_to_keeper, objection_to_predecessor
@@ -35,6 +33,8 @@ from balancer.daemon.loading.config_file import UnusableFileError, included_in, 
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.path_origins import as_user_of
 from balancer.daemon.loading.worker_files import FilesError, read_files
+from balancer.daemon.member_process import early_member
+from balancer.daemon.member_process.early_member import EarlyMember
 from balancer.daemon.privileges import privileges, runtime_dir
 from balancer.daemon.privileges.descriptor_limit import raise_descriptor_limit
 from balancer.daemon.privileges.privileges import PrivilegeError
@@ -52,10 +52,10 @@ from balancer.daemon.starting.upgrade_steps import RunningSite, missing_steps
 from balancer.daemon.supervisor import Supervisor
 from balancer.daemon.workers.listening_sockets import ListeningSockets
 from balancer.daemon.workers.shared_memory import CONNECTION_COLUMNS
+from balancer.disk.text_encoding import EncodingError
 from balancer.errors import ConfigError, Problem
 from balancer.telemetry import events, logs, standard_streams
 from balancer.telemetry.logs import get_logger
-from balancer.text_encoding import EncodingError
 from balancer.transport.sockets.listening import BindError
 
 log = get_logger()
@@ -240,7 +240,7 @@ def _offer_of(predecessor: Predecessor, config: Config) -> Inheritance:
 def _check_member(config: Config, predecessor: Predecessor, inherited: PredecessorFolders | None) -> None:
     if config.coordination is None or config.coordination.embedded is None:
         return
-    from balancer.daemon.cluster.upgrade_check import check_member  # other starts do not load the member's code
+    from balancer.daemon.member_process.upgrade_check import check_member  # other starts do not load the member's code
 
     records = [str(folder / runtime_dir.EARLIER_MEMBER) for folder in inherited or ()]
     check_member(config.coordination.embedded, predecessor.pid, records)

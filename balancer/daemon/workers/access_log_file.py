@@ -12,10 +12,10 @@ import pwd
 import stat
 from contextlib import suppress
 
-from balancer.atomic_file import replacing
 from balancer.config.model import Config
 from balancer.config.model.effective_access_log import NO_FILES, log_places
 from balancer.daemon.privileges.privileges import PrivilegeError, as_starter, is_out_of_reach
+from balancer.disk.atomic_file import replacing
 from balancer.telemetry.log_probe import probe
 from balancer.telemetry.log_writer import MODE
 

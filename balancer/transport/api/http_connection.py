@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, Final, Protocol, cast
 
 from balancer.clock import DateField
-from balancer.rights import credential_of
+from balancer.credentials.rights import credential_of
 from balancer.transport.api.connection_names import address_text, peer_uid
 from balancer.transport.api.grpc_refusal import FIRST_BYTES
 from balancer.transport.api.http_message import (

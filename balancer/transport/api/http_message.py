@@ -13,9 +13,9 @@ from http import HTTPStatus
 import httptools
 import msgspec
 
+from balancer.credentials.rights import NamedCredential
 from balancer.errors import BalancerError, ProtocolError
 from balancer.protocols.http1.framing import ChunkedDecoder
-from balancer.rights import NamedCredential
 
 HEAD_MAX = 16 * 1024  # bytes; the head of a normal API request is much smaller
 STREAM_BUFFER_MAX = 64 * 1024  # the server stops reading when more bytes than this wait for the handler

@@ -26,8 +26,8 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from balancer.cluster_token import CaKey
-from balancer.rights import NamedCredential
+from balancer.credentials.cluster_token import CaKey
+from balancer.credentials.rights import NamedCredential
 
 AUTHORITY_LIFE: Final = timedelta(days=3650)
 """Ten years, because operators must copy a new authority to all members and clients."""

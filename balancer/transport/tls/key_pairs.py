@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from balancer.text_encoding import as_utf8
+from balancer.disk.text_encoding import as_utf8
 from balancer.transport.tls.memory_file import memory_file
 from balancer.transport.tls.x509 import Certificate, read_certificates
 

@@ -14,8 +14,8 @@ from datetime import UTC, datetime
 from typing import Final, Literal, NamedTuple
 
 from balancer.clock import wall
-from balancer.cluster_token import CaKey
 from balancer.config import model
+from balancer.credentials.cluster_token import CaKey
 from balancer.transport.tls.contexts import Contexts, client_context
 from balancer.transport.tls.key_pairs import Files
 from balancer.transport.tls.machine_names import addresses_of_machine

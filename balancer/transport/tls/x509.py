@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from balancer.text_encoding import as_utf8
+from balancer.disk.text_encoding import as_utf8
 
 _BLOCK: Final = re.compile(rb"-----BEGIN ((?:X509 |TRUSTED )?CERTIFICATE)-----(.*?)-----END \1-----", re.DOTALL)
 _VERSION, _EXTENSIONS = 0xA0, 0xA3

@@ -24,8 +24,8 @@ def main() -> None:
     wal_segment.SEGMENT_BYTES = int(sys.argv[2])  # before other modules import this value
 
     from balancer.cluster.member import driver, member
-    from balancer.daemon.cluster import member_main
-    from balancer.daemon.cluster.member_messages import MemberStart
+    from balancer.daemon.member_process import member_main
+    from balancer.daemon.member_process.member_messages import MemberStart
     from balancer.transport.sockets.listening import bind_sockets
     from tests.support.cluster.admin_token import known_admin_token
 

@@ -18,7 +18,7 @@ from balancer.cli.cluster.command import command as cluster_command
 from balancer.client.blocking import Coordination
 from balancer.client.errors import NotReachedError, OutcomeUnknownError
 from balancer.client.tls import Tls
-from balancer.cluster_token import Purpose, read_token
+from balancer.credentials.cluster_token import Purpose, read_token
 from tests.integration.coordination.test_shared_config import TOKEN, get
 from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, merged

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from balancer.daemon.cluster.early_member import FILE
+from balancer.daemon.member_process.early_member import FILE
 from tests.support.cluster.three_balancers import PATIENCE, configuration, members_of, put, value_at
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.network.ports import free_ports

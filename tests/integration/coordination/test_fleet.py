@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from balancer.client.blocking import Coordination
-from balancer.daemon.shared_config.stored_versions import PUSH
+from balancer.fleet.shared_config.stored_versions import PUSH
 from tests.integration.coordination.fleet import TOKEN, Fleet
 from tests.integration.coordination.real_network import Namespaces, NoNamespacesError
 from tests.support.cluster.three_balancers import NAMES

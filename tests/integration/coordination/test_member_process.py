@@ -15,7 +15,7 @@ import pytest
 
 from balancer.cluster.storage.errors import EXIT_REMOVED, EXIT_SUSPECT
 from balancer.config.model import Bind, EmbeddedCluster, Log
-from balancer.daemon.cluster import member_process
+from balancer.daemon.member_process import member_process
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.cluster.engines import chosen_engine

@@ -16,9 +16,9 @@ from balancer.client.errors import NotReachedError, RefusedError
 from balancer.client.kv import put
 from balancer.cluster.store.requests import RangeRequest
 from balancer.config.model import Bind, EmbeddedCluster, Log
-from balancer.daemon.cluster.compaction import Bounds, Compaction
-from balancer.daemon.cluster.link import MEMBER
-from balancer.daemon.cluster.member_process import MemberProcess
+from balancer.daemon.member_process.member_process import MemberProcess
+from balancer.fleet.compaction import Bounds, Compaction
+from balancer.fleet.link import MEMBER
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.cluster.admin_token import ADMIN_TOKEN
 from tests.support.cluster.engines import chosen_engine

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from balancer.cluster_token import read_token
+from balancer.credentials.cluster_token import read_token
 from tests.integration.coordination.real_machines import (
     PATIENCE,
     SITE_NAME,

@@ -21,8 +21,8 @@ from balancer.cluster.api.json.json import Decoder
 from balancer.cluster.api.json.routes import PATHS
 from balancer.cluster.api.messages import LeaseKeepAliveRequest, WatchRequest
 from balancer.cluster.store.requests import LeaderRequest
-from balancer.cluster_token import read_token
-from balancer.rights import Right
+from balancer.credentials.cluster_token import read_token
+from balancer.credentials.rights import Right
 from balancer.transport.api.blocking_client import Connection
 from balancer.transport.api.http_client import Response
 from tests.support.cluster.programs import Credential, cluster, first_line

@@ -12,8 +12,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from balancer.cli.main import main
-from balancer.cluster_token import new_token, read_token
 from balancer.config.reading.shared_parts import SECRETS
+from balancer.credentials.cluster_token import new_token, read_token
 from balancer.daemon.loading import saved_shared
 from tests.integration.coordination.test_shared_config import Sharing
 from tests.support.cluster.coordination_etcd import Etcd

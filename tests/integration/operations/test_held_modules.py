@@ -14,10 +14,10 @@ pytestmark = pytest.mark.ci
 
 WITH_A_CLUSTER = (
     "balancer.daemon.acme.shared_orders",
-    "balancer.daemon.cluster.member_upgrade",
-    "balancer.daemon.cluster.parts",
-    "balancer.daemon.cluster.upgrade_check",
-    "balancer.daemon.shared_config.requests",
+    "balancer.daemon.member_process.member_upgrade",
+    "balancer.fleet.parts",
+    "balancer.daemon.member_process.upgrade_check",
+    "balancer.fleet.shared_config.requests",
     "balancer.transport.tls.certificate_authority",
 )
 FEATURES = {"balancer.config.labels.translation", "balancer.daemon.notify.webhook", "balancer.diagnosis.explaining.way"}

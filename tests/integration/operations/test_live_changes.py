@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from balancer.daemon.saved_state.saved_changes import from_bytes
+from balancer.daemon.saved_state.saved_decisions import from_bytes
 from tests.support.clients.load_client import scrape
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.scripted import Message, Origin, Talk, eventually, ok

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 import yaml
 
-from balancer.cluster_token import new_token
+from balancer.credentials.cluster_token import new_token
 from balancer.transport.api.blocking_client import Connection
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.installation import Installation

@@ -14,7 +14,7 @@ from click.testing import CliRunner
 
 from balancer.cli.main import main
 from balancer.daemon.privileges import runtime_dir
-from balancer.daemon.saved_state.saved_changes import VERSION
+from balancer.daemon.saved_state.saved_decisions import VERSION
 from tests.released.interfaces import FOLDER
 from tests.support.daemons.daemon import Daemon, DaemonFailedError, wait_until
 from tests.support.daemons.installation import Installation

@@ -21,16 +21,16 @@ from balancer.cluster.store.requests import Compare, DeleteRangeRequest, PutRequ
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse, ResponseHeader, TxnResponse
 from balancer.config.model import Backend, Config, Pool
 from balancer.config.renames import address_of
-from balancer.daemon.admin.cluster_deployments import ClusterDeployments
-from balancer.daemon.admin.deployments import Deployments
 from balancer.daemon.admin.operator import Operator
-from balancer.daemon.cluster import deployment_keys
-from balancer.daemon.cluster.cluster_live_changes import ClusterLiveChanges
-from balancer.daemon.overrides.deployed import addresses_of
-from balancer.daemon.overrides.live_changes import LiveChanges
-from balancer.daemon.overrides.shared_values import CHANGES, OTHERS
-from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit, LivePlan, Review
+from balancer.daemon.deployments.cluster_deployments import ClusterDeployments
+from balancer.daemon.deployments.deployments import Deployments
+from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan, Review
 from balancer.daemon.saved_state.saved_file import SavedFile
+from balancer.fleet.decisions.deployed import addresses_of
+from balancer.fleet.decisions.record import DecisionRecord
+from balancer.fleet.decisions.shared_values import CHANGES, OTHERS
+from balancer.fleet.shared import deployment_keys
+from balancer.fleet.shared.cluster_decisions import ClusterDecisions
 from tests.simulation.decisions.files import address
 
 TOKEN = "the admin token"
@@ -153,14 +153,14 @@ class _Standings:
 
 
 class _Servers:
-    async def review(self, live: LiveChanges, file: Config) -> Review:
+    async def review(self, live: DecisionRecord, file: Config) -> Review:
         return _review
 
     async def any_runs(self, *_: object) -> bool:
         return True
 
 
-def _review(live: LiveChanges, file: Config) -> LiveChanges:
+def _review(live: DecisionRecord, file: Config) -> DecisionRecord:
     answering = {
         pool.name: addresses_of(pool.backends + live.deployed[pool.name].backends)
         for pool in file.pools
@@ -172,7 +172,7 @@ def _review(live: LiveChanges, file: Config) -> LiveChanges:
 class _Reloader:
     """Like `Gatherer` and `Applier`."""
 
-    def __init__(self, live: AppliedLiveChanges, standings: _Standings) -> None:
+    def __init__(self, live: AppliedDecisions, standings: _Standings) -> None:
         self._live = live
         self._standings = standings
         self.in_use = SimpleNamespace(table=SimpleNamespace(config=_config(())))
@@ -207,7 +207,7 @@ class _Reloader:
         return self._live.written_pools.get(name)
 
 
-class _Changes(ClusterLiveChanges):
+class _Changes(ClusterDecisions):
     async def read(self) -> None:
         for prefix in (CHANGES, OTHERS):
             with suppress(_FollowingError):
@@ -270,14 +270,12 @@ class Machine:
     def __init__(
         self, name: str, store: Store, disk: dict[str, Any], file: Config, *, running: set[str], members: Sequence[str]
     ) -> None:
-        saved = {
-            key: disk.setdefault(key, _InMemory(Path(key))) for key in ("live_changes", "deployment_marks", "copy")
-        }
+        saved = {key: disk.setdefault(key, _InMemory(Path(key))) for key in ("decisions", "deployment_marks", "copy")}
         state: Any = SimpleNamespace(**saved, session_secret=saved["copy"])
         link: Any = _Link(name, store)
         standings: Any = _Standings()
         unused: Any = SimpleNamespace(record=lambda *_: None)
-        self.live = AppliedLiveChanges(state.live_changes, standings, copy_of_cluster=state.copy)
+        self.live = AppliedDecisions(state.decisions, standings, copy_of_cluster=state.copy)
         reloader: Any = _Reloader(self.live, standings)
         self._link: _Link = link
         self._standings: _Standings = standings

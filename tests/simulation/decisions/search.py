@@ -7,9 +7,9 @@ from traceback import format_exc
 from types import SimpleNamespace
 from unittest.mock import patch
 
-from balancer.daemon.admin import cluster_deployments, deployments
-from balancer.daemon.cluster import cluster_live_changes
-from balancer.daemon.saved_state import applied_live_changes
+from balancer.daemon.deployments import cluster_deployments, deployments
+from balancer.daemon.saved_state import applied_decisions
+from balancer.fleet.shared import cluster_decisions
 from tests.simulation.decisions.sequence import Sequence
 
 _SILENT = SimpleNamespace(info=lambda *_, **__: None, warning=lambda *_, **__: None)
@@ -18,7 +18,7 @@ _SILENT = SimpleNamespace(info=lambda *_, **__: None, warning=lambda *_, **__: N
 async def failures(seeds: range, seen: Counter[str]) -> AsyncGenerator[str]:
     """Yield the story of each sequence that breaks a rule."""
     with ExitStack() as stack:
-        for module in (cluster_deployments, deployments, cluster_live_changes, applied_live_changes):
+        for module in (cluster_deployments, deployments, cluster_decisions, applied_decisions):
             stack.enter_context(patch.object(module, "log", _SILENT))
         for seed in seeds:
             sequence = Sequence(seed, seen)

@@ -17,7 +17,7 @@ from typing import Any
 from balancer.admin.authors import Author
 from balancer.admin.changes import NewBackend, OutOfReachError, RefusedChangeError
 from balancer.admin.deployments import Order
-from balancer.daemon.overrides.decisions import Decision
+from balancer.fleet.decisions.decision import Decision
 from tests.simulation.decisions.files import Editor, Entry, File, Place, Pool, address
 from tests.simulation.decisions.machine import Machine, Store
 from tests.simulation.decisions.oracle import Fact, Oracle, Release, View

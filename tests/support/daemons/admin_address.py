@@ -24,11 +24,11 @@ from balancer.admin.problems.kinds import Problem
 from balancer.admin.refusal_status import RefusalStatus
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.config import model
-from balancer.daemon.overrides import descriptions
-from balancer.daemon.overrides.carrying import carried_to, settled
-from balancer.daemon.overrides.decisions import Decision
-from balancer.daemon.overrides.layers import Layers
-from balancer.daemon.overrides.live_changes import LiveChanges
+from balancer.fleet.decisions import descriptions
+from balancer.fleet.decisions.carrying import carried_to, settled
+from balancer.fleet.decisions.decision import Decision
+from balancer.fleet.decisions.layers import Layers
+from balancer.fleet.decisions.record import DecisionRecord
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.api.http_server import HttpServer, Request, Response
 
@@ -47,9 +47,9 @@ def pools_in(file: model.Config) -> dict[str, model.Pool]:
     return {pool.name: pool for pool in file.pools}
 
 
-def decided(file: model.Config, *decisions: Decision, after: LiveChanges | None = None) -> LiveChanges:
+def decided(file: model.Config, *decisions: Decision, after: DecisionRecord | None = None) -> DecisionRecord:
     """Return the record with these local decisions, as a balancer with `file` has it."""
-    live = (LiveChanges() if after is None else after).with_decisions(decisions)
+    live = (DecisionRecord() if after is None else after).with_decisions(decisions)
     return settled(carried_to(live, pools_in(file))[0])
 
 
@@ -59,7 +59,7 @@ def facts_of(**known: Any) -> PoolFacts:
         "aggregate": Aggregate(),
         "in_flight": lambda slot: 0,
         "conditions": lambda pool, name: {},
-        "operator": Layers(LiveChanges()),
+        "operator": Layers(DecisionRecord()),
         "recent": lambda pool, name: None,
         "idle": Lately(),
         "why_unresolved": lambda backend: "",
@@ -82,7 +82,7 @@ class Supervisor:
 
     def __init__(self, file: model.Config = TWO_POOLS) -> None:
         self.file = file
-        self.live = LiveChanges()
+        self.live = DecisionRecord()
         self.result = ReloadResult(True, 2, ["pool api: +1 backend"])
         self.reloads: list[tuple[bool, bool]] = []
         self.authors: list[Author] = []

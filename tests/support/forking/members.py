@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from balancer import python_process
-from balancer.daemon.cluster import early_member
+from balancer.daemon.member_process import early_member
 from balancer.daemon.processes import fork_server
 from tests.support.forking.linux import fits_command_line, set_command_line
 

@@ -10,12 +10,12 @@ from random import Random
 import pytest
 
 from balancer.cluster.store.state_machine import StateMachine
-from balancer.daemon.cluster import link, parts
+from balancer.fleet import link, parts
 from tests.support.etcd import etcd_memory_service
 from tests.support.virtual.daemon import VirtualDaemon, daemon_in
 from tests.support.virtual.deploying import BLUE, Terminal, file
 from tests.support.virtual.processes import World
-from tests.unit.daemon.cluster.virtual_store import URL, Store
+from tests.unit.fleet.virtual_store import URL, Store
 
 TOKEN = "0123456789abcdef" * 2
 

@@ -8,7 +8,7 @@ import pytest
 from balancer.admin.api import AdminApi, json_response, reading
 from balancer.admin.change_requests import author_of
 from balancer.admin.tokens import Tokens, TrustedRequest
-from balancer.rights import NamedCredential, Right
+from balancer.credentials.rights import NamedCredential, Right
 from balancer.transport.api.http_message import Client, Request, Response
 from tests.support.daemons.admin_address import Supervisor
 

@@ -7,9 +7,9 @@ import pytest
 from balancer.admin.pool_statuses import pool_statuses
 from balancer.admin.status import BackendStatus, Condition, PoolStatus
 from balancer.config import model
-from balancer.daemon.overrides.decisions import Decision
-from balancer.daemon.overrides.layers import Layers
-from balancer.daemon.overrides.live_changes import LiveChanges
+from balancer.fleet.decisions.decision import Decision
+from balancer.fleet.decisions.layers import Layers
+from balancer.fleet.decisions.record import DecisionRecord
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.metrics import BOUNDS
@@ -87,14 +87,16 @@ def test_the_status_stays_equal_when_it_is_encoded_as_json_and_decoded() -> None
 API = model.Pool(name="api", backends=(model.Backend(name="a", host="app", port=80, weight=2),))
 
 
-def status_of(conditions: list[Condition], live: LiveChanges | None = None, name: str = "a") -> BackendStatus:
+def status_of(conditions: list[Condition], live: DecisionRecord | None = None, name: str = "a") -> BackendStatus:
     """Return the status of a backend whose host name has one address for each of the `conditions`."""
     config = config_of(API) if live is None else live.apply(config_of(API))
     found = asyncio.run(
         pool_statuses(
             config,
             [resolved(name, f"192.0.2.{slot}", slot) for slot in range(len(conditions))],
-            facts_of(conditions=lambda pool, name: dict(enumerate(conditions)), operator=Layers(live or LiveChanges())),
+            facts_of(
+                conditions=lambda pool, name: dict(enumerate(conditions)), operator=Layers(live or DecisionRecord())
+            ),
         )
     )
     return next(backend for backend in found[0].backends if backend.name == name)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from balancer.client import Leadership, NotReachedError
-from tests.unit.daemon.cluster.virtual_store import Store, run
+from tests.unit.fleet.virtual_store import Store, run
 
 
 def test_there_is_one_leader_after_each_outage(caplog: pytest.LogCaptureFixture) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from balancer.client import Grant, LockLostError, put
 from tests.support.running.virtual_loop import loop_time
-from tests.unit.daemon.cluster.virtual_store import Store, run
+from tests.unit.fleet.virtual_store import Store, run
 
 
 async def work() -> None:

@@ -32,7 +32,7 @@ from balancer.client.key_checks import BATCH_MAX
 from balancer.cluster.store.errors import Code
 from balancer.transport.api.http_client import Response
 from tests.support.running.virtual_loop import loop_time
-from tests.unit.daemon.cluster.virtual_store import Store, Wire, run, until
+from tests.unit.fleet.virtual_store import Store, Wire, run, until
 
 GRANT, REVOKE, TXN, WATCH = "/v3/lease/grant", "/v3/lease/revoke", "/v3/kv/txn", "/v3/watch"
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from balancer.client import ClosedError, Coordination
-from tests.unit.daemon.cluster.virtual_store import Store, run
+from tests.unit.fleet.virtual_store import Store, run
 
 KEY, ADDRESS = "/services/api/app-1", b"10.0.0.5:8080"
 

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, create_autospec
 import pytest
 
 from balancer.client import Grant, Lock, LockLostError, put
-from tests.unit.daemon.cluster.virtual_store import Store, run
+from tests.unit.fleet.virtual_store import Store, run
 
 
 def acquire_in_another_task(lock: Lock) -> asyncio.Task[Grant]:

@@ -6,7 +6,7 @@ import pytest
 
 from balancer.client import ClosedError, Leadership, LockLostError
 from tests.support.running.virtual_loop import loop_time
-from tests.unit.daemon.cluster.virtual_store import Store, Wire, run
+from tests.unit.fleet.virtual_store import Store, Wire, run
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from balancer.client.claim import LONG_QUEUE, PlaceDeletedError
 from balancer.transport.api.http_client import ExchangeError, Response
 from tests.support.running.virtual_loop import loop_time
 from tests.unit.client.test_locks import TXN, WATCH, enqueue, use, with_two_members
-from tests.unit.daemon.cluster.virtual_store import Store, Wire, run
+from tests.unit.fleet.virtual_store import Store, Wire, run
 
 
 class OlderMember(Wire):

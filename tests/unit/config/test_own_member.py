@@ -13,8 +13,8 @@ from balancer.config.diff import difference
 from balancer.config.load import load
 from balancer.config.model import Bind, Config, EmbeddedCluster
 from balancer.config.reading.own_member import Machine, Route
-from balancer.daemon.cluster import own_address
 from balancer.daemon.loading.this_machine import ThisMachine
+from balancer.daemon.member_process import own_address
 from balancer.errors import ConfigError
 
 THREE = "members: [10.0.0.1, 10.0.0.2, 10.0.0.3]"

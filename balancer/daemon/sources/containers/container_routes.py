@@ -24,13 +24,13 @@ from balancer.config.labels.extension import extended, without_leaks
 from balancer.config.labels.translation import Surroundings, Translation, translate
 from balancer.config.model import Backend, Config, Containers
 from balancer.daemon.privileges.runtime_dir import KNOWN_CONTAINERS
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode, replace_file
 from balancer.daemon.sources.containers.container_api import ContainerApi
 from balancer.daemon.sources.containers.follower import Follower
 from balancer.daemon.sources.containers.known_containers import KnownContainers
 from balancer.daemon.sources.containers.open_ports import OpenPorts, Port
 from balancer.daemon.sources.found_backends import Listing
 from balancer.daemon.sources.source import Source, SourceContext
+from balancer.disk.saved_json import UnreadableJsonError, decode, replace_file
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_client import HttpClientError

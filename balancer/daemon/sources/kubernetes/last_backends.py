@@ -9,8 +9,8 @@ import msgspec
 from msgspec.structs import replace
 
 from balancer.config.model import Backend, KubernetesService
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode, replace_file
 from balancer.daemon.sources.source import SourceContext
+from balancer.disk.saved_json import UnreadableJsonError, decode, replace_file
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

@@ -6,8 +6,8 @@ from pathlib import Path
 import msgspec
 
 from balancer.clock import wall
-from balancer.daemon.saved_state.saved_json import replace_file
 from balancer.daemon.sources.names.known_name import KnownName
+from balancer.disk.saved_json import replace_file
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

@@ -22,7 +22,7 @@ from balancer.cluster.store.access_keys import (
     guards_over,
     registry_in,
 )
-from balancer.daemon.cluster.link import ClusterLink, Reached
+from balancer.fleet.link import ClusterLink, Reached
 
 SETTLE: Final = 0.2
 """Seconds for writes that a member had accepted before it saw a new guard. They count as older than the guard."""

@@ -16,8 +16,8 @@ from balancer.cluster.store.responses import KeyValue
 from balancer.config.model import Backend
 from balancer.config.schema import addresses
 from balancer.config.schema.scalars import shown
-from balancer.daemon.saved_state.saved_json import decode
 from balancer.daemon.workers.shared_memory import REGISTERED_MAX
+from balancer.disk.saved_json import decode
 
 BACKENDS_MAX = REGISTERED_MAX
 """A pool uses at most this many registered backends. It uses the backends that registered first."""

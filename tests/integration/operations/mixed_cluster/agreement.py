@@ -6,7 +6,7 @@ from contextlib import closing
 import httpx
 
 from balancer.client import CoordinationError, blocking
-from balancer.daemon.shared_config.stored_versions import PUSH
+from balancer.fleet.shared_config.stored_versions import PUSH
 from tests.integration.operations.mixed_cluster import shared_file, site_file
 from tests.integration.operations.mixed_cluster.balancers import PATIENCE, TOKEN, Balancer
 from tests.integration.operations.mixed_cluster.clients import Browser

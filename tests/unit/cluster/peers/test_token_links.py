@@ -7,7 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from balancer.cluster.peers.peers import Security
-from balancer.cluster_token import ClusterToken
+from balancer.credentials.cluster_token import ClusterToken
 from balancer.transport.api import tls_server
 from balancer.transport.tls import token_tls
 from balancer.transport.tls.member_tls import MemberTls

@@ -29,7 +29,7 @@ from balancer.telemetry.aggregate import Aggregate
 from tests.support.network.certificates import Pair
 
 if TYPE_CHECKING:
-    from balancer.daemon.cluster.parts import ClusterParts
+    from balancer.fleet.parts import ClusterParts
 
 ANSWER = "answer." + "x" * 43
 

@@ -12,12 +12,12 @@ from typing import Any, cast
 
 import pytest
 
-from balancer.cluster_token import ClusterToken
+from balancer.credentials.cluster_token import ClusterToken
 from balancer.daemon.acme.automatic_certificates import PLACEHOLDER
 from balancer.daemon.acme.messages import Answer, Order, Question
 from tests.support.network.certificates import Pair, issued
 from tests.unit.daemon.acme.scene import ANSWER, Scene
-from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, run, until
+from tests.unit.fleet.virtual_store import Store, VirtualLink, run, until
 
 
 @pytest.fixture(autouse=True)

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 from balancer.admin.authors import Author
 from balancer.admin.changes import LiveWeight, NewBackend, OutOfReachError, RefusedChangeError, UnknownBackendError
 from balancer.config import model
-from balancer.daemon.overrides.decisions import Decision
+from balancer.fleet.decisions.decision import Decision
 from tests.support.daemons.admin_address import backend, file_of
 from tests.support.running.virtual_loop import run_virtually
-from tests.unit.daemon.cluster.deciding_balancer import FILE, Balancer, balancers, file_with
-from tests.unit.daemon.cluster.virtual_store import Store, run, until
+from tests.unit.fleet.deciding_balancer import FILE, Balancer, balancers, file_with
+from tests.unit.fleet.virtual_store import Store, run, until
 
 
 def in_cluster(folder: Path, scenario: Callable[[Balancer], Awaitable[None]], file: model.Config = FILE) -> None:

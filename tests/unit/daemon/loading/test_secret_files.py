@@ -13,16 +13,16 @@ from balancer.admin.secrets import SecretsChange
 from balancer.admin.shared_config import Version
 from balancer.cli.local_config import read_local_config
 from balancer.cli.main import main
-from balancer.cluster_token import new_token, read_token
 from balancer.config.labels.checked import Checker
 from balancer.config.labels.options import LabelError
 from balancer.config.reading.shared_parts import SECRETS, awaited_in, side_tasks_lost, with_shared_of
+from balancer.credentials.cluster_token import new_token, read_token
 from balancer.daemon.loading import loader_main, saved_shared
 from balancer.daemon.loading.config_file import load_texts
 from balancer.daemon.loading.file_contents import read_replaced
 from balancer.daemon.loading.loader_messages import GoodConfig, Sources
 from balancer.daemon.loading.tls_files import Purpose, TlsFiles
-from balancer.daemon.shared_config.secret_changes import changed_text
+from balancer.fleet.shared_config.secret_changes import changed_text
 from tests.support.network.certificates import authority, issued
 
 MACHINE = """\

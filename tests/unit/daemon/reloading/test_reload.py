@@ -34,12 +34,11 @@ from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Included
 from balancer.daemon.loading.worker_files import read_files
-from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges.runtime_dir import KNOWN_CONTAINERS, RuntimeDir
 from balancer.daemon.reloading.apply import Applier
 from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.reload import Reloader
-from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit, LivePlan
+from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan
 from balancer.daemon.saved_state.session_history import SessionHistory
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
@@ -53,6 +52,7 @@ from balancer.daemon.workers.shared_memory import SharedMemory
 from balancer.daemon.workers.shared_memory_slots import RESERVED, SharedMemorySlots
 from balancer.daemon.workers.worker_process import RefusedError
 from balancer.daemon.workers.worker_slots import Workers
+from balancer.fleet.decisions.record import DecisionRecord
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.sockets.listening import BindError
 from tests.support.daemons.saved_files import loaded
@@ -189,7 +189,7 @@ class FakeLive:
 
     def plan(self, file: Config, *, discard: bool = False, edit: Edit | None = None, **_: object) -> LivePlan:
         if edit is not None:
-            edit(LiveChanges(), file)
+            edit(DecisionRecord(), file)
         extra = () if discard else self.extra
         pools = tuple(msgspec.structs.replace(pool, backends=(*pool.backends, *extra)) for pool in file.pools)
         ended = tuple(f"{backend.name} ends" for backend in self.extra if discard)
@@ -197,8 +197,8 @@ class FakeLive:
         return LivePlan(
             file=file,
             config=config,
-            before=LiveChanges(),
-            kept=LiveChanges(),
+            before=DecisionRecord(),
+            kept=DecisionRecord(),
             ended=ended,
             refusals=(),
             may_refuse=True,
@@ -239,7 +239,7 @@ class Scene:
             sources=[containers],
             found=FoundBackends(Aggregate()),
             containers=containers,
-            live=cast(AppliedLiveChanges, self.live),
+            live=cast(AppliedDecisions, self.live),
             health=cast(HealthChecks, FakeHealth()),
             certificates=AutomaticCertificates(cast(Workers, self.workers), Aggregate(), Random(1)),
             session_secret=SessionSecret(loaded(folder.path / "session-secret")),
@@ -249,7 +249,7 @@ class Scene:
             sockets=cast(ListeningSockets, FakeSockets(self.diary)),
             slots=self.columns,
             health=cast(HealthChecks, FakeHealth()),
-            live=cast(AppliedLiveChanges, self.live),
+            live=cast(AppliedDecisions, self.live),
             sessions=SessionHistory(loaded(folder.path / "session-history.json")),
             configure=self.configure,
             configure_pools=lambda old, new: self.configure(new),
@@ -608,7 +608,7 @@ def test_a_dry_run_shows_the_plan_that_the_reload_after_it_applies() -> None:
 
 
 def test_a_change_by_an_operator_has_no_effect_if_its_plan_fails() -> None:
-    def refuse(live: LiveChanges, file: Config) -> LiveChanges:
+    def refuse(live: DecisionRecord, file: Config) -> DecisionRecord:
         raise RefusedChangeError(f"pool {file.pools[0].name} is full")
 
     async def work(it: Scene) -> None:

@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 
 from balancer.config.model import Backend, BackendsFrom, Config, Pool
-from balancer.daemon.overrides.live_changes import LiveChanges
-from balancer.daemon.overrides.shared_values import key_of
 from balancer.daemon.privileges.runtime_dir import LIVE_CHANGES, SHARED_CHANGES
 from balancer.daemon.saved_state import old_formats
-from balancer.daemon.saved_state.saved_changes import VERSION
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError
+from balancer.daemon.saved_state.saved_decisions import VERSION
+from balancer.disk.saved_json import UnreadableJsonError
+from balancer.fleet.decisions.record import DecisionRecord
+from balancer.fleet.decisions.shared_values import key_of
 from tests.released.interfaces import FOLDER
 from tests.support.daemons.admin_address import backend, file_of
-from tests.unit.daemon.cluster.deciding_balancer import Balancer
-from tests.unit.daemon.cluster.virtual_store import Store, run
+from tests.unit.fleet.deciding_balancer import Balancer
+from tests.unit.fleet.virtual_store import Store, run
 
 DECISIONS = FOLDER / "4a5e11b" / "decisions"
 
@@ -113,4 +113,4 @@ def test_the_copy_of_the_clusters_decisions_joins_the_record_and_changes_no_traf
 )
 def test_a_damaged_copy_of_the_clusters_decisions_is_refused(saved: bytes) -> None:
     with pytest.raises(UnreadableJsonError):
-        old_formats.with_copy_of_cluster(LiveChanges(), saved)
+        old_formats.with_copy_of_cluster(DecisionRecord(), saved)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from balancer.daemon.saved_state.saved_json import replace_file
+from balancer.disk.saved_json import replace_file
 
 
 def test_replacing_and_deleting_a_file_leaves_no_other_files(tmp_path: Path) -> None:

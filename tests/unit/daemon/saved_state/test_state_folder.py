@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges.runtime_dir import (
     EARLIER_MEMBER,
     LIVE_CHANGES,
@@ -19,11 +18,12 @@ from balancer.daemon.privileges.runtime_dir import (
 )
 from balancer.daemon.saved_state import given_path, state_folder
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
-from balancer.daemon.saved_state.saved_changes import to_bytes
+from balancer.daemon.saved_state.saved_decisions import to_bytes
 from balancer.daemon.saved_state.state_folder import StateFolder, default_path
+from balancer.fleet.decisions.record import DecisionRecord
 
 HOME, COPY = "disk/balancer-abc", "disk/balancer-1234-abc"  # 0.6.0 kept the copy, under another uid
-NO_CHANGES = to_bytes(LiveChanges())
+NO_CHANGES = to_bytes(DecisionRecord())
 ALL = {LIVE_CHANGES: b"deployed", SHARED_CHANGES: b"drained", SESSION_SECRET: b"secret", EARLIER_MEMBER: b"/data"}
 
 
@@ -107,7 +107,7 @@ def test_ended_changes_do_not_return_with_the_earlier_target_of_a_link(tmp_path:
     put(tmp_path / "first", {LIVE_CHANGES: b"drained"})
     put(tmp_path / COPY, {"live-changes.deleted": b""}, time=2)
     for runtime in ("second", "first"):
-        assert started(tmp_path, runtime).live_changes.content == NO_CHANGES
+        assert started(tmp_path, runtime).decisions.content == NO_CHANGES
 
 
 def test_a_daemon_without_state_creates_nothing(tmp_path: Path) -> None:
@@ -152,7 +152,7 @@ def test_a_folder_that_others_can_change_is_neither_trusted_nor_emptied(
     monkeypatch.setattr(os, "getgroups", list)
     state = started(tmp_path)
     assert "chmod 700" in state.unread
-    assert state.live_changes.content is None
+    assert state.decisions.content is None
     (tmp_path / folder).chmod(0o700)
     state.own()
     started(tmp_path, predecessor=PredecessorFolders(tmp_path / "run", tmp_path / HOME))
@@ -226,7 +226,7 @@ def test_a_repair_overwrites_nothing_that_the_start_has_skipped(tmp_path: Path) 
     (tmp_path / HOME).chmod(0o777)
     state = started(tmp_path)
     state.session_secret.save(b"for now")
-    state.live_changes.save(b"drained")
+    state.decisions.save(b"drained")
     state.path.chmod(0o700)
     state.save_for_successor()
     assert started(tmp_path).session_secret.content == b"secret"

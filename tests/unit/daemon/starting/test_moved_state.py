@@ -8,13 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from balancer.config.load import load
-from balancer.daemon.overrides.decisions import Decision
-from balancer.daemon.overrides.live_changes import LiveChanges
 from balancer.daemon.privileges.runtime_dir import LIVE_CHANGES, SESSION_SECRET
-from balancer.daemon.saved_state.saved_changes import to_bytes
+from balancer.daemon.saved_state.saved_decisions import to_bytes
 from balancer.daemon.saved_state.site_mark import SiteMark, site_of
 from balancer.daemon.saved_state.state_folder import default_path
 from balancer.daemon.starting.moved_state import adopt_moved_state
+from balancer.fleet.decisions.decision import Decision
+from balancer.fleet.decisions.record import DecisionRecord
 from tests.released.interfaces import FOLDER
 
 SITE = 'listeners: {web: {bind: "${BIND}", pool: web}}\npools: {web: {backends: ["a:1"]}}\n'
@@ -174,9 +174,9 @@ def test_only_state_that_the_new_file_would_miss_is_a_reason_to_refuse() -> None
     (home("a.yml") / SESSION_SECRET).write_text("secret")
     drain = Decision(kind="drain", pool="web", name="a:1")
     ended = (replace(drain, is_on=False), Decision(kind="block", name="192.0.2.1/32", until=1.0))
-    (home("a.yml") / LIVE_CHANGES).write_bytes(to_bytes(LiveChanges().with_decisions([drain])))
+    (home("a.yml") / LIVE_CHANGES).write_bytes(to_bytes(DecisionRecord().with_decisions([drain])))
     assert start("b.yml", SITE) != ""
-    (home("a.yml") / LIVE_CHANGES).write_bytes(to_bytes(LiveChanges().with_decisions([drain, *ended])))
+    (home("a.yml") / LIVE_CHANGES).write_bytes(to_bytes(DecisionRecord().with_decisions([drain, *ended])))
     assert start("b.yml", SITE) == ""
     assert start("c.yml", STICKY, "127.0.0.2:80") == ""
     assert start("d.yml", STICKY) != ""

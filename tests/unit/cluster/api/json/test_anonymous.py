@@ -13,7 +13,7 @@ from balancer.cluster.api.json.gateway import Gateway
 from balancer.cluster.store import large_deletions
 from balancer.cluster.store.anonymous import OWN_NUMBERS
 from balancer.cluster.store.refusals import CREDENTIAL_NEEDED, REMOTE_ANONYMOUS, USER_EMPTY
-from balancer.rights import NamedCredential, Right
+from balancer.credentials.rights import NamedCredential, Right
 from balancer.transport.api.http_message import Client, Request, Response
 from tests.support.cluster.admin_token import ADMIN_TOKEN
 from tests.support.etcd.etcd_memory_service import MemoryService

@@ -8,7 +8,7 @@ import pytest
 from balancer.cluster.store import registration_rules
 from balancer.cluster.store.access_keys import REGISTRIES, UNVOUCHED, VOUCHERS, Guard, Registry, revocation_key
 from balancer.cluster.store.refusals import ADMIN_NEEDED, REGISTER_NEEDED, REVOKED
-from balancer.rights import NamedCredential, Right
+from balancer.credentials.rights import NamedCredential, Right
 from balancer.transport.api.http_message import Client
 from tests.support.cluster.admin_token import ADMIN_TOKEN
 from tests.unit.cluster.api.json.test_anonymous import ALL, Member, between, certified, coded, run

@@ -23,8 +23,8 @@ from balancer.daemon.sources.registered.prefix_guards import SETTLE
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.running.virtual_loop import loop_time
-from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, run, until
 from tests.unit.daemon.sources.context import in_charge
+from tests.unit.fleet.virtual_store import Store, VirtualLink, run, until
 
 PREFIX = "/services/api/"
 

@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 
 from balancer.cluster.store.responses import KeyValue
 from balancer.config.model import Backend
-from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.daemon.sources.registered import registrations
 from balancer.daemon.sources.registered.registrations import (
     PROBLEMS_MAX,
@@ -20,6 +19,7 @@ from balancer.daemon.sources.registered.registrations import (
     name_of,
     to_bytes,
 )
+from balancer.disk.saved_json import UnreadableJsonError
 
 PREFIX = "/services/api/"
 

@@ -1,0 +1,1 @@
+"""The cluster token, and the rights that credentials carry."""

@@ -1,0 +1,1 @@
+"""The side of the daemon in `balancer deploy`."""

@@ -1,0 +1,41 @@
+"""The saved form of the record. `old_formats` reads earlier versions."""
+
+import msgspec
+
+from balancer.disk.saved_json import decode
+from balancer.fleet.decisions.decision import Decision
+from balancer.fleet.decisions.deployed import Deployed
+from balancer.fleet.decisions.deployment import Deployment
+from balancer.fleet.decisions.record import DecisionRecord
+
+VERSION = 3
+
+
+class _Saved(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    version: int
+    decisions: tuple[Decision, ...]
+    deployments: tuple[Deployment, ...] = ()
+    deployed: tuple[Deployed, ...] = ()
+    cluster: int = 0
+
+
+def to_bytes(live: DecisionRecord) -> bytes:
+    saved = _Saved(
+        version=VERSION,
+        decisions=live.decisions,
+        deployments=tuple(live.deployments.values()),
+        deployed=tuple(live.deployed.values()),
+        cluster=live.cluster,
+    )
+    return msgspec.json.encode(saved) + b"\n"
+
+
+def from_bytes(data: bytes) -> DecisionRecord:
+    """Raises UnreadableJsonError. Call `carried_to` next."""
+    saved = decode(data, _Saved, VERSION)
+    return DecisionRecord(
+        decisions=saved.decisions,
+        deployed={each.pool: each for each in saved.deployed},
+        deployments={each.pool: each for each in saved.deployments},
+        cluster=saved.cluster,
+    )

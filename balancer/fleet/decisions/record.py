@@ -1,0 +1,206 @@
+"""The record: all decisions that this balancer knows, in their order, and the deployments of its pools.
+
+An edit only appends. `carrying` then finds what is in force for a file, and drops what no longer counts.
+
+Invariant: the cluster's decisions stay in the record as the cluster has them, also while a local one overrides them.
+"""
+
+import secrets
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import cached_property
+
+import msgspec
+from msgspec.structs import replace
+
+from balancer.admin.changes import RefusedChangeError
+from balancer.config import model
+from balancer.config.renames import Address, Place, address_of
+from balancer.config.schema.scalars import shown
+from balancer.fleet.decisions.backend_change import LiveChange
+from balancer.fleet.decisions.decision import Decision, Kind, Subject
+from balancer.fleet.decisions.deployed import Deployed
+from balancer.fleet.decisions.deployment import Deployment, names_of
+
+DECISIONS_MAX = 10_000  # of this balancer; the cluster may have as many keys
+
+
+class DecisionRecord(msgspec.Struct, frozen=True, kw_only=True, dict=True):
+    """Each edit returns a new object. So if a change fails, there is nothing to undo."""
+
+    decisions: tuple[Decision, ...] = ()  # the last comes last
+    deployed: Mapping[str, Deployed] = {}  # the last finished deployment, by pool
+    deployments: Mapping[str, Deployment] = {}  # under way, by pool
+    cluster: int = 0  # the id of the cluster that has the shared decisions; 0 if unknown
+
+    # What `carrying` has found for the file in use. Neither is saved.
+    placed: Mapping[str, Decision] = {}  # the decisions whose subjects exist, under their present names, by id
+    removed: frozenset[str] = frozenset()  # the ids of those whose subjects an edit has removed
+
+    def __len__(self) -> int:
+        return len(self.decisions) + len(self.deployments) + len(self.deployed)
+
+    # ---- what is in force
+
+    @cached_property
+    def last(self) -> Mapping[Subject, Decision]:
+        """The last decision about each subject, also about those that do not exist here."""
+        lasting = (each for each in self.decisions if each.is_shared or each.id not in self.removed)
+        present = (self.placed.get(each.id, each) for each in lasting)
+        return {each.subject: each for each in present}
+
+    @cached_property
+    def of_cluster(self) -> Mapping[Subject, Decision]:
+        """What the cluster has decided and not ended, also if a local decision overrides it."""
+        present = (self.placed.get(each.id, each) for each in self.decisions if each.is_shared)
+        last = {each.subject: each for each in present}
+        return {subject: each for subject, each in last.items() if each.is_on}
+
+    def in_force(self, kind: Kind, pool: str, name: str) -> Decision | None:
+        decision = self.last.get((kind, pool, name, None))
+        return decision if decision is not None and decision.is_on else None
+
+    def _applying(self, *kinds: Kind) -> list[Decision]:
+        return [each for each in self.last.values() if each.kind in kinds and each.is_on and each.id in self.placed]
+
+    def restrictions(self, now: float) -> list[Decision]:
+        """Return the blocks and the maintenance of routes."""
+        return [each for each in self._applying("block", "maintenance") if not each.has_expired(now)]
+
+    @cached_property
+    def added(self) -> Mapping[Place, model.Backend]:
+        return {each.place: each.entry for each in self._applying("backend") if each.entry is not None}
+
+    @cached_property
+    def changes(self) -> Mapping[Place, LiveChange]:
+        changes: dict[Place, LiveChange] = {}
+        for each in self._applying("drain", "weight"):
+            assert each.entry is not None, "it is placed"
+            change = changes.get(each.place) or LiveChange(pool=each.pool, entry=each.entry)
+            changes[each.place] = change.including(each)
+        return changes
+
+    @cached_property
+    def in_effect(self) -> Mapping[Place, LiveChange]:
+        """`changes`, with the weights and drains by which deployments under way move the traffic."""
+        changes = dict(self.changes)
+        for pool, deployment in self.deployments.items():
+            changes |= {(pool, each.entry.name): each for each in deployment.restored if not each.stops_work}
+            keeps = deployment.percent == 100 and not deployment.move_sessions
+            for entry, weight, drained in deployment.settings():
+                drain = self.in_force("drain", pool, entry.name)
+                if drain is None or not drain.is_shared:  # another balancer may drain a server meanwhile
+                    base = changes.get((pool, entry.name)) or LiveChange(pool=pool, entry=entry)
+                    changes[pool, entry.name] = replace(
+                        base, weight=weight, drained=drained, keep_sessions=drained and keeps
+                    )
+        return changes
+
+    def pool_in_use(self, pool: model.Pool) -> model.Pool:
+        """Lay over a pool of the file: its finished deployment, added backends, and its deployment under way."""
+        if pool.name in self.deployed:
+            pool = self.deployed[pool.name].applied_to(pool)
+        if added := [entry for place, entry in self.added.items() if place[0] == pool.name]:
+            pool = replace(pool, backends=(*pool.backends, *added))
+        if pool.name in self.deployments:
+            pool = self.deployments[pool.name].applied_to(pool)
+        return pool
+
+    def apply(self, file: model.Config) -> model.Config:
+        changed = {*self.deployed, *self.deployments, *(pool for pool, _ in self.added)}
+        if not changed:
+            return file
+        return replace(
+            file, pools=tuple(self.pool_in_use(pool) if pool.name in changed else pool for pool in file.pools)
+        )
+
+    # ---- decisions
+
+    def with_decisions(self, decisions: Iterable[Decision]) -> DecisionRecord:
+        """Append decisions of this balancer. Raises RefusedChangeError."""
+        new = tuple(replace(each, id=secrets.token_hex(8), is_shared=False) for each in decisions)
+        is_full = sum(not each.is_shared for each in self.decisions) >= DECISIONS_MAX
+        if is_full and any(each.is_on for each in new):
+            raise RefusedChangeError(f"this balancer has {DECISIONS_MAX:,} decisions, the limit; end some first")
+        undrained = {each.place for each in new if each.kind == "drain" and not each.is_on and each.address is None}
+        kept = (each for each in self.decisions if each.address is None or each.place not in undrained)
+        return replace(self, decisions=(*kept, *new))
+
+    def with_shared(self, shared: Sequence[Decision], cluster: int) -> DecisionRecord:
+        """Take the cluster's decisions, in the order of their revisions. Those that are new here come last."""
+        new = {each.id: each for each in shared}
+        known = [new.pop(each.id, None) if each.is_shared else each for each in self.decisions]
+        return replace(self, decisions=(*filter(None, known), *new.values()), cluster=cluster)
+
+    def without_local(self, places: Collection[Place], kinds: Sequence[Kind] = ("drain", "weight")) -> DecisionRecord:
+        """Forget the decisions of this balancer about these backends."""
+        ending = {each.id for each in self._applying(*kinds) if each.place in places and not each.is_shared}
+        return replace(self, decisions=tuple(each for each in self.decisions if each.id not in ending))
+
+    def discarded(self) -> DecisionRecord:
+        shared = tuple(each for each in self.decisions if each.is_shared)
+        return replace(self, decisions=shared, deployed={}, deployments={})
+
+    def about(self, subject: Subject) -> list[Decision]:
+        """Return all decisions about `subject`, under any of its names."""
+        return [each for each in self.decisions if self.placed.get(each.id, each).subject == subject]
+
+    def check_new_backend(self, pool: model.Pool, entry: model.Backend) -> None:
+        """Raises RefusedChangeError."""
+        self.refuse_during_deployment(pool.name)
+        present = pool.backends + self.pool_in_use(pool).backends
+        if any(entry.name in (each.name, each.was) for each in present):
+            raise RefusedChangeError(f"there is a backend {shown(entry.name)}; give the new one another name")
+        if unfit := why_unfit(entry, pool):
+            raise RefusedChangeError(unfit)
+
+    # ---- deployments
+
+    def refuse_during_deployment(self, pool: str) -> None:
+        if pool in self.deployments:
+            raise RefusedChangeError(f"pool {pool}: {self.deployments[pool]}. {self.deployments[pool].ways_to_end()}")
+
+    def with_deployment(self, pool: str, deployment: Deployment | None) -> DecisionRecord:
+        deployments = {**self.deployments, pool: deployment}
+        return replace(self, deployments={name: each for name, each in deployments.items() if each is not None})
+
+    def with_result_of(self, deployment: Deployment, file: Sequence[model.Pool] = ()) -> DecisionRecord:
+        """Finish a deployment. `file` has the pools that are on disk."""
+        pool = deployment.pool
+        ending = tuple(self.changes[pool, name] for name in names_of(deployment.old) if (pool, name) in self.changes)
+        record = deployment.result(self.deployed.get(pool), file, ending)
+        live = self.without_local({(pool, name) for name in names_of(deployment.old + deployment.new)})
+        live = live.with_deployment(pool, None).with_decisions(self.consequences_of(deployment))
+        return replace(live, deployed={**self.deployed, pool: record})
+
+    def consequences_of(self, deployment: Deployment) -> list[Decision]:
+        """At the end of a deployment, added backends leave, and `--back` restores drains and weights."""
+        added = (each for each in self._applying("backend") if each.pool == deployment.pool)
+        leaving = [replace(each, is_on=False) for each in added if each.entry is not None and not each.entry.backup]
+        return [*leaving, *(each for change in deployment.restored for each in change.decisions())]
+
+    def without_deployed(self, pool: str, entry: model.Backend) -> DecisionRecord:
+        """Raises RefusedChangeError."""
+        self.refuse_during_deployment(pool)
+        record = self.deployed[pool]
+        left = tuple(each for each in record.backends if address_of(each) != address_of(entry))
+        if not left:
+            raise RefusedChangeError(f"{shown(entry.name)} is the last deployed backend; deploy others in its place")
+        return replace(self, deployed={**self.deployed, pool: replace(record, backends=left)})
+
+    def reviewed(self, file: model.Config, answering: Mapping[str, Collection[Address]]) -> DecisionRecord:
+        """Let the file take over the pools in `answering`. Call `carried_to` before and afterwards."""
+        records = dict(self.deployed)
+        for pool in file.pools:
+            if pool.name in answering and pool.name in records and pool.name not in self.deployments:
+                records[pool.name] = records[pool.name].reviewed(pool, answering[pool.name])
+        return replace(self, deployed=records)
+
+
+def why_unfit(entry: model.Backend, pool: model.Pool) -> str:
+    """Return why `pool` cannot have this backend, or "". Backends of the file must meet the same conditions."""
+    if entry.path and pool.host == "backend":
+        return "a Unix socket has no host to send, and the pool's host is backend"
+    for keys, tls in pool.tls_sections.items():
+        if entry.path and tls.verify and tls.server_name is None:
+            return f"a Unix socket has no name to verify, and the pool's {'.'.join(keys)} has no server_name"
+    return ""

@@ -1,0 +1,1 @@
+"""The state that all balancers share: decisions and their history, purges, rate limits, secrets and revocations."""

@@ -1,0 +1,85 @@
+"""Carries out the orders of a push at this balancer.
+
+An order can take minutes, but the relay passes only one at a time. So it runs in the background, and its sender repeats
+it until the verdict is there.
+
+Invariant: an order runs only once, and only while its push is running.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import msgspec
+
+from balancer.admin.deployments import Relayed
+from balancer.admin.tokens import Tokens
+from balancer.cluster.store.errors import CoordinationError
+from balancer.disk.saved_json import UnreadableJsonError
+from balancer.fleet.shared_config.follower import Follower
+from balancer.fleet.shared_config.orders import Order, Verdict, seal
+from balancer.fleet.token_watch import TokenWatch
+from balancer.transport.scheduling.containment import contained
+
+_ANSWER_WITHIN: Final = 2.0  # seconds
+_LOOK_EVERY: Final = 0.05
+
+
+class Participant:
+    def __init__(self, follower: Follower, tokens: Callable[[], Awaitable[Tokens]], cluster_token: TokenWatch) -> None:
+        self._cluster_token = cluster_token
+        self._follower = follower
+        self._tokens = tokens
+        self._latest: tuple[Order, asyncio.Task[Verdict]] | None = None
+        self._running: set[asyncio.Task[Verdict]] = set()
+
+    async def obey(self, order: str) -> Relayed:
+        """Answer another balancer."""
+        try:
+            verdict = await self.verdict(msgspec.json.decode(order, type=Order))
+        except msgspec.DecodeError as error:
+            return Relayed(400, str(error), "bad_body")
+        signer = (await self._tokens()).full or ""
+        token = None if self._cluster_token.is_admin_token(signer) else self._cluster_token.current
+        return Relayed(200, seal(verdict, token or signer))
+
+    async def verdict(self, order: Order) -> Verdict:
+        if order.name not in self._follower.in_use:
+            return Verdict(includes=False)
+        if order.action == "settle":
+            return await self._settled(order)
+        if self._latest is None or self._latest[0] != order:
+            self._latest = order, asyncio.create_task(self._carry_out(order))
+            self._running.add(self._latest[1])
+            self._latest[1].add_done_callback(self._running.discard)
+        _, task = self._latest
+        await asyncio.wait([task], timeout=_ANSWER_WITHIN)
+        if task.cancelled():
+            return Verdict(problems=["it is stopping"])
+        return task.result() if task.done() else Verdict(is_pending=True)
+
+    def close(self) -> None:
+        for task in self._running:
+            task.cancel()
+
+    async def _carry_out(self, order: Order) -> Verdict:
+        current = self._follower.current
+        if current.has_cluster_token and order.action == "check":  # the push may need a secret of a moment ago
+            await current.refresh()
+        try:
+            text = await current.store_of(order.name).text_of_push(order.revision, order.digest)
+        except (CoordinationError, UnreadableJsonError) as error:
+            return Verdict(problems=[str(error)])
+        with contained("shared configurations"):
+            if order.action == "check":
+                return await self._follower.check(order, text)
+            return await self._follower.try_out(order, text)
+        return Verdict(problems=["an internal error; see `task.failed` in its log"])
+
+    async def _settled(self, order: Order) -> Verdict:
+        self._follower.current.read_again()
+        for _ in range(round(_ANSWER_WITHIN / _LOOK_EVERY)):
+            if self._follower.settled_revision >= order.revision:
+                return self._follower.verdict_on_current(order.name)
+            await asyncio.sleep(_LOOK_EVERY)
+        return Verdict(is_pending=True)
