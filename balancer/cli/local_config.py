@@ -7,7 +7,8 @@ from balancer.config.reading.files import UnreadableError
 from balancer.daemon.loading.config_file import read_config
 from balancer.errors import Problem
 from balancer.python_process import IS_LINUX
-lazy from balancer.daemon.loading import saved_shared  # only Linux has what it imports
+lazy from balancer.daemon.saved_state import state_folder  # only Linux has what it imports
+lazy from balancer.fleet.saved import saved_shared
 
 
 def read_local_config(path: str, further: Callable[[Loaded], list[Problem]] = nothing_further) -> Loaded:
@@ -19,7 +20,7 @@ def saved_on_this_machine(path: str, runtime_dir: str | None, token_file: str | 
     """The `SharedTexts` of commands. They need not run with the account or the environment of the daemon."""
     if not IS_LINUX:
         return {}
-    copies = saved_shared.load(saved_shared.directories(path, runtime_dir, likely=True), token_file, of_any_user=True)
+    copies = saved_shared.load(state_folder.directories(path, runtime_dir, likely=True), token_file, of_any_user=True)
     if copies.problem:
         raise UnreadableError(f"{copies.problem}; use sudo, or `balancer check --shared FILE`")
     return copies.texts

@@ -60,9 +60,7 @@ from balancer.daemon.reloading.apply import Applier
 from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions
-from balancer.daemon.saved_state.history import History
 from balancer.daemon.saved_state.session_history import SessionHistory
-from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
@@ -83,6 +81,8 @@ from balancer.daemon.workers.shared_memory import ROWS_MIN, Area, SharedMemory
 from balancer.daemon.workers.shared_memory_slots import SHARED_BACKENDS, SharedMemorySlots, room_for
 from balancer.daemon.workers.usable_cores import usable_cores
 from balancer.daemon.workers.worker_slots import Workers
+from balancer.fleet.saved.history import History
+from balancer.fleet.saved.session_secret import SessionSecret
 from balancer.fleet.token_watch import TokenWatch
 from balancer.health.backlogs import LONGEST_SILENCE
 from balancer.telemetry import logs

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING
 
 from balancer.config.model import Coordination
 from balancer.daemon.member_process.member_process import MemberProcess
-from balancer.daemon.saved_state.history import History
 from balancer.daemon.sources.found_backends import FoundBackends
+from balancer.fleet.saved.history import History
 from balancer.fleet.token_watch import TokenWatch
 from balancer.telemetry.aggregate import Aggregate
 

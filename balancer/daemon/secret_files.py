@@ -1,7 +1,5 @@
 """Opens a file that a configuration names. `cluster:NAME` is a secret of the cluster, and all else is on the disk.
 
-All secrets together are the text of the shared configuration SECRETS, so they are rolled out and saved like one.
-
 Invariant: no secret is written to a disk in plain text. The loader has the secrets of the configuration that it reads,
 and the supervisor has those of the configuration in use.
 """
@@ -9,40 +7,14 @@ and the supervisor has those of the configuration in use.
 import errno
 import io
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from typing import BinaryIO
-
-import msgspec
 
 from balancer.config.model.config import SCHEME, is_secret
 from balancer.daemon.privileges.root_paths import open_file, rights_to_read
-
-
-class Secret(msgspec.Struct, frozen=True, kw_only=True):
-    """`number` is the version of all secrets that has brought this content.
-
-    Whoever reads the cluster's keys sees a digest of the text. With `salt`, it confirms no guess of a password.
-    """
-
-    content: bytes
-    salt: str
-    number: int
-    time: str
-    author: str
-
-    def __repr__(self) -> str:
-        return f"<Secret of version {self.number}>"
-
+from balancer.fleet.shared_config.secret_text import secrets_in
 
 _contents: dict[str, bytes] = {}
-
-
-def secrets_in(text: str | bytes | None) -> dict[str, Secret]:
-    return msgspec.json.decode(text, type=dict[str, Secret]) if text else {}
-
-
-def text_of(secrets: Mapping[str, Secret]) -> str:
-    return msgspec.json.encode(dict(sorted(secrets.items()))).decode()
 
 
 def use_secrets(text: bytes | None) -> Collection[str]:

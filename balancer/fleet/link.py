@@ -24,8 +24,8 @@ from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Event, RangeResponse
 from balancer.config.model import Coordination as Settings
 from balancer.config.model import Etcd
-from balancer.daemon.member_process.member_connections import MemberConnections
 from balancer.daemon.privileges.privileges import as_starter_at
+from balancer.fleet.member.connections import MemberConnections
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

@@ -6,8 +6,6 @@ from pathlib import Path
 
 from balancer.admin.changes import ReloadResult
 from balancer.config.model import Config
-from balancer.daemon.saved_state.history import History
-from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.daemon.sources.registered.discovery import Discovery
 from balancer.fleet.compaction import Compaction
@@ -22,6 +20,8 @@ from balancer.fleet.presence.reports import Reports
 from balancer.fleet.presence.roster import Roster
 from balancer.fleet.presence.survey import Survey
 from balancer.fleet.presence.told_incidents import ToldIncidents
+from balancer.fleet.saved.history import History
+from balancer.fleet.saved.session_secret import SessionSecret
 from balancer.fleet.shared.cluster_decisions import ClusterDecisions
 from balancer.fleet.shared.cluster_purges import ClusterPurges
 from balancer.fleet.shared.deployment_keys import DeploymentKeys

@@ -15,9 +15,9 @@ from balancer.config.model import BackendsFrom, KubernetesService
 from balancer.daemon.saved_state import old_formats
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.slices import Slice, select
-from balancer.daemon.sources.registered.registrations import backend_of
 from balancer.daemon.workers import retiring_slots
 from balancer.fleet.decisions import carrying
+from balancer.fleet.registered.registrations import backend_of
 from balancer.health.standing import SESSION_GRACE
 from balancer.telemetry.metrics import BACKEND_IN_FLIGHT
 from balancer.telemetry.registry import Sample

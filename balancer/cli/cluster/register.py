@@ -11,7 +11,7 @@ from balancer.cli.job.command import JobCommand
 from balancer.cli.job.job import Job
 from balancer.cli.job.signals import SignalRelay
 from balancer.client.coordination import Coordination
-from balancer.daemon.sources.registered.registrations import backend_of
+from balancer.fleet.registered.registrations import backend_of
 
 
 def _key(context: click.Context, argument: click.Parameter, key: str) -> bytes:

@@ -10,6 +10,8 @@ from balancer.config.model.pool_tls import PoolTls
 from balancer.config.model.resilience import HealthCheck, OutlierDetection, Retry
 from balancer.config.model.sticky import SessionPast, Sticky
 
+REGISTERED_MAX = 1000  # backends of one pool from its `backends_from`
+
 
 class PoolTimeouts(Struct, frozen=True, kw_only=True):
     """Timeouts in seconds; None means off."""

@@ -22,8 +22,8 @@ from balancer.daemon.acme.certificate_state import CertificateState, leaf_of
 from balancer.daemon.acme.messages import Answer, Challenge, Failed, Made, Seal, Unseal
 from balancer.daemon.acme.published_answers import PublishedAnswers
 from balancer.daemon.acme.schedule import Schedule, alone_after
-from balancer.daemon.acme.sharing import CERTIFICATES, Sharing
 from balancer.disk.text_encoding import EncodingError
+from balancer.fleet.shared.certificates import CERTIFICATES, Sharing
 from balancer.telemetry import events
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from balancer.admin.api import Paths, json_response, reading
 from balancer.admin.decisions import PATH, Decisions
-from balancer.daemon.saved_state.history import History
+from balancer.fleet.saved.history import History
 from balancer.transport.api.http_server import Request, Response
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules

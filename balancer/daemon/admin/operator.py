@@ -39,12 +39,12 @@ from balancer.daemon.loading.loader_messages import Sources
 from balancer.daemon.reloading import lost_sessions
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit
-from balancer.daemon.saved_state.history import History
 from balancer.fleet.decisions.decision import Decision
 from balancer.fleet.decisions.deployment import names_of
 from balancer.fleet.decisions.descriptions import origin
 from balancer.fleet.decisions.identity import placed_at
 from balancer.fleet.decisions.layers import Layers
+from balancer.fleet.saved.history import History
 from balancer.health.known_backend import State
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules

@@ -24,8 +24,8 @@ import msgspec
 from balancer import python_process
 from balancer.clock import monotonic
 from balancer.config.model import Bind, Config
-from balancer.daemon.member_process.member_messages import MemberStart
 from balancer.disk.atomic_file import replacing
+from balancer.fleet.member.messages import MemberStart
 from balancer.transport.sockets.listening import BindError, bind_sockets
 from balancer.version import COMMIT
 

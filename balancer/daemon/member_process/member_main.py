@@ -27,7 +27,13 @@ from balancer.cluster.member.member_service import MemberService
 from balancer.cluster.peers.hello import check_secret
 from balancer.cluster.storage.errors import EXIT_TRANSIENT
 from balancer.daemon.member_process.founding_guard import check_founding, founding_obstacle
-from balancer.daemon.member_process.member_messages import (
+from balancer.daemon.processes.process_setup import (
+    CycleCollector,
+    collect_in_short_steps,
+    ignore_signals,
+    settle_memory,
+)
+from balancer.fleet.member.messages import (
     REPORT_EVERY,
     MemberAdmin,
     MemberConnection,
@@ -41,12 +47,6 @@ from balancer.daemon.member_process.member_messages import (
     MemberStart,
     MemberStop,
     MemberWaits,
-)
-from balancer.daemon.processes.process_setup import (
-    CycleCollector,
-    collect_in_short_steps,
-    ignore_signals,
-    settle_memory,
 )
 from balancer.telemetry import events, logs, standard_streams
 from balancer.telemetry.logs import get_logger

@@ -15,8 +15,12 @@ from balancer.config.model import Config, EmbeddedCluster, Log
 from balancer.config.schema.addresses import backend_address
 from balancer.daemon.member_process import early_member, own_address
 from balancer.daemon.member_process.early_member import EarlyMember, spawn
-from balancer.daemon.member_process.member_connections import MemberConnections
-from balancer.daemon.member_process.member_messages import (
+from balancer.daemon.privileges.privileges import as_starter
+from balancer.daemon.starting.opened import Opened
+from balancer.daemon.workers.restart_backoff import RestartBackoff
+from balancer.daemon.workers.worker_process import describe_end, until_ended
+from balancer.fleet.member.connections import MemberConnections
+from balancer.fleet.member.messages import (
     REPORT_EVERY,
     MemberAdmin,
     MemberKeys,
@@ -29,10 +33,6 @@ from balancer.daemon.member_process.member_messages import (
     MemberStop,
     MemberWaits,
 )
-from balancer.daemon.privileges.privileges import as_starter
-from balancer.daemon.starting.opened import Opened
-from balancer.daemon.workers.restart_backoff import RestartBackoff
-from balancer.daemon.workers.worker_process import describe_end, until_ended
 from balancer.fleet.token_watch import TokenWatch
 from balancer.python_process import run_urgently
 from balancer.telemetry import events, metrics

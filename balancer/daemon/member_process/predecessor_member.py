@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from balancer.config.model import EmbeddedCluster
-from balancer.daemon.member_process.member_messages import MemberStart
+from balancer.fleet.member.messages import MemberStart
 
 _MODULE = b"balancer.daemon.member"
 _LOCK = "lock"

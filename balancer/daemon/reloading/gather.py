@@ -24,13 +24,13 @@ from balancer.daemon.reloading.plan import (
     Target,
 )
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan
-from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.found_backends import FoundBackends, Listing
 from balancer.daemon.sources.names.backend_names import TIMEOUT, BackendNames
 from balancer.daemon.sources.source import Source
 from balancer.daemon.workers.backend_slots import Resolution
 from balancer.daemon.workers.messages import Prepare
+from balancer.fleet.saved.session_secret import SessionSecret
 
 # If a change does not come from the file, DNS lookups of its new names get this many seconds. The limit is short,
 # because an operator may be waiting for the change. If a name has no answer in this time, it is looked up again later.

@@ -13,7 +13,7 @@ from itertools import islice
 from pathlib import Path
 
 from balancer.config.model import Config
-from balancer.daemon.privileges import runtime_dir
+from balancer.daemon.privileges import runtime_dir, starter_files
 from balancer.daemon.saved_state import earlier_files, given_path, old_formats, saved_decisions
 from balancer.daemon.saved_state.earlier_files import PredecessorFolders
 from balancer.daemon.saved_state.root_secrets import RootDecisions, RootFile, RootSessionSecret, RootToken
@@ -21,6 +21,7 @@ from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.saved_state.site_mark import SiteMark, site_of
 from balancer.daemon.saved_state.state_base import SYSTEM, base_folder
 from balancer.fleet.decisions.record import DecisionRecord
+from balancer.fleet.saved import saved_shared
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.ticks import sleep_about
@@ -42,6 +43,22 @@ def likely_places(default: Path, environ: Mapping[str, str], uid: int) -> Iterat
     yield SYSTEM / default.name
     with suppress(OSError), os.scandir(default.parent.parent) as entries:  # the account need not be able to list it
         yield from (Path(entry.path, default.name) for entry in islice(entries, NEIGHBOURS_MAX))
+
+
+def directories(config_path: str, configured: str | None, *, likely: bool = False) -> Iterator[Path]:
+    """Yield the state directory, and then the default one, in case `runtime_dir` is new. `likely` adds guesses."""
+    default = default_path(config_path, os.environ, os.geteuid())
+    if configured is not None:
+        yield Path(configured)
+    yield default
+    if likely:
+        yield from filter(os.path.isdir, likely_places(default, os.environ, os.geteuid()))
+
+
+def save_shared(directory: Path, content: bytes) -> None:
+    """Waits for the disk. Raises OSError."""
+    runtime_dir.claim(directory)
+    starter_files.write(directory / saved_shared.FILE, content)
 
 
 def warn_of_hidden_link(config_path: str, environ: Mapping[str, str]) -> None:

@@ -15,7 +15,7 @@ import msgspec
 from balancer.admin.changes import ReloadResult
 from balancer.backoff import Backoff
 from balancer.config.model import Backend, BackendsFrom, Config, Pool, ResolvedBackend
-from balancer.daemon.workers.shared_memory import REGISTERED_MAX
+from balancer.config.model.pools import REGISTERED_MAX
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger

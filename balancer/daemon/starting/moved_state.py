@@ -17,13 +17,13 @@ from pathlib import Path
 
 from balancer.clock import wall
 from balancer.config.model import Config
-from balancer.daemon.loading import saved_shared
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.privileges.privileges import PrivilegeError, find_account
-from balancer.daemon.saved_state import old_formats, session_secret
+from balancer.daemon.saved_state import old_formats
 from balancer.daemon.saved_state.site_mark import Site, is_in_use, read_bounded, read_site
 from balancer.daemon.saved_state.state_folder import NEIGHBOURS_MAX, default_path, likely_places
 from balancer.disk.saved_json import UnreadableJsonError
+from balancer.fleet.saved import saved_shared, session_secret
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

@@ -7,11 +7,11 @@ import msgspec
 from balancer.admin.tokens import Tokens
 from balancer.config.reading.files import Texts
 from balancer.daemon.loading.loader_messages import Included
-from balancer.daemon.loading.saved_shared import Copies
 from balancer.daemon.member_process.early_member import EarlyMember
 from balancer.daemon.privileges.runtime_dir import RuntimeDir
 from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.workers.listening_sockets import ListeningSockets
+from balancer.fleet.saved.saved_shared import Copies
 
 
 class Opened(msgspec.Struct, frozen=True):

@@ -17,8 +17,8 @@ from balancer.client.tls import Tls
 from balancer.cluster.store.errors import CoordinationError
 from balancer.config.model import Bind, Config, EmbeddedCluster
 from balancer.daemon.privileges.runtime_dir import REGISTERED_BACKENDS
-from balancer.daemon.sources.registered.registrations import from_bytes
 from balancer.disk.saved_json import UnreadableJsonError
+from balancer.fleet.registered.registrations import from_bytes
 from balancer.transport.api.connection_names import plain_ip
 
 CONFIRMATION: Final = "registrars-have-credentials"  # a file in the state directory

@@ -28,7 +28,6 @@ from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.takeover import Inheritance, Predecessor, Replaced, TakeoverError
 from balancer.daemon.handover.upgrade_rule import objection_to_keeper, objection_to_predecessor
 from balancer.daemon.handover.vacancy_notice import answer_waiting
-from balancer.daemon.loading import saved_shared
 from balancer.daemon.loading.config_file import UnusableFileError, included_in, load_texts, read_config
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.path_origins import as_user_of
@@ -54,6 +53,7 @@ from balancer.daemon.workers.listening_sockets import ListeningSockets
 from balancer.daemon.workers.shared_memory import CONNECTION_COLUMNS
 from balancer.disk.text_encoding import EncodingError
 from balancer.errors import ConfigError, Problem
+from balancer.fleet.saved import saved_shared
 from balancer.telemetry import events, logs, standard_streams
 from balancer.telemetry.logs import get_logger
 from balancer.transport.sockets.listening import BindError
@@ -148,7 +148,7 @@ def _supervise(
             if inheritance.addresses and (refusals := refusals_of(texts)):
                 raise UnableError(refusals[0], BAD_CONFIGURATION)
             _check_steps(config, predecessor, inheritance)
-        shared = saved_shared.load(saved_shared.directories(config_path, config.runtime_dir), config.token_file)
+        shared = saved_shared.load(state_folder.directories(config_path, config.runtime_dir), config.token_file)
         files, tokens = _read_named_files(config, inheritance.replaced, lenient=lenient)
         change_user(config, privileges.find_account(config.user, config.group), lenient=lenient)
     except (FilesError, PrivilegeError, OSError, EncodingError, TakeoverError) as error:
@@ -303,7 +303,7 @@ def _load(config_path: str, check: Callable[[Loaded], list[Problem]], replaced: 
 
 
 def _saved_texts(config_path: str, runtime_dir: str | None, token_file: str | None) -> Mapping[str, bytes]:
-    copies = saved_shared.load(saved_shared.directories(config_path, runtime_dir), token_file)
+    copies = saved_shared.load(state_folder.directories(config_path, runtime_dir), token_file)
     if copies.problem:
         sys.stderr.write(f"balancer: {copies.problem}; the shared configuration must come from the cluster\n")
     return copies.texts

@@ -26,8 +26,6 @@ _LINE = 64  # bytes of a cache line
 CONNECTION_COLUMNS = 256
 ROWS_MIN = 16  # reserve room for at least this many workers, because a reload cannot enlarge the memory
 BACKEND_COLUMNS_MIN = 1024  # reserve room for at least this many backends, because a reload cannot enlarge the memory
-# At most this many backends can register themselves in one pool.
-REGISTERED_MAX = 1000
 
 
 class Area(IntEnum):

@@ -21,9 +21,9 @@ from balancer.cluster.reports import remedy_when_full, shares
 from balancer.cluster.storage.errors import hang_of, slowness_of
 from balancer.cluster.tolerance import REPLACE, Tolerance
 from balancer.config.model import EmbeddedCluster
-from balancer.daemon.member_process.member_connections import MemberConnections
-from balancer.daemon.member_process.member_messages import MemberReport
 from balancer.fleet.link import NODE_PART, ClusterLink
+from balancer.fleet.member.connections import MemberConnections
+from balancer.fleet.member.messages import MemberReport
 from balancer.fleet.presence.loopback_member import OnLoopback, find_loopback
 from balancer.fleet.presence.nodes import Nodes
 from balancer.telemetry import events

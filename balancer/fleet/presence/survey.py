@@ -19,10 +19,10 @@ from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.locks import owner_key
 from balancer.cluster.store.responses import KeyValue, RangeResponse
 from balancer.cluster.store.users import OWN_PREFIX
-from balancer.daemon.sources.names.connection_test import accepts
 from balancer.fleet.link import ClusterLink
 from balancer.fleet.presence.membership import Membership
 from balancer.fleet.presence.nodes import Nodes
+from balancer.transport.probes.open_port import accepts
 
 WITHIN = 1.5  # the time limit for one survey in seconds; the dashboard waits for the result
 KEPT = 1.0  # seconds for which an answer is cached

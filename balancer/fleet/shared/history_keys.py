@@ -20,9 +20,9 @@ from balancer.client.kv import Operation, delete, put
 from balancer.clock import wall
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse
-from balancer.daemon.saved_state.history import History
 from balancer.disk.saved_json import UnreadableJsonError, decode
 from balancer.fleet.link import ClusterLink, Reached
+from balancer.fleet.saved.history import History
 
 PREFIX: Final = "/balancer/history/"
 VERSION: Final = 1

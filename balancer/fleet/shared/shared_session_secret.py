@@ -18,10 +18,10 @@ from balancer.admin.changes import ReloadResult
 from balancer.client.kv import modified_at, put
 from balancer.config.model import Config
 from balancer.credentials.cluster_token import ClusterToken, Purpose, SealError
-from balancer.daemon.saved_state.session_secret import SECRET, SessionSecret, is_needed
 from balancer.disk.saved_json import UnreadableJsonError, decode
 from balancer.fleet.key_mirror import KeyMirror
 from balancer.fleet.link import ClusterLink, Reached
+from balancer.fleet.saved.session_secret import SECRET, SessionSecret, is_needed
 from balancer.fleet.token_watch import TokenWatch
 
 KEY: Final = "/balancer/sessions"

@@ -10,9 +10,9 @@ from typing import Final
 from balancer.admin.tokens import Tokens
 from balancer.clock import monotonic
 from balancer.config.reading.shared_parts import SECRETS
-from balancer.daemon.loading.saved_shared import Copy
 from balancer.disk.saved_json import UnreadableJsonError
 from balancer.fleet.link import ClusterLink, Reached
+from balancer.fleet.saved.saved_shared import Copy
 from balancer.fleet.shared_config.stored_secrets import StoredSecrets
 from balancer.fleet.shared_config.stored_versions import NAMES_MAX, PREFIX, Snapshot, StoredVersions, history_in
 from balancer.fleet.token_watch import TokenWatch

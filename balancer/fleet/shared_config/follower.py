@@ -27,14 +27,15 @@ from balancer.config.reading.shared_parts import SECRETS, awaited_in, shared_in,
 from balancer.credentials.cluster_token import ClusterToken
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.deployments.cluster_deployments import ClusterDeployments
-from balancer.daemon.loading import saved_shared
 from balancer.daemon.loading.loader_messages import Sources
-from balancer.daemon.loading.saved_shared import Copies, Copy
 from balancer.daemon.reloading.lost_pools import LostPools
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit
 from balancer.daemon.saved_state.saved_file import REMEDY
+from balancer.daemon.saved_state.state_folder import save_shared
 from balancer.fleet.link import ClusterLink
+from balancer.fleet.saved import saved_shared
+from balancer.fleet.saved.saved_shared import Copies, Copy
 from balancer.fleet.shared_config.current_versions import NO_VERSION, CurrentVersions
 from balancer.fleet.shared_config.orders import Order, Verdict, shortened
 from balancer.fleet.token_watch import TokenWatch
@@ -329,7 +330,7 @@ class Follower:
             return
         self._good, self._is_saved = good, False
         try:
-            await asyncio.to_thread(saved_shared.save, self._directory, good, self._sealed)
+            await asyncio.to_thread(save_shared, self._directory, saved_shared.encoded(good, self._sealed))
         except OSError as error:
             problem = f"{self._directory}: {error.strerror}"
             if problem != self._save_problem:

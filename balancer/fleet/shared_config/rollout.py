@@ -25,11 +25,11 @@ from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import KeyValue
 from balancer.config.model.config import SCHEME
 from balancer.config.reading.shared_parts import SECRETS, title_of
-from balancer.daemon.loading.saved_shared import Copy, History
 from balancer.disk.saved_json import UnreadableJsonError
 from balancer.errors import BalancerError
 from balancer.fleet.presence.nodes import STALL_MAX
 from balancer.fleet.presence.report import Report
+from balancer.fleet.saved.saved_shared import Copy, History
 from balancer.fleet.shared.history_keys import with_history
 from balancer.fleet.shared_config.orders import Order, Verdict
 from balancer.fleet.shared_config.stored_versions import NAMES_MAX, StoredVersions, digest_of, history_in

@@ -7,8 +7,8 @@ from balancer.admin.changes import RefusedChangeError
 from balancer.admin.secrets import CHANGE_BYTES, CHANGE_NAMES, TOTAL_BYTES, TOTAL_NAMES, ListedSecret, SecretsChange
 from balancer.config.model.config import NAME, NAME_RULE
 from balancer.config.schema.scalars import shown
-from balancer.daemon.loading.saved_shared import Copy
-from balancer.daemon.secret_files import Secret, secrets_in, text_of
+from balancer.fleet.saved.saved_shared import Copy
+from balancer.fleet.shared_config.secret_text import Secret, secrets_in, text_of
 from balancer.transport.tls.x509 import Certificate, read_certificates
 
 

@@ -18,9 +18,9 @@ from balancer.client.kv import Operation, delete, missing, modified_at, put
 from balancer.cluster.store.responses import KeyValue
 from balancer.config.reading.shared_parts import SECRETS
 from balancer.credentials.cluster_token import ClusterToken, Purpose, SealError
-from balancer.daemon.loading.saved_shared import History
-from balancer.daemon.secret_files import Secret, secrets_in, text_of
 from balancer.disk.saved_json import UnreadableJsonError
+from balancer.fleet.saved.saved_shared import History
+from balancer.fleet.shared_config.secret_text import Secret, secrets_in, text_of
 from balancer.fleet.shared_config.stored_versions import HISTORIES, PUSH, StoredVersions, digest_of
 from balancer.fleet.token_watch import TokenWatch
 

@@ -23,8 +23,8 @@ from balancer.client.kv import Operation, delete, get_prefix, missing, put
 from balancer.cluster.store.requests import RangeRequest
 from balancer.cluster.store.responses import KeyValue
 from balancer.credentials.cluster_token import ClusterToken, Purpose, SealError
-from balancer.daemon.loading.saved_shared import History
 from balancer.disk.saved_json import UnreadableJsonError
+from balancer.fleet.saved.saved_shared import History
 from balancer.fleet.signed_keys import read_signed, write_signed
 
 PREFIX: Final = "/balancer/shared/"

@@ -25,7 +25,7 @@ def main() -> None:
 
     from balancer.cluster.member import driver, member
     from balancer.daemon.member_process import member_main
-    from balancer.daemon.member_process.member_messages import MemberStart
+    from balancer.fleet.member.messages import MemberStart
     from balancer.transport.sockets.listening import bind_sockets
     from tests.support.cluster.admin_token import known_admin_token
 

@@ -23,7 +23,7 @@ from balancer.cluster.storage.errors import EXIT_TRANSIENT
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import PutResponse, RangeResponse, StatusResponse
 from balancer.config.model import EmbeddedCluster, Log
-from balancer.daemon.member_process.member_messages import MemberMessage, MemberReport, MemberStart
+from balancer.fleet.member.messages import MemberMessage, MemberReport, MemberStart
 from balancer.transport.api.http_client import ExchangeError
 from balancer.transport.ipc.message_channel import Channel, Received, pair
 from tests.integration.coordination.real_disks import Disk, make_disks

@@ -14,7 +14,7 @@ from click.testing import CliRunner, Result
 from balancer.cli.main import main
 from balancer.config.reading.shared_parts import SECRETS
 from balancer.credentials.cluster_token import new_token, read_token
-from balancer.daemon.loading import saved_shared
+from balancer.fleet.saved import saved_shared
 from tests.integration.coordination.test_shared_config import Sharing
 from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.three_balancers import NAMES, PATIENCE, configuration, merged

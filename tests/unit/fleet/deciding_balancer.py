@@ -18,8 +18,8 @@ from balancer.daemon.health.standings import Standings
 from balancer.daemon.privileges.runtime_dir import HISTORY, LIVE_CHANGES, SHARED_CHANGES
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan
-from balancer.daemon.saved_state.history import History
 from balancer.daemon.workers.messages import BackendStates
+from balancer.fleet.saved.history import History
 from balancer.fleet.shared.cluster_decisions import ClusterDecisions
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.daemons.admin_address import backend, file_of, pools_in

@@ -7,10 +7,10 @@ import pytest
 
 from balancer.admin.tokens import Tokens
 from balancer.cluster.store.requests import RangeRequest
-from balancer.daemon.saved_state.history import History
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.fleet.decisions.shared_values import CHANGES
 from balancer.fleet.parts import ClusterParts
+from balancer.fleet.saved.history import History
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.daemons.saved_files import loaded
 from tests.unit.fleet.deciding_balancer import Balancer

@@ -15,8 +15,8 @@ from balancer.client import Coordination as Client
 from balancer.client.http import Headers, Lines, Server
 from balancer.cluster.api.json.gateway import Gateway
 from balancer.config.model import Bind, Coordination, EmbeddedCluster, Etcd
-from balancer.daemon.member_process.member_connections import MemberConnections
 from balancer.fleet.link import ClusterLink
+from balancer.fleet.member.connections import MemberConnections
 from balancer.transport.api.http_client import ExchangeError
 from balancer.transport.api.http_client import Response as Answer
 from balancer.transport.api.http_server import Request

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
 from balancer.backoff import Backoff
-from balancer.daemon.sources.names.connection_test import accepts
+from balancer.transport.probes.open_port import accepts
 from balancer.transport.scheduling.containment import keep_running
 
 TIMEOUT: Final = 1.0  # seconds for one connection

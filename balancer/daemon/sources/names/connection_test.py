@@ -1,9 +1,9 @@
-"""Tests whether a server accepts connections at an address. The connection is closed at once, without data."""
+"""Finds the group of addresses at which a server accepts connections."""
 
 import asyncio
-from contextlib import suppress
 
 from balancer.daemon.sources.names.address_groups import Groups
+from balancer.transport.probes.open_port import accepts
 
 TIMEOUT = 0.5
 """Seconds allowed for testing one group: enough for distant servers, and short enough for the daemon's start."""
@@ -23,16 +23,3 @@ async def first_accepting(groups: Groups, port: int) -> str | None:
             for one in tries:
                 one.cancel()
     return None
-
-
-async def accepts(host: str, port: int, timeout: float) -> bool:
-    """Whether the server accepts a connection within `timeout` seconds."""
-    try:
-        async with asyncio.timeout(timeout):
-            _, writer = await asyncio.open_connection(host, port)
-    except OSError:  # includes TimeoutError
-        return False
-    writer.close()
-    with suppress(OSError):
-        await writer.wait_closed()
-    return True

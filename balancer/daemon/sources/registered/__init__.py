@@ -1,1 +1,1 @@
-"""Backends that register themselves in the cluster: `discovery` watches their keys, and `registrations` reads them."""
+"""Follows the backends that register themselves in the cluster. `balancer.fleet.registered` reads their keys."""

@@ -16,11 +16,11 @@ from balancer.cluster.store.responses import Event, EventType, RangeResponse
 from balancer.config.model import Config, ResolvedBackend
 from balancer.daemon.privileges.runtime_dir import REGISTERED_BACKENDS
 from balancer.daemon.sources.found_backends import FoundBackends, Listing
-from balancer.daemon.sources.registered.prefix_guards import PrefixGuards
-from balancer.daemon.sources.registered.registrations import KEYS_MAX, Registrations, from_bytes, to_bytes
 from balancer.daemon.sources.source import Source, SourceContext
 from balancer.disk.saved_json import UnreadableJsonError, replace_file
 from balancer.fleet.link import ClusterLink, ReadAgainError
+from balancer.fleet.registered.prefix_guards import PrefixGuards
+from balancer.fleet.registered.registrations import KEYS_MAX, Registrations, from_bytes, to_bytes
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

@@ -9,8 +9,8 @@ from balancer.config.diff import difference
 from balancer.config.load import Loaded, load
 from balancer.config.model.effective_access_log import log_of
 from balancer.config.model.private_files import private_files
-from balancer.daemon.saved_state.session_secret import is_needed
 from balancer.errors import ConfigError
+from balancer.fleet.saved.session_secret import is_needed
 
 ISSUER = "https://id.example.com"
 

@@ -17,11 +17,13 @@ from balancer.config.labels.checked import Checker
 from balancer.config.labels.options import LabelError
 from balancer.config.reading.shared_parts import SECRETS, awaited_in, side_tasks_lost, with_shared_of
 from balancer.credentials.cluster_token import new_token, read_token
-from balancer.daemon.loading import loader_main, saved_shared
+from balancer.daemon.loading import loader_main
 from balancer.daemon.loading.config_file import load_texts
 from balancer.daemon.loading.file_contents import read_replaced
 from balancer.daemon.loading.loader_messages import GoodConfig, Sources
 from balancer.daemon.loading.tls_files import Purpose, TlsFiles
+from balancer.daemon.saved_state.state_folder import save_shared
+from balancer.fleet.saved import saved_shared
 from balancer.fleet.shared_config.secret_changes import changed_text
 from tests.support.network.certificates import authority, issued
 
@@ -208,7 +210,10 @@ def test_the_saved_copy_needs_the_token():
     Path("machine.yaml").write_text(MACHINE + "include: [site.yaml]\n")
     Path("site.yaml").write_text(SITE)
     copy = saved_shared.Copy((Version(number=1, digest="", time="", author=""),), text_of(contents()))
-    saved_shared.save(Path("run").absolute(), {SECRETS: copy}, saved_shared.seal(copy, read_token("cluster.token")))
+    save_shared(
+        Path("run").absolute(),
+        saved_shared.encoded({SECRETS: copy}, saved_shared.seal(copy, read_token("cluster.token"))),
+    )
     assert b"site.key" not in Path("run", saved_shared.FILE).read_bytes()
     assert read_local_config("machine.yaml").config.listeners
     Path("cluster.token").write_text(new_token())

@@ -12,10 +12,12 @@ from balancer.cli.main import main
 from balancer.config.guarded_paths.entrances import entrances_of
 from balancer.config.guarded_paths.probes import Probe
 from balancer.config.reading.include import form_problems
-from balancer.daemon.loading import loader_main, saved_shared
+from balancer.daemon.loading import loader_main
 from balancer.daemon.loading.config_file import load_texts
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Sources
+from balancer.daemon.saved_state.state_folder import save_shared
 from balancer.errors import ConfigError
+from balancer.fleet.saved import saved_shared
 
 MACHINE = """\
 include: [cluster:site, cluster:site]
@@ -50,7 +52,7 @@ def test_without_a_version_even_the_own_listeners_are_left_out(machine):
 
 
 def test_the_saved_version_is_used_and_survives_the_loss_of_the_supervisor(machine):
-    saved_shared.save(Path("run").absolute(), {"site": COPY})
+    save_shared(Path("run").absolute(), saved_shared.encoded({"site": COPY}))
     loaded = read_local_config(machine)
     assert [pool.name for pool in loaded.config.pools] == ["app"]
     assert loaded.config.include == ()  # no file is watched or hidden for it
@@ -100,7 +102,7 @@ def test_a_stored_text_with_domains_and_groups_loads(machine):
 
 
 def test_check_takes_a_given_file_and_names_it_in_problems(machine):
-    saved_shared.save(Path("run").absolute(), {"site": COPY})
+    save_shared(Path("run").absolute(), saved_shared.encoded({"site": COPY}))
     assert check(machine).exit_code == 0
     Path("new.yaml").write_text(SITE.replace("backends", "nonsense"))
     wrong = check(machine, "--shared", "site=new.yaml")
@@ -127,7 +129,7 @@ def test_a_file_that_cannot_use_a_shared_configuration_is_refused(machine, old, 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
 def test_a_daemon_does_not_start_with_a_copy_that_another_user_has_written(tmp_path):
-    saved_shared.save(tmp_path / "state", {"site": COPY})
+    save_shared(tmp_path / "state", saved_shared.encoded({"site": COPY}))
     os.chown(tmp_path / "state" / saved_shared.FILE, 65534, 65534)
     refused = saved_shared.load([tmp_path / "state"])
     assert (refused.by_name, "another user" in refused.problem) == ({}, True)

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 import uvloop
 
-from balancer.daemon.member_process.member_connections import MemberConnections
-from balancer.daemon.member_process.member_messages import MemberConnection, MemberMessage, MemberPrefixes
+from balancer.fleet.member.connections import MemberConnections
+from balancer.fleet.member.messages import MemberConnection, MemberMessage, MemberPrefixes
 from balancer.transport.ipc.message_channel import Channel, Received, pair
 from tests.support.running.polling import until
 

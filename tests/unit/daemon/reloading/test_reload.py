@@ -40,7 +40,6 @@ from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan
 from balancer.daemon.saved_state.session_history import SessionHistory
-from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
@@ -53,6 +52,7 @@ from balancer.daemon.workers.shared_memory_slots import RESERVED, SharedMemorySl
 from balancer.daemon.workers.worker_process import RefusedError
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.fleet.decisions.record import DecisionRecord
+from balancer.fleet.saved.session_secret import SessionSecret
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.sockets.listening import BindError
 from tests.support.daemons.saved_files import loaded

@@ -5,8 +5,8 @@ from collections.abc import Collection
 
 from balancer.admin.changes import ReloadResult
 from balancer.config.model import Backend, BackendsFrom, Config, Pool
+from balancer.config.model.pools import REGISTERED_MAX
 from balancer.daemon.sources.found_backends import FoundBackends
-from balancer.daemon.workers.shared_memory import REGISTERED_MAX
 from balancer.telemetry.aggregate import Aggregate
 
 FILE = Config(listeners=(), routes=(), pools=(Pool(name="p", backends_from=BackendsFrom(prefix="/")),))

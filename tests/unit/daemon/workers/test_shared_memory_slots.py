@@ -6,12 +6,12 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from balancer.config.model import Backend, BackendsFrom, Config, Listener, Pool
-from balancer.daemon.sources.registered.registrations import BACKENDS_MAX
 from balancer.daemon.workers import shared_memory_slots
 from balancer.daemon.workers.backend_slots import Resolution
 from balancer.daemon.workers.retiring_slots import RetiringSlots
 from balancer.daemon.workers.shared_memory import CONNECTION_COLUMNS, Area, SharedMemory, SlotsExhaustedError
 from balancer.daemon.workers.shared_memory_slots import SharedMemorySlots, room_for
+from balancer.fleet.registered.registrations import BACKENDS_MAX
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.registry import Sample

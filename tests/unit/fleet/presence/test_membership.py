@@ -7,7 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from balancer.cluster.tolerance import Tolerance
-from balancer.daemon.member_process.member_messages import MemberReport
+from balancer.fleet.member.messages import MemberReport
 from balancer.fleet.presence.membership import ELECTION, RESTART, Membership
 from balancer.fleet.presence.nodes import Nodes
 from tests.unit.fleet.virtual_store import Store, run, until

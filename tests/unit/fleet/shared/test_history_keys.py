@@ -12,8 +12,8 @@ from balancer.admin.decisions import ENTRIES_MAX
 from balancer.client.errors import RefusedError
 from balancer.client.kv import Operation
 from balancer.cluster.store.errors import Code
-from balancer.daemon.saved_state.history import History
 from balancer.fleet.presence.nodes import Nodes
+from balancer.fleet.saved.history import History
 from balancer.fleet.shared import history_keys
 from balancer.fleet.shared.history_keys import PREFIX, ClusterHistory, history_put, with_history
 from tests.support.daemons.saved_files import loaded

@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from balancer.admin.changes import ReloadResult
 from balancer.config import model
 from balancer.config.model.sticky import SHARED_SECRET, Sticky
-from balancer.daemon.saved_state.session_secret import SessionSecret
+from balancer.fleet.saved.session_secret import SessionSecret
 from balancer.fleet.shared.shared_session_secret import EVERY, KEY, SharedSessionSecret
 from balancer.telemetry import events
 from tests.support.daemons.saved_files import loaded

@@ -14,12 +14,12 @@ from balancer.admin.shared_config import Base, Push, PushRequest
 from balancer.admin.tokens import Tokens
 from balancer.config.reading.shared_parts import SECRETS
 from balancer.credentials.cluster_token import ClusterToken
-from balancer.daemon.loading.saved_shared import Copy
-from balancer.daemon.secret_files import secrets_in
 from balancer.disk.saved_json import UnreadableJsonError
+from balancer.fleet.saved.saved_shared import Copy
 from balancer.fleet.shared_config.orders import Order, Verdict
 from balancer.fleet.shared_config.rollout import Balancers, Rollout
 from balancer.fleet.shared_config.secret_changes import changed_text, check_certificates, validate
+from balancer.fleet.shared_config.secret_text import secrets_in
 from balancer.fleet.shared_config.stored_secrets import PREFIX, StoredSecrets, seal_again
 from balancer.fleet.shared_config.stored_versions import history_in
 from tests.support.network.certificates import authority, issued

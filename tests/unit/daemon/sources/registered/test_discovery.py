@@ -17,9 +17,9 @@ from balancer.config.model import Backend, BackendsFrom, Config, Pool, ResolvedB
 from balancer.daemon.privileges.runtime_dir import REGISTERED_BACKENDS
 from balancer.daemon.sources.found_backends import AGAIN_FIRST, LACKING_AGAIN, REST, FoundBackends
 from balancer.daemon.sources.registered import discovery as module
-from balancer.daemon.sources.registered import registrations
 from balancer.daemon.sources.registered.discovery import Discovery
-from balancer.daemon.sources.registered.prefix_guards import SETTLE
+from balancer.fleet.registered import registrations
+from balancer.fleet.registered.prefix_guards import SETTLE
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.running.virtual_loop import loop_time

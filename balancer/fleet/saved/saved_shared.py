@@ -9,7 +9,7 @@ user must not be able to choose what the balancer serves.
 """
 
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -18,8 +18,6 @@ import msgspec
 from balancer.admin.shared_config import Version
 from balancer.config.reading.shared_parts import SECRETS
 from balancer.credentials.cluster_token import ClusterToken, Purpose, SealError, TokenError, read_token
-from balancer.daemon.privileges import runtime_dir, starter_files
-from balancer.daemon.saved_state import state_folder
 from balancer.disk.saved_json import UnreadableJsonError, decode
 
 FILE: Final = "shared-config.json"
@@ -57,16 +55,6 @@ class Copies(msgspec.Struct, frozen=True):
         return {name: copy.text.encode() for name, copy in self.by_name.items()}
 
 
-def directories(config_path: str, configured: str | None, *, likely: bool = False) -> Iterator[Path]:
-    """Yield the state directory, and then the default one, in case `runtime_dir` is new. `likely` adds guesses."""
-    default = state_folder.default_path(config_path, os.environ, os.geteuid())
-    if configured is not None:
-        yield Path(configured)
-    yield default
-    if likely:
-        yield from filter(os.path.isdir, state_folder.likely_places(default, os.environ, os.geteuid()))
-
-
 def load(directories: Iterable[Path], token_file: str | None = None, *, of_any_user: bool = False) -> Copies:
     """Read the file in the first directory that has one. `of_any_user` is for commands that only show or check it."""
     for path in (directory / FILE for directory in directories):
@@ -101,8 +89,7 @@ def seal(secrets: Copy, token: ClusterToken) -> bytes:
     return token.seal(Purpose.SECRETS, FILE, msgspec.json.encode(secrets))
 
 
-def save(directory: Path, copies: Mapping[str, Copy], sealed: bytes = b"") -> None:
-    """`sealed` is saved in place of the secrets among `copies`. Waits for the disk. Raises OSError."""
+def encoded(copies: Mapping[str, Copy], sealed: bytes = b"") -> bytes:
+    """Return the content of the file. It has `sealed` in place of the secrets among `copies`."""
     plain = {name: copy for name, copy in copies.items() if name != SECRETS}
-    runtime_dir.claim(directory)
-    starter_files.write(directory / FILE, msgspec.json.encode(_Saved(plain, sealed or msgspec.UNSET)))
+    return msgspec.json.encode(_Saved(plain, sealed or msgspec.UNSET))

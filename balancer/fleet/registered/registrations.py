@@ -14,9 +14,9 @@ from balancer.admin.changes import NewBackend, Weight
 from balancer.cluster.store.access_keys import UNVOUCHED
 from balancer.cluster.store.responses import KeyValue
 from balancer.config.model import Backend
+from balancer.config.model.pools import REGISTERED_MAX
 from balancer.config.schema import addresses
 from balancer.config.schema.scalars import shown
-from balancer.daemon.workers.shared_memory import REGISTERED_MAX
 from balancer.disk.saved_json import decode
 
 BACKENDS_MAX = REGISTERED_MAX

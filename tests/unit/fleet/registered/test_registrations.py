@@ -9,8 +9,9 @@ from hypothesis import strategies as st
 
 from balancer.cluster.store.responses import KeyValue
 from balancer.config.model import Backend
-from balancer.daemon.sources.registered import registrations
-from balancer.daemon.sources.registered.registrations import (
+from balancer.disk.saved_json import UnreadableJsonError
+from balancer.fleet.registered import registrations
+from balancer.fleet.registered.registrations import (
     PROBLEMS_MAX,
     VALUE_MAX,
     Registrations,
@@ -19,7 +20,6 @@ from balancer.daemon.sources.registered.registrations import (
     name_of,
     to_bytes,
 )
-from balancer.disk.saved_json import UnreadableJsonError
 
 PREFIX = "/services/api/"
 

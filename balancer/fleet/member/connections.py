@@ -12,7 +12,7 @@ import socket
 from collections.abc import Iterable
 from contextlib import suppress
 
-from balancer.daemon.member_process.member_messages import (
+from balancer.fleet.member.messages import (
     MemberConnection,
     MemberMessage,
     MemberPrefixes,

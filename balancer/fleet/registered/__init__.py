@@ -1,0 +1,1 @@
+"""Backends that register themselves in the cluster: their keys, and the guards of their prefixes."""
