@@ -75,7 +75,7 @@ def command(config: str) -> None:
                 from balancer.daemon.handover.keeper_link import KeeperLink
                 from balancer.daemon.handover.takeover import Predecessor, inherited_sockets
                 from balancer.daemon.processes.process_setup import set_title
-                from balancer.daemon.starting.startup import supervise
+                from balancer.daemon.startup import supervise
     # This happens, for example, if a dependency of the new version is missing. The keeper shows the error to the
     # operator.
     except Exception as error:

@@ -42,23 +42,24 @@ from balancer.daemon.functions.functions import Functions
 from balancer.daemon.handover import successor_member
 from balancer.daemon.handover.metrics_relay import TOTALS, MetricsRelay
 from balancer.daemon.handover.takeover import Predecessor
-from balancer.daemon.handover.takeover_messages import Past, TakeOver
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.joining import join
 from balancer.daemon.loading.certificates_in_use import CertificatesInUse
-from balancer.daemon.loading.config_watch import ConfigWatch
 from balancer.daemon.loading.loader import Loader
-from balancer.daemon.loading.network_watch import NetworkWatch
-from balancer.daemon.loading.replaced_files import ReplacedFiles
 from balancer.daemon.logins.providers import Providers
 from balancer.daemon.member_process.member_process import member_of
+from balancer.daemon.messages.takeover import Past, TakeOver
+from balancer.daemon.messages.worker import BackendStates, Counters, EndTunnels, LogLevel, Prepare
 from balancer.daemon.notify.notifier import Notifier
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.processes.task_failures import TaskFailures
 from balancer.daemon.reloading.apply import Applier
+from balancer.daemon.reloading.config_watch import ConfigWatch
 from balancer.daemon.reloading.gather import Gatherer
+from balancer.daemon.reloading.network_watch import NetworkWatch
 from balancer.daemon.reloading.reload import Reloader
+from balancer.daemon.reloading.replaced_files import ReplacedFiles
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions
 from balancer.daemon.saved_state.session_history import SessionHistory
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
@@ -75,7 +76,6 @@ from balancer.daemon.trace_export import TraceExport
 from balancer.daemon.workers import log_rotation
 from balancer.daemon.workers.in_flight_report import predecessor_loads
 from balancer.daemon.workers.log_rotation import RotationWatch
-from balancer.daemon.workers.messages import BackendStates, Counters, EndTunnels, LogLevel, Prepare
 from balancer.daemon.workers.retiring_slots import RetiringSlots
 from balancer.daemon.workers.shared_memory import ROWS_MIN, Area, SharedMemory
 from balancer.daemon.workers.shared_memory_slots import SHARED_BACKENDS, SharedMemorySlots, room_for

@@ -8,8 +8,10 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Final
 
+from balancer.daemon.processes import worker_process
+
 # The code of workers comes first. It then shares fewer pages with the schema, and a fork copies fewer.
-from balancer.daemon.workers import worker_main, worker_process
+from balancer.daemon.workers import worker_main
 
 # isort: split
 from balancer.daemon.loading import loader, loader_main

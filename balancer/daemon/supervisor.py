@@ -1,6 +1,6 @@
 """Supervisor: the life of a daemon, from its start or takeover to its stop, restart or upgrade.
 
-`balancer.daemon.starting.startup` opens the sockets and files, and creates the supervisor with them. `Components` does
+`balancer.daemon.startup` opens the sockets and files, and creates the supervisor with them. `Components` does
 the work while the daemon serves. This module decides when that work begins and ends, and who owns what two daemons
 cannot share: the listening sockets, the runtime folder, the admin address and the cluster member.
 
@@ -36,20 +36,20 @@ from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.stop_request import ONE_STOP, SIGNALS, StopRequest
 from balancer.daemon.handover.successor_member import final_state
 from balancer.daemon.handover.takeover import Predecessor, Replaced, TakeoverError
-from balancer.daemon.handover.takeover_messages import KnownBackend
 from balancer.daemon.handover.upgrade import Successor, UpgradeFailedError
+from balancer.daemon.messages.takeover import KnownBackend
+from balancer.daemon.messages.worker import BUSY_AFTER_UPGRADE, EXCHANGES_AFTER_UPGRADE, Drain
+from balancer.daemon.part import NotUsableError
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CRASHED, OK, UnableError
 from balancer.daemon.processes.process_setup import settle_memory
 from balancer.daemon.processes.task_failures import crash
-from balancer.daemon.reloading.plan import NotUsableError
+from balancer.daemon.processes.worker_process import RefusedError, WorkerError
 from balancer.daemon.starting.announcement import print_addresses, tell_commands
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.workers import log_rotation
 from balancer.daemon.workers.in_flight_report import InFlightReport
-from balancer.daemon.workers.messages import BUSY_AFTER_UPGRADE, EXCHANGES_AFTER_UPGRADE, Drain
 from balancer.daemon.workers.shared_memory import SlotsExhaustedError
 from balancer.daemon.workers.shutdown import finish, longest, shut_down, step_down
-from balancer.daemon.workers.worker_process import RefusedError, WorkerError
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.containment import (

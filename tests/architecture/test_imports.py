@@ -75,7 +75,7 @@ FOR_SOME_USERS = (
     [
         ("balancer.daemon.workers.worker_main", (*CHECKING, *UNUSED_AT_FIRST, "email", "balancer.daemon.supervisor")),
         ("balancer.daemon.loading.loader_main", (*SUPERVISING, *UNUSED_AT_FIRST)),
-        ("balancer.daemon.starting.startup", UNUSED_AT_FIRST),
+        ("balancer.daemon.startup", UNUSED_AT_FIRST),
         ("balancer.daemon.preload", ("click", "prometheus_client", "balancer.cluster.member")),
         ("balancer.daemon.handover.keeper", (*CHECKING, *SUPERVISING, *UNUSED_AT_FIRST, "msgspec")),
         (STATUS, (*CHECKING, *SUPERVISING, *SERVING, "prometheus_client", "balancer.config.model")),

@@ -43,7 +43,7 @@ from balancer.balancing.strategies.weighted import Weighted
 from balancer.balancing.strategies.weighted_random import WeightedRandom
 from balancer.config import model
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.workers.messages import BackendStates, Failure, Outcomes, Successes
+from balancer.daemon.messages.worker import BackendStates, Failure, Outcomes, Successes
 from balancer.health.recent_failures import KEPT
 from balancer.health.retry import ATTEMPTS_MAX
 from balancer.health.retry_budget import LIFETIME, TOKEN

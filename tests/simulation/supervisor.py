@@ -12,7 +12,7 @@ import msgspec
 
 from balancer.config import model
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.workers.messages import Abort, BackendStates, Commit, Done, Outcomes, Prepare, Prepared
+from balancer.daemon.messages.worker import Abort, BackendStates, Commit, Done, Outcomes, Prepare, Prepared
 from balancer.daemon.workers.shared_memory import Allocator, Area
 from balancer.health.known_backend import HealthEvent
 from balancer.health.pool_standings import PoolStandings

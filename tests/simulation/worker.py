@@ -6,7 +6,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from balancer.balancing.backend import BackendState, LoadTable
-from balancer.daemon.workers.messages import (
+from balancer.daemon.messages.worker import (
     Abort,
     BackendStates,
     Commit,

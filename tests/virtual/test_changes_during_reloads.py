@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from balancer.daemon.workers.messages import Drain
+from balancer.daemon.messages.worker import Drain
 from balancer.daemon.workers.two_phase_commit import LAG_MAX
 from balancer.telemetry.metrics import BACKEND_IN_FLIGHT
 from balancer.telemetry.registry import Sample

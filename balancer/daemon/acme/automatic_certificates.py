@@ -25,7 +25,7 @@ from balancer.daemon.acme.messages import Made, MakePlaceholder
 from balancer.daemon.acme.published_answers import PublishedAnswers
 from balancer.daemon.acme.schedule import Schedule
 from balancer.daemon.acme.wanted import Wanted, wanted_by
-from balancer.daemon.reloading.plan import NotUsableError
+from balancer.daemon.part import NotUsableError
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import events
 from balancer.telemetry.aggregate import Aggregate

@@ -9,8 +9,8 @@ from contextlib import suppress
 from typing import Final
 
 from balancer.daemon.acme.messages import Challenge
-from balancer.daemon.workers.messages import ChallengeAnswers
-from balancer.daemon.workers.worker_process import WorkerError, WorkerProcess
+from balancer.daemon.messages.worker import ChallengeAnswers
+from balancer.daemon.processes.worker_process import WorkerError, WorkerProcess
 from balancer.daemon.workers.worker_slots import Workers
 
 _KNOWN_WITHIN: Final = 5.0

@@ -55,6 +55,7 @@ from balancer.admin.udp_listeners import UdpListeners
 from balancer.clock import cpu_time, monotonic, wall
 from balancer.config.checks.role_advice import ADVICE, pools_of_tcp, pools_without_role
 from balancer.config.model import Config, Pool, ResolvedBackend
+from balancer.config.model.pool_table import by_pool
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.acme.certificate_orders import UNUSABLE
 from balancer.daemon.admin import buffering_reasons
@@ -70,7 +71,6 @@ from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.daemon.sources.source import Source
-from balancer.daemon.workers import backend_slots
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.protocols.http2 import session as http2
@@ -230,7 +230,7 @@ class AdminView:
                 self._first_slots.pop(self._slots.pop((pool.name, name))[0], None)
             for name in (*resolved, *self._unresolved.pop(pool.name, ())):
                 self._addresses.pop((pool.name, name), None)
-        self._by_pool |= backend_slots.by_pool(pools, backends)
+        self._by_pool |= by_pool(pools, backends)
         for backend in backends:
             slots = self._slots.setdefault((backend.pool, backend.name), [])
             slots.append(backend.slot)

@@ -18,7 +18,7 @@ from balancer.admin.change_requests import BadRequestError, decoded_body
 from balancer.admin.status import BackendStatus
 from balancer.clock import wall
 from balancer.config.model import ResolvedBackend
-from balancer.daemon.workers.messages import Prepare, Restrict
+from balancer.daemon.messages.worker import Prepare, Restrict
 from balancer.diagnosis.explaining.backends import Running
 from balancer.diagnosis.explaining.explanation import Explanation, PoolShares
 from balancer.diagnosis.explaining.question import Asked, Question, QuestionError, checked

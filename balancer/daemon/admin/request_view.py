@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from balancer.admin.api import Paths, json_response, reading
 from balancer.admin.kept_requests import KeptRequests
 from balancer.admin.query import Query
-from balancer.daemon.handover.takeover_messages import Past
+from balancer.daemon.messages.takeover import Past
 from balancer.transport.api.http_server import Request, Response, error_response
 
 SHOWN_MAX = 1000  # the maximum number of requests in one answer or message, which then has about 1 MB

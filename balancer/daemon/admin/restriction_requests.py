@@ -15,8 +15,8 @@ from balancer.config.model import Config
 from balancer.config.schema import addresses
 from balancer.config.schema.scalars import duration, shown
 from balancer.daemon.admin.operator import Operator
+from balancer.daemon.messages.worker import Restrict
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions
-from balancer.daemon.workers.messages import Restrict
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.fleet.decisions.decision import Decision
 from balancer.protocols.http1.mapped_addresses import plain_network

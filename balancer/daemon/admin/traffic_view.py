@@ -20,7 +20,7 @@ from balancer.admin.traffic import PARTS, Traffic, no_tallies, total
 from balancer.clock import monotonic, wall
 from balancer.config.model import Route
 from balancer.daemon.admin.admin_view import AdminView
-from balancer.daemon.handover.takeover_messages import Past
+from balancer.daemon.messages.takeover import Past
 from balancer.diagnosis.explaining.route_summary import action_of, rule_of
 from balancer.telemetry.events import EVENTS
 from balancer.telemetry.last_minute import SECONDS

@@ -7,7 +7,6 @@ store.
 
 import os
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
 
 from balancer.admin.cache import Purge
 from balancer.cache.rules.fingerprint import fingerprint_of, fingerprints
@@ -16,14 +15,12 @@ from balancer.cache.store.memory import Memory
 from balancer.cache.store.messages import FORMAT
 from balancer.config import model
 from balancer.daemon.cache.open_store import OpenStore
-from balancer.daemon.handover.takeover_messages import CacheIndex, CacheMemory
-from balancer.daemon.workers.messages import UseCache
+from balancer.daemon.messages.takeover import CacheIndex, CacheMemory
+from balancer.daemon.messages.worker import UseCache
+from balancer.daemon.processes.worker_process import WorkerProcess
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.ipc.message_channel import ChannelError
-
-if TYPE_CHECKING:
-    from balancer.daemon.workers.worker_process import WorkerProcess
 
 log = get_logger()
 

@@ -23,7 +23,7 @@ from balancer.backoff import Backoff
 from balancer.clock import monotonic
 from balancer.config.model import Config, Function
 from balancer.daemon.functions.process import FunctionError, FunctionProcess, NeedsLoopError, Sources
-from balancer.daemon.workers.messages import Prepare
+from balancer.daemon.messages.worker import Prepare
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.containment import keep_running

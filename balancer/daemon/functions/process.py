@@ -21,7 +21,7 @@ import msgspec
 from balancer import python_process
 from balancer.config.model import Function
 from balancer.daemon.functions.output import Output
-from balancer.daemon.workers.worker_process import describe_end, until_ended
+from balancer.daemon.processes.worker_process import describe_end, until_ended
 from balancer.errors import BalancerError
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger

@@ -1,6 +1,6 @@
 """The successor's side of an upgrade: what it inherits from the supervisor in charge, and the steps of taking over.
 
-The module `upgrade` implements the other side, and `takeover_messages` defines the messages. The supervisor in charge
+The module `upgrade` implements the other side, and `messages.takeover` defines the messages. The supervisor in charge
 serves as before until the successor calls `serving`. If the successor ends before that call, nothing changes.
 """
 
@@ -20,7 +20,8 @@ from balancer.cluster.engine.interface import EngineName
 from balancer.cluster.engine.log_entry import EntryKind
 from balancer.config.model import Bind
 from balancer.config.reading.files import Texts
-from balancer.daemon.handover.takeover_messages import (
+from balancer.daemon.handover.upgrade_rule import LEVEL
+from balancer.daemon.messages.takeover import (
     Address,
     CacheIndex,
     CacheMemory,
@@ -39,7 +40,6 @@ from balancer.daemon.handover.takeover_messages import (
     UdpAddress,
     WorkerGone,
 )
-from balancer.daemon.handover.upgrade_rule import LEVEL
 from balancer.daemon.workers.http3_sockets import Group
 from balancer.daemon.workers.listening_sockets import InheritedAddress
 from balancer.errors import BalancerError

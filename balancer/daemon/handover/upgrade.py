@@ -1,6 +1,6 @@
 """The old supervisor's side of an upgrade: it starts a successor, passes everything to it, and retires.
 
-The module `takeover` is the successor's side, and `takeover_messages` defines the messages.
+The module `takeover` is the successor's side, and `messages.takeover` defines the messages.
 
 Invariant: the old supervisor works as before until the successor serves. If the successor ends, refuses or takes too
 long, the old supervisor continues to serve and reports the reason.
@@ -14,7 +14,8 @@ from pathlib import Path
 from balancer.cache.store.messages import FORMAT
 from balancer.config.model import Bind
 from balancer.daemon.handover.keeper_link import KeeperLink
-from balancer.daemon.handover.takeover_messages import (
+from balancer.daemon.handover.upgrade_rule import LEVEL, objection_to_successor
+from balancer.daemon.messages.takeover import (
     Address,
     CacheIndex,
     CacheMemory,
@@ -34,7 +35,6 @@ from balancer.daemon.handover.takeover_messages import (
     UdpAddress,
     WorkerGone,
 )
-from balancer.daemon.handover.upgrade_rule import LEVEL, objection_to_successor
 from balancer.daemon.privileges.runtime_dir import RuntimeDir
 from balancer.daemon.workers.listening_sockets import InheritedAddress
 from balancer.daemon.workers.ticket_secret import SharedTicketSecret

@@ -8,7 +8,7 @@ import json
 from pathlib import Path
 
 from balancer.daemon.handover.keeper_link import KeeperLink
-from balancer.daemon.handover.takeover_messages import Hello
+from balancer.daemon.messages.takeover import Hello
 from balancer.daemon.privileges.runtime_dir import RECORD
 
 LEVEL = 3

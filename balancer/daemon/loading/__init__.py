@@ -1,7 +1,1 @@
-"""Reads the configuration and the files that it names, and notices changes of these files.
-
-`config_watch` notices changes of the configuration, and `replaced_files` notices new certificates, error pages and
-password files.
-
-`file_states` has the rule of all watchers for "changed, and at rest".
-"""
+"""Reads and checks the configuration and the files that it names. `loader` does that in a process of its own."""

@@ -33,7 +33,7 @@ from balancer.daemon.privileges import root_paths
 from balancer.daemon.processes import answering_process, fork_server
 from balancer.daemon.processes.answering_process import AnsweringProcess
 from balancer.daemon.processes.fork_server import Child, Program
-from balancer.daemon.workers.worker_process import wait_while_working
+from balancer.daemon.processes.worker_process import wait_while_working
 
 ENTRY = "balancer.daemon.load_config"
 # While the process reads one configuration, it may use this many seconds of CPU time. It may also be idle for this

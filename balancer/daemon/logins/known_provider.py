@@ -16,7 +16,7 @@ from balancer.daemon.logins import documents
 from balancer.daemon.logins.documents import Metadata, ProviderError
 from balancer.daemon.logins.findings import CLOCK, KEYS, Findings
 from balancer.daemon.logins.provider_http import ProviderHttp
-from balancer.daemon.workers.messages import Prepare
+from balancer.daemon.messages.worker import Prepare
 from balancer.protocols.http1.dates import seconds_of
 from balancer.protocols.logins.messages import REPLY_SECONDS, ProviderState
 from balancer.telemetry import events

@@ -21,8 +21,8 @@ from balancer.client.tls import Tls
 from balancer.config.model import Pool, Provider, ResolvedBackend
 from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.daemon.logins.documents import ProviderError, without_query
+from balancer.daemon.messages.worker import Prepare
 from balancer.daemon.outgoing_proxy import proxy_for
-from balancer.daemon.workers.messages import Prepare
 from balancer.health.standing import Standing
 from balancer.transport.api.http_client import ExchangeError, HttpClientError, Response, request_head
 from balancer.transport.sockets.proxy_protocol import header_for

@@ -19,7 +19,7 @@ from balancer.daemon.logins.known_provider import KnownProvider
 from balancer.daemon.logins.oidc_client import UNAVAILABLE, OidcClient
 from balancer.daemon.logins.provider_http import ProviderHttp, StandingOf
 from balancer.daemon.logins.saved_providers import SavedProviders
-from balancer.daemon.workers.messages import Message, Prepare
+from balancer.daemon.messages.worker import Message, Prepare
 from balancer.protocols.logins.messages import LoginReport, ProviderState, RedeemCode, WantProvider
 from balancer.transport.ipc.message_channel import ChannelError, Received
 from balancer.transport.scheduling.containment import keep_running

@@ -16,9 +16,9 @@ from balancer.config.schema.addresses import backend_address
 from balancer.daemon.member_process import early_member, own_address
 from balancer.daemon.member_process.early_member import EarlyMember, spawn
 from balancer.daemon.privileges.privileges import as_starter
+from balancer.daemon.processes.worker_process import describe_end, until_ended
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.workers.restart_backoff import RestartBackoff
-from balancer.daemon.workers.worker_process import describe_end, until_ended
 from balancer.fleet.member.connections import MemberConnections
 from balancer.fleet.member.messages import (
     REPORT_EVERY,

@@ -21,7 +21,7 @@ from balancer.admin.problems.onsets import Onsets, keyed
 from balancer.backoff import exponential
 from balancer.clock import monotonic
 from balancer.config.model import Notify
-from balancer.daemon.handover.takeover_messages import Past
+from balancer.daemon.messages.takeover import Past
 from balancer.daemon.notify import message
 from balancer.daemon.notify.news import Episode, Episodes, News
 from balancer.daemon.notify.services import format_of, service_of

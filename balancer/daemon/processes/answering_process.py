@@ -14,7 +14,7 @@ import msgspec
 
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.daemon.processes.fork_server import Child
-from balancer.daemon.workers.worker_process import describe_end, until_ended
+from balancer.daemon.processes.worker_process import describe_end, until_ended
 from balancer.transport.sockets.linux import memfd_create
 
 _LINE_MAX: Final = 1 << 20

@@ -9,26 +9,23 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 
 from balancer.config.model import Config
+from balancer.config.model.pool_table import PoolTable
 from balancer.config.renames import Renames
 from balancer.daemon.health.health_checks import HealthChecks
+from balancer.daemon.messages.worker import Prepare, PreparePools, ReplaceNetworks
+from balancer.daemon.part import NotUsableError
 from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.privileges.root_paths import use_root_paths
+from balancer.daemon.processes.worker_process import RefusedError
 from balancer.daemon.reloading.decide import Room
 from balancer.daemon.reloading.generation import Generation
-from balancer.daemon.reloading.plan import (
-    NotUsableError,
-    ReloadPlan,
-    Target,
-)
-from balancer.daemon.reloading.pool_table import PoolTable
+from balancer.daemon.reloading.plan import ReloadPlan, Target
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions
 from balancer.daemon.saved_state.session_history import SessionHistory
 from balancer.daemon.workers import access_log_file, two_phase_commit
 from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding
-from balancer.daemon.workers.messages import Prepare, PreparePools, ReplaceNetworks
 from balancer.daemon.workers.shared_memory import SlotsExhaustedError
 from balancer.daemon.workers.shared_memory_slots import SharedMemorySlots
-from balancer.daemon.workers.worker_process import RefusedError
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger

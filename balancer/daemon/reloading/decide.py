@@ -9,21 +9,15 @@ from typing import NamedTuple
 from balancer.config.model import Config
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import NO_RENAMES, Address, Place
+from balancer.daemon.messages.worker import Prepare
+from balancer.daemon.part import NotUsableError
 from balancer.daemon.reloading import emptied_pools, lost_sessions
 from balancer.daemon.reloading.inputs import Inputs
-from balancer.daemon.reloading.plan import (
-    NotUsableError,
-    ReloadPlan,
-    Target,
-    changes_in_words,
-    pools_to_replace,
-    renames_of,
-)
+from balancer.daemon.reloading.plan import ReloadPlan, Target, changes_in_words, pools_to_replace, renames_of
 from balancer.daemon.saved_state.applied_decisions import LivePlan
 from balancer.daemon.sources.found_backends import Listing
 from balancer.daemon.workers.backend_slots import Resolution
 from balancer.daemon.workers.listening_sockets import SocketPlan
-from balancer.daemon.workers.messages import Prepare
 from balancer.fleet.decisions import inherited_drains
 from balancer.fleet.decisions.descriptions import revived_servers, silent_servers
 from balancer.fleet.decisions.untold_renames import Site, untold_spellings

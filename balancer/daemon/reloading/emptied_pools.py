@@ -6,9 +6,9 @@ Invariant: only a new source counts. So an outage of a source in use never keeps
 from collections.abc import Collection, Iterator, Mapping
 
 from balancer.config.model import Config, FilesAction, PoolAction, SharesAction, SplitAction
+from balancer.daemon.messages.worker import Prepare
 from balancer.daemon.reloading.plan import Target
 from balancer.daemon.sources.found_backends import Listing
-from balancer.daemon.workers.messages import Prepare
 
 _ADVICE = "if the source is right, keep a working backend in `backends` for this step, and remove it with a reload"
 

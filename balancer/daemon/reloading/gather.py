@@ -17,19 +17,17 @@ from balancer.daemon.functions.functions import Functions
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Sources
+from balancer.daemon.messages.worker import Prepare
+from balancer.daemon.part import NotUsableError
 from balancer.daemon.reloading.deployed_pools import DeployedPools
 from balancer.daemon.reloading.inputs import Cause, Change, Inputs, Proposal
-from balancer.daemon.reloading.plan import (
-    NotUsableError,
-    Target,
-)
+from balancer.daemon.reloading.plan import Target
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.found_backends import FoundBackends, Listing
 from balancer.daemon.sources.names.backend_names import TIMEOUT, BackendNames
 from balancer.daemon.sources.source import Source
 from balancer.daemon.workers.backend_slots import Resolution
-from balancer.daemon.workers.messages import Prepare
 from balancer.fleet.saved.session_secret import SessionSecret
 
 # If a change does not come from the file, DNS lookups of its new names get this many seconds. The limit is short,

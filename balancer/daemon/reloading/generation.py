@@ -5,9 +5,8 @@ from itertools import chain
 
 import msgspec
 
-from balancer.daemon.reloading.pool_table import PoolTable
-from balancer.daemon.workers.backend_slots import by_pool
-from balancer.daemon.workers.messages import Prepare
+from balancer.config.model.pool_table import PoolTable, by_pool
+from balancer.daemon.messages.worker import Prepare
 
 
 class Generation:

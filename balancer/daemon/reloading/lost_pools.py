@@ -13,10 +13,10 @@ from msgspec.structs import replace
 from balancer.admin.status import needed_pools
 from balancer.config.model import Config, HealthCheck, Listener, Pool, Route
 from balancer.config.model.config import is_secret
+from balancer.config.model.pool_table import by_pool
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.workers.backend_slots import by_pool
-from balancer.daemon.workers.messages import Prepare
+from balancer.daemon.messages.worker import Prepare
 from balancer.transport.probes.probe import Target, Tls, probe
 
 _BACKENDS_MAX: Final = 32  # of one pool; those that are not known to fail come first

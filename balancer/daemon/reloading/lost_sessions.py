@@ -9,9 +9,9 @@ from balancer.config.model import Config, Pool, Sticky
 from balancer.config.model.sticky import SHARED_SECRET, secrets_in
 from balancer.config.renames import Address, Renames, Server
 from balancer.config.session_labels import identity_of
+from balancer.daemon.messages.worker import Prepare
 from balancer.daemon.reloading.emptied_pools import pool_users
 from balancer.daemon.reloading.plan import Target
-from balancer.daemon.workers.messages import Prepare
 
 type _Files = Mapping[str, bytes]
 _NAMES_MAX = 5  # backends in one warning

@@ -13,29 +13,20 @@ from balancer.config.diff import difference
 from balancer.config.model import Backend, Config, Pool
 from balancer.config.model.login_files import login_files
 from balancer.config.model.network_lists import FILE, is_file
+from balancer.config.model.pool_table import PoolTable
 from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.renames import Inventory, Renames, find_renames, former_names_of, purposes_of, renames_in_file
 from balancer.daemon.loading.loader_messages import GoodConfig
 from balancer.daemon.loading.tls_files import named_files, tls_files
 from balancer.daemon.loading.worker_files import error_pages, passwords, session_secrets
-from balancer.daemon.reloading.pool_table import PoolTable
+from balancer.daemon.messages.worker import Prepare
+from balancer.daemon.part import NotUsableError
 from balancer.daemon.saved_state.applied_decisions import LivePlan
 from balancer.daemon.workers.backend_slots import Address, Resolution, is_name
 from balancer.daemon.workers.listening_sockets import SocketPlan
-from balancer.daemon.workers.messages import Prepare
-from balancer.errors import BalancerError
 
 FEW = 0.1  # up to this share of the pools, replacing their backends is much cheaper than a whole generation
-
-
-class NotUsableError(BalancerError):
-    """The configuration is refused. If `passing` is true, the problem may be temporary, and a retry may succeed."""
-
-    def __init__(self, *problems: str, passing: bool = False) -> None:
-        super().__init__("\n".join(problems))
-        self.problems = list(problems)
-        self.passing = passing
 
 
 class Target(msgspec.Struct, frozen=True):

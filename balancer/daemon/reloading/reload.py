@@ -16,10 +16,13 @@ import msgspec
 from balancer.admin.changes import STOPPING, ReloadResult, TransientRefusal, UnknownBackendError
 from balancer.clock import monotonic
 from balancer.config.model import Config, Pool
+from balancer.config.model.pool_table import PoolTable
 from balancer.config.reading.files import Texts
 from balancer.config.reading.shared_parts import SECRETS, refusals_of, shared_in, side_tasks_lost
 from balancer.daemon.loading.loader_messages import GoodConfig, Included, Sources
 from balancer.daemon.loading.worker_files import served_paths
+from balancer.daemon.messages.worker import Prepare
+from balancer.daemon.part import NotUsableError
 from balancer.daemon.processes.process_setup import Settling
 from balancer.daemon.reloading import emptied_pools
 from balancer.daemon.reloading.apply import Applier
@@ -27,16 +30,10 @@ from balancer.daemon.reloading.decide import decide, target_of
 from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.generation import Generation
 from balancer.daemon.reloading.inputs import Cause, Change, Proposal
-from balancer.daemon.reloading.plan import (
-    NotUsableError,
-    Target,
-    pool_changes_in_words,
-)
-from balancer.daemon.reloading.pool_table import PoolTable
+from balancer.daemon.reloading.plan import Target, pool_changes_in_words
 from balancer.daemon.saved_state.applied_decisions import Edit
 from balancer.daemon.secret_files import use_secrets
 from balancer.daemon.workers.backend_slots import is_name
-from balancer.daemon.workers.messages import Prepare
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.containment import contained, report_failure, vital

@@ -19,9 +19,9 @@ from balancer.admin.problems.kinds import Problem
 from balancer.admin.status import address_text
 from balancer.clock import wall
 from balancer.config.model import Backend, Config, Pool
+from balancer.config.model.pool_table import PoolTable
 from balancer.config.renames import Place
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.reloading.pool_table import PoolTable
 from balancer.daemon.saved_state import old_formats, saved_decisions
 from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.workers.backend_slots import Address, is_name

@@ -22,13 +22,13 @@ from balancer.daemon.loading.tls_checks import report_cas, unreadable_because
 from balancer.daemon.loading.tls_files import Purpose, site_files
 from balancer.daemon.loading.unusable_tls import can_offer_tls
 from balancer.daemon.loading.worker_files import error_pages, served_paths
+from balancer.daemon.messages.worker import Prepare
 from balancer.daemon.secret_files import read_named
-from balancer.daemon.sources.names.look_up import LookUpThreads
 from balancer.daemon.workers import access_log_file
-from balancer.daemon.workers.messages import Prepare
 from balancer.proxy.upstream import buffer_directory
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.threads import LookUpThreads
 from balancer.transport.sockets.listening import lacks_address
 
 log = get_logger()

@@ -1,4 +1,4 @@
-"""Worker processes: their start, their messages with the supervisor, and the sockets and memory that they share.
+"""Worker processes: their start, and the sockets and memory that they share.
 
 `worker_main` is the program of a worker, and `shutdown` ends all workers. `ticket_secret` has the secret that lets
 clients resume their TLS sessions at any worker.

@@ -1,11 +1,11 @@
 """Makes the workers' list of backends: one entry for each address, with its slot in the shared memory."""
 
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 import msgspec
 
-from balancer.config.model import Backend, Config, Pool, ResolvedBackend
+from balancer.config.model import Backend, Config, ResolvedBackend
 from balancer.config.renames import NO_RENAMES, Renames
 from balancer.daemon.workers.shared_memory import Identity, SlotAllocator
 
@@ -56,13 +56,6 @@ def with_slots(
         )
         for (pool, backend, address), slot in zip(rows, numbers, strict=True)
     )
-
-
-def by_pool(pools: Iterable[Pool], backends: Iterable[ResolvedBackend]) -> dict[str, list[ResolvedBackend]]:
-    grouped: dict[str, list[ResolvedBackend]] = {pool.name: [] for pool in pools}
-    for backend in backends:
-        grouped[backend.pool].append(backend)
-    return grouped
 
 
 def is_name(backend: Backend) -> bool:

@@ -9,9 +9,9 @@ import itertools
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from balancer.daemon.messages.worker import ListenHttp3, Message, UnlistenHttp3
+from balancer.daemon.processes.worker_process import RefusedError, WorkerError, WorkerProcess
 from balancer.daemon.workers.http3_sockets import Bank, Http3Sockets
-from balancer.daemon.workers.messages import ListenHttp3, Message, UnlistenHttp3
-from balancer.daemon.workers.worker_process import RefusedError, WorkerError, WorkerProcess
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

@@ -12,9 +12,9 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from balancer.config.model import ResolvedBackend
-from balancer.daemon.workers.messages import PredecessorLoads, Prepare
+from balancer.daemon.messages.worker import PredecessorLoads, Prepare
+from balancer.daemon.processes.worker_process import WorkerProcess
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
-from balancer.daemon.workers.worker_process import WorkerProcess
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.metrics import BACKEND_IN_FLIGHT
 from balancer.telemetry.registry import Sample

@@ -13,14 +13,14 @@ from typing import Final, NamedTuple
 
 from balancer.config.model import Config
 from balancer.config.model.effective_access_log import NO_FILES, log_places
+from balancer.daemon.messages.worker import ReopenLogs
 from balancer.daemon.privileges import root_paths
 from balancer.daemon.privileges.privileges import PrivilegeError
-from balancer.daemon.sources.names.look_up import LookUpThreads
+from balancer.daemon.processes.worker_process import WorkerProcess
 from balancer.daemon.workers.access_log_file import make_ready
-from balancer.daemon.workers.messages import ReopenLogs
-from balancer.daemon.workers.worker_process import WorkerProcess
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.threads import LookUpThreads
 
 log = get_logger()
 

@@ -13,8 +13,8 @@ import signal
 import socket
 from typing import Final
 
+from balancer.daemon.messages.worker import BUSY_AFTER_UPGRADE, EXCHANGES_AFTER_UPGRADE
 from balancer.daemon.workers import lifeline
-from balancer.daemon.workers.messages import BUSY_AFTER_UPGRADE, EXCHANGES_AFTER_UPGRADE
 from balancer.health.standing import HealthState, Standing
 from balancer.proxy.server import ProxyServer
 

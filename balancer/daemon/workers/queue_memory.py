@@ -6,7 +6,7 @@
 import os
 
 from balancer.balancing.queue.tables import SEED_BYTES, QueueTables, size_of
-from balancer.daemon.workers.messages import Start
+from balancer.daemon.messages.worker import Start
 from balancer.transport.ipc import memfd
 
 

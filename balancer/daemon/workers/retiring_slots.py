@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 
 from balancer.clock import monotonic
 from balancer.config.model import ResolvedBackend
-from balancer.daemon.workers.messages import Retiring
+from balancer.daemon.messages.worker import Retiring
 from balancer.telemetry.aggregate import Aggregate
 
 COUNTS_STAY = 90.0  # seconds; Prometheus scrapes once per minute by default, and must see why a backend has left

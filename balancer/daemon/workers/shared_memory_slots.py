@@ -14,8 +14,8 @@ import msgspec
 from balancer.config.model import Config, ResolvedBackend
 from balancer.config.model.pools import REGISTERED_MAX
 from balancer.config.renames import NO_RENAMES, Renames
+from balancer.daemon.messages.worker import Prepare
 from balancer.daemon.workers.backend_slots import Resolution, is_name, with_slots
-from balancer.daemon.workers.messages import Prepare
 from balancer.daemon.workers.retiring_slots import RetiringSlots
 from balancer.daemon.workers.shared_memory import (
     CONNECTION_COLUMNS,

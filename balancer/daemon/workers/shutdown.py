@@ -13,8 +13,8 @@ from collections.abc import Callable
 
 from balancer.clock import monotonic
 from balancer.config.model import Config
+from balancer.daemon.messages.worker import Drain
 from balancer.daemon.workers.listening_sockets import ListeningSockets
-from balancer.daemon.workers.messages import Drain
 from balancer.daemon.workers.socket_assignment import COMMAND_TIMEOUT
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import events

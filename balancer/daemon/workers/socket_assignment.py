@@ -14,10 +14,10 @@ import socket
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 
+from balancer.daemon.messages.worker import Listen, ListenOn, Unlisten
+from balancer.daemon.processes.worker_process import WorkerError, WorkerProcess
 from balancer.daemon.workers.http3_assignment import Http3Assignment
 from balancer.daemon.workers.listening_sockets import ListeningSocket, ListeningSockets, Rebinding
-from balancer.daemon.workers.messages import Listen, ListenOn, Unlisten
-from balancer.daemon.workers.worker_process import WorkerError, WorkerProcess
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.ipc.message_channel import FDS_MAX

@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from balancer.clock import monotonic
-from balancer.daemon.workers.messages import SessionTickets
+from balancer.daemon.messages.worker import SessionTickets
 
 if TYPE_CHECKING:
-    from balancer.daemon.workers.worker_process import WorkerProcess
+    from balancer.daemon.processes.worker_process import WorkerProcess
 
 LIFETIME: Final = 24 * 3600.0
 """Seconds after which the secret is replaced. Go's TLS library also makes new keys once a day.

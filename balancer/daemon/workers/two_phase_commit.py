@@ -12,8 +12,8 @@ import asyncio
 from collections.abc import Coroutine, Sequence
 from typing import Any
 
-from balancer.daemon.workers.messages import Abort, Commit, Message, Prepare, PreparePools
-from balancer.daemon.workers.worker_process import BUILD_MAX, IDLE_MAX, RefusedError, WorkerError, WorkerProcess
+from balancer.daemon.messages.worker import Abort, Commit, Message, Prepare, PreparePools
+from balancer.daemon.processes.worker_process import BUILD_MAX, IDLE_MAX, RefusedError, WorkerError, WorkerProcess
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

@@ -23,12 +23,7 @@ from balancer.clock import monotonic
 from balancer.config.model import Config
 from balancer.config.model.effective_access_log import log_places
 from balancer.config.model.private_files import private_files
-from balancer.daemon.privileges.privileges import connection_budget
-from balancer.daemon.processes.free_memory import FreeMemory
-from balancer.daemon.processes.process_setup import Settling, ignore_signals, keep_freed_memory, settle_memory
-from balancer.daemon.processes.task_failures import TaskFailures
-from balancer.daemon.workers import limit_memory, orphan, queue_memory
-from balancer.daemon.workers.messages import (
+from balancer.daemon.messages.worker import (
     PROTOCOL_VERSION,
     Abort,
     BackendStates,
@@ -67,6 +62,11 @@ from balancer.daemon.workers.messages import (
     UnlistenHttp3,
     UseCache,
 )
+from balancer.daemon.privileges.privileges import connection_budget
+from balancer.daemon.processes.free_memory import FreeMemory
+from balancer.daemon.processes.process_setup import Settling, ignore_signals, keep_freed_memory, settle_memory
+from balancer.daemon.processes.task_failures import TaskFailures
+from balancer.daemon.workers import limit_memory, orphan, queue_memory
 from balancer.daemon.workers.shared_memory import CELL, Area, SharedMemory
 from balancer.errors import ConfigError
 from balancer.protocols.logins.messages import ProviderState

@@ -12,10 +12,7 @@ from typing import Any
 from balancer.clock import monotonic
 from balancer.daemon.cache.shared_cache import SharedCache
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.workers import access_log_file
-from balancer.daemon.workers.installed_package import advice
-from balancer.daemon.workers.listening_sockets import ListeningSockets
-from balancer.daemon.workers.messages import (
+from balancer.daemon.messages.worker import (
     PROTOCOL_VERSION,
     Commit,
     Counters,
@@ -27,12 +24,15 @@ from balancer.daemon.workers.messages import (
     Restrict,
     Start,
 )
+from balancer.daemon.processes.worker_process import IDLE_MAX, RefusedError, WorkerError, WorkerProcess, spawn
+from balancer.daemon.workers import access_log_file
+from balancer.daemon.workers.installed_package import advice
+from balancer.daemon.workers.listening_sockets import ListeningSockets
 from balancer.daemon.workers.restart_backoff import RestartBackoff
 from balancer.daemon.workers.shared_lock import SharedLock
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.socket_assignment import COMMAND_TIMEOUT, SocketAssignment
 from balancer.daemon.workers.ticket_secret import SharedTicketSecret
-from balancer.daemon.workers.worker_process import IDLE_MAX, RefusedError, WorkerError, WorkerProcess, spawn
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.metrics import FAMILIES

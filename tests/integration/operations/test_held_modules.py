@@ -29,7 +29,7 @@ from balancer.daemon.processes import held_modules, lean_modules
 lean_modules.install()
 import balancer.daemon.preload
 held_modules.hold()
-from balancer.daemon.starting.startup import supervise
+from balancer.daemon.startup import supervise
 print(*sys.modules)
 package = balancer.__path__[0]
 os.rename(package, package + ".old")
@@ -53,7 +53,7 @@ def of_supervisor() -> list[str]:
     """The modules that a supervisor may need, and that its fork server lacks."""
     code = (
         "import sys, balancer.daemon.preload; before = set(sys.modules)\n"
-        f"import balancer.daemon.starting.startup, {', '.join(WITH_A_CLUSTER)}; print(*set(sys.modules) - before)"
+        f"import balancer.daemon.startup, {', '.join(WITH_A_CLUSTER)}; print(*set(sys.modules) - before)"
     )
     return sorted(name for name in output_of(code).split() if name.startswith("balancer."))
 

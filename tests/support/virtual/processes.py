@@ -27,19 +27,21 @@ from balancer.daemon.health.health_schedule import HealthSchedule
 from balancer.daemon.loading import loader_main
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import Answer, Sources
+from balancer.daemon.messages.worker import Message, Start
+from balancer.daemon.processes import worker_process
 from balancer.daemon.processes.process_setup import Settling
+from balancer.daemon.processes.worker_process import WorkerProcess
 from balancer.daemon.sources.names import look_up
 from balancer.daemon.sources.names.known_name import Answer as NameAnswer
-from balancer.daemon.workers import queue_memory, worker_main, worker_process, worker_slots
+from balancer.daemon.workers import queue_memory, worker_main, worker_slots
 from balancer.daemon.workers.listening_sockets import ListeningSockets, SocketPlan
-from balancer.daemon.workers.messages import Message, Start
-from balancer.daemon.workers.worker_process import WorkerProcess
 from balancer.proxy.files.disk.threads import FileThreads
 from balancer.proxy.server import ProxyServer
 from balancer.telemetry import access_logs
 from balancer.telemetry.recent_events import RECENT, RecentEvents
 from balancer.transport.ipc.message_channel import Channel, pair
 from balancer.transport.probes import farewell, probe
+from balancer.transport.scheduling.threads import LookUpThreads
 from balancer.transport.sockets import loop_transports
 from tests.support.virtual.clock import START, replaced_everywhere
 from tests.support.virtual.network import Dial, NetworkLoop
@@ -241,7 +243,7 @@ class World:
         patch.setattr(worker_main, "connection_budget", lambda: 10**6)
         patch.setattr(Settling, "settle", lambda _: None)
         patch.setattr(look_up, "_look_up", lambda *question: self.current.look_up(*question))
-        patch.setattr(look_up.LookUpThreads, "run", lambda _, work: loop.run_in_executor(None, work))
+        patch.setattr(LookUpThreads, "run", lambda _, work: loop.run_in_executor(None, work))
         patch.setattr(FileThreads, "run", lambda _, work, done, group: loop.call_soon(_run_file_task, work, done))
         patch.setattr(farewell, "_farewells", {})  # its entry would keep the loop alive
         patch.setattr(probe, "socket", SimpleNamespace(**{**vars(socket), "socket": lambda *_: loop.new_socket()}))

@@ -15,10 +15,10 @@ from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.messages.worker import BackendStates
 from balancer.daemon.privileges.runtime_dir import HISTORY, LIVE_CHANGES, SHARED_CHANGES
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan
-from balancer.daemon.workers.messages import BackendStates
 from balancer.fleet.saved.history import History
 from balancer.fleet.shared.cluster_decisions import ClusterDecisions
 from balancer.telemetry.aggregate import Aggregate

@@ -23,7 +23,7 @@ from balancer.daemon.acme.messages import (
     Seal,
     Unseal,
 )
-from balancer.daemon.workers.messages import ChallengeAnswers, Done, Message
+from balancer.daemon.messages.worker import ChallengeAnswers, Done, Message
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.network.certificates import Pair

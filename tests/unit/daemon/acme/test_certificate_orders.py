@@ -14,7 +14,7 @@ from balancer.daemon.acme import certificate_orders, storage
 from balancer.daemon.acme.automatic_certificates import PLACEHOLDER
 from balancer.daemon.acme.certificate_process import CertificateProcess
 from balancer.daemon.acme.messages import Answer, Failed, Made, MakePlaceholder, Question
-from balancer.daemon.reloading.plan import NotUsableError
+from balancer.daemon.part import NotUsableError
 from balancer.telemetry import metrics
 from tests.support.network.certificates import issued
 from tests.support.running.polling import until

@@ -16,10 +16,10 @@ from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.cache.shared_cache import SharedCache
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.messages.worker import BackendStates, Restrict
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
-from balancer.daemon.workers.messages import BackendStates, Restrict
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import metrics

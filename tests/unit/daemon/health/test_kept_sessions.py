@@ -5,7 +5,7 @@ from random import Random
 from balancer.config import model
 from balancer.config.model.sticky import Sticky
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.workers.messages import BackendStates
+from balancer.daemon.messages.worker import BackendStates
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.registry import Sample

@@ -24,7 +24,7 @@ from balancer.config.model import (
 )
 from balancer.daemon.health import standings
 from balancer.daemon.health.standings import POOLS_PER_TICK, Standings
-from balancer.daemon.workers.messages import BackendStates, Failure, Outcomes, Successes
+from balancer.daemon.messages.worker import BackendStates, Failure, Outcomes, Successes
 from balancer.health.known_backend import State
 from balancer.health.pool_standings import PoolStandings
 from balancer.health.standing import HealthState, Standing

@@ -21,7 +21,7 @@ from balancer.config import model
 from balancer.config.model import Jwt, Oidc, Provider
 from balancer.daemon.logins import callback_probes, findings, known_provider, oidc_client, provider_http, providers
 from balancer.daemon.logins.documents import ProviderError, missing_claims, read_metadata
-from balancer.daemon.workers.messages import Message, Prepare
+from balancer.daemon.messages.worker import Message, Prepare
 from balancer.health.standing import HealthState, Standing
 from balancer.protocols.logins.messages import LoginReport, ProviderState, RedeemCode, Redeemed, Stage, WantProvider
 from balancer.transport.ipc.message_channel import Channel, pair

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from balancer.config.model import Backend, Config, Pool, PoolAction, Route
-from balancer.daemon.reloading.pool_table import PoolTable
+from balancer.config.model.pool_table import PoolTable
 
 A, B = Pool(name="a"), Pool(name="b")
 GROWN = replace(A, backends=(Backend(name="x"),))

@@ -34,7 +34,9 @@ from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Included
 from balancer.daemon.loading.worker_files import read_files
+from balancer.daemon.messages.worker import Commit, Done, Message, Prepare, Prepared
 from balancer.daemon.privileges.runtime_dir import KNOWN_CONTAINERS, RuntimeDir
+from balancer.daemon.processes.worker_process import RefusedError
 from balancer.daemon.reloading.apply import Applier
 from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.reload import Reloader
@@ -44,12 +46,10 @@ from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding
-from balancer.daemon.workers.messages import Commit, Done, Message, Prepare, Prepared
 from balancer.daemon.workers.retiring_slots import RetiringSlots
 from balancer.daemon.workers.shared_lock import SharedLock
 from balancer.daemon.workers.shared_memory import SharedMemory
 from balancer.daemon.workers.shared_memory_slots import RESERVED, SharedMemorySlots
-from balancer.daemon.workers.worker_process import RefusedError
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.fleet.decisions.record import DecisionRecord
 from balancer.fleet.saved.session_secret import SessionSecret

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from balancer.daemon.workers import worker_process
-from balancer.daemon.workers.messages import Pong
-from balancer.daemon.workers.worker_process import PING_EVERY, WorkerProcess
+from balancer.daemon.messages.worker import Pong
+from balancer.daemon.processes import worker_process
+from balancer.daemon.processes.worker_process import PING_EVERY, WorkerProcess
 from tests.support.running.virtual_loop import loop_time, run_virtually
 
 

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 from typing import cast
 
 from balancer.config.model import ResolvedBackend
+from balancer.daemon.processes.worker_process import WorkerProcess
 from balancer.daemon.workers.in_flight_report import InFlightReport
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
-from balancer.daemon.workers.worker_process import WorkerProcess
 from balancer.telemetry.registry import Sample
 
 

@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from structlog.testing import capture_logs
 
+from balancer.daemon.messages.worker import PROTOCOL_VERSION
 from balancer.daemon.workers import worker_slots
-from balancer.daemon.workers.messages import PROTOCOL_VERSION
 from balancer.daemon.workers.worker_slots import Workers
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from balancer.config.load import load
 from balancer.config.model import Config
-from balancer.daemon.sources.names.look_up import LookUpThreads
 from balancer.daemon.workers.log_rotation import RotationWatch
+from balancer.transport.scheduling.threads import LookUpThreads
 from tests.support.running.virtual_loop import run_virtually
 
 

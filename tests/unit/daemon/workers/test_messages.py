@@ -20,7 +20,7 @@ from balancer.config.model import (
     Route,
     SplitAction,
 )
-from balancer.daemon.workers import messages
+from balancer.daemon.messages import worker as messages
 from balancer.health.standing import HealthState, Standing
 from balancer.protocols.logins import messages as logins
 from balancer.telemetry.registry import Sample

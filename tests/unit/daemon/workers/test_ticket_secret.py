@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from balancer.daemon.messages.worker import Message, SessionTickets
 from balancer.daemon.workers import ticket_secret
-from balancer.daemon.workers.messages import Message, SessionTickets
 from balancer.daemon.workers.ticket_secret import SharedTicketSecret
 
 PATIENCE = 10.0

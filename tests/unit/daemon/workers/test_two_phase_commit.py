@@ -6,9 +6,9 @@ from collections.abc import Callable, Sequence
 import pytest
 
 from balancer.config.model import Config
+from balancer.daemon.messages.worker import Abort, Commit, Done, Message, Prepare, Prepared
+from balancer.daemon.processes.worker_process import RefusedError, WorkerError
 from balancer.daemon.workers import two_phase_commit
-from balancer.daemon.workers.messages import Abort, Commit, Done, Message, Prepare, Prepared
-from balancer.daemon.workers.worker_process import RefusedError, WorkerError
 
 PLAN = Prepare(7, Config(listeners=(), routes=(), pools=()), ())
 

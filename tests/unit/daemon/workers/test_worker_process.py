@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from balancer.config.model import Config
-from balancer.daemon.workers import worker_process
-from balancer.daemon.workers.messages import Commit, Message, Prepare, Prepared
-from balancer.daemon.workers.worker_process import WorkerError, WorkerProcess
+from balancer.daemon.messages.worker import Commit, Message, Prepare, Prepared
+from balancer.daemon.processes import worker_process
+from balancer.daemon.processes.worker_process import WorkerError, WorkerProcess
 
 PLAN = Prepare(7, Config(listeners=(), routes=(), pools=()), ())
 IDLE = 0.01

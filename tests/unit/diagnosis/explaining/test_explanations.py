@@ -9,7 +9,7 @@ import pytest
 from balancer.admin.status import BackendStatus
 from balancer.config.load import load
 from balancer.daemon.admin import explanations
-from balancer.daemon.workers.messages import Prepare
+from balancer.daemon.messages.worker import Prepare
 from balancer.transport.api.http_server import Request
 
 FILE = b"""

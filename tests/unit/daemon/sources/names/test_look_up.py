@@ -8,7 +8,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from balancer.daemon.sources.names import look_up
-from balancer.daemon.sources.names.look_up import LookUpThreads, Resolver, look_up_addresses
+from balancer.daemon.sources.names.look_up import Resolver, look_up_addresses
+from balancer.transport.scheduling.threads import LookUpThreads
 
 
 def test_the_systems_resolver_knows_localhost() -> None:

@@ -10,7 +10,6 @@ stays in use until then.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -25,12 +24,10 @@ from balancer.daemon.loading.login_files import LOGIN_PREFIX
 from balancer.daemon.loading.password_files import PREFIX
 from balancer.daemon.loading.tls_files import TlsFiles, tls_files, watched_files
 from balancer.daemon.loading.worker_files import error_pages, passwords
+from balancer.daemon.reloading.reload import Reloader
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.ticks import sleep_about
-
-if TYPE_CHECKING:
-    from balancer.daemon.reloading.reload import Reloader
 
 log = get_logger()
 

@@ -8,7 +8,14 @@ from collections.abc import Iterable
 
 import msgspec
 
-from balancer.config.model import Config, Pool
+from balancer.config.model import Config, Pool, ResolvedBackend
+
+
+def by_pool(pools: Iterable[Pool], backends: Iterable[ResolvedBackend]) -> dict[str, list[ResolvedBackend]]:
+    grouped: dict[str, list[ResolvedBackend]] = {pool.name: [] for pool in pools}
+    for backend in backends:
+        grouped[backend.pool].append(backend)
+    return grouped
 
 
 class PoolTable:

@@ -9,7 +9,7 @@ Invariant: a file that ends within a line counts only at rest, because 10.0.0.0/
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from balancer.clock import monotonic
 from balancer.config.model.config import is_secret
@@ -17,12 +17,10 @@ from balancer.config.model.network_lists import FILE, is_file
 from balancer.daemon.loading.file_contents import FileContents
 from balancer.daemon.loading.file_states import PATHS_PER_SECOND, Debouncer, Look, look_at
 from balancer.daemon.loading.network_files import excess
+from balancer.daemon.reloading.reload import Reloader
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.ticks import sleep_about
-
-if TYPE_CHECKING:
-    from balancer.daemon.reloading.reload import Reloader
 
 log = get_logger()
 

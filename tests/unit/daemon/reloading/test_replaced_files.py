@@ -24,11 +24,11 @@ from balancer.config.model import (
     RespondAction,
     Route,
 )
-from balancer.daemon.loading import replaced_files
 from balancer.daemon.loading.file_contents import FileContents, read_replaced
 from balancer.daemon.loading.file_states import FileState, Look
-from balancer.daemon.loading.replaced_files import LASTS, ReplacedFiles
 from balancer.daemon.loading.tls_files import Purpose, TlsFiles
+from balancer.daemon.reloading import replaced_files
+from balancer.daemon.reloading.replaced_files import LASTS, ReplacedFiles
 from tests.support.network.certificates import authority, issued
 
 CONFIG = Config(

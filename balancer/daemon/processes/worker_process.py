@@ -13,9 +13,7 @@ from typing import Any
 import msgspec
 
 from balancer.clock import cpu_time, monotonic
-from balancer.daemon.processes import fork_server
-from balancer.daemon.processes.fork_server import Child, Program
-from balancer.daemon.workers.messages import (
+from balancer.daemon.messages.worker import (
     Counters,
     Hello,
     Message,
@@ -28,6 +26,8 @@ from balancer.daemon.workers.messages import (
     SharedLimitUse,
     Start,
 )
+from balancer.daemon.processes import fork_server
+from balancer.daemon.processes.fork_server import Child, Program
 from balancer.errors import BalancerError
 from balancer.protocols.logins.messages import LoginMessage
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, RequestTimeoutError, pair

@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from balancer.daemon.loading import config_watch, file_states
-from balancer.daemon.loading.config_watch import ConfigWatch, Look, look
+from balancer.daemon.loading import file_states
 from balancer.daemon.loading.file_states import FileState
+from balancer.daemon.reloading import config_watch
+from balancer.daemon.reloading.config_watch import ConfigWatch, Look, look
 from tests.support.running.polling import until
 from tests.support.virtual.clock import SteppedLoop
 
