@@ -44,17 +44,17 @@ def largest_circle(graph: Graph) -> list[str]:
 
 @pytest.fixture(scope="module")
 def trees(project: Path) -> dict[str, ast.Module]:
-    files = [file for name in ("proxy", "daemon") for file in (project / "balancer" / name).rglob("*.py")]
+    files = [file for name in ("proxy", "daemon", "fleet") for file in (project / "balancer" / name).rglob("*.py")]
     return {".".join(file.relative_to(project).with_suffix("").parts): ast.parse(file.read_bytes()) for file in files}
 
 
 def graph_of(trees: dict[str, ast.Module], package: str, *, for_types: bool = True) -> Graph:
     inside = {module for module in trees if module.startswith(f"balancer.{package}.")}
-    assert len(inside) > 100
+    assert len(inside) > 30
     return {module: imports(trees[module], for_types=for_types) & inside for module in inside}
 
 
-@pytest.mark.parametrize("package", ["proxy", "daemon"])
+@pytest.mark.parametrize("package", ["proxy", "daemon", "fleet"])
 def test_no_circle_of_imports_is_large(trees: dict[str, ast.Module], package: str) -> None:
     circle = largest_circle(graph_of(trees, package))
     assert len(circle) <= CIRCLE_MAX, circle

@@ -24,7 +24,7 @@ TASKS = {
         f"{RIGHTS}::test_the_private_admin_socket_gives_control_to_root_but_not_to_the_user",
     ),
     "reads the configuration": (
-        "loading/loader loading/config_file loading/config_watch loading/path_origins",
+        "loading/loader loading/config_file reloading/config_watch loading/path_origins",
         f"{ORIGINS}::test_root_includes_no_file_through_a_link_of_the_user",
         f"{ORIGINS}::test_an_included_file_is_own_only_if_the_user_cannot_change_it",
         f"{OTHER_USER}::test_the_daemon_notices_changes_of_a_file_that_only_root_can_read",
@@ -41,7 +41,7 @@ TASKS = {
         f"{ORIGINS}::test_root_lists_no_directory_for_a_push",
     ),
     "reads the cluster's credentials": (
-        "cluster/link cluster/token_watch",
+        "../fleet/link ../fleet/token_watch",
         "unit/daemon/privileges/test_privileges.py::test_root_acts_only_at_a_path_that_the_user_cannot_redirect",
         f"{ORIGINS}::test_a_file_stays_closed_to_a_push_although_the_own_file_names_it",
     ),
@@ -67,7 +67,7 @@ TASKS = {
         "unit/daemon/privileges/test_privileges.py::test_root_writes_its_own_files_only_where_the_user_could",
     ),
     "starts, stops and prioritises processes": (
-        "processes/fork_server processes/answering_process cluster/member_process",
+        "processes/fork_server processes/answering_process member_process/member_process",
         f"{OTHER_USER}::test_the_supervisor_can_become_root_again_but_workers_and_the_member_cannot",
     ),
 }
@@ -76,7 +76,8 @@ TASKS = {
 @pytest.mark.ci
 def test_each_module_that_becomes_root_has_a_task(project: Path) -> None:
     sources = (path for path in project.glob("balancer/**/*.py") if _BECOMES_ROOT.search(path.read_text("utf-8")))
-    listed = {project / f"balancer/daemon/{name}.py" for modules, *_ in TASKS.values() for name in modules.split()}
+    names = (name for modules, *_ in TASKS.values() for name in modules.split())
+    listed = {(project / f"balancer/daemon/{name}.py").resolve() for name in names}
     assert set(sources) == listed
 
 
