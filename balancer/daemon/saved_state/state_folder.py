@@ -38,9 +38,11 @@ def default_path(config_path: str, environ: Mapping[str, str], uid: int) -> Path
 
 
 def likely_places(default: Path, environ: Mapping[str, str], uid: int) -> Iterator[Path]:
-    """Yield the folders that the same file has without STATE_DIRECTORY, or with one next to the present one."""
+    """Yield the folders that the same file may have had with another STATE_DIRECTORY, or without one."""
     yield base_folder({**environ, "STATE_DIRECTORY": ""}, uid) / default.name
     yield SYSTEM / default.name
+    if environ.get("STATE_DIRECTORY"):  # the directories beside a given one belong to others
+        return
     with suppress(OSError), os.scandir(default.parent.parent) as entries:  # the account need not be able to list it
         yield from (Path(entry.path, default.name) for entry in islice(entries, NEIGHBOURS_MAX))
 

@@ -1,7 +1,7 @@
 """Lets the saved state follow its site when the path of the configuration file changes.
 
 A start adopts another state directory if its file has clearly moved here: that file is gone and had our text, or both
-paths lead to one file. It refuses if other state might be its own: that of this path under another STATE_DIRECTORY,
+paths lead to one file. It refuses if other state might be its own: that of this path under another base directory,
 or, only at the first start with a path, that of a site with one of its addresses.
 
 Invariant: the adoption is one rename, so a crash leaves all state in one directory, which the next start finds.
@@ -140,7 +140,7 @@ class _Search:
     def _refusal(self, folders: list[Path], obstacle: str) -> Iterator[str]:
         yield (
             f"balancer: saved state (deployments, drains, sessions) may belong to {self._site.path}, and a start "
-            "without it could bring back an old release. Run one of these commands, and start again."
+            "without it could bring back an old release. Choose one of these ways, and start again."
         )
         if obstacle:
             yield f"The state has not followed the file by itself, because {obstacle}."
@@ -152,7 +152,10 @@ class _Search:
         for folder in folders:
             path = read_site(folder).path
             origin = f"was saved for {path}" if path and path.isprintable() else "has saved state"
-            yield f"{folder} {origin}.{' Its daemon still runs, so stop it first.' if is_in_use(folder) else ''}"
+            yield f"{folder} {origin}."
+            if is_in_use(folder):
+                yield "Its daemon still runs. If that is this site, stop that daemon, and start this one again."
+                continue
             yield "If that is this site, use its state:"
             yield f"  {before}{shlex.join(['mv', str(folder), str(self._home)])}"
         yield "If this is another site, start without that state, which is kept:"

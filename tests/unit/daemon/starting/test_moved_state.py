@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from balancer.config.load import load
 from balancer.daemon.privileges.runtime_dir import LIVE_CHANGES, SESSION_SECRET
+from balancer.daemon.saved_state import state_folder
 from balancer.daemon.saved_state.saved_decisions import to_bytes
 from balancer.daemon.saved_state.site_mark import SiteMark, site_of
 from balancer.daemon.saved_state.state_folder import default_path
@@ -105,6 +106,8 @@ def test_a_file_that_replaces_another_one_brings_its_state() -> None:
 def test_in_doubt_both_choices_work_as_printed(
     case: str, choice: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    if case == "other base":
+        monkeypatch.setattr(state_folder, "SYSTEM", home("a.yml").parent)
     deploy("a.yml")
     former, name = home("a.yml"), "b.yml"
     text = EDITED if case in ("edited", "wildcard") else SITE
@@ -157,8 +160,16 @@ def test_a_copy_that_does_not_know_its_addresses_is_in_doubt() -> None:
 def test_a_running_daemon_keeps_its_state() -> None:
     deploy("a.yml", keeps_running=True)
     os.rename("a.yml", "b.yml")
-    assert "still runs" in start("b.yml")
+    refusal = start("b.yml")
+    assert "still runs" in refusal
+    assert [line.split()[0] for line in refusal.splitlines() if line.startswith("  ")] == ["touch"]
     assert is_deployed("a.yml")
+
+
+def test_the_neighbours_of_a_given_directory_are_not_searched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    deploy("a.yml")
+    monkeypatch.setenv("STATE_DIRECTORY", f"{tmp_path}/second")
+    assert start("a.yml") == ""
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory away")
