@@ -42,7 +42,7 @@ _VALUES = """
 - **Booleans** are `true` and `false`. They may be in quotes.
 - **Numbers** are decimal, hexadecimal (`0x1f`) or octal (`0o17`). They may be in quotes. Leading zeros are ignored,
   except in a file mode, which is always octal.
-- **Durations** have a unit: `250ms`, `2s`, `1m`, `1h`, `1h30m`.
+- **Durations** have a unit: `250ms`, `2s`, `1m`, `1h30m`, `7d`.
 - **Sizes** have a unit: `512B`, `64KiB`, `1MiB`, `2GiB`. `KB`, `MB` and `GB` mean the same.
 - **Shares** are percentages: `20%`.
 - **off** switches a feature or a limit off. `false` has the same effect. `0` is refused if it could mean "none" or

@@ -81,7 +81,7 @@ def _within(
 
 _DURATION_SCHEMA = {
     "type": "string",
-    "pattern": r"^(([0-9]+(\.[0-9]+)? ?(ms|s|m|h) ?)+|.*\$\{.*)$",
+    "pattern": r"^(([0-9]+(\.[0-9]+)? ?(ms|s|m|h|d) ?)+|.*\$\{.*)$",
     "examples": ["5s"],
 }
 _SIZE_SCHEMA = {"type": "string", "pattern": r"^([0-9]+(\.[0-9]+)? ?(B|KiB|MiB|GiB|TiB)|.*\$\{.*)$"}

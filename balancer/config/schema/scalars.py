@@ -30,10 +30,10 @@ _WHOLE_FLOAT = re.compile(r"([0-9]+)(?:\.0+)?|([0-9](?:\.[0-9]+)?[eE]\+?[0-9]{1,
 _AMBIGUOUS = re.compile(r"([1-9][0-9]{0,2})\.([0-9]{3})", re.ASCII)
 _GROUPED = re.compile(r"[0-9]{1,3}(?:([_,' ])[0-9]{3})(?:\1[0-9]{3})*", re.ASCII)
 _DURATION = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?([A-Za-zµ]+)", re.ASCII)
-_DURATIONS = re.compile(r"(?:([0-9]+)h)? ?(?:([0-9]+)m)? ?(?:([0-9]+(?:\.[0-9]+)?)s)?", re.ASCII)
+_DURATIONS = re.compile(r"(?:([0-9]+)d)? ?(?:([0-9]+)h)? ?(?:([0-9]+)m)? ?(?:([0-9]+(?:\.[0-9]+)?)s)?", re.ASCII)
 _NUMBER = re.compile(r"[-+]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][-+]?[0-9]+)?", re.ASCII)
 _SHARE = re.compile(r"([0-9]{1,3}(?:\.[0-9]+)?) ?%", re.ASCII)
-_SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
+_SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 _BYTES = {"B": 1, "KiB": 1024, "MiB": 1024**2, "GiB": 1024**3, "TiB": 1024**4}
 # Sizes are limits, so the larger reading of MB refuses nothing that its author meant to allow.
 _BINARY_UNITS = {"kB": "KiB", "KB": "KiB", "MB": "MiB", "GB": "GiB", "TB": "TiB"}
@@ -109,15 +109,14 @@ def duration(text: str) -> float:
     if found is None:
         parts = _DURATIONS.fullmatch(text)
         if parts is not None and any(parts.groups()):
-            hours, minutes, seconds = (float(part or 0) for part in parts.groups())
-            return hours * 3600 + minutes * 60 + seconds
+            days, hours, minutes, seconds = (float(part or 0) for part in parts.groups())
+            return days * 86400 + hours * 3600 + minutes * 60 + seconds
         raise ValueError(f"{shown(text)} is not a duration; write a number and its unit, such as 250ms, 5s, 1m or 1h")
     number, unit = found.groups()
     if unit not in _SECONDS:
-        near = {"d": f"{float(number) * 24:.10g}h", "w": f"{float(number) * 168:.10g}h"}.get(unit[0].lower())
-        near = near or {"s": f"{number}s", "m": f"{number}m", "h": f"{number}h"}.get(unit[0].lower())
+        near = {"w": f"{float(number) * 7:.10g}d", **{each: number + each for each in "smhd"}}.get(unit[0].lower())
         raise ValueError(
-            f"{shown(text)} has the unit {shown(unit)}; the units are ms, s, m and h, such as {near or '5s'}"
+            f"{shown(text)} has the unit {shown(unit)}; the units are ms, s, m, h and d, such as {near or '5s'}"
         )
     return float(number) * _SECONDS[unit]
 

@@ -85,6 +85,8 @@ def test_the_error_for_a_number_with_separators_shows_only_its_digits(text: str)
         ("1m30s", 90.0),
         ("1h0m0s", 3600.0),
         ("1h 30m", 5400.0),
+        ("1d", 86400.0),
+        ("1d12h", 129600.0),
     ],
 )
 def test_durations_have_a_unit(text: str, seconds: float) -> None:
@@ -97,10 +99,10 @@ def test_durations_have_a_unit(text: str, seconds: float) -> None:
         ("5", "write 5s"),
         ("2.5", "write 2.5s"),
         ("1:30", "such as 250ms"),
-        ("5 sec", "units are ms, s, m and h"),
+        ("5 sec", "units are ms, s, m, h and d"),
         ("-5s", "not a duration"),
         ("30s1m", "not a duration"),
-        ("5d", "such as 120h"),
+        ("2 weeks", "such as 14d"),
         ("30 seconds", "such as 30s"),
         (" ", "not a duration"),
         ("", "not a duration"),
