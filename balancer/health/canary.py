@@ -14,6 +14,7 @@ from balancer.health.comparison import Results, chance_of
 STEP_TIME = 30.0
 STEP_TIMEOUT = 120.0  # above the default `timeouts.first_byte`, so that attempts that hang have failed by then
 ENOUGH = 200  # attempts on each side; they tell 10 % of failures from 2 %
+FEWEST = 3  # attempts of the old version; with fewer, chance explains any difference
 _MIN_GAP = 0.01
 _MIN_ODDS_RATIO = 2.0
 _PROOF = 0.0001  # the chance of a false alarm at one look; a deployment has hundreds of looks
@@ -102,14 +103,11 @@ class Canary:
 
         `is_out` means that one of them is ejected or unhealthy. That decides, because no more evidence will come.
         """
-        # Long polls fail early and succeed late. So until the timeout, those that still wait count as successes.
-        pending = waiting if elapsed < self._step_timeout else 0
+        # Long polls fail early and succeed late. So those that wait count as successes; in the end, as many as usual.
+        pending = waiting if elapsed < self._step_timeout else min(waiting, self._usual_in_flight)
+        new = Results(self.new.requests + pending, self.new.failures)
         self.finding = self.routes.finding(_PROOF if elapsed < self._step_timeout else _SUSPICION, pending)
-        if (
-            is_out
-            or self.finding
-            or _is_worse(Results(self.new.requests + pending, self.new.failures), self.old, _PROOF)
-        ):
+        if is_out or self.finding or _is_worse(new, self.old, _PROOF):
             return Verdict.WORSE
         if elapsed >= self._step_time and self._passes() and not self.routes.finding(_SUSPICION):
             return Verdict.PASSED
@@ -117,13 +115,13 @@ class Canary:
             return None
         never_answered = self.new.requests == self.new.failures
         lost = self.new.failures + max(waiting - self._usual_in_flight, 0)
-        hangs = never_answered and _is_worse(Results(lost, lost), self.old, _PROOF)
-        return Verdict.WORSE if hangs or self._is_suspicious() else Verdict.UNDECIDED
+        hangs = never_answered and _is_worse(Results(lost, lost), self.old, _AT_TIMEOUT)
+        return Verdict.WORSE if hangs or self._is_suspicious(new) else Verdict.UNDECIDED
 
-    def _is_suspicious(self) -> bool:
-        if self._is_last and 0 < self.new.requests <= self.new.failures and not self.old.failures:
+    def _is_suspicious(self, new: Results) -> bool:
+        if self._is_last and 0 < new.requests <= new.failures and not self.old.failures:
             return True  # the new version has never worked, and no later step can show more
-        return _is_worse(self.new, self.old, _AT_TIMEOUT) or _is_broken(self.new, self.old, _FAILS_SHARE, _SUSPICION)
+        return _is_worse(new, self.old, _AT_TIMEOUT) or _is_broken(new, self.old, _FAILS_SHARE, _SUSPICION)
 
     def _passes(self) -> bool:
         return min(self.new.requests, self.old.requests) >= ENOUGH and not _is_worse(self.new, self.old, _SUSPICION)

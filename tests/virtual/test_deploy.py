@@ -6,6 +6,7 @@ import signal
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from itertools import count, cycle
+from math import ceil
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -171,6 +172,93 @@ def test_too_little_traffic_is_said(virtual: VirtualDaemon, terminal: Terminal) 
     assert terminal.deploy(GREEN, *SHORT_STEPS) == 0
     assert terminal.verdicts() == ["undecided"] * 3
     assert terminal.said("too little traffic")
+
+
+def with_visitors(virtual: VirtualDaemon, terminal: Terminal, rate: float, keys: str = "") -> float:
+    """Start with traffic at the old version. Returns the time."""
+    virtual.start(file(keys=keys))
+    terminal.rate = 0
+    virtual.traffic(rate, 20, "/client")
+    pauses = count()
+    terminal.meanwhile = lambda: next(pauses) % (2 / rate) < 1 and [virtual.begin() for _ in range(ceil(rate / 2))]
+    return virtual.now
+
+
+@pytest.mark.parametrize("rate", [0.5, 4])
+@pytest.mark.parametrize("reply", others_in_ci([Reply(500), Reply(404), Reply(403), SILENT]))
+def test_a_failing_version_is_rolled_back_without_steps(
+    virtual: VirtualDaemon, terminal: Terminal, rate: float, reply: Reply
+) -> None:
+    began = with_visitors(virtual, terminal, rate)
+    virtual.backend(GREEN).reply = reply
+    assert terminal.deploy(GREEN) == 1, terminal.events
+    assert (terminal.verdicts(), terminal.addresses()) == (["worse"], [BLUE])
+    assert virtual.now - began <= 10
+
+
+def test_a_good_version_passes_within_ten_seconds(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    began = with_visitors(virtual, terminal, 4)
+    assert terminal.deploy(GREEN, "--drain-timeout", "1") == 0
+    assert terminal.verdicts() == ["undecided"]
+    assert 8 <= virtual.now - began <= 10
+
+
+def test_responses_that_always_take_long_do_not_count_as_hanging(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(file())
+    virtual.backend(BLUE).reply = virtual.backend(GREEN).reply = Reply(after=12)
+    virtual.traffic(1, 20)
+    virtual.advance(13)
+    assert terminal.deploy(GREEN) == 0
+    assert terminal.verdicts() == ["undecided"]
+
+
+def test_an_idle_pool_passes_at_once_and_says_so(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    began = with_visitors(virtual, terminal, 0.1)
+    assert terminal.deploy(GREEN) == 0
+    assert terminal.said("too little traffic for a verdict")
+    assert virtual.now - began < 4
+
+
+def test_back_and_an_explicit_word_need_no_verdict(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    with_visitors(virtual, terminal, 4)
+    virtual.backend(GREEN).reply = Reply(500)
+    assert terminal.deploy(GREEN, "--no-verdict") == 0
+    assert (terminal.deploy("--back"), terminal.verdicts()) == (0, [])
+    assert terminal.deploy(GREEN, "--no-verdict", "--steps", "50") == 2
+
+
+def test_sessions_that_will_move_count_for_the_verdict(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    with_visitors(virtual, terminal, 4, "sticky: cookie")
+    cookie = virtual.ask().field("set-cookie").partition(";")[0]
+    terminal.meanwhile = lambda: virtual.ask("/cart", f"Cookie: {cookie}")
+    virtual.backend(GREEN).reply = Reply(500)
+    assert terminal.deploy(GREEN, "--move-sessions") == 1
+
+
+@pytest.mark.parametrize("stops", [True, False], ids=["stopped", "unhealthy"])
+def test_a_verdict_goes_back_to_no_servers_that_are_down(
+    virtual: VirtualDaemon, terminal: Terminal, stops: bool
+) -> None:
+    with_visitors(virtual, terminal, 10, "health_check: {path: /up, interval: 1s, timeout: 500ms}")
+    if stops:
+        virtual.backend(BLUE).crash()
+    virtual.backend(BLUE).check_reply = Reply(503)
+    virtual.advance(5)
+    replies = cycle([Reply(500), Reply()])
+    virtual.backend(GREEN).reply = lambda _: next(replies)
+    assert terminal.deploy(GREEN) == 4
+    assert (terminal.verdicts(), terminal.said("cannot go back")) == (["worse"], True)
+    assert (terminal.deploy("--finish"), terminal.addresses()) == (0, [GREEN])
+
+
+def test_a_version_that_fails_at_one_balancer_is_rolled_back_at_all(tmp_path: Path) -> None:
+    with Fleet(tmp_path).machines(file(), ("n1", "n2")) as (first, second):
+        second.virtual.traffic(4, 5)
+        second.virtual.backend(GREEN).reply = Reply(500)
+        first.rate = 0
+        first.meanwhile = lambda: [second.virtual.begin() for _ in range(8)]
+        assert first.deploy(GREEN, "--cluster") == 1
+        assert first.addresses() == second.addresses() == [BLUE]
 
 
 @pytest.fixture
@@ -479,7 +567,7 @@ def test_back_does_not_complete_the_deployment_under_way(virtual: VirtualDaemon,
     virtual.start(file())
     assert terminal.deploy(GREEN) == 0
     terminal.at(100, lambda: signal.raise_signal(signal.SIGINT))
-    assert terminal.deploy(BLUE) == 3
+    assert terminal.deploy(BLUE, "--no-verdict") == 3
     assert terminal.deploy("--back") == 1
     assert terminal.said("balancer deploy app --undo")
 

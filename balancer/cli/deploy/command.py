@@ -24,7 +24,7 @@ def _seconds(_context: click.Context, _option: click.Parameter, text: str | None
     if text is None:
         return None
     try:
-        seconds = duration(text) if text.endswith(("s", "m", "h")) else float(text)
+        seconds = duration(text) if text.endswith(("s", "m", "h", "d")) else float(text)
     except ValueError:
         seconds = math.nan
     if math.isnan(seconds) or seconds < 0:
@@ -68,6 +68,7 @@ def _percentages(_context: click.Context, _option: click.Parameter, text: str | 
 @click.option("--step-time", default=f"{STEP_TIME:g}s", help="The shortest time of a step that passes.", **_SECONDS)
 @click.option("--step-timeout", default=f"{STEP_TIMEOUT:g}s", help="The longest wait for a step's verdict.", **_SECONDS)
 @click.option("--require-verdict", is_flag=True, help="Roll back if a step has too little traffic for a verdict.")
+@click.option("--no-verdict", is_flag=True, help="Do not compare the versions, and keep the new one even if it fails.")
 @click.option("--start-timeout", default="60s", help="The longest wait for healthy new backends.", **_SECONDS)
 @click.option(
     "--drain-timeout",
@@ -100,8 +101,8 @@ def command(
 ) -> None:
     """Replace the backends of POOL with a new version, and roll back if it is worse.
 
-    The command adds each ADDRESS, waits until all are healthy, moves the traffic, and waits until the old backends are
-    idle. Backups stay. With --steps, it compares both versions. Ctrl-C rolls back until the last step has passed.
+    The command adds each ADDRESS, waits until all are healthy, moves the traffic, compares both versions for up to 10 s
+    (or in --steps), and waits until the old backends are idle. Backups stay. Ctrl-C rolls back until the last verdict.
 
     POOL can be a list, such as web,api. An ADDRESS or URL for only one of them has the form api=ADDRESS.
 
@@ -123,6 +124,8 @@ def command(
         raise click.UsageError("--dry-run needs addresses; `balancer status` shows a deployment that is under way")
     if options.require_verdict and not options.steps:
         raise click.UsageError("--require-verdict needs --steps")
+    if options.no_verdict and options.steps:
+        raise click.UsageError("give either --steps or --no-verdict")
     if (options.allow_absent or options.require_all) and options.everywhere is False:
         raise click.UsageError("--allow-absent and --require-all act on the cluster; leave them or --local out")
     if options.allow_absent and options.require_all:

@@ -2,12 +2,13 @@
 
 from collections import Counter
 from collections.abc import Sequence
+from sys import maxsize
 
 from balancer.admin.deployments import Progress
 from balancer.admin.status import BackendStatus
 from balancer.cli.deploy.target import Target
 from balancer.cli.pool_lines import failures, milliseconds
-from balancer.health.canary import Canary, Verdict
+from balancer.health.canary import FEWEST, Canary, Verdict
 from balancer.health.comparison import Results
 
 VERDICTS = {
@@ -32,7 +33,10 @@ class Evidence:
         earlier = Results()
         for lately in (each.last_minute for each in old):
             earlier.add(lately.requests, lately.errors + (lately.unanswered if self._is_http else 0))
-        in_flight = sum(each.in_flight for each in old)
+        rate = sum(each.last_minute.per_second for each in old)
+        self.is_expected = earlier.requests >= FEWEST and rate * step_timeout >= 1  # a verdict may come in time
+        is_slow = (self._old_ms or 0) / 1000 > step_timeout / 2  # then any number of waiting requests is usual
+        in_flight = maxsize if is_slow else sum(each.in_flight for each in old)
         self._canary = Canary(earlier, in_flight, step_time, step_timeout, rejected=sum(each.rejected for each in old))
 
     def begin_step(self, percent: int) -> None:

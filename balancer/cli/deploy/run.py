@@ -43,6 +43,7 @@ from balancer.health.canary import Verdict
 LOOK_EVERY = 0.5
 STREAM_GRACE = 30.0
 REQUEST_GRACE = 300.0  # for downloads and uploads, which a client cannot simply open again
+_WATCH_TIMES = (4.0, 8.0)  # step time and timeout without --steps; with the last look, the wait is at most 10 s
 _PAGE_GRACE = 3.0  # a page that was loaded just before the move asks for its next file within this time
 _RELAYED_LOOK_EVERY = 2.0  # each look at another balancer writes to the cluster
 _DAEMON_PATIENCE = 60.0  # enough for a restart or an upgrade
@@ -63,6 +64,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     step_time: float
     step_timeout: float
     require_verdict: bool
+    no_verdict: bool
     start_timeout: float
     drain_timeout: float | None
     move_sessions: bool
@@ -307,10 +309,18 @@ class Run:
         for target in self._targets:
             if target.seen.new:
                 by_pool.setdefault(target.pool, []).append(target)
-        pools = [Evidence(each, options.step_time, options.step_timeout) for each in by_pool.values()]
+        times = (options.step_time, options.step_timeout) if options.steps else _WATCH_TIMES
+        pools = [Evidence(each, *times) for each in by_pool.values()]
         for percent in options.steps:
             if pools and all(percent >= target.seen.percent for target in self._targets):
                 self._step(percent, pools)
+        has_moved = all(target.seen.percent == 100 for target in self._targets)  # so --finish always has an end
+        if options.steps or options.back or options.no_verdict or has_moved:
+            return
+        if idle := _joined(pool.pool for pool in pools if not pool.is_expected):
+            self._note(f"pool {idle} has too little traffic for a verdict, so the new backends are not compared")
+        if busy := [pool for pool in pools if pool.is_expected]:
+            self._step(100, busy, move_sessions=options.move_sessions or options.end_tunnels)
 
     def _wait_until_ready(self, timeout: float, *, with_pages: bool = False) -> None:
         for elapsed in self._looks("check", with_pages=with_pages):
@@ -321,8 +331,8 @@ class Run:
                 raise _StopError(f"not ready after {timeout:g} s: {unready}")
             self._output.progress(f"{elapsed:.0f} s, waiting for {unready}")
 
-    def _step(self, percent: int, pools: Sequence[Evidence]) -> None:
-        self._order_all("shift", percent=percent)
+    def _step(self, percent: int, pools: Sequence[Evidence], *, move_sessions: bool = False) -> None:
+        self._order_all("shift", percent=percent, move_sessions=move_sessions)
         self._output.event("step", f"{percent} %: comparing the versions", percent=percent)
         for pool in pools:
             pool.begin_step(percent)

@@ -368,8 +368,11 @@ class Deployments:
             raise RefusedChangeError(f"cannot go back, because no old server answers: {', '.join(former)}")
 
     async def _any_runs(self, pool: Pool, names: list[str]) -> bool:
-        checked = pool if self._is_udp(pool) and pool.health_check else replace(pool, health_check=_CONNECTS)
+        """A server that fails its checks may still accept connections, as Docker's proxy does."""
         targets = [one for one in self._reloader.in_use.part([pool.name]).backends if one.name in names]
+        trackers = [self._standings.checks().get(one.slot) for one in targets]
+        needs_check = self._is_udp(pool) or all(each and each.state is Health.UNHEALTHY for each in trackers)
+        checked = pool if needs_check and pool.health_check else replace(pool, health_check=_CONNECTS)
         files = self._reloader.generation.files
         results = await asyncio.gather(*(self._health.probe_once(checked, one, files) for one in targets))
         return any(each.passed for each in results)

@@ -141,7 +141,7 @@ class BlueGreen:
         """Start a command that stays at `stage`: for a server that is down, for a verdict, or for sessions."""
         self.versions()  # these clients get sessions
         words = [f"127.0.0.1:{free_ports(1)[0]}" if stage == "start" else self.idle]
-        words += ["--steps", stage] if stage.isdigit() else []
+        words += ["--steps", stage] if stage.isdigit() else ["--no-verdict"]
         command = [sys.executable, "-m", "balancer", "deploy", "app", *words, "--admin", self.daemon.admin]
         process = self._stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
         self._stack.callback(process.kill)
