@@ -13,7 +13,7 @@ import msgspec
 
 from balancer.balancing.backend import Address, BackendState, LoadTable
 from balancer.balancing.queue.tables import QueueTables
-from balancer.clock import monotonic, wall
+from balancer.clock import monotonic
 from balancer.config import model
 from balancer.errors import BACKEND_UNHEALTHY, CLIENT_BLOCKED, DRAINED, ROLE_LOST_IN_TUNNEL, SHUTDOWN, TUNNEL_CLOSED
 from balancer.health.standing import HealthState, Standing
@@ -69,7 +69,6 @@ MOVING_PER_TURN: Final = 50
 FLUSH_POLL: Final = 0.05  # seconds; at shutdown, no event says that a backend has received everything
 CALL_SECONDS: Final = 5.0  # a call that lasts longer counts as a stream, which does not end by itself
 IDLE_AFTER: Final = 2.0  # seconds since the last new connection
-CLOCK_CHECK: Final = 60.0  # seconds; restrictions end by the wall clock, which may be set meanwhile
 BACKENDS_PER_PAUSE: Final = 1000  # the number of backends that are processed between two pauses, in about 5 ms
 
 
@@ -262,11 +261,11 @@ class ProxyServer(ConnectionServer):
         """The worker ends them itself, so that they also end without a supervisor."""
         if self._expiry is not None:
             self._expiry.cancel()
-        now = wall()
+        now = monotonic()
         restrictions = Restrictions(blocks, routes, now)
         self.restrictions = restrictions if restrictions.next_end else None
         if restrictions.next_end:
-            delay = min(restrictions.next_end - now, CLOCK_CHECK)
+            delay = min(restrictions.next_end - now, 86_400.0)  # an end may be infinite
             self._expiry = self.loop.call_later(delay, self._apply_restrictions, blocks, routes)
 
     def rebuild_pools(self) -> None:

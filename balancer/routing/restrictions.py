@@ -13,7 +13,7 @@ RETRY_AFTER_MAX: Final = 3600.0  # seconds; a long maintenance usually ends earl
 
 
 class Restrictions:
-    """Those in force at `now`. `blocks` and `routes` have the Unix time of each end, by network and by route.
+    """Those in force at `now`. `blocks` and `routes` have the monotonic time of each end, by network and by route.
     `next_end` is 0 if none is in force.
     """
 

@@ -600,7 +600,7 @@ class AdminView:
 
     def _resting_pools(self) -> Collection[str | None]:
         ends = self._workers.restrictions.routes
-        return resting_pools(self.config, {route for route, end in ends.items() if end > wall()})
+        return resting_pools(self.config, {route for route, end in ends.items() if end > monotonic()})
 
     def _weight(self, backend: ResolvedBackend) -> int:
         """Return the weight in use, or the configured weight if the backend is not in the standings yet."""

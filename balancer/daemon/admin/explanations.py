@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from balancer.admin.api import Paths, json_response
 from balancer.admin.change_requests import BadRequestError, decoded_body
 from balancer.admin.status import BackendStatus
-from balancer.clock import wall
+from balancer.clock import monotonic
 from balancer.config.model import ResolvedBackend
 from balancer.daemon.messages.worker import Prepare, Restrict
 from balancer.diagnosis.explaining.backends import Running
@@ -91,5 +91,5 @@ def _explain(asked: Asked, generation: Prepare, standings: Sequence[Standing], r
     for backend, standing in zip(generation.backends, standings, strict=True):
         backends[backend.pool].append((backend, standing))
     NETWORK_FILES.use(generation.files)  # in the supervisor, only this thread uses them
-    restrictions = Restrictions(restrict.blocks, restrict.routes, wall())
+    restrictions = Restrictions(restrict.blocks, restrict.routes, monotonic())
     return explain(generation.config, asked, Running(backends, generation.files, restrictions))

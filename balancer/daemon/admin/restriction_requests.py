@@ -1,5 +1,6 @@
 """Takes orders for blocks and maintenance from the admin API, and brings those in force to the workers."""
 
+import asyncio
 import math
 from collections.abc import Callable
 from contextlib import suppress
@@ -10,7 +11,7 @@ from balancer.admin.change_requests import BadRequestError, author_of, decoded_b
 from balancer.admin.changes import RefusedChangeError
 from balancer.admin.restrictions import PATH, Decided, Order
 from balancer.admin.status import time_text
-from balancer.clock import wall
+from balancer.clock import monotonic, wall
 from balancer.config.model import Config
 from balancer.config.schema import addresses
 from balancer.config.schema.scalars import duration, shown
@@ -26,6 +27,7 @@ IN_FORCE_MAX: Final = 1000  # each worker builds its table of networks on its ev
 SECONDS_MAX: Final = 365 * 86400
 _ORDER_LIKE: Final = '{"kind": "block", "name": "203.0.113.7", "for": "1h"}'
 _NAMES_MAX: Final = 10
+_CLOCK_CHECK: Final = 1.0  # seconds
 
 
 class RestrictionRequests:
@@ -39,14 +41,21 @@ class RestrictionRequests:
         self._workers = workers
         self._config = config
         self._networks: dict[str, str] = {}  # of the blocks in force, by name; parsing all again would be slow
+        self._clock_check: asyncio.TimerHandle | None = None
         self.paths: Paths = {PATH: {**reading(self._list), "POST": self._obey}}
         live.on_restrictions(self._publish)
         self._publish()
 
     def _publish(self) -> None:
         blocks, routes, networks = {}, {}, {}
-        for each in self._live.changes.restrictions(wall()):
-            end = math.inf if each.until is None else each.until
+        live = self._live.changes
+        restrictions = live.restrictions(0.0)
+        if restrictions and self._clock_check is None:
+            self._clock_check = asyncio.get_running_loop().call_later(_CLOCK_CHECK, self._check_clock)
+        for each in restrictions:
+            end = live.countdowns[each.id].end(live.clocks) if each.id in live.countdowns else math.inf
+            if end <= monotonic():
+                continue
             if each.kind == "maintenance":
                 routes[each.name] = end
                 continue
@@ -59,7 +68,14 @@ class RestrictionRequests:
             self._workers.restrictions = message
             self._workers.send_all(message)
 
+    def _check_clock(self) -> None:
+        self._clock_check = None
+        if self._live.changes.restrictions(0.0):
+            self._clock_check = asyncio.get_running_loop().call_later(_CLOCK_CHECK, self._check_clock)
+            self._live.count_down()
+
     async def _list(self, request: Request) -> Response:
+        self._live.count_down()
         in_force = self._live.changes.restrictions(wall())
         return json_response({"restrictions": [_decided(each, each.is_shared, []) for each in in_force]})
 
@@ -70,6 +86,7 @@ class RestrictionRequests:
             decision = Decision(kind=order.kind, name=name, until=_end_of(order), is_on=not order.end)
         except ValueError as error:
             raise BadRequestError(400, "bad_body", str(error)) from None
+        self._live.count_down()
         self._check(order, name)
         outcome = await self._operator.decide(decision, everywhere=order.everywhere, author=author_of(request))
         self._publish()

@@ -319,7 +319,7 @@ class ChallengeAnswers(Struct, frozen=True, tag=True):
 
 
 class Restrict(Struct, frozen=True, tag=True):
-    """All blocked networks and all routes in maintenance, each with the Unix time of its end."""
+    """All blocked networks and all routes in maintenance, each with the monotonic time of its end."""
 
     blocks: dict[str, float] = {}
     routes: dict[str, float] = {}

@@ -26,6 +26,8 @@ from balancer.daemon.saved_state import old_formats, saved_decisions
 from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.daemon.workers.backend_slots import Address, is_name
 from balancer.disk.saved_json import UnreadableJsonError, version_of
+from balancer.fleet.clock_reading import read_clocks
+from balancer.fleet.countdowns import Countdown
 from balancer.fleet.decisions import descriptions, inherited_drains, untold_renames
 from balancer.fleet.decisions.carrying import carried_to, settled
 from balancer.fleet.decisions.decision import Decision
@@ -84,7 +86,7 @@ class AppliedDecisions:
         self._standings = standings
         self._registrations = registered
         self._copy_of_cluster = copy_of_cluster
-        self.changes = self._read(first_pools)
+        self.changes = self._read(first_pools).counted(read_clocks())
         self.registered: set[Place] = set()  # those in use
         self.changed = asyncio.Event()  # set when the record or the file has changed; the cluster's part clears it
         self._restrictions_changed: Callable[[], None] = lambda: None
@@ -132,7 +134,7 @@ class AppliedDecisions:
             lines, live = descriptions.words(live, self.written_pools), live.discarded()
             staying = set(descriptions.words(live, self.written_pools))
             ended = [f"{line}: discarded" for line in lines if line not in staying]
-        kept, carried = carried_to(live, pools, wall(), is_start=self._file is None)
+        kept, carried = carried_to(live.counted(read_clocks()), pools, wall(), is_start=self._file is None)
         ended += carried
         if review is not None:
             reviewed = review(kept, file)
@@ -229,15 +231,20 @@ class AppliedDecisions:
         """Append local decisions. Returns a text for each inherited drain that this ends. Raises RefusedChangeError."""
         return self._change_to(self.changes.with_decisions(decisions))
 
-    def take(self, shared: Sequence[Decision], cluster: int) -> None:
+    def take(self, shared: Sequence[Decision], cluster: int, heard: Mapping[str, Countdown] | None = None) -> None:
         """Use the decisions of the cluster. If `added` changes, the caller updates these pools."""
-        self._change_to(self.changes.with_shared(shared, cluster))
+        self._change_to(self.changes.with_shared(shared, cluster).counted(read_clocks(), heard))
+
+    def count_down(self) -> None:
+        """Call this each second while a restriction exists, because the wall clock may be set."""
+        if (live := self.changes.counted(read_clocks())) is not self.changes:
+            self._change_to(live)
 
     def _change_to(self, live: DecisionRecord) -> list[str]:
         if self._file is None:
             self.changes = live
             return []
-        live, ended = carried_to(live, self._file.pools, wall())
+        live, ended = carried_to(live.counted(read_clocks()), self._file.pools, wall())
         needed = []
         for pool in {each.pool for each in inherited_drains.inherited(live)}:
             live, texts = inherited_drains.ended_if_needed(live, self.written(pool), self._standings.unusable(pool))

@@ -1,8 +1,12 @@
 """The saved form of the record. `old_formats` reads earlier versions."""
 
+from collections.abc import Mapping
+
 import msgspec
 
 from balancer.disk.saved_json import decode
+from balancer.fleet.clock_reading import Reading
+from balancer.fleet.countdowns import Countdown
 from balancer.fleet.decisions.decision import Decision
 from balancer.fleet.decisions.deployed import Deployed
 from balancer.fleet.decisions.deployment import Deployment
@@ -17,6 +21,8 @@ class _Saved(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     deployments: tuple[Deployment, ...] = ()
     deployed: tuple[Deployed, ...] = ()
     cluster: int = 0
+    countdowns: Mapping[str, Countdown] = {}
+    clocks: Reading = Reading()
 
 
 def to_bytes(live: DecisionRecord) -> bytes:
@@ -26,6 +32,8 @@ def to_bytes(live: DecisionRecord) -> bytes:
         deployments=tuple(live.deployments.values()),
         deployed=tuple(live.deployed.values()),
         cluster=live.cluster,
+        countdowns=live.countdowns,
+        clocks=live.clocks,
     )
     return msgspec.json.encode(saved) + b"\n"
 
@@ -38,4 +46,6 @@ def from_bytes(data: bytes) -> DecisionRecord:
         deployed={each.pool: each for each in saved.deployed},
         deployments={each.pool: each for each in saved.deployments},
         cluster=saved.cluster,
+        countdowns=saved.countdowns,
+        clocks=saved.clocks,
     )

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from balancer.clock import wall
+from balancer.clock import monotonic
 from balancer.config import model
 from balancer.config.guarded_paths.protections import Protection, protections
 from balancer.config.schema.path_pattern import Groups
@@ -75,7 +75,7 @@ class Case:
             raise RefusalError(CLIENT_BLOCKED, f"{client} is blocked; `balancer status` says until when")
         if restrictions.is_in_maintenance(route):
             text = f"the route {route} is in maintenance; `balancer status` says until when"
-            raise RefusalError(MAINTENANCE, text, restrictions.maintenance_fields(route, wall()))
+            raise RefusalError(MAINTENANCE, text, restrictions.maintenance_fields(route, monotonic()))
 
     def certificate_value(self, name: str) -> bytes:
         """Return the value for a client without a certificate."""

@@ -97,10 +97,11 @@ class _Carrier:
 
     def place_decisions(self) -> None:
         before = self.live
-        decisions = [each for each in before.decisions if not self._has_expired(each)]
+        dated = (each if each.is_shared else before.dated(each) for each in before.decisions)
+        decisions = [each for each in dated if not self._has_expired(each)]
         for decision in decisions:
             if not decision.pool:
-                self._placed[decision.id] = decision
+                self._placed[decision.id] = before.dated(decision)
             elif decision.kind == "backend":
                 self._place_added(decision)
         with_added = replace(before, placed=dict(self._placed), removed=frozenset(self._removed))

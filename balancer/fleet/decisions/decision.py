@@ -13,7 +13,8 @@ from balancer.config.model import Backend
 from balancer.config.renames import Address, Place
 
 type Kind = Literal["backend", "drain", "weight", "block", "maintenance"]
-type _Time = Annotated[float, msgspec.Meta(ge=0, le=1e11)]  # Unix time, which `datetime` can show
+TIME_MAX = 1e11  # the last Unix time that `datetime` can show, roughly
+type _Time = Annotated[float, msgspec.Meta(ge=0, le=TIME_MAX)]
 type Subject = tuple[Kind, str, str, Address | None]
 
 
@@ -25,7 +26,7 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     weight: Annotated[int, msgspec.Meta(ge=0, le=WEIGHT_MAX)] = 1
     keep_sessions: bool = False
     address: Address | None = None  # a drain of one address of the backend's host name
-    until: _Time | None = None
+    until: _Time | None = None  # in the cluster, only its distance from `at` counts; see `DecisionRecord.dated`
 
     entry: Backend | None = None  # the backend at the time of the decision; None if its writer did not say
     was: Place | None = None  # its former names

@@ -16,11 +16,14 @@ from balancer.admin.changes import RefusedChangeError
 from balancer.config import model
 from balancer.config.renames import Address, Place, address_of
 from balancer.config.schema.scalars import shown
+from balancer.fleet.clock_reading import Reading
+from balancer.fleet.countdowns import Countdown
 from balancer.fleet.decisions.backend_change import LiveChange
-from balancer.fleet.decisions.decision import Decision, Kind, Subject
+from balancer.fleet.decisions.decision import TIME_MAX, Decision, Kind, Subject
 from balancer.fleet.decisions.deployed import Deployed
 from balancer.fleet.decisions.deployment import Deployment, names_of
 
+_READING_FOR = 600.0  # seconds; after a reboot, so much more is known only from the wall clock
 DECISIONS_MAX = 10_000  # of this balancer; the cluster may have as many keys
 
 
@@ -31,6 +34,8 @@ class DecisionRecord(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     deployed: Mapping[str, Deployed] = {}  # the last finished deployment, by pool
     deployments: Mapping[str, Deployment] = {}  # under way, by pool
     cluster: int = 0  # the id of the cluster that has the shared decisions; 0 if unknown
+    countdowns: Mapping[str, Countdown] = {}  # of the decisions with `until`, by id
+    clocks: Reading = Reading()  # those of `countdowns`
 
     # What `carrying` has found for the file in use. Neither is saved.
     placed: Mapping[str, Decision] = {}  # the decisions whose subjects exist, under their present names, by id
@@ -112,6 +117,36 @@ class DecisionRecord(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return replace(
             file, pools=tuple(self.pool_in_use(pool) if pool.name in changed else pool for pool in file.pools)
         )
+
+    # ---- durations
+
+    def counted(self, now: Reading, heard: Mapping[str, Countdown] | None = None) -> DecisionRecord:
+        """Bring the countdowns up to date. `heard` has what the cluster has told. Call `carried_to` next."""
+        before, countdowns = self.clocks, {}
+        is_rebooted = now.boot != before.boot or now.monotonic < before.monotonic
+        for each in self.decisions:
+            if each.until is None:
+                continue
+            countdown = self.countdowns.get(each.id)
+            if countdown is None and each.is_shared:
+                countdown = Countdown(now.monotonic + each.until - each.at, each.until, is_foreign=True)
+            elif countdown is None:
+                countdown = Countdown(each.until - now.offset)
+            elif is_rebooted:
+                countdown = countdown.after_reboot(before, now)
+            other = heard.get(each.id) if heard and each.is_shared else None
+            countdowns[each.id] = countdown if other is None else countdown.improved_by(other)
+        is_outdated = is_rebooted or now.was_set_since(before) or now.monotonic > before.monotonic + _READING_FOR
+        if countdowns == self.countdowns and not (countdowns and is_outdated):
+            return self
+        return replace(self, countdowns=countdowns, clocks=now)
+
+    def dated(self, decision: Decision) -> Decision:
+        """Return `decision` with its end on the wall clock of this machine."""
+        countdown = self.countdowns.get(decision.id)
+        if countdown is None or decision.until is None:
+            return decision
+        return replace(decision, until=min(max(countdown.end(self.clocks) + self.clocks.offset, 0.0), TIME_MAX))
 
     # ---- decisions
 

@@ -17,7 +17,6 @@ from balancer.fleet.decisions.decision import Decision
 from balancer.fleet.decisions.record import DECISIONS_MAX, DecisionRecord
 
 ENDED_FOR = 86_400.0  # seconds for which the end of a decision stays, for balancers that are off or cut off
-_CLOCKS_DIFFER = 600.0  # seconds; so a balancer whose clock is ahead ends no block at the others
 
 
 class Write(NamedTuple):
@@ -54,7 +53,7 @@ def upkeep(
 ) -> Iterator[Write]:
     """Yield what this balancer should write. `earlier` is `live.placed` of the last time that this was nothing.
 
-    Its file must not be on trial.
+    Its file must not be on trial. `now` is the monotonic time.
     """
     shared = [each for each in live.decisions if each.is_shared]
     last = {live.placed.get(each.id, each).subject: each.id for each in shared}
@@ -62,7 +61,8 @@ def upkeep(
     surplus = set(islice(ends, max(0, len(shared) - DECISIONS_MAX // 2)))  # ends must not fill the cluster's limit
     for decision in shared:
         present = live.placed.get(decision.id, decision)
-        if decision.has_expired(now - _CLOCKS_DIFFER) or last[present.subject] != decision.id or decision.id in surplus:
+        is_over = decision.id in live.countdowns and now >= live.countdowns[decision.id].latest
+        if is_over or last[present.subject] != decision.id or decision.id in surplus:
             yield replacing(decision, None)
         elif decision.id in live.removed or (own_name in decision.left and decision.id not in live.placed):
             left = decision.left | {own_name}

@@ -22,7 +22,7 @@ from balancer.admin.changes import OutOfReachError, RefusedChangeError, Uncertai
 from balancer.admin.tokens import Tokens
 from balancer.client.errors import NotReachedError, OutcomeUnknownError, RefusedError
 from balancer.client.kv import Operation, delete, get, modified_at, put
-from balancer.clock import wall
+from balancer.clock import monotonic
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import RangeResponse
 from balancer.config.renames import Place
@@ -201,7 +201,7 @@ class ClusterDecisions:
     async def _write_upkeep(self) -> bool:
         """Return whether nothing was left to do."""
         live = self._live.changes
-        writes = list(upkeep.upkeep(live, self._reported, self._link.name, self._balancers(), wall()))
+        writes = list(upkeep.upkeep(live, self._reported, self._link.name, self._balancers(), monotonic()))
         if self._live.is_on_trial:  # a rollback renames the decisions that were made meanwhile
             made = {each.id: each for each in live.decisions if live.placed.get(each.id, each).place == each.place}
             self._reported = {**made, **self._reported}

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from balancer.clock import monotonic, wall
+from balancer.clock import monotonic
 from balancer.errors import CLIENT_BLOCKED, INTERNAL_ERROR, MAINTENANCE, ProtocolError
 from balancer.protocols.http1.client_view import ClientView
 from balancer.protocols.http1.message import RequestHead
@@ -106,7 +106,7 @@ def try_restrict(exchange: Exchange) -> bool:
         return False
     if route.answer is not None and requested_method(exchange.head):
         return False  # without its preflight, a page of another origin could not read the 503
-    exchange.reply_at_once(exchange.refusal(MAINTENANCE, restrictions.maintenance_fields(closed, wall())))
+    exchange.reply_at_once(exchange.refusal(MAINTENANCE, restrictions.maintenance_fields(closed, monotonic())))
     return True
 
 

@@ -98,8 +98,10 @@ class Fleet:
         token: str = TOKEN,
         stopped: Collection[str] = (),
         is_cut_off: bool = False,
+        clock_error: float = 0.0,
+        boot: str = "",
     ) -> Iterator[Machine]:
-        """Start a machine with its saved state. It is ready, unless it is cut off."""
+        """Start a machine with its saved state. It is ready, unless it is cut off. See `Processes` for clocks."""
         folder = self.folder / name
         folder.mkdir(exist_ok=True)
         if not self.running:
@@ -107,6 +109,8 @@ class Fleet:
         with ExitStack() as stack:
             stack.callback(self._leave, name)
             virtual = stack.enter_context(daemon_in(self._world, folder))
+            virtual.processes.clock_error = clock_error
+            virtual.processes.boot += boot
             machine = self.running[name] = Machine(virtual, self._patch, self._store, folder)
             if token:
                 machine.use_token(token)

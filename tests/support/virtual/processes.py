@@ -35,6 +35,7 @@ from balancer.daemon.sources.names import look_up
 from balancer.daemon.sources.names.known_name import Answer as NameAnswer
 from balancer.daemon.workers import queue_memory, worker_main, worker_slots
 from balancer.daemon.workers.listening_sockets import ListeningSockets, SocketPlan
+from balancer.fleet.clock_reading import boot_id
 from balancer.proxy.files.disk.threads import FileThreads
 from balancer.proxy.server import ProxyServer
 from balancer.telemetry import access_logs
@@ -130,7 +131,8 @@ def _run_file_task(work: Callable[[], object], done: Callable[[object, OSError |
 class Processes:
     """The processes of one daemon. `names` has the addresses of each host name that exists.
 
-    Code belongs to this daemon if it runs in `context()`, or was scheduled from there.
+    Code belongs to this daemon if it runs in `context()`, or was scheduled from there. Its machine's wall clock
+    is ahead by `clock_error` seconds. Another `boot` than at the last start means that the machine was rebooted.
     """
 
     def __init__(self, world: World, names: Mapping[str, list[str]], dial: Dial) -> None:
@@ -139,6 +141,8 @@ class Processes:
         self.events = io.StringIO()
         self.recent = RecentEvents() if world.first else RECENT
         self.dial = dial
+        self.clock_error = 0.0
+        self.boot = world.boot
         self._names = names
         self._world = world
         world.first = world.first or self
@@ -183,6 +187,7 @@ class Processes:
 
 
 _CURRENT: ContextVar[Processes] = ContextVar("daemon")
+_BOOTS = itertools.count(1)
 
 
 class _OfCurrent:
@@ -201,6 +206,7 @@ class World:
     def __init__(self) -> None:
         self.loop = NetworkLoop(lambda *connection: self.current.dial(*connection))
         self.first: Processes | None = None
+        self.boot = f"boot {next(_BOOTS)}"
         self.endings = ExitStack()
         self.events = cast("TextIO", _OfCurrent(lambda: self.current.events))
 
@@ -215,7 +221,8 @@ class World:
         epoch = time.time() // 60 * 60 - START  # near the real date, at which the certificates of tests are valid
         fakes: dict[str, tuple[object, object]] = {
             "monotonic": (time.monotonic, loop.time),
-            "wall": (time.time, lambda: epoch + loop.now),
+            "wall": (time.time, lambda: epoch + loop.now + (self.current.clock_error if self.first else 0.0)),
+            "boot_id": (boot_id, lambda: self.current.boot),
             "Random": (Random, lambda given=None: Random(next(seeds) if given is None else given)),
             "RECENT": (RECENT, _OfCurrent(lambda: self.current.recent)),
         }
